@@ -4,6 +4,7 @@ import base64
 import shutil
 
 from selenium import webdriver
+from selenium.common.exceptions import TimeoutException
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.ui import WebDriverWait
@@ -47,13 +48,17 @@ class Browser:
         return self.driver.find_elements(By.CSS_SELECTOR, selector)
 
     def text(self):
-        return self.find("body").text
+        """Returns the visible text of the page.
+
+        One call finds the body and reads it. With two calls, a form that is being sent could replace the page between them.
+        """
+        return self.driver.execute_script("return document.body?.innerText ?? ''")
 
     def wait_for(self, what, condition):
         """Waits until `condition` holds for the text of the page, or fails with what was expected."""
         try:
             WebDriverWait(self.driver, WAIT_MAX_S).until(lambda _: condition(self.text()))
-        except Exception as error:
+        except TimeoutException as error:
             raise AssertionError(f"{what} did not happen; the page at {self.driver.current_url} says:\n{self.text()}") from error
 
     def take_errors(self):
