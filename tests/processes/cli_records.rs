@@ -64,6 +64,13 @@ async fn records_are_copied_between_topics_and_read_from_the_end() {
     assert_eq!(succeeds(&at, "consume to --tail 1 --until-end --format key-value", ""), "k\tlast\n");
     assert_eq!(succeeds(&at, "consume to --tail 100 --until-end", "").lines().count(), 4);
 
+    // A search counts only the records that it finds.
+    assert_eq!(succeeds(&at, "consume to --key a --until-end --format %k", ""), "a\na\n");
+    assert_eq!(succeeds(&at, "consume to --key a --tail 1 --until-end --format %o", ""), "1\n");
+    assert_eq!(succeeds(&at, "consume to --search LAS --max 1", ""), "last\n");
+    assert_eq!(succeeds(&at, "consume to --search last --key a --until-end", ""), "");
+    fails(&at, "consume to --search last --group billing", "", 2);
+
     // The marker at the end of a transaction takes an offset, and is no record.
     let producer = scene.client.transactional_producer(TransactionalConfig::new("one")).await;
     let mut producer = producer.expect("a coordinator is there");

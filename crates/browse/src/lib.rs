@@ -1,10 +1,12 @@
 //! Functions that the command line and the console share:
-//! - [`scan`] reads the newest records of a topic, or those after a position, and can search in them.
+//! - [`scan`] reads the newest records of a topic, or those after a position.
+//! - [`RecordFilter`] searches in records.
 //! - [`RecordFormat`] prints records. [`json_record`] reads those that were printed as JSON.
 //! - [`StartPosition`] is a position as users write it, such as `-1h`.
 //! - [`plan_reset`] finds the offsets at which a group would continue, and [`apply_reset`] commits them.
 
 mod parse_record;
+mod record_filter;
 mod record_format;
 mod record_json;
 mod reset;
@@ -12,6 +14,7 @@ mod scan;
 mod start_position;
 
 pub use parse_record::{json_record, split_key_value};
+pub use record_filter::RecordFilter;
 pub use record_format::RecordFormat;
 pub use record_json::{json_bytes, record_json};
 pub use reset::{PlannedReset, ResetError, ResetTo, apply_reset, plan_reset};

@@ -5,7 +5,9 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
-use highwater_browse::{NamedPartition, OffsetRange, Order, RecordFormat, ScanLimits, StartPosition, scan};
+use highwater_browse::{
+    NamedPartition, OffsetRange, Order, RecordFilter, RecordFormat, ScanLimits, StartPosition, scan,
+};
 use highwater_client::{Client, Consumer, ConsumerConfig, IsolationLevel, Offset, PartitionId, StartAt, TimestampMs};
 use highwater_env::Env;
 
@@ -25,6 +27,8 @@ Examples:
   highwater consume orders --tail 10            # the newest ten, then what comes
   highwater consume orders payments --from -1h --until-end
   highwater consume orders --from 2026-01-31T12:00:00Z --until-end
+  highwater consume orders --key customer-7 --until-end
+  highwater consume orders --search 'timeout order.total=12' --tail 5 --until-end
   highwater consume orders --format %p@%o:%k=%v
   highwater consume orders --group billing      # share the partitions with the group's other members
   highwater consume orders --committed          # nothing of open or aborted transactions
@@ -44,6 +48,14 @@ pub struct Consume {
     /// Only this partition of each topic; can be given several times. All if not given.
     #[arg(long, short = 'p')]
     partition: Vec<u32>,
+    /// Only records with exactly this key.
+    #[arg(long, conflicts_with = "group", allow_hyphen_values = true)]
+    key: Option<String>,
+    /// Only records that have all of these words in their value, key or headers, in upper or lower case. A text in double
+    /// quotes is one word. `order.total=12` is a field of a JSON value, or a header. --tail and --max count the records
+    /// that are found.
+    #[arg(long, conflicts_with = "group", allow_hyphen_values = true, value_name = "WORDS")]
+    search: Option<String>,
     /// Read as a member of this group, which divides the partitions among its members and continues at its committed
     /// offsets. On Ctrl-C, or after --max records, the offsets of the printed records are committed. --from says where
     /// to begin in partitions without a committed offset.
@@ -100,12 +112,14 @@ impl Consume {
         let mut out = std::io::BufWriter::with_capacity(256 << 10, std::io::stdout());
         let mut left = self.max.unwrap_or(u64::MAX);
         let from = self.start_position().start_at(now());
+        let filter = RecordFilter::new(self.key.as_deref().unwrap_or(""), self.search.as_deref().unwrap_or(""));
         let mut ends = BTreeMap::new();
         if let Some(count) = self.tail {
             let ranges = self.offset_ranges(&client).await?;
             let records_max = usize::try_from(count.min(left)).unwrap_or(usize::MAX);
             let limits = ScanLimits { records_max, bytes_max: u64::MAX, time_max: None };
-            let newest = scan(&mut consumer, ranges.clone(), Order::NewestFirst, limits, |_| true).await?;
+            let newest =
+                scan(&mut consumer, ranges.clone(), Order::NewestFirst, limits, |it| filter.matches(it)).await?;
             for record in newest.records.iter().rev() {
                 self.format.write(&mut out, record)?;
                 left -= 1;
@@ -139,7 +153,7 @@ impl Consume {
             for record in consumer.poll(Duration::from_millis(200)).await? {
                 let end = || ends.get(&(record.topic.to_string(), record.partition));
                 let past_end = self.until_end && end().is_none_or(|end| record.offset >= *end);
-                if past_end || left == 0 {
+                if past_end || left == 0 || !filter.matches(&record) {
                     continue;
                 }
                 left -= 1;

@@ -42,16 +42,13 @@ pub async fn list(Extension(context): Extension<PageContext>, Path(topic): Path<
         is_newest_first,
         follows,
         command: consume_command(&topic, &context.params, &request),
-        is_command_exact: request.filter.is_empty(),
         now: context.now(),
     };
     let page = HtmlPage::new(Some(Tab::Topics), format!("Records of {topic}"), view.render());
     Ok(if follows { page.live() } else { page })
 }
 
-/// Returns the command that prints the records of the page. With a search it prints the records of all pages, because
-/// `grep` does the search. It can find more than the page, because it searches whole lines: a field is found by its
-/// name only, and a word also in the record's offset or time.
+/// Returns the command that prints the records of the page.
 fn consume_command(topic: &str, params: &Params, request: &RecordRequest) -> String {
     let mut command = format!("highwater consume {topic}");
     if let Some(partition) = request.partition {
@@ -59,17 +56,13 @@ fn consume_command(topic: &str, params: &Params, request: &RecordRequest) -> Str
     }
     if request.order() == Order::OldestFirst {
         command.push_str(&format!(" --from {}", quote(params.get("from"))));
-    } else if request.filter.is_empty() {
+    } else {
         command.push_str(&format!(" --tail {}", PAGE_LIMITS.records_max));
     }
+    for name in ["key", "search"].into_iter().filter(|name| !params.get(name).is_empty()) {
+        command.push_str(&format!(" --{name} {}", quote(params.get(name))));
+    }
     command.push_str(" --until-end --format json");
-    let key = params.get("key");
-    if !key.is_empty() {
-        command.push_str(&format!(" | grep -F {}", quote(&format!("\"key\":{}", serde_json::Value::from(key)))));
-    }
-    for text in request.filter.line_texts() {
-        command.push_str(&format!(" | grep -iF {}", quote(text)));
-    }
     command
 }
 
@@ -145,7 +138,7 @@ mod tests {
         );
         assert_eq!(
             command("search=%24(rm)+%27+order.total=12&key=a%22"),
-            r#"highwater consume orders --until-end --format json | grep -F '"key":"a\""' | grep -iF '$(rm)' | grep -iF ''\''' | grep -iF total"#
+            r#"highwater consume orders --tail 50 --key 'a"' --search '$(rm) '\'' order.total=12' --until-end --format json"#
         );
     }
 }

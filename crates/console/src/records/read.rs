@@ -8,12 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_browse::{NamedPartition, OffsetRange, Order, ScanLimits, ScanResult, StartPosition, scan};
+use highwater_browse::{NamedPartition, OffsetRange, Order, RecordFilter, ScanLimits, ScanResult, StartPosition, scan};
 use highwater_client::{Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, StartAt};
 use highwater_security::Operation;
 use highwater_types::{Offset, PartitionId};
 
-use super::filter::{RecordFilter, WORDS_MAX};
 use crate::context::PageContext;
 use crate::params::{Params, parse_offsets};
 use crate::problem::Problem;
@@ -24,6 +23,8 @@ pub const PAGE_LIMITS: ScanLimits =
 /// The bounds of a download.
 pub const DOWNLOAD_LIMITS: ScanLimits =
     ScanLimits { records_max: 10_000, bytes_max: 64 << 20, time_max: Some(Duration::from_secs(10)) };
+/// The largest number of words in a search. Each word is searched for in up to 64 MiB of records.
+const WORDS_MAX: usize = 16;
 /// The length limit of the positions in the address of the next page. Some browsers and proxies refuse long addresses.
 const PLACE_LENGTH_MAX: usize = 6_000;
 
@@ -66,7 +67,7 @@ impl RecordRequest {
             }
         };
         let filter = RecordFilter::new(params.get("key"), params.get("search"));
-        if filter.is_too_long() {
+        if filter.word_count() > WORDS_MAX {
             return Err(Problem::bad_entry(format!("A search can have at most {WORDS_MAX} words.")));
         }
         Ok(Self {

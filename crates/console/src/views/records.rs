@@ -27,8 +27,6 @@ pub struct RecordsView<'a> {
     pub follows: bool,
     /// The command that prints these records.
     pub command: String,
-    /// The command prints no other records.
-    pub is_command_exact: bool,
     pub now: TimestampMs,
 }
 
@@ -158,7 +156,7 @@ impl RecordsView<'_> {
                 (self.links(&path))
             }
             section {
-                h2 { @if self.is_command_exact { "The same in a terminal" } @else { "About the same in a terminal" } }
+                h2 { "The same in a terminal" }
                 (command(&self.command))
             }
         }
@@ -295,7 +293,6 @@ mod tests {
             is_newest_first: true,
             follows: false,
             command: "highwater consume orders".to_owned(),
-            is_command_exact: true,
             now: NOW,
         };
         view.render().into_string()

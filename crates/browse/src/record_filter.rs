@@ -8,9 +8,7 @@ use std::cell::OnceCell;
 use highwater_client::{ConsumerRecord, Header};
 use serde_json::Value;
 
-/// The largest number of words in a search. Each of them is searched for in up to 64 MiB of records.
-pub const WORDS_MAX: usize = 16;
-
+/// Chooses records by their key and by words. The default chooses all records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecordFilter {
     /// The key that a record must have. `None`: any key.
@@ -28,6 +26,7 @@ struct Term {
 }
 
 impl RecordFilter {
+    /// Makes a filter. An empty `key` stands for any key. `search` has the words, as in `error order.total=12`.
     pub fn new(key: &str, search: &str) -> Self {
         Self {
             key: Some(key.to_owned()).filter(|key| !key.is_empty()),
@@ -35,23 +34,12 @@ impl RecordFilter {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.key.is_none() && self.terms.is_empty()
+    /// Returns the number of words. Each word is searched for in each record.
+    pub fn word_count(&self) -> usize {
+        self.terms.len()
     }
 
-    /// Returns whether the search has more than [`WORDS_MAX`] words.
-    pub fn is_too_long(&self) -> bool {
-        self.terms.len() > WORDS_MAX
-    }
-
-    /// Returns for each word a text that a line with such a record has: the word or, for a field, its name.
-    pub fn line_texts(&self) -> impl Iterator<Item = &str> {
-        self.terms.iter().map(|term| match &term.field {
-            Some((path, _)) => path.last().map_or("", String::as_str),
-            None => &term.text,
-        })
-    }
-
+    /// Returns whether the record has the key and all words.
     pub fn matches(&self, record: &ConsumerRecord) -> bool {
         let has_key = |key: &String| record.key.as_deref() == Some(key.as_bytes());
         if !self.key.as_ref().is_none_or(has_key) {
@@ -96,7 +84,7 @@ impl Term {
 /// A record while it is searched. Its texts are in lower case.
 ///
 /// The search takes a time that grows with the length of the texts, and not with that of the word, whoever has chosen
-/// them. A thread of the broker is busy for that time.
+/// them. In the console, a thread of the broker is busy for that time.
 struct SearchedRecord<'a> {
     headers: &'a [Header],
     bytes: &'a [u8],
@@ -168,8 +156,23 @@ fn is_equal(found: &Value, wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicName};
+
     use super::*;
-    use crate::examples::record;
+
+    fn record(key: Option<&[u8]>, value: Option<&[u8]>) -> ConsumerRecord {
+        ConsumerRecord {
+            key: key.map(Bytes::copy_from_slice),
+            value: value.map(Bytes::copy_from_slice),
+            headers: Vec::new(),
+            topic: TopicName::new("orders").unwrap(),
+            partition: PartitionId::new(0),
+            offset: Offset::ZERO,
+            leader_epoch: LeaderEpoch::FIRST,
+            timestamp: TimestampMs::new(0),
+        }
+    }
 
     fn matches(key: &str, search: &str) -> bool {
         let value = r#"{"order":{"id":7,"total":12.50,"paid":true},"lines":[{"article":"A-1"}]}"#;
