@@ -59,6 +59,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "security",
             "record",
             "metadata",
+            "findings",
             "storage",
             "protocol",
             "env",

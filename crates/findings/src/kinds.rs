@@ -112,6 +112,10 @@ finding_kinds! {
     ADDRESS_LOCAL = Risk, "address_local",
         "A broker tells clients an address that only its own machine can reach, and other brokers do not.",
         "Set `broker.advertised` to an address that clients can reach.";
+    ADDRESS_UNREACHABLE = Risk, "address_unreachable",
+        "A broker is in service, and the machine on which `highwater explain` runs can't connect to its address. Only \
+         that command finds this, because it depends on the client's network.",
+        "Correct `broker.advertised`, the name's entry in DNS, or the firewall.";
     GROUP_FALLS_BEHIND = Risk, "group_falls_behind",
         "A consumer group reads more slowly than producers write. It will not catch up.",
         "Start more members, or make them faster.";

@@ -30,6 +30,7 @@ pub use report::{
     BrokerReport, ClientTrouble, ClusterReport, ControllerReport, DataDirReport, GroupPartition, GroupReport,
     GroupState, LaggingReplica, OpenTransaction, TopicActivity, TrafficSample, TroubleKind,
 };
+pub use rules::unreachable_address;
 pub use summary::{about, summary};
 
 /// Returns all problems of the cluster, the worst first.

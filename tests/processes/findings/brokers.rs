@@ -41,11 +41,14 @@ async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
     assert_eq!(highwater(at, "cluster health", "").status.code(), Some(1));
     assert!(follow(at, &found, 0).contains("Broker 3 is down"));
 
-    write(&scene.client, "bulk", 512, 16 << 10).await;
+    // Copying these records takes 24 s. The test deletes them once the leader has measured the progress.
+    write(&scene.client, "bulk", 3 << 10, 16 << 10).await;
     scene.start(THIRD);
     assert_says(&until_found(at, "replicas_behind").await, &["broker 3", "one copy less"]);
-    until_healthy(at);
+    let says_how_long = |finding: &Value| finding.to_string().contains("which takes about");
+    until(at, "the time that the replica still needs", |all| all.iter().any(says_how_long)).await;
     admin.delete_topic("bulk").await.unwrap_or_else(|error| panic!("{error}"));
+    until_healthy(at);
 }
 
 /// Two brokers of three are away, and so writes are refused. That is one finding.

@@ -75,6 +75,21 @@ async fn wrong_settings_a_quota_and_a_full_disk_are_explained_with_what_helps() 
     until_healthy(&at);
     let read = member.poll(SOON).await.unwrap_or_else(|error| panic!("{error}"));
     assert!(!read.is_empty(), "the group does not start");
+    drop(member);
+
+    a_host_name_is_unknown(&mut scene, &at).await;
+}
+
+/// The other nodes reach broker 3, and clients do not.
+async fn a_host_name_is_unknown(scene: &mut Scene, at: &str) {
+    let addresses = "[broker]\nadvertised = \"hw-3.invalid:9092\"\ninternal_advertised = \"127.0.0.1:0\"";
+    configure(&scene.cluster, BROKERS[2], &[("[broker]", addresses)]);
+    scene.cluster.stop(BROKERS[2], SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    scene.start(BROKERS[2]);
+    let unknown = ["Broker 3 tells clients the address hw-3.invalid:9092, which this machine can't reach"];
+    assert_says(&until_found(at, "address_unreachable").await, &unknown);
+    assert!(succeeds(at, &format!("explain {TOPIC}"), "").contains(unknown[0]));
+    assert!(!succeeds(at, "explain broker 1", "").contains(unknown[0]));
 }
 
 /// Returns whether the next broker may restart.

@@ -13,6 +13,8 @@ use crate::completion;
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_duration, mark_wrong};
 
+mod addresses;
+
 /// Explain what is wrong with the cluster, a topic, a group or a broker, why, and what to do.
 ///
 /// Exit code 0 says that there is an answer, also if something is wrong. `highwater cluster health` tells that by its
@@ -194,14 +196,16 @@ impl Explain {
     }
 
     async fn explain(&self, subject: Subject) -> Outcome {
-        let admin = self.connect.connect().await?.admin();
-        let explained = ExplanationOut::fetch(&admin, subject).await.map_err(|failure| match self.subject.as_slice() {
+        let client = self.connect.connect().await?;
+        let explained = client.admin().explain(subject.clone()).await.map_err(Failure::from);
+        let mut explained = explained.map_err(|failure| match self.subject.as_slice() {
             [word] if ["group", "broker"].contains(&word.as_str()) => {
                 failure.with_note(&format!("to explain a {word}, also say which one: `highwater explain {word} ...`"))
             }
             _ => failure,
-        });
-        let mut explained = explained?;
+        })?;
+        addresses::add_unreachable(&mut explained, &client, &subject).await;
+        let mut explained = ExplanationOut::from(explained);
         explained.remove_command(&format!("highwater explain {}", self.subject.join(" ")));
         self.output.print(&explained, |explained| explained.to_text(now().get()))
     }

@@ -11,7 +11,7 @@ use highwater_types::{BrokerId, HostPort};
 use super::describe_first;
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{ADDRESS_LOCAL, ADDRESS_SHARED};
+use crate::kinds::{ADDRESS_LOCAL, ADDRESS_SHARED, ADDRESS_UNREACHABLE};
 use crate::report::ClusterReport;
 use crate::words::{brokers, sentence};
 
@@ -86,6 +86,24 @@ fn describe_local(wrong: &WrongAddress<'_>) -> Finding {
         ),
         commands: vec![commands::DESCRIBE_CLUSTER.to_owned()],
         ..ADDRESS_LOCAL.finding()
+    }
+}
+
+/// Returns the finding of a client that can't connect to a broker in service. `error` is the text of the failure.
+pub fn unreachable_address(broker: BrokerId, address: &HostPort, error: &str) -> Finding {
+    Finding {
+        subjects: vec![Subject::Broker(broker)],
+        what: format!("Broker {broker} tells clients the address {address}, which this machine can't reach."),
+        why: format!(
+            "The broker is in service, and connecting to it has failed: {error}. Clients in this network can't use the \
+             partitions that it leads."
+        ),
+        advice:
+            "If the address is wrong, correct `broker.advertised` or `kafka.advertised_listeners`, and restart the \
+                 broker. Otherwise check DNS and firewalls."
+                .to_owned(),
+        commands: vec![commands::DESCRIBE_CLUSTER.to_owned()],
+        ..ADDRESS_UNREACHABLE.finding()
     }
 }
 

@@ -12,6 +12,7 @@ mod replicas;
 mod space;
 mod transactions;
 
+pub use addresses::unreachable_address;
 pub(crate) use brokers::fence_causes;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,56 @@
+//! Checks that this machine can connect to the addresses that brokers tell their clients. No broker can find that out,
+//! because names and routes may be different in the client's network.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use highwater_client::{BrokerId, BrokerMetadata, Client, ClusterMetadata, Explanation, Finding, Severity, Subject};
+use highwater_env::{Net as _, TcpNet};
+
+/// The time within which a name must be resolved, and a connection accepted.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Adds a finding for each broker in service that matters to `subject`, and that this machine can't connect to.
+pub async fn add_unreachable(explanation: &mut Explanation, client: &Client, subject: &Subject) {
+    let metadata = client.metadata();
+    let brokers = metadata.brokers().filter(|broker| !broker.fenced && matters(broker.id, subject, &metadata));
+    let failures = join_all(brokers.map(|broker| async move { Some((broker, connect(broker).await.err()?)) })).await;
+    // A broker that has died in the meantime has no wrong address.
+    let metadata = client.metadata();
+    let is_in_service = |id| metadata.broker(id).is_some_and(|broker| !broker.fenced);
+    for (broker, error) in failures.into_iter().flatten().filter(|(broker, _)| is_in_service(broker.id)) {
+        insert(explanation, highwater_findings::unreachable_address(broker.id, &broker.address, &error));
+    }
+}
+
+/// Returns whether the clients of `subject` may need the broker.
+fn matters(broker: BrokerId, subject: &Subject, metadata: &ClusterMetadata) -> bool {
+    match subject {
+        Subject::Broker(id) => *id == broker,
+        Subject::Topic(name) => {
+            metadata.topic(name).is_some_and(|topic| topic.partitions.iter().any(|it| it.replicas.contains(&broker)))
+        }
+        Subject::Cluster | Subject::Group(_) => true,
+    }
+}
+
+/// Opens a connection to the broker, and closes it. Returns the text of the failure.
+async fn connect(broker: &BrokerMetadata) -> Result<(), String> {
+    match tokio::time::timeout(CONNECT_TIMEOUT, TcpNet.connect(&broker.address.host, broker.address.port)).await {
+        Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("there was no answer within {} s", CONNECT_TIMEOUT.as_secs())),
+    }
+}
+
+/// Inserts a risk behind the outages and the other risks. If it becomes the first finding, it is the summary.
+fn insert(explanation: &mut Explanation, found: highwater_findings::Finding) {
+    let position = explanation.findings.iter().take_while(|finding| finding.severity != Severity::Notice).count();
+    if position == 0 {
+        explanation.summary.clone_from(&found.what);
+    }
+    let highwater_findings::Finding { code, subjects, what, since, why, advice, commands, .. } = found;
+    let subjects = subjects.iter().map(ToString::to_string).collect();
+    let finding =
+        Finding { code: code.to_owned(), severity: Severity::Risk, subjects, what, since, why, advice, commands };
+    explanation.findings.insert(position, finding);
+}
