@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Opens the console of a real cluster in a browser.
+# Checks who sees what in the console of a real server, and opens the console of a real cluster in a browser.
 # Usage: run.sh path/to/highwater [folder for screenshots]
 # Needs Chromium with its driver (Debian: chromium, chromium-driver), and Python with venv. pip installs Selenium into a
 # temporary folder.
@@ -14,4 +14,5 @@ venv=$(mktemp -d)
 trap 'rm -rf "$venv"' EXIT
 python3 -m venv "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement requirements.txt
+"$venv/bin/python" test_rights.py "$binary"
 "$venv/bin/python" test_console.py "$binary" ${screenshots:+"$screenshots"}

@@ -5,6 +5,7 @@ Usage: test_console.py path/to/highwater [folder for screenshots]
 """
 
 import json
+import shlex
 import sys
 import urllib.error
 import urllib.parse
@@ -115,6 +116,20 @@ def check_reset(browser, cluster):
     assert set(committed().values()) == {0}, committed()
 
 
+def check_settings(browser, cluster):
+    """The console of broker 1 shows the settings of broker 2."""
+    browser.open(cluster.url + "/brokers/2")
+    browser.wait_for("the settings of another broker", lambda text: "broker.data_dirs" in text and "broker-2" in text.split("broker.data_dirs")[1])
+
+
+def check_search_command(browser, cluster):
+    """The command below a search prints the records of the page."""
+    browser.open(cluster.url + "/topics/orders/records?search=order%3D7+customer-7")
+    command = next(line for line in browser.text().splitlines() if line.startswith("highwater consume"))
+    printed = cluster.run(*shlex.split(command.removesuffix("Copy"))[1:]).splitlines()
+    assert [json.loads(json.loads(line)["value"])["order"] for line in printed] == [7], printed
+
+
 def check_download(cluster):
     """The downloaded file is one that `highwater produce` takes."""
     with urllib.request.urlopen(cluster.url + "/topics/orders/records.jsonl") as response:
@@ -172,6 +187,8 @@ def main():
             check_all(browser, cluster, PAGES, "full", screenshots)
             check_without_scripts(browser, cluster)
             check_updates(browser, cluster)
+            check_settings(browser, cluster)
+            check_search_command(browser, cluster)
             check_download(cluster)
             check_reset(browser, cluster)
             check_refusals(cluster)

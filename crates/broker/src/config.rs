@@ -1,5 +1,6 @@
 //! The configuration of a broker.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
@@ -31,6 +32,9 @@ pub struct BrokerConfig {
     /// Number of partitions for which this process has file descriptors. Topics that need more are refused. `None`:
     /// not known.
     pub partitions_max: Option<u32>,
+    /// The settings of the whole process that differ from their defaults. The broker only reports them, for the
+    /// consoles of all brokers.
+    pub changed_settings: BTreeMap<String, String>,
 }
 
 /// A further address at which the broker listens.
@@ -77,6 +81,7 @@ impl Default for BrokerConfig {
             metrics_port: None,
             console_port: None,
             partitions_max: None,
+            changed_settings: BTreeMap::new(),
         }
     }
 }

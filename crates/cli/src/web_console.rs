@@ -16,7 +16,6 @@ use crate::failure::{Failure, Outcome};
 /// A console whose port is bound, and that does not accept connections yet.
 pub struct BoundConsole {
     listener: Box<dyn Listener>,
-    config: Arc<Config>,
     url: String,
 }
 
@@ -42,7 +41,7 @@ impl BoundConsole {
         let listener =
             bound.map_err(|error| Failure::failed(format!("node.console_listen: can't listen on {at}: {error}")))?;
         let url = config.console_url(&HostPort::new(at.host, listener.port()));
-        Ok(Some(Self { listener, config: Arc::new(config.clone()), url }))
+        Ok(Some(Self { listener, url }))
     }
 
     pub fn port(&self) -> u16 {
@@ -51,7 +50,7 @@ impl BoundConsole {
 
     pub fn serve(self) -> RunningConsole {
         let broker = watch::Sender::new(None);
-        tokio::spawn(highwater_console::serve(self.listener, broker.subscribe(), self.config));
+        tokio::spawn(highwater_console::serve(self.listener, broker.subscribe()));
         RunningConsole { url: self.url, broker }
     }
 }

@@ -11,7 +11,6 @@ use highwater_broker::{BrokerApi, DEFAULT_LISTENER};
 use highwater_client::Client;
 use highwater_env::Peer;
 use highwater_security::{CLUSTER_NAME, Operation, Principal, ResourceType};
-use highwater_settings::Config;
 use highwater_types::{ErrorCode, TimestampMs};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
@@ -84,7 +83,6 @@ impl ConsoleBroker {
 #[derive(Clone)]
 pub struct PageContext {
     pub broker: Arc<ConsoleBroker>,
-    pub settings: Arc<Config>,
     pub params: Params,
     pub caller: Caller,
     /// The time at which the viewer's token ends. `None`: the viewer has none.
@@ -115,12 +113,7 @@ impl ViewerRights for PageContext {
 
 impl PageContext {
     /// Finds out who sends a request. Fails if the viewer has to log in first.
-    pub async fn new(
-        broker: Arc<ConsoleBroker>,
-        settings: Arc<Config>,
-        peer: &Peer,
-        request: &Parts,
-    ) -> Result<Self, Problem> {
+    pub async fn new(broker: Arc<ConsoleBroker>, peer: &Peer, request: &Parts) -> Result<Self, Problem> {
         let authentication = &broker.api.authentication;
         // The console is protected in the same way as `broker.listen`.
         let may_log_in = authentication.may_send_password(DEFAULT_LISTENER, peer);
@@ -141,7 +134,7 @@ impl PageContext {
             is_forwarding_broker: false,
         };
         let params = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
-        let context = Self { broker, settings, params, caller, token_ends_at };
+        let context = Self { broker, params, caller, token_ends_at };
         if !context.has_logged_in() && (request.uri.path() == "/login" || context.sees_nothing()) {
             return Err(match may_log_in {
                 true => Problem::login_needed(LOG_IN),

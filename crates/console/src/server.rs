@@ -17,7 +17,6 @@ use axum::http::request::Parts;
 use axum::http::{Method, Uri};
 use axum::response::{IntoResponse, Response};
 use highwater_env::{BoxedIo, Listener, Peer, serve_newest};
-use highwater_settings::Config;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -71,22 +70,16 @@ pub struct Console {
     router: Router,
     /// `None` while there is no broker.
     brokers: watch::Receiver<Option<Arc<ConsoleBroker>>>,
-    settings: Arc<Config>,
     requests: Semaphore,
     updates: Arc<Semaphore>,
 }
 
 /// Serves the console until this future is dropped. Each request uses the newest value of `brokers`, which changes when
-/// the broker of this process is replaced. `settings` are those that the process was started with.
-pub async fn serve(
-    listener: Box<dyn Listener>,
-    brokers: watch::Receiver<Option<Arc<ConsoleBroker>>>,
-    settings: Arc<Config>,
-) {
+/// the broker of this process is replaced.
+pub async fn serve(listener: Box<dyn Listener>, brokers: watch::Receiver<Option<Arc<ConsoleBroker>>>) {
     let console = Arc::new(Console {
         router: pages::router().layer(DefaultBodyLimit::max(FORM_BYTES_MAX)),
         brokers,
-        settings,
         requests: Semaphore::new(REQUESTS_MAX),
         updates: Arc::new(Semaphore::new(UPDATES_MAX)),
     });
@@ -139,7 +132,7 @@ impl Console {
         };
         cross_site::check_origin(&request.method, &request.headers, host)?;
         let broker = self.brokers.borrow().clone().ok_or_else(Problem::no_broker)?;
-        let context = PageContext::new(broker, Arc::clone(&self.settings), peer, request).await?;
+        let context = PageContext::new(broker, peer, request).await?;
         if !context.has_logged_in() && peer.address.is_none_or(|address| address.is_loopback()) {
             cross_site::check_host(host)?;
         }
@@ -208,7 +201,7 @@ mod tests {
     async fn ask(request: &str) -> String {
         let (connections, accepted) = mpsc::unbounded_channel();
         let (_brokers, broker) = watch::channel(None);
-        let served = tokio::spawn(serve(Box::new(QueuedListener(accepted)), broker, Arc::default()));
+        let served = tokio::spawn(serve(Box::new(QueuedListener(accepted)), broker));
         let (mut client, server) = tokio::io::duplex(64 << 10);
         connections.send(BoxedIo::new(server)).unwrap();
         client.write_all(request.as_bytes()).await.unwrap();

@@ -64,6 +64,8 @@ pub struct BrokerReport {
     pub connections: u64,
     /// Internal topics that clients need now, and that this broker can't create, with the reason.
     pub uncreated_topics: Vec<(TopicName, String)>,
+    /// The settings of the broker's process that differ from their defaults: the values by the names.
+    pub changed_settings: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]

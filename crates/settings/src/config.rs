@@ -1,8 +1,10 @@
 //! Values that follow from several settings together.
 
+use std::collections::BTreeMap;
+
 use highwater_types::HostPort;
 
-use crate::{BrokerSettings, Config, ConsoleAddress, ControllerSettings, SecurityProtocol};
+use crate::{BrokerSettings, Config, ConsoleAddress, ControllerSettings, SETTINGS, SecurityProtocol};
 
 /// The number of replicas of a topic, in a cluster of several processes, if no setting says otherwise.
 pub const DEFAULT_REPLICATION_FACTOR: u32 = 3;
@@ -49,6 +51,13 @@ impl BrokerSettings {
 }
 
 impl Config {
+    /// Returns the settings that differ from their defaults: the values as text, by the names of the settings.
+    pub fn changed_settings(&self) -> BTreeMap<String, String> {
+        let default = Self::default();
+        let changed = SETTINGS.iter().filter(|setting| setting.get(self) != setting.get(&default));
+        changed.map(|setting| (setting.name.clone(), setting.get(self).to_string())).collect()
+    }
+
     /// Returns whether this process is a whole cluster: one controller and one broker, without others.
     pub fn is_alone(&self) -> bool {
         let controller = &self.controller;

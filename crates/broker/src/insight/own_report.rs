@@ -111,6 +111,7 @@ pub(super) async fn report(core: &Core) -> BrokerReport {
         produce_p99: core.partitions.metrics().produce_took.counts().p99_since(samples.produce_took.oldest().1),
         connections: core.connections.count_clients(),
         uncreated_topics: uncreated_topics(core),
+        changed_settings: core.config.changed_settings.clone(),
     }
 }
 

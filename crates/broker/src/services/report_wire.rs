@@ -67,6 +67,7 @@ pub(super) fn broker_report(report: BrokerReport) -> ReportBrokerResponse {
         produce_p99_us: report.produce_p99.map(micros),
         connections: report.connections,
         uncreated_topics: report.uncreated_topics.into_iter().map(|(topic, why)| (topic.into(), why)).collect(),
+        changed_settings: report.changed_settings.into_iter().collect(),
     }
 }
 
@@ -117,6 +118,7 @@ pub(super) fn broker_report_from_wire(wire: ReportBrokerResponse) -> BrokerRepor
         produce_p99: wire.produce_p99_us.map(Duration::from_micros),
         connections: wire.connections,
         uncreated_topics: wire.uncreated_topics.into_iter().filter_map(uncreated_topic).collect(),
+        changed_settings: wire.changed_settings.into_iter().collect(),
     }
 }
 

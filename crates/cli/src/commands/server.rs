@@ -384,6 +384,7 @@ fn broker_config(config: &Config, shares: DescriptorShares, console_port: Option
         metrics_port: config.node.metrics_listen.as_ref().map(|at| at.port).filter(|port| *port != 0),
         console_port,
         partitions_max: shares.partitions_max,
+        changed_settings: config.changed_settings(),
     }
 }
 

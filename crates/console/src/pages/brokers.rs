@@ -1,6 +1,7 @@
 //! The list of brokers, and the page of one broker.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Extension;
@@ -42,23 +43,19 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(id): Path<u32
         disks: report.map(|report| report.data_dirs.as_slice()).unwrap_or_default(),
         largest_topics: report.map(|report| largest_topics(report, image)).unwrap_or_default(),
         slow_followers: report.map(|report| slow_followers(report, image)).unwrap_or_default(),
-        settings: settings_of(&context, id),
+        settings: settings_of(&context, report),
     };
     Ok(HtmlPage::new(Some(Tab::Brokers), format!("Broker {id}"), view.render()).live())
 }
 
-/// Returns the settings of the broker, or why the page does not have them. A broker knows only its own.
-fn settings_of(context: &PageContext, id: BrokerId) -> Result<Vec<SettingRow>, String> {
-    let here = context.api().link.broker();
-    if here != id {
-        return Err(format!("This is the console of broker {here}. The console of broker {id} shows them."));
-    }
+/// Returns the settings of a broker, or why the page does not have them.
+fn settings_of(context: &PageContext, report: Option<&BrokerReport>) -> Result<Vec<SettingRow>, String> {
     let may_see =
         context.access().allows(&context.caller, Operation::DescribeConfigs, ResourceType::Cluster, CLUSTER_NAME);
     if !may_see {
         return Err("You may not see them. They need the right to `DescribeConfigs` of the cluster.".to_owned());
     }
-    Ok(setting_rows(&context.settings))
+    report.map(|report| setting_rows(&report.changed_settings)).ok_or_else(|| "The broker does not answer.".to_owned())
 }
 
 fn largest_topics<'a>(report: &BrokerReport, image: &'a ClusterImage) -> Vec<(&'a str, u64)> {
@@ -86,13 +83,14 @@ fn slow_followers<'a>(report: &BrokerReport, image: &'a ClusterImage) -> Vec<Slo
     named.take(ROWS).collect()
 }
 
-/// Returns all settings. They contain no secrets: keys and passwords are in files, and the settings have only the
+/// Returns all settings, of which `changed` differ from their defaults. They contain no secrets: keys and passwords are in files, and the settings have only the
 /// paths.
-fn setting_rows(settings: &Config) -> Vec<SettingRow> {
+fn setting_rows(changed: &BTreeMap<String, String>) -> Vec<SettingRow> {
     let default = Config::default();
     let row = |setting: &highwater_settings::Setting| {
-        let value = setting.get(settings);
-        SettingRow { name: setting.name.clone(), value: value.to_string(), is_default: value == setting.get(&default) }
+        let changed = changed.get(&setting.name);
+        let value = changed.cloned().unwrap_or_else(|| setting.get(&default).to_string());
+        SettingRow { name: setting.name.clone(), value, is_default: changed.is_none() }
     };
     SETTINGS.iter().map(row).collect()
 }
@@ -104,7 +102,7 @@ mod tests {
     /// If this fails, the page of a broker has to leave the new setting out.
     #[test]
     fn no_setting_that_is_shown_is_a_secret() {
-        for setting in setting_rows(&Config::default()) {
+        for setting in setting_rows(&BTreeMap::new()) {
             let words = ["password", "secret", "token", "credential"];
             assert!(!words.iter().any(|word| setting.name.contains(word)), "{}", setting.name);
         }

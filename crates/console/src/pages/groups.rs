@@ -31,9 +31,8 @@ pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
 
 pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
     let id = context.params.exact("id");
-    if !context.sees_group(id) {
-        context.access().check_group(&context.caller, Operation::Describe, id)?;
-    }
+    // The right to describe the cluster lists all groups, as in Kafka. It does not show their members and offsets.
+    context.access().check_group(&context.caller, Operation::Describe, id)?;
     let overview = context.overview().await?;
     let (report, summary) = find_group(&overview, id)?;
     let may_read = |resource, name: &str| context.access().allows(&context.caller, Operation::Read, resource, name);
