@@ -1,6 +1,6 @@
 //! Replicas move to other brokers while clients go on.
 
-use highwater_client::{BrokerId, NewTopic, ReplicaMove};
+use highwater_client::{BrokerId, MoveReason, NewTopic, ReplicaMove};
 use highwater_testkit::LocalClusterConfig;
 use highwater_testkit::oracle::Expectations;
 use highwater_types::TopicPartition;
@@ -47,6 +47,7 @@ async fn move_to(scene: &Scene, to: [BrokerId; 2]) {
             partition: TopicPartition::new(topic.id, it.id),
             from: it.replicas.clone(),
             to: to.to_vec(),
+            reason: MoveReason::Requested,
         })
         .collect();
     let accepted = scene.client.admin().move_replicas(&moves).await.expect("the cluster takes moves");

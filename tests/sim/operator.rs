@@ -154,6 +154,7 @@ async fn move_replicas(client: &Client, draw: u64, to_all: bool) -> Result<(), A
                 partition: TopicPartition::new(topic.id, partition.id),
                 from: partition.replicas,
                 to,
+                reason: highwater_client::MoveReason::Requested,
             });
         }
     }

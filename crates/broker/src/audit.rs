@@ -304,8 +304,12 @@ mod tests {
         let partition = |id| TopicPartition::new(TopicId::from_u128(id), PartitionId::new(0));
         let replicas = vec![BrokerId::new(3), BrokerId::new(1)];
         let partitions = vec![(partition(1), Some(replicas)), (partition(2), None)];
-        let moved =
-            Command::ReassignPartitions { partitions, allow_replication_factor_change: true, refuse_drained: false };
+        let moved = Command::ReassignPartitions {
+            partitions,
+            allow_replication_factor_change: true,
+            refuse_drained: false,
+            reasons: Vec::new(),
+        };
         let text = format!("{} to 3,1; {} cancelled", partition(1), partition(2));
         assert_eq!(describe(&moved), Some(("move replicas", text, None)));
     }

@@ -64,8 +64,8 @@ pub use highwater_security::{
     Permission, Principal, PrincipalError, QuotaEntity, QuotaError, QuotaKey, ResourceType, ScramMechanism,
 };
 pub use highwater_types::{
-    BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, Offset, OffsetAt, Outcome, PartitionId,
-    TimestampMs, TopicId, TopicName, TopicPartition,
+    BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt, Outcome,
+    PartitionId, TimestampMs, TopicId, TopicName, TopicPartition,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

@@ -22,11 +22,11 @@ mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::{BrokerId, LeaderEpoch, MetadataVersion, TimestampMs, TopicPartition};
+use highwater_types::{BrokerId, LeaderEpoch, MetadataVersion, MoveReason, TimestampMs, TopicPartition};
 
 pub use text::BalanceObstacle;
 
-use crate::balance::{MoveReason, PlanLimits, PlannedMove, TrafficLimits, plan_balance_within};
+use crate::balance::{PlanLimits, PlannedMove, TrafficLimits, plan_balance_within};
 use crate::disks::ClusterDisks;
 use crate::image::{BrokerState, ClusterImage};
 use crate::partition_state::{PartitionState, has_same_brokers};

@@ -27,7 +27,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use highwater_types::{BrokerId, TopicPartition};
+use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
 use crate::disks::{ClusterDisks, DISK_USE_GOAL, DISK_USE_MAX};
 use crate::image::{BrokerState, ClusterImage};
@@ -40,24 +40,6 @@ pub(crate) use traffic::TrafficLimits;
 /// **Example**: broker 1 has a small disk. It has given replicas to others until 80 % were in use, so it has few left. If
 /// it got others for the sake of even numbers, it would have to give replicas away again as soon as these grow.
 const ROOM_MIN: u64 = 5;
-
-/// Why a plan gives a partition other replicas, or another order of them. If there are several reasons, the first of
-/// them counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MoveReason {
-    /// A broker is removed from the cluster.
-    Removal,
-    /// Two replicas are in the same rack, and another rack has none.
-    Racks,
-    /// The disks of a broker are too full.
-    DiskSpace,
-    /// Brokers have different numbers of replicas.
-    Load,
-    /// Brokers are the preferred leaders of different numbers of partitions.
-    Leaders,
-    /// The partitions that a broker leads have much more traffic than those of others.
-    Traffic,
-}
 
 /// A partition to which a plan gives other replicas, or another preferred leader.
 #[derive(Debug, Clone, PartialEq, Eq)]

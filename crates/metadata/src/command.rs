@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism};
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, HostPort, IncarnationId, LeaderEpoch, Offset, PartitionEpoch, ProducerId,
-    TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, HostPort, IncarnationId, LeaderEpoch, MoveReason, Offset, PartitionEpoch,
+    ProducerId, TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -218,6 +218,9 @@ pub enum Command {
         /// broker may have been drained since they were made.
         #[serde(default)]
         refuse_drained: bool,
+        /// The reasons of the moves that a plan has proposed. All others are [`MoveReason::Requested`].
+        #[serde(default)]
+        reasons: Vec<(TopicPartition, MoveReason)>,
     },
     /// Drains a broker for maintenance or removal, or ends that. A drained broker keeps its replicas and stays in sync.
     /// It gets no new replicas, and leads only partitions that no other broker can lead.

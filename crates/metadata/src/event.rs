@@ -7,7 +7,7 @@ mod newest;
 mod partition_diff;
 mod text;
 
-use highwater_types::{BrokerId, ControllerId, PartitionId, TimestampMs, TopicName};
+use highwater_types::{BrokerId, ControllerId, MoveReason, PartitionId, TimestampMs, TopicName};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use derive::derive_events;
@@ -74,6 +74,8 @@ pub enum EventKind {
     MoveBegan {
         from: Vec<BrokerId>,
         to: Vec<BrokerId>,
+        #[serde(default)]
+        reason: MoveReason,
         partitions: EventPartitions,
     },
     /// Replicas have moved, or the move was cancelled.

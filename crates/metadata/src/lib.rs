@@ -48,7 +48,7 @@ mod traffic;
 
 pub use access::{ACLS_MAX, Access};
 pub use auto_balance::{AutoBalancer, BalanceLimits, BalanceMove, BalanceObstacle};
-pub use balance::{MoveReason, PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
+pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use changes::Changes;
 pub use command::{

@@ -1,7 +1,7 @@
 //! The state of one partition: its replicas, their leader, and what is known of their logs.
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TimestampMs};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 /// The controllers' decision about one partition. The lists have no duplicates, and are in the order of `replicas`.
@@ -17,6 +17,9 @@ pub struct PartitionState {
     /// `adding` if a move brought it, and another move has replaced that one. Empty unless replicas are being moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removing: Vec<BrokerId>,
+    /// Why replicas are being moved. Unknown unless they are.
+    #[serde(default, skip_serializing_if = "MoveReason::is_unknown")]
+    pub move_reason: MoveReason,
     /// Replicas that have joined no ISR since a move has brought them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newcomers: Vec<Newcomer>,
@@ -89,6 +92,7 @@ impl PartitionState {
             replicas,
             adding: Vec::new(),
             removing: Vec::new(),
+            move_reason: MoveReason::Unknown,
             newcomers: Vec::new(),
             leader: isr.first().copied(),
             isr,
@@ -181,6 +185,9 @@ impl PartitionState {
         self.replicas = replicas;
         self.adding = adding;
         self.removing = removing;
+        if !self.is_moving() {
+            self.move_reason = MoveReason::Unknown;
+        }
     }
 
     /// Returns the number of replicas by which `min.insync.replicas` is bounded (T15). During a move this is the number

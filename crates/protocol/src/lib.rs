@@ -8,6 +8,7 @@ mod access;
 mod error;
 mod ids;
 mod inbound;
+mod move_reason;
 
 // The modules are nested as the proto packages are, because the generated code refers to itself by such paths.
 #[allow(clippy::all, clippy::unwrap_used, missing_docs)]

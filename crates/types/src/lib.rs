@@ -9,6 +9,7 @@ mod error;
 mod group;
 mod host_port;
 mod id;
+mod move_reason;
 pub mod mutation;
 mod name;
 mod node_name;
@@ -39,6 +40,7 @@ pub use group::{
 };
 pub use host_port::HostPort;
 pub use id::{BrokerId, ControllerId, IncarnationId, PartitionId, ProducerId, TopicId, TopicPartition};
+pub use move_reason::MoveReason;
 pub use name::{GROUPS_TOPIC, NameError, TRANSACTIONS_TOPIC, TopicName, is_internal_topic};
 pub use node_name::{NodeName, NodeNameError};
 pub use offset::{Offset, OffsetAt, TimestampMs};

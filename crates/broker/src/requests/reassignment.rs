@@ -8,7 +8,7 @@ use highwater_metadata::{
     ReassignmentPlan, TopicState, plan_balance, plan_removal,
 };
 use highwater_security::Operation;
-use highwater_types::{BrokerId, ErrorCode, RequestError, TopicName, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, MoveReason, RequestError, TopicName, TopicPartition};
 
 use super::{AdminRequests, BrokerLogDirs, Caller, LogDir, unexpected_answer};
 use crate::audit::partition_name;
@@ -38,6 +38,7 @@ pub struct MovingPartition {
     pub adding: Vec<BrokerId>,
     pub removing: Vec<BrokerId>,
     pub isr: Vec<BrokerId>,
+    pub reason: MoveReason,
 }
 
 impl MovingPartition {
@@ -49,16 +50,19 @@ impl MovingPartition {
             adding: state.adding.clone(),
             removing: state.removing.clone(),
             isr: state.isr.clone(),
+            reason: state.move_reason,
         }
     }
 }
 
 impl AdminRequests {
     /// Begins to move replicas to other brokers, or cancels moves. Each partition is accepted or refused by itself.
+    /// `reasons` are those of the moves that a plan has proposed.
     pub async fn reassign_partitions(
         &self,
         caller: &Caller,
         partitions: ReplicaTargets,
+        reasons: Vec<(TopicPartition, MoveReason)>,
         rules: ReassignmentRules,
     ) -> Result<ReassignmentResults, RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
@@ -66,7 +70,8 @@ impl AdminRequests {
             return Ok(Vec::new());
         }
         let ReassignmentRules { allow_replication_factor_change, refuse_drained } = rules;
-        let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, refuse_drained };
+        let command =
+            Command::ReassignPartitions { partitions, allow_replication_factor_change, refuse_drained, reasons };
         let partitions = match self.execute(caller, command).await? {
             CommandResponse::PartitionsReassigned { partitions } => partitions,
             other => return Err(unexpected_answer(&other)),

@@ -216,12 +216,13 @@ impl Admin for AdminService {
     ) -> Answer<ReassignPartitionsResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
+        let reasons = reassignment_wire::reasons(&request.partitions);
         let targets = reassignment_wire::targets(request.partitions).map_err(status_from_error)?;
         let rules = ReassignmentRules {
             allow_replication_factor_change: request.allow_replication_factor_change,
             refuse_drained: request.refuse_drained,
         };
-        let results = self.requests.reassign_partitions(&caller, targets, rules).await;
+        let results = self.requests.reassign_partitions(&caller, targets, reasons, rules).await;
         respond(results, reassignment_wire::results)
     }
 

@@ -215,5 +215,8 @@ fn partition_info(partition: u32, state: &PartitionState) -> PartitionInfo {
         replicas: numbers(&state.replicas),
         isr: numbers(&state.isr),
         elr: numbers(&state.elr),
+        adding: numbers(&state.adding),
+        removing: numbers(&state.removing),
+        move_reason: highwater_protocol::v1::MoveReason::from(state.move_reason).into(),
     }
 }

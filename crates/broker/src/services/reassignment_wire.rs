@@ -2,7 +2,7 @@
 
 use highwater_metadata::{ClusterImage, PlannedMove, ReassignmentPlan};
 use highwater_protocol::{PartitionKey as _, topic_id_bytes, v1};
-use highwater_types::{BrokerId, RequestError, TopicPartition};
+use highwater_types::{BrokerId, MoveReason, RequestError, TopicPartition};
 
 use super::admin_wire::replicas;
 use crate::requests::{MovingPartition, ReassignmentResults, ReplicaTargets};
@@ -13,6 +13,12 @@ pub(super) fn targets(partitions: Vec<v1::PartitionReassignment>) -> Result<Repl
         Ok((partition, it.target.map(replicas)))
     };
     partitions.into_iter().map(target).collect()
+}
+
+/// Returns the reasons that a request states for its moves.
+pub(super) fn reasons(partitions: &[v1::PartitionReassignment]) -> Vec<(TopicPartition, MoveReason)> {
+    let reason = |it: &v1::PartitionReassignment| Some((it.topic_partition().ok()?, MoveReason::from(it.reason())));
+    partitions.iter().filter_map(reason).filter(|(_, reason)| !reason.is_unknown()).collect()
 }
 
 pub(super) fn results(results: ReassignmentResults) -> v1::ReassignPartitionsResponse {
@@ -33,22 +39,25 @@ pub(super) fn reassignment(it: MovingPartition) -> v1::Reassignment {
         adding: numbers(&it.adding),
         removing: numbers(&it.removing),
         isr: numbers(&it.isr),
+        reason: v1::MoveReason::from(it.reason).into(),
     }
 }
 
 /// Encodes a plan. Leaves out topics that are not in `image`, because they were deleted in the meantime.
 pub(super) fn plan(plan: &ReassignmentPlan, image: &ClusterImage) -> v1::PlanReassignmentsResponse {
-    let planned = |tp: TopicPartition, from: &[BrokerId], to: &[BrokerId]| {
+    let planned = |tp: TopicPartition, from: &[BrokerId], to: &[BrokerId], reason: MoveReason| {
         Some(v1::PlannedReassignment {
             topic_id: topic_id_bytes(tp.topic),
             topic: image.topic(tp.topic)?.name.to_string(),
             partition: tp.partition.get(),
             replicas: numbers(from),
             target: numbers(to),
+            reason: v1::MoveReason::from(reason).into(),
         })
     };
-    let moved = |PlannedMove { partition, from, to, .. }: &PlannedMove| planned(*partition, from, to);
-    let impossible = |tp: &TopicPartition| planned(*tp, &image.partition(*tp)?.target_replicas(), &[]);
+    let moved = |PlannedMove { partition, from, to, reason }: &PlannedMove| planned(*partition, from, to, *reason);
+    let impossible =
+        |tp: &TopicPartition| planned(*tp, &image.partition(*tp)?.target_replicas(), &[], MoveReason::Removal);
     v1::PlanReassignmentsResponse {
         moves: plan.moves.iter().filter_map(moved).collect(),
         impossible: plan.impossible.iter().filter_map(impossible).collect(),

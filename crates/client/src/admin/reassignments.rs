@@ -1,7 +1,7 @@
 //! Moves of replicas to other brokers, and the removal of brokers.
 
 use highwater_protocol::{PartitionKey, topic_id_bytes, v1};
-use highwater_types::{BrokerId, TopicPartition};
+use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
 use crate::AdminError;
 use crate::admin::{Admin, admin_client};
@@ -17,6 +17,8 @@ pub struct ReplicaMove {
     pub from: Vec<BrokerId>,
     /// The brokers that should have the replicas, the preferred leader first.
     pub to: Vec<BrokerId>,
+    /// Why the replicas change: [`MoveReason::Requested`], unless a plan of the cluster has proposed the move.
+    pub reason: MoveReason,
 }
 
 /// Moves that the cluster proposes.
@@ -44,6 +46,8 @@ pub struct MovingPartition {
     pub removing: Vec<BrokerId>,
     /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
+    /// Why the replicas are being moved.
+    pub reason: MoveReason,
 }
 
 impl MovingPartition {
@@ -82,7 +86,7 @@ impl Admin {
         let what = "move replicas";
         let target = |it: &ReplicaMove| {
             let replicas = it.to.iter().map(|broker| broker.get()).collect();
-            reassignment(it.partition, Some(v1::ReplicaAssignment { replicas }))
+            reassignment(it.partition, Some(v1::ReplicaAssignment { replicas }), it.reason)
         };
         let partitions = moves.iter().map(target).collect();
         let request = v1::ReassignPartitionsRequest { refuse_drained, ..reassign_request(partitions) };
@@ -97,7 +101,7 @@ impl Admin {
     /// accepted.
     pub async fn cancel_moves(&self, moving: &[MovingPartition]) -> Result<Vec<Result<(), AdminError>>, AdminError> {
         let what = "cancel moves of replicas";
-        let request = reassign_request(moving.iter().map(|it| reassignment(it.partition, None)).collect());
+        let request = reassign_request(moving.iter().map(|it| reassignment(it.partition, None, it.reason)).collect());
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).reassign_partitions(request).await }
@@ -114,6 +118,7 @@ impl Admin {
         let moving = |it: v1::Reassignment| {
             Ok(MovingPartition {
                 partition: topic_partition(what, &it)?,
+                reason: it.reason().into(),
                 topic: it.topic,
                 replicas: brokers(it.replicas),
                 adding: brokers(it.adding),
@@ -148,6 +153,7 @@ impl Admin {
         let planned = |it: v1::PlannedReassignment| {
             Ok(ReplicaMove {
                 partition: topic_partition(what, &it)?,
+                reason: it.reason().into(),
                 topic: it.topic,
                 from: brokers(it.replicas),
                 to: brokers(it.target),
@@ -174,11 +180,16 @@ impl Admin {
     }
 }
 
-fn reassignment(partition: TopicPartition, target: Option<v1::ReplicaAssignment>) -> v1::PartitionReassignment {
+fn reassignment(
+    partition: TopicPartition,
+    target: Option<v1::ReplicaAssignment>,
+    reason: MoveReason,
+) -> v1::PartitionReassignment {
     v1::PartitionReassignment {
         topic_id: topic_id_bytes(partition.topic),
         partition: partition.partition.get(),
         target,
+        reason: v1::MoveReason::from(reason).into(),
     }
 }
 
@@ -218,6 +229,7 @@ mod tests {
             adding: ids(&[4]),
             removing: ids(&[1]),
             isr: ids(&[3]),
+            reason: MoveReason::Requested,
         };
         assert_eq!((moving.target(), moving.catching_up()), (ids(&[2, 4, 3]), ids(&[2, 4])));
     }

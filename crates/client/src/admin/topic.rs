@@ -67,11 +67,12 @@ impl NewTopic {
 
 /// Returns whether an existing topic could be the result of this request.
 pub(super) fn matches_request(topic: &TopicMetadata, request: &v1::CreateTopicRequest) -> bool {
-    let replicas = |partition: &PartitionMetadata| partition.replicas.iter().map(|id| id.get()).collect::<Vec<_>>();
+    let replicas =
+        |partition: &PartitionMetadata| partition.target_replicas().iter().map(|id| id.get()).collect::<Vec<_>>();
     let placed = if request.assignments.is_empty() {
         let factor = request.replication_factor as usize;
         (request.partitions == 0 || topic.partitions.len() == request.partitions as usize)
-            && (factor == 0 || topic.partitions.iter().all(|partition| partition.replicas.len() == factor))
+            && (factor == 0 || topic.partitions.iter().all(|partition| partition.target_replicas().len() == factor))
     } else {
         let asked = request.assignments.iter().map(|assignment| assignment.replicas.clone());
         topic.partitions.iter().map(replicas).eq(asked)

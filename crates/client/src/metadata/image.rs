@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use highwater_protocol::v1;
 use highwater_types::words::find_similar;
-use highwater_types::{BrokerId, HostPort, LeaderEpoch, MetadataVersion, PartitionId, TopicConfig, TopicId, TopicName};
+use highwater_types::{
+    BrokerId, HostPort, LeaderEpoch, MetadataVersion, MoveReason, PartitionId, TopicConfig, TopicId, TopicName,
+};
 
 /// The metadata of a cluster at one moment: its brokers, topics and partitions.
 #[derive(Debug, Clone, Default)]
@@ -62,6 +64,30 @@ pub struct PartitionMetadata {
     pub isr: Vec<BrokerId>,
     /// The eligible leader replicas (ELR): not in sync, but known to hold all committed records (KIP-966).
     pub elr: Vec<BrokerId>,
+    /// The members of `replicas` that the present move has brought. Empty unless replicas are being moved.
+    pub adding: Vec<BrokerId>,
+    /// The members of `replicas` that lose their replica at the end of the present move.
+    pub removing: Vec<BrokerId>,
+    /// Why replicas are being moved. [`MoveReason::Unknown`] unless they are.
+    pub move_reason: MoveReason,
+}
+
+impl PartitionMetadata {
+    /// Returns whether replicas are being moved to other brokers. Then `replicas` has both the old and the new ones.
+    pub fn is_moving(&self) -> bool {
+        !self.adding.is_empty() || !self.removing.is_empty()
+    }
+
+    /// Returns the replicas that the partition has once no move goes on, the preferred leader first.
+    pub fn target_replicas(&self) -> Vec<BrokerId> {
+        self.replicas.iter().copied().filter(|broker| !self.removing.contains(broker)).collect()
+    }
+
+    /// Returns whether fewer replicas are in sync than the partition should have. During a move, that is the number of
+    /// replicas from before it.
+    pub fn is_under_replicated(&self) -> bool {
+        self.isr.len() + self.adding.len() < self.replicas.len()
+    }
 }
 
 impl ClusterMetadata {
@@ -167,6 +193,11 @@ impl TopicMetadata {
         self.partitions.get(id.get() as usize)
     }
 
+    /// Returns the largest number of replicas that a partition has once no move goes on.
+    pub fn replication_factor(&self) -> usize {
+        self.partitions.iter().map(|it| it.target_replicas().len()).max().unwrap_or(0)
+    }
+
     /// Returns whether the topic is compacted (`cleanup.policy`): it keeps the newest record of each key. Each of its
     /// records needs a key.
     pub fn is_compacted(&self) -> bool {
@@ -213,6 +244,9 @@ pub(crate) fn topic_from_wire(
             replicas: brokers(&partition.replicas),
             isr: brokers(&partition.isr),
             elr: brokers(&partition.elr),
+            adding: brokers(&partition.adding),
+            removing: brokers(&partition.removing),
+            move_reason: partition.move_reason().into(),
         };
         if let Some(old) = known.and_then(|known| known.partition(new.id))
             && old.leader_epoch > new.leader_epoch

@@ -122,7 +122,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use highwater_env::SeededEntropy;
-    use highwater_types::{BrokerId, LeaderEpoch, TopicId, TopicName};
+    use highwater_types::{BrokerId, LeaderEpoch, MoveReason, TopicId, TopicName};
 
     use super::*;
     use crate::metadata::PartitionMetadata;
@@ -135,6 +135,9 @@ mod tests {
             replicas: vec![],
             isr: vec![],
             elr: vec![],
+            adding: vec![],
+            removing: vec![],
+            move_reason: MoveReason::Unknown,
         };
         let topic = Arc::new(TopicMetadata {
             id: TopicId::from_u128(1),

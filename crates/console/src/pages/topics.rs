@@ -53,6 +53,7 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
         let readers = next_offsets.get(&TopicPartition::new(topic.id, partition)).cloned().unwrap_or_default();
         Lane {
             partition: partition.get(),
+            move_reason: topic.partition(partition).filter(|it| it.is_moving()).map(|it| it.move_reason),
             offsets: state.map(|state| lane_offsets(&state, readers)).map_err(|error| error.message),
         }
     };

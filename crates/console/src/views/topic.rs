@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use highwater_findings::Finding;
-use highwater_types::BrokerId;
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
+use highwater_types::{BrokerId, MoveReason};
 use maud::{Markup, html};
 
 use super::parts::{self, crumbs, group_table, letter, more_findings};
@@ -35,6 +35,8 @@ pub struct TopicView<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lane {
     pub partition: u32,
+    /// Why replicas are being moved. `None`: they are not.
+    pub move_reason: Option<MoveReason>,
     /// `Err`: the reason for which the offsets are not known.
     pub offsets: Result<LaneOffsets, String>,
 }
@@ -142,7 +144,12 @@ impl TopicView<'_> {
                                     td.number.wide.quiet { (thousands(offsets.start)) }
                                     td.lane { (offsets.picture(longest)) }
                                     td.number { (thousands(offsets.end)) }
-                                    td.wide { (offsets.replica_state()) }
+                                    td.wide {
+                                        (offsets.replica_state())
+                                        @if let Some(reason) = lane.move_reason {
+                                            div.quiet { "moving" (reason.because()) }
+                                        }
+                                    }
                                 }
                                 Err(why) => { td.outage colspan="4" { (why) } }
                             }
@@ -291,12 +298,13 @@ mod tests {
     fn empty_partitions_and_those_without_a_leader_have_lanes() {
         let empty = LaneOffsets { start: 0, end: 0, replicas: vec![replica(1, None, true)], readers: Vec::new() };
         let lanes = vec![
-            Lane { partition: 0, offsets: Ok(empty) },
-            Lane { partition: 1, offsets: Err("partition 1 has <no> leader".to_owned()) },
+            Lane { partition: 0, move_reason: Some(MoveReason::Racks), offsets: Ok(empty) },
+            Lane { partition: 1, move_reason: None, offsets: Err("partition 1 has <no> leader".to_owned()) },
         ];
         let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
         let page = view(&overview, &Params::default(), lanes).render().into_string();
         assert!(!page.contains("NaN") && page.contains("partition 1 has &lt;no&gt; leader"), "{page}");
+        assert!(page.contains("moving, because two replicas shared a rack"), "{page}");
         assert!(page.contains("You may not see them.") && !page.contains("/records"), "{page}");
     }
 }

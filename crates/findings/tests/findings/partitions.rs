@@ -177,7 +177,10 @@ fn a_move_to_a_broker_that_is_down_makes_no_progress() {
     }
     assert_eq!(scene.texts(), Vec::<String>::new(), "a move that has just begun");
     let partitions = EventPartitions { count: 2, first: vec![(name("orders"), PartitionId::new(0))] };
-    scene.add_event(ago(600), EventKind::MoveBegan { from: vec![b(1)], to: vec![b(4)], partitions });
+    scene.add_event(
+        ago(600),
+        EventKind::MoveBegan { from: vec![b(1)], to: vec![b(4)], reason: MoveReason::Load, partitions },
+    );
     scene.fence(4, FenceCause::Stopped, ago(300));
     let texts = scene.texts();
     let expected = "move_stuck: `orders`: the move of 2 partitions to other brokers makes no progress (since \

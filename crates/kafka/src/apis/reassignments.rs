@@ -59,7 +59,7 @@ impl Handler for AlterPartitionReassignments {
         let caller = call.caller();
         // Kafka knows no drained brokers, so its clients can choose every broker.
         let rules = ReassignmentRules { allow_replication_factor_change: allows_change, refuse_drained: false };
-        let moved = admin.reassign_partitions(&caller, targets, rules);
+        let moved = admin.reassign_partitions(&caller, targets, Vec::new(), rules);
         let moved = Deadline::after_ms(request.timeout_ms).wait_for(moved).await;
         let (code, message) = code_and_message(&moved);
         let mut response = AlterPartitionReassignmentsResponse::default()
@@ -174,6 +174,7 @@ mod tests {
             adding: ids(&[3]),
             removing: ids(&[1]),
             isr: ids(&[2, 1]),
+            reason: highwater_types::MoveReason::Requested,
         }
     }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use highwater_types::BrokerId;
 use highwater_types::units::format_bytes;
+use highwater_types::{BrokerId, MoveReason};
 
-use crate::balance::{MoveReason, PlannedMove};
+use crate::balance::PlannedMove;
 use crate::disks::{BrokerDisks, ClusterDisks};
 use crate::image::ClusterImage;
 use crate::traffic::{BrokerTraffic, ClusterTraffic};
@@ -80,7 +80,8 @@ impl<'a> Reasons<'a> {
                 let (used, new_used) = (percent(old), percent(new));
                 format!("the disks of broker {old} were {used} % full, and those of broker {new} {new_used} %")
             }
-            MoveReason::Load | MoveReason::Removal => {
+            MoveReason::Removal | MoveReason::Requested | MoveReason::Unknown => reason.to_string(),
+            MoveReason::Load => {
                 format!("broker {old} had {replicas} replicas, and broker {new} had {new_replicas}")
             }
             MoveReason::Leaders => {

@@ -91,8 +91,9 @@ pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Deci
         Command::AlterPartitions { broker, broker_epoch, partitions } => {
             partitions::alter_partitions(image, *broker, *broker_epoch, partitions)
         }
-        Command::ReassignPartitions { partitions, allow_replication_factor_change, refuse_drained } => {
-            Ok(reassign::reassign_partitions(image, partitions, *allow_replication_factor_change, *refuse_drained))
+        Command::ReassignPartitions { partitions, allow_replication_factor_change, refuse_drained, reasons } => {
+            let allows_change = *allow_replication_factor_change;
+            Ok(reassign::reassign_partitions(image, partitions, reasons, allows_change, *refuse_drained))
         }
         Command::SetBrokerDrained { broker, drained } => brokers::set_broker_drained(image, *broker, *drained),
         Command::UnregisterBroker { broker } => brokers::unregister_broker(image, *broker),

@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerId, TopicPartition};
+use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
 use super::topics::REPLICATION_FACTOR_MAX;
 use super::{Brokers, Decision};
@@ -36,10 +36,12 @@ use crate::record::Record;
 pub(super) fn reassign_partitions(
     image: &ClusterImage,
     partitions: &[(TopicPartition, Option<Vec<BrokerId>>)],
+    reasons: &[(TopicPartition, MoveReason)],
     allow_replication_factor_change: bool,
     refuse_drained: bool,
 ) -> Decision {
     let brokers = Brokers::unchanged(image);
+    let reasons: BTreeMap<TopicPartition, MoveReason> = reasons.iter().copied().collect();
     let mut room = RoomForPartitions::new(image);
     let mut records = Vec::new();
     let mut results = Vec::with_capacity(partitions.len());
@@ -57,7 +59,8 @@ pub(super) fn reassign_partitions(
                     if let Some(broker) = find_new_drained(image, old, target).filter(|_| refuse_drained) {
                         return Err(CommandError::DrainedSince { partition, broker });
                     }
-                    let next = begin_move(image, old, target);
+                    let reason = reasons.get(&partition).copied().unwrap_or(MoveReason::Requested);
+                    let next = begin_move(image, old, target, reason);
                     room.take(&next.replicas, &old.replicas).map_err(refuse)?;
                     next
                 }
@@ -135,7 +138,7 @@ fn find_new_drained(image: &ClusterImage, old: &PartitionState, target: &[Broker
 /// If another move is replaced, the replicas from before it stay the ones that a cancel goes back to. A replica that
 /// the replaced move has brought leaves at once if it is not in sync. Otherwise it stays until the end of the new move,
 /// because it may have committed records that few others have.
-fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId]) -> PartitionState {
+fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], reason: MoveReason) -> PartitionState {
     let original = old.original_replicas();
     let stays = |b: &BrokerId| !target.contains(b) && !old.is_expendable(*b);
     let removing: Vec<BrokerId> = old.replicas.iter().copied().filter(stays).collect();
@@ -143,6 +146,10 @@ fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId]) -
     let adding = replicas.iter().copied().filter(|b| !original.contains(b)).collect();
     let mut next = old.clone();
     next.set_replicas(replicas, adding, removing);
+    // A move that is asked for again keeps its reason.
+    if next.is_moving() && !next.has_same_move(old) {
+        next.move_reason = reason;
+    }
     let leader_epoch = old.leader_epoch;
     let added = target.iter().filter(|b| !old.replicas.contains(b)).filter_map(|b| image.broker(*b));
     let newcomer = |state: &BrokerState| Newcomer { broker: state.id, broker_epoch: state.broker_epoch, leader_epoch };

@@ -71,7 +71,9 @@ impl EventKind {
                 (broker, cause) == (b, c)
             }
             (Self::JoinedIsr { broker, .. }, Self::JoinedIsr { broker: b, .. }) => broker == b,
-            (Self::MoveBegan { from, to, .. }, Self::MoveBegan { from: f, to: t, .. }) => (from, to) == (f, t),
+            (Self::MoveBegan { from, to, reason, .. }, Self::MoveBegan { from: f, to: t, reason: r, .. }) => {
+                (from, to, reason) == (f, t, r)
+            }
             (
                 Self::MoveEnded { from, to, is_cancelled, .. },
                 Self::MoveEnded { from: f, to: t, is_cancelled: c, .. },

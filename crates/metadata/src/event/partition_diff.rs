@@ -157,7 +157,7 @@ impl<'a> PartitionDiff<'a> {
         }
         if self.new.is_moving() {
             let (from, to) = compare(&self.new.original_replicas(), &new_target);
-            events.push(EventKind::MoveBegan { from, to, partitions: self.partitions() });
+            events.push(EventKind::MoveBegan { from, to, reason: self.new.move_reason, partitions: self.partitions() });
         } else if has_other_target && !has_same_brokers(&original, &new_target) {
             // The replicas that the partition should have were all in sync, so that the move has ended at once.
             events.push(ended(&new_target, false, Some(0)));

@@ -59,8 +59,9 @@ impl Event {
                 let length = away_ms.map(|ms| format!(", after {}", longest(ms, partitions))).unwrap_or_default();
                 format!("broker {broker} is in sync again for {}{length}", name_partitions(partitions))
             }
-            EventKind::MoveBegan { from, to, partitions } => {
-                format!("replicas of {} began to move{}", name_partitions(partitions), describe_route(from, to))
+            EventKind::MoveBegan { from, to, reason, partitions } => {
+                let route = describe_route(from, to);
+                format!("replicas of {} began to move{route}{}", name_partitions(partitions), reason.because())
             }
             EventKind::MoveEnded { from, to, is_cancelled, took_ms, partitions } => {
                 let what = name_partitions(partitions);

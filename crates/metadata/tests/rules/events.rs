@@ -56,10 +56,18 @@ fn leader_change(events: &[EventKind]) -> (Option<u32>, Option<u32>, LeaderCause
 }
 
 fn reassign(cluster: &mut Cluster, target: Option<&[u32]>) {
-    let partitions = vec![(cluster.topic_partition(), target.map(ids))];
-    cluster
-        .run(&Command::ReassignPartitions { partitions, allow_replication_factor_change: true, refuse_drained: false })
-        .unwrap();
+    reassign_for(cluster, cluster.topic_partition(), target, None);
+}
+
+/// `reason` is that of a plan, if one has proposed the move.
+fn reassign_for(cluster: &mut Cluster, partition: TopicPartition, target: Option<&[u32]>, reason: Option<MoveReason>) {
+    let command = Command::ReassignPartitions {
+        partitions: vec![(partition, target.map(ids))],
+        allow_replication_factor_change: true,
+        refuse_drained: false,
+        reasons: reason.map(|reason| (partition, reason)).into_iter().collect(),
+    };
+    cluster.run(&command).unwrap();
 }
 
 #[test]
@@ -175,7 +183,9 @@ fn a_move_has_a_beginning_and_an_end_and_can_be_cancelled() {
     let mut cluster = Cluster::new(3);
     cluster.create("t", vec![ids(&[1, 2])], &[]).unwrap();
     let partitions = || of_t(&[0]);
-    let began = |from, to| EventKind::MoveBegan { from: ids(&[from]), to: ids(&[to]), partitions: partitions() };
+    let reason = MoveReason::Requested;
+    let began =
+        |from, to| EventKind::MoveBegan { from: ids(&[from]), to: ids(&[to]), reason, partitions: partitions() };
     let ended = |from, to, is_cancelled, took_ms| {
         let took_ms = Some(took_ms);
         EventKind::MoveEnded { from: ids(&[from]), to: ids(&[to]), is_cancelled, took_ms, partitions: partitions() }
@@ -191,6 +201,32 @@ fn a_move_has_a_beginning_and_an_end_and_can_be_cancelled() {
 
     assert_eq!(events_at(&mut cluster, 50, |it| reassign(it, Some(&[2, 1]))), [began(3, 1)]);
     assert_eq!(events_at(&mut cluster, 60, |it| reassign(it, None)), [ended(3, 1, true, 10_000)]);
+}
+
+#[test]
+fn moves_for_different_reasons_are_different_events_and_a_repeated_move_keeps_its_reason() {
+    let mut cluster = Cluster::new(3);
+    cluster.create("t", vec![ids(&[1, 2]); 3], &[]).unwrap();
+    let topic = cluster.topic_partition().topic;
+    let events = events_at(&mut cluster, 10, |it| {
+        for (id, reason) in (0..).zip([MoveReason::Load, MoveReason::Racks, MoveReason::Load]) {
+            reassign_for(it, TopicPartition::new(topic, PartitionId::new(id)), Some(&[2, 3]), Some(reason));
+        }
+    });
+    let began = |reason, of| EventKind::MoveBegan { from: ids(&[1]), to: ids(&[3]), reason, partitions: of_t(of) };
+    assert_eq!(events, [began(MoveReason::Load, &[0, 2]), began(MoveReason::Racks, &[1])]);
+    reassign(&mut cluster, Some(&[2, 3]));
+    assert_eq!(cluster.partition().move_reason, MoveReason::Load);
+}
+
+#[test]
+fn a_move_that_another_version_has_stored_is_told_without_a_reason() {
+    for reason in ["", r#""reason":"of_a_later_version","#] {
+        let partitions = r#""partitions":{"count":1,"first":[["t",0]]}"#;
+        let stored = format!(r#"{{"at":1,"event":"move_began","from":[1],"to":[2],{reason}{partitions}}}"#);
+        let event: Event = serde_json::from_str(&stored).unwrap();
+        assert_eq!(event.text(), "replicas of t-0 began to move from broker 1 to broker 2");
+    }
 }
 
 #[test]
@@ -360,8 +396,8 @@ fn an_event_says_what_has_happened_and_why() {
             "broker 2 is in sync again for t-0, after 16 s",
         ),
         (
-            EventKind::MoveBegan { from: ids(&[1, 2]), to: ids(&[4]), partitions: one() },
-            "replicas of t-0 began to move from brokers 1 and 2 to broker 4",
+            EventKind::MoveBegan { from: ids(&[1, 2]), to: ids(&[4]), reason: MoveReason::Racks, partitions: one() },
+            "replicas of t-0 began to move from brokers 1 and 2 to broker 4, because two replicas shared a rack",
         ),
         (
             EventKind::MoveEnded {

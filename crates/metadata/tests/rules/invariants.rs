@@ -227,6 +227,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                 partitions: of.map(|(_, (tp, _))| (tp, (replicas > 0).then(target))).collect(),
                 allow_replication_factor_change: true,
                 refuse_drained: false,
+                reasons: Vec::new(),
             }
         }
         Step::Drain(id, drained) => Command::SetBrokerDrained { broker: b(id), drained },
@@ -279,6 +280,11 @@ fn check(image: &ClusterImage) {
         let newcomers: Vec<BrokerId> = p.newcomers.iter().map(|newcomer| newcomer.broker).collect();
         assert!(newcomers.iter().all(|id| p.adding.contains(id) && !p.isr.contains(id)), "{p:?}");
         assert!(p.replicas.ends_with(&p.removing) && !p.original_replicas().is_empty(), "{p:?}");
+        assert_eq!(
+            p.move_reason.is_unknown(),
+            !p.is_moving(),
+            "each move has a reason, and only while it lasts: {p:?}"
+        );
         let may_lead = |id: &BrokerId| p.isr.contains(id) && image.is_active(*id) && !p.unusable.contains(id);
         let is_complete = !p.target_replicas().is_empty() && p.target_replicas().iter().all(may_lead);
         assert!(!p.is_moving() || p.recovering || !is_complete, "T23: the move should have ended: {p:?}");

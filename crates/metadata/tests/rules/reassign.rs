@@ -20,6 +20,7 @@ fn reassign_with(cluster: &mut Cluster, target: Option<&[u32]>, allow_change: bo
         partitions,
         allow_replication_factor_change: allow_change,
         refuse_drained: false,
+        reasons: Vec::new(),
     };
     match cluster.run(&command).unwrap() {
         CommandResponse::PartitionsReassigned { mut partitions } => partitions.remove(0).1,
@@ -140,8 +141,12 @@ fn a_planned_move_to_a_broker_that_was_drained_since_is_refused() {
     cluster.run(&Command::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
     let mut carry_out = |target: &[u32]| {
         let partitions = vec![(cluster.topic_partition(), Some(ids(target)))];
-        let command =
-            Command::ReassignPartitions { partitions, allow_replication_factor_change: false, refuse_drained: true };
+        let command = Command::ReassignPartitions {
+            partitions,
+            allow_replication_factor_change: false,
+            refuse_drained: true,
+            reasons: Vec::new(),
+        };
         match cluster.run(&command).unwrap() {
             CommandResponse::PartitionsReassigned { mut partitions } => partitions.remove(0).1,
             other => panic!("{other:?}"),

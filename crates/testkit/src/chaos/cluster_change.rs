@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_client::{AdminError, BrokerId, Client, ReplicaMove, TopicPartition};
+use highwater_client::{AdminError, BrokerId, Client, MoveReason, ReplicaMove, TopicPartition};
 use tokio::time::timeout;
 
 use super::load::REPLICAS_MAX;
@@ -44,6 +44,7 @@ impl ClusterChange {
                 partition: TopicPartition::new(topic.id, state.id),
                 from: from.to_vec(),
                 to: to.to_vec(),
+                reason: MoveReason::Requested,
             })
         };
         Some([to(&home, &away), to(&away, &home)])

@@ -436,7 +436,12 @@ async fn moves_of_replicas_are_planned_begun_listed_and_cancelled() {
 
     let change = |target: Option<Vec<u32>>| {
         let target = target.map(|replicas| ReplicaAssignment { replicas });
-        let partition = PartitionReassignment { topic_id: moves[0].topic_id.clone(), partition: 0, target };
+        let partition = PartitionReassignment {
+            topic_id: moves[0].topic_id.clone(),
+            partition: 0,
+            target,
+            reason: moves[0].reason,
+        };
         let request = ReassignPartitionsRequest { partitions: vec![partition], ..Default::default() };
         admin.reassign_partitions(Request::new(request))
     };
@@ -447,6 +452,7 @@ async fn moves_of_replicas_are_planned_begun_listed_and_cancelled() {
     let listed = listed.unwrap().into_inner().partitions;
     assert_eq!((listed.len(), &listed[0].topic), (1, &moves[0].topic));
     assert_eq!([&listed[0].replicas, &listed[0].adding, &listed[0].removing], [&vec![2, 1], &vec![2], &vec![1]]);
+    assert_eq!(listed[0].reason(), highwater_protocol::v1::MoveReason::Load, "the move has the reason of its plan");
 
     let cancelled = within(change(None)).await.unwrap().into_inner();
     assert_eq!(cancelled.partitions[0].error, None);

@@ -66,7 +66,7 @@ impl TopicShape {
     fn from_metadata(topic: &TopicMetadata) -> Self {
         Self {
             partitions: topic.partitions.len(),
-            replication_factor: topic.partitions.iter().map(|it| it.replicas.len()).max().unwrap_or(0),
+            replication_factor: topic.replication_factor(),
             durability: topic.configs.get("durability").cloned().unwrap_or_else(|| "sync".to_owned()),
         }
     }

@@ -114,7 +114,7 @@ pub async fn sizes_for(admin: &Admin, moves: &[ReplicaMove]) -> ReplicaSizes {
 
 #[cfg(test)]
 mod tests {
-    use highwater_client::{PartitionId, TopicId};
+    use highwater_client::{MoveReason, PartitionId, TopicId};
 
     use super::*;
 
@@ -139,8 +139,13 @@ mod tests {
     #[test]
     fn new_replicas_are_compared_with_the_largest_full_one() {
         let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId::new).collect::<Vec<_>>();
-        let planned =
-            ReplicaMove { topic: "t".to_owned(), partition: partition(0), from: ids(&[1, 2]), to: ids(&[2, 3, 4]) };
+        let planned = ReplicaMove {
+            topic: "t".to_owned(),
+            partition: partition(0),
+            from: ids(&[1, 2]),
+            to: ids(&[2, 3, 4]),
+            reason: MoveReason::Load,
+        };
         let sizes = [(1, 90), (2, 100), (3, 40)].map(|(broker, size)| ((BrokerId::new(broker), partition(0)), size));
         assert_eq!(copied_by(&planned, &BTreeMap::from(sizes)), Copied { bytes: 40, total: 200 });
     }

@@ -78,7 +78,7 @@ fn describe(partitions: &[MovingPartition]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use highwater_client::{PartitionId, TopicId};
+    use highwater_client::{MoveReason, PartitionId, TopicId};
 
     use super::*;
 
@@ -91,6 +91,7 @@ mod tests {
             adding: ids(&[5]),
             removing: ids(&[4]),
             isr: ids(isr),
+            reason: MoveReason::Removal,
         }
     }
 

@@ -1,7 +1,7 @@
 //! `highwater cluster moves`: shows and cancels moves of replicas.
 
 use clap::Args;
-use highwater_client::{BrokerId, MovingPartition, ReplicaMove};
+use highwater_client::{BrokerId, MoveReason, MovingPartition, ReplicaMove};
 use serde::Serialize;
 
 use super::copied::{Copied, ReplicaSizes};
@@ -40,6 +40,7 @@ struct MoveRow {
     copied_bytes: u64,
     /// Bytes that the replicas in `catching_up` have to copy in all. 0: unknown, or none.
     total_bytes: u64,
+    reason: MoveReason,
 }
 
 impl MoveRow {
@@ -54,6 +55,7 @@ impl MoveRow {
             removing: numbers(&moving.removing),
             copied_bytes: copied.bytes,
             total_bytes: copied.total,
+            reason: moving.reason,
         }
     }
 
@@ -63,7 +65,11 @@ impl MoveRow {
             0 => "-".to_owned(),
             total => format!("{} of {}", format_bytes(self.copied_bytes), format_bytes(total)),
         };
-        [self.topic.clone(), self.partition.to_string()].into_iter().chain(lists).chain([copied]).collect()
+        [self.topic.clone(), self.partition.to_string()]
+            .into_iter()
+            .chain(lists)
+            .chain([copied, self.reason.to_string()])
+            .collect()
     }
 }
 
@@ -79,7 +85,7 @@ impl Moves {
             return self.output.print(&rows, |rows| match rows.is_empty() {
                 true => "no replicas are being moved".to_owned(),
                 false => format_table(
-                    &["topic", "#partition", "new replicas", "catching up", "to be removed", "copied"],
+                    &["topic", "#partition", "new replicas", "catching up", "to be removed", "copied", "reason"],
                     rows.iter().map(MoveRow::cells),
                 ),
             });
@@ -109,9 +115,15 @@ fn nothing_to_cancel(topic: Option<&str>) -> String {
 /// Formats planned moves, one on each line.
 pub fn plan_table(moves: &[ReplicaMove]) -> String {
     let row = |it: &ReplicaMove| {
-        vec![it.topic.clone(), it.partition.partition.to_string(), join_or_dash(&it.from), join_or_dash(&it.to)]
+        vec![
+            it.topic.clone(),
+            it.partition.partition.to_string(),
+            join_or_dash(&it.from),
+            join_or_dash(&it.to),
+            it.reason.to_string(),
+        ]
     };
-    format_table(&["topic", "#partition", "replicas", "new replicas"], moves.iter().map(row))
+    format_table(&["topic", "#partition", "replicas", "new replicas", "reason"], moves.iter().map(row))
 }
 
 #[cfg(test)]
@@ -136,10 +148,12 @@ mod tests {
             adding: ids(&[4]),
             removing: ids(&[1]),
             isr: ids(&[1, 2]),
+            reason: MoveReason::Racks,
         };
         let sizes = [(1, 2048), (2, 2048), (4, 512)].map(|(id, size)| ((BrokerId::new(id), moving.partition), size));
+        let reason = "two replicas shared a rack";
         let row = |sizes: ReplicaSizes| MoveRow::new(&moving, &sizes).cells();
-        assert_eq!(row(ReplicaSizes::from(sizes)), ["orders", "3", "4,2", "4", "1", "512 B of 2.0 KiB"]);
-        assert_eq!(row(ReplicaSizes::new()), ["orders", "3", "4,2", "4", "1", "-"]);
+        assert_eq!(row(ReplicaSizes::from(sizes)), ["orders", "3", "4,2", "4", "1", "512 B of 2.0 KiB", reason]);
+        assert_eq!(row(ReplicaSizes::new()), ["orders", "3", "4,2", "4", "1", "-", reason]);
     }
 }

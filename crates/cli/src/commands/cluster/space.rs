@@ -47,7 +47,7 @@ fn find_lacks_of_space(moves: &[ReplicaMove], sizes: &ReplicaSizes, brokers: &[B
 
 #[cfg(test)]
 mod tests {
-    use highwater_client::{BrokerStanding, DataDirCheck, PartitionId, TopicId, TopicPartition};
+    use highwater_client::{BrokerStanding, DataDirCheck, MoveReason, PartitionId, TopicId, TopicPartition};
 
     use super::*;
 
@@ -66,8 +66,13 @@ mod tests {
     fn a_broker_needs_space_for_all_replicas_that_it_gets_and_a_full_disk_has_none() {
         let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId::new).collect::<Vec<_>>();
         let partition = |id| TopicPartition::new(TopicId::from_u128(1), PartitionId::new(id));
-        let planned =
-            |id, to| ReplicaMove { topic: "t".to_owned(), partition: partition(id), from: ids(&[1]), to: ids(&[to]) };
+        let planned = |id, to| ReplicaMove {
+            topic: "t".to_owned(),
+            partition: partition(id),
+            from: ids(&[1]),
+            to: ids(&[to]),
+            reason: MoveReason::Load,
+        };
         let moves = [planned(0, 2), planned(1, 2), planned(2, 3), planned(3, 4)];
         let sizes = ReplicaSizes::from([0, 1, 2].map(|id| ((BrokerId::new(1), partition(id)), 100)));
         let lacks = |two, three| {

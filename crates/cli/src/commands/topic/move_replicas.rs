@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use highwater_client::{BrokerId, PartitionMetadata, ReplicaMove, TopicMetadata, TopicPartition};
+use highwater_client::{BrokerId, MoveReason, PartitionMetadata, ReplicaMove, TopicMetadata, TopicPartition};
 
 use crate::args::{ConfirmArgs, ConnectArgs};
 use crate::completion;
@@ -73,11 +73,12 @@ impl MoveReplicas {
         let to_move = |it: &PartitionMetadata| ReplicaMove {
             topic: self.name.clone(),
             partition: TopicPartition::new(topic.id, it.id),
-            from: it.replicas.clone(),
+            from: it.target_replicas(),
             to: self.replicas_of(it.id.get() as usize),
+            reason: MoveReason::Requested,
         };
-        let moves = topic.partitions.iter().filter(is_meant).map(to_move);
-        Ok(moves.filter(|it| it.from != it.to).collect())
+        let changes = |it: &&PartitionMetadata| it.is_moving() || it.replicas != self.replicas_of(it.id.get() as usize);
+        Ok(topic.partitions.iter().filter(is_meant).filter(changes).map(to_move).collect())
     }
 
     /// Returns the new replicas of a partition. If all partitions get the same ones, another broker is the first for each

@@ -1,6 +1,6 @@
 //! Prints topics, as text or as JSON.
 
-use highwater_client::{BrokerId, Offset, PartitionDescription, TopicMetadata};
+use highwater_client::{BrokerId, MoveReason, Offset, PartitionDescription, TopicMetadata};
 use serde::Serialize;
 
 use crate::output::{format_bytes, format_facts, format_table, join_or_dash};
@@ -33,11 +33,22 @@ pub struct PartitionOut {
     replicas: Vec<u32>,
     isr: Vec<u32>,
     elr: Vec<u32>,
+    under_replicated: bool,
+    /// Absent unless replicas are being moved.
+    #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
+    moving: Option<MoveOut>,
     /// The log as the leader sees it. Absent if the leader was not asked, or if there is none.
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     log: Option<LogOut>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct MoveOut {
+    /// The replicas after the move.
+    replicas: Vec<u32>,
+    reason: MoveReason,
 }
 
 #[derive(Debug, Serialize)]
@@ -68,6 +79,10 @@ impl TopicOut {
             replicas: numbers(&it.replicas),
             isr: numbers(&it.isr),
             elr: numbers(&it.elr),
+            under_replicated: it.is_under_replicated(),
+            moving: it
+                .is_moving()
+                .then(|| MoveOut { replicas: numbers(&it.target_replicas()), reason: it.move_reason }),
             log: None,
             error: None,
         };
@@ -80,14 +95,14 @@ impl TopicOut {
         Self {
             name: topic.name.to_string(),
             topic_id: topic.id.to_string(),
-            replication_factor: topic.partitions.iter().map(|it| it.replicas.len()).max().unwrap_or(0),
+            replication_factor: topic.replication_factor(),
             partitions: topic.partitions.iter().map(partition).collect(),
             configs: topic.configs.iter().map(config).collect(),
         }
     }
 
     pub fn under_replicated(&self) -> usize {
-        self.partitions.iter().filter(|it| it.isr.len() < it.replicas.len()).count()
+        self.partitions.iter().filter(|it| it.under_replicated).count()
     }
 
     pub fn overridden_configs(&self) -> String {
@@ -147,6 +162,10 @@ impl TopicOut {
         ]);
         text.push_str(&format!("\n\n{}", format_table(&heads, rows)));
         for it in &self.partitions {
+            if let Some(MoveOut { replicas, reason }) = &it.moving {
+                let (replicas, because) = (join_or_dash(replicas), reason.because());
+                text.push_str(&format!("\npartition {} is moving to the replicas {replicas}{because}", it.partition));
+            }
             if let Some(error) = &it.error {
                 text.push_str(&format!("\npartition {}: {error}", it.partition));
             }
@@ -159,5 +178,39 @@ impl TopicOut {
             text.push_str(&format!("\n\n{}", format_table(&["config", "value", "set", "meaning"], rows)));
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_client::{LeaderEpoch, PartitionId, PartitionMetadata, TopicId};
+
+    use super::*;
+
+    /// Makes a topic whose only partition moves from the brokers 1, 2 and 3 to 4, 1 and 2.
+    fn moving_topic(isr: &[u32]) -> TopicOut {
+        let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId::new).collect::<Vec<_>>();
+        let partition = PartitionMetadata {
+            id: PartitionId::new(0),
+            leader: Some(BrokerId::new(1)),
+            leader_epoch: LeaderEpoch::FIRST,
+            replicas: ids(&[4, 1, 2, 3]),
+            isr: ids(isr),
+            elr: Vec::new(),
+            adding: ids(&[4]),
+            removing: ids(&[3]),
+            move_reason: MoveReason::DiskSpace,
+        };
+        let (id, name) = (TopicId::from_u128(1), "t".parse().unwrap());
+        TopicOut::from_metadata(&TopicMetadata { id, name, partitions: vec![partition], configs: Default::default() })
+    }
+
+    #[test]
+    fn a_move_is_shown_with_its_reason_and_changes_neither_replication_factor_nor_health() {
+        let topic = moving_topic(&[1, 2, 3]);
+        assert_eq!((topic.replication_factor, topic.under_replicated()), (3, 0));
+        let text = topic.to_text();
+        assert!(text.ends_with("partition 0 is moving to the replicas 4,1,2, because a disk was too full"), "{text}");
+        assert_eq!(moving_topic(&[1, 2]).under_replicated(), 1);
     }
 }
