@@ -1,4 +1,5 @@
-//! The free space and the largest replicas on the disks of the brokers, which plans of moves need.
+//! The free space and the largest replicas on the disks of the brokers, which plans of moves and the placement of
+//! new partitions need.
 //!
 //! This is not a part of the metadata. Each broker reports its disks to the active controller, which keeps the reports
 //! in memory.
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 use highwater_types::{BrokerId, TopicPartition};
 
 use crate::broker_reports::BrokerReports;
+use crate::placement::DiskFill;
 
 /// A disk counts as too full if more than this part of it is in use, in percent. No replica moves to a broker with such
 /// a disk.
@@ -157,6 +159,15 @@ impl ClusterDisks {
     /// Returns whether a disk of the broker is known to be too full.
     pub fn are_too_full(&self, broker: BrokerId) -> bool {
         self.get(broker).is_some_and(BrokerDisks::is_too_full)
+    }
+
+    /// Returns how full the fullest disk of the broker is.
+    pub(crate) fn fill(&self, broker: BrokerId) -> DiskFill {
+        match self.get(broker) {
+            Some(disks) if disks.refuse_writes() => DiskFill::Full,
+            Some(disks) if disks.is_too_full() => DiskFill::NearlyFull,
+            _ => DiskFill::HasRoom,
+        }
     }
 
     /// Returns whether the broker is known to refuse writes on one of its disks.

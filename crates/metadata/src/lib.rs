@@ -58,7 +58,7 @@ pub use command::{
 pub use copies_found::{CopyFound, CopyVerdict, DataDirsFound};
 pub use decide::{
     Decision, PARTITIONS_PER_TOPIC_MAX, PreferredReturns, REPLICATION_FACTOR_MAX, Unreachable, cut_off_partitions,
-    decide, next_preferred_returns,
+    decide, decide_with_disks, next_preferred_returns,
 };
 pub use disks::{BrokerDisks, ClusterDisks, DISK_USE_GOAL, DISK_USE_MAX, DataDirSpace};
 pub use error::{CommandError, Ineligible};
@@ -69,7 +69,7 @@ pub use image::{
     NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
 pub use partition_state::{LostStorage, Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
-pub use placement::{PlacementBroker, place};
+pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};
 pub use record::{Record, ReplayError};
 pub use throttles::{MoveThrottle, MoveThrottles};

@@ -4,10 +4,25 @@
 //! of leaders that brokers have of a topic differ by one at most. Replicas are spread over racks. The followers of one
 //! leader are spread over the other brokers, so that its load is spread when it dies. Many small topics are spread
 //! evenly, too. The seed decides between equals.
+//!
+//! Brokers whose disks are nearly full get replicas only where racks or the replication factor need them. They can lead
+//! those partitions. Brokers whose disks are full get replicas only where the replication factor needs them, and lead
+//! only if all brokers are full.
 
 use std::collections::BTreeMap;
 
 use highwater_types::BrokerId;
+
+/// How full the fullest disk of a broker is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskFill {
+    /// The disks have room, or the broker has not reported them.
+    HasRoom,
+    /// More than [`DISK_USE_MAX`](crate::DISK_USE_MAX) percent of a disk are in use.
+    NearlyFull,
+    /// The broker refuses writes.
+    Full,
+}
 
 /// A broker that can take replicas, with its present load.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +32,7 @@ pub struct PlacementBroker {
     /// The broker is in service, so that its replicas are in sync from the start. Other brokers get replicas only if
     /// there are too few active ones.
     pub active: bool,
+    pub fill: DiskFill,
     /// The number of partitions of the growing topic for which this broker is the preferred leader.
     pub topic_leaders: usize,
     /// The number of replicas that it has of the growing topic.
@@ -49,7 +65,7 @@ pub fn place(
         let mut chosen: Vec<usize> = Vec::with_capacity(replication_factor);
         let leader = (0..load.len()).filter(|i| load[*i].active).min_by_key(|i| {
             let b = &load[*i];
-            (b.topic_leaders, b.topic_replicas, b.leaders, b.replicas, tie(*i))
+            (b.fill, b.topic_leaders, b.topic_replicas, b.leaders, b.replicas, tie(*i))
         });
         let Some(leader) = leader else { return Vec::new() };
         chosen.push(leader);
@@ -58,12 +74,15 @@ pub fn place(
                 let b = &load[*i];
                 let in_rack = chosen.iter().filter(|c| load[**c].rack == b.rack).count();
                 let paired = pairs.get(&(leader, *i)).copied().unwrap_or(0);
-                (!b.active, in_rack, b.topic_replicas, paired, b.replicas, tie(*i))
+                let is_full = b.fill == DiskFill::Full;
+                (!b.active, is_full, in_rack > 0, b.fill, in_rack, b.topic_replicas, paired, b.replicas, tie(*i))
             });
             let Some(follower) = follower else { return Vec::new() };
             *pairs.entry((leader, follower)).or_default() += 1;
             chosen.push(follower);
         }
+        share_leadership(&load, &mut chosen);
+        let leader = chosen[0];
         load[leader].topic_leaders += 1;
         load[leader].leaders += 1;
         for index in &chosen {
@@ -73,6 +92,20 @@ pub fn place(
         placed.push(chosen.into_iter().map(|i| load[i].id).collect());
     }
     placed
+}
+
+/// Makes a follower with nearly full disks the leader, if it leads fewer partitions than the chosen leader. `chosen` are
+/// positions in `load`, the leader first.
+///
+/// **Example**: the disks of brokers 2 and 3 are 86 % full, and each partition has replicas on brokers 1, 2 and 3. A
+/// leader needs no more space than a follower, so there is no reason for broker 1 to lead all partitions.
+fn share_leadership(load: &[PlacementBroker], chosen: &mut [usize]) {
+    let broker = |position: usize| &load[chosen[position]];
+    let was_passed_over =
+        |it: &PlacementBroker| it.active && it.fill == DiskFill::NearlyFull && it.fill > broker(0).fill;
+    let candidates = (0..chosen.len()).filter(|position| *position == 0 || was_passed_over(broker(*position)));
+    let leader = candidates.min_by_key(|position| (broker(*position).topic_leaders, broker(*position).leaders));
+    chosen[..=leader.unwrap_or(0)].rotate_right(1);
 }
 
 /// Mixes the bits of a number. This is SplitMix64's finalizer: different numbers have different results, without a

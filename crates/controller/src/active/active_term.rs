@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Command, Election, decide, next_preferred_returns};
+use highwater_metadata::{ClusterImage, Command, Election, decide_with_disks, next_preferred_returns};
 use highwater_protocol::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, TimestampMs};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
@@ -331,7 +331,7 @@ impl ActiveTerm {
         loop {
             for proposal in waiting.drain(..) {
                 let seed = controller.entropy.next_u64();
-                let result = decide(&image, &proposal.command, seed)
+                let result = decide_with_disks(&image, &self.balancing.disks, &proposal.command, seed)
                     .map_err(|error| v1::Error::new(error.code(), error.to_string()));
                 let result = result.and_then(|decision| {
                     // The record that begins this term goes into the same entry as the first other records.

@@ -13,6 +13,7 @@ mod topics;
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, TimestampMs, TopicPartition};
 
 use crate::command::{Command, CommandResponse};
+use crate::disks::ClusterDisks;
 use crate::election::{self, CopyChanges, ElectionRules};
 use crate::error::CommandError;
 use crate::image::{BrokerState, ClusterImage, ControllerState, TopicState};
@@ -73,11 +74,21 @@ impl Decision {
     }
 }
 
-/// Decides a command on the present image.
+/// Decides a command as [`decide_with_disks`] does, in a cluster whose brokers have not reported their disks.
+pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Decision, CommandError> {
+    decide_with_disks(image, &ClusterDisks::default(), command, seed)
+}
+
+/// Decides a command on the present image. New partitions avoid the brokers whose `disks` are too full.
 ///
 /// The same arguments always give the same decision. The records fit only the image that they were decided on. `seed`
 /// is used for topic ids, and to place replicas where brokers are equal.
-pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Decision, CommandError> {
+pub fn decide_with_disks(
+    image: &ClusterImage,
+    disks: &ClusterDisks,
+    command: &Command,
+    seed: u64,
+) -> Result<Decision, CommandError> {
     match command {
         Command::CreateCluster { cluster_id } => create_cluster(image, cluster_id.as_deref(), seed),
         Command::RegisterBroker(registration) => brokers::register_broker(image, registration),
@@ -131,7 +142,7 @@ pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Deci
         Command::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only } => {
             let size =
                 topics::TopicSize { partitions: *partitions, replication_factor: *replication_factor, assignments };
-            topics::create_topic(image, name, &size, configs, *validate_only, seed)
+            topics::create_topic(image, disks, name, &size, configs, *validate_only, seed)
         }
         Command::DeleteTopic { name } => topics::delete_topic(image, name),
         Command::DeleteTopicById { topic } => topics::delete_topic_by_id(image, *topic),
@@ -147,7 +158,7 @@ pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Deci
         } => {
             let changes = topics::ConfigChanges { set: set_configs, unset: unset_configs, lists: list_changes };
             let growth = topics::Growth { partitions: *partitions, must_grow: *must_grow, assignments };
-            let decided = topics::alter_topic(image, name, &changes, &growth, seed)?;
+            let decided = topics::alter_topic(image, disks, name, &changes, &growth, seed)?;
             Ok(if *validate_only { Decision { records: Vec::new(), ..decided } } else { decided })
         }
         Command::AllocateProducerIds { broker, broker_epoch } => {

@@ -10,6 +10,7 @@ use highwater_types::{
 
 use super::{Brokers, Decision};
 use crate::command::{CommandResponse, ListChange};
+use crate::disks::ClusterDisks;
 use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
@@ -103,6 +104,7 @@ fn invalid_config(message: String) -> CommandError {
 
 pub(super) fn create_topic(
     image: &ClusterImage,
+    disks: &ClusterDisks,
     name: &str,
     size: &TopicSize<'_>,
     configs: &BTreeMap<String, String>,
@@ -117,14 +119,14 @@ pub(super) fn create_topic(
     let replicas = if size.assignments.is_empty() {
         check_partition_count(size.partitions)?;
         check_replication_factor(image, size.replication_factor)?;
-        let brokers = placement_brokers(image, None);
+        let brokers = placement_brokers(image, disks, None);
         place(&brokers, size.partitions as usize, size.replication_factor as usize, seed)
     } else {
         check_assignments(image, size)?;
         size.assignments.to_vec()
     };
     check_file_descriptors(image, &replicas)?;
-    let partitions = replicas.into_iter().map(|replicas| new_partition(image, replicas)).collect();
+    let partitions = replicas.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect();
     let topic = TopicState { id: new_topic_id(image, &name, seed), name, partitions, configs: configs.clone() };
     let records = if validate_only { Vec::new() } else { vec![Record::TopicCreated { topic: topic.clone() }] };
     Ok(Decision::new(records, CommandResponse::Topic { topic }))
@@ -143,6 +145,7 @@ pub(super) fn delete_topic_by_id(image: &ClusterImage, topic: TopicId) -> Result
 
 pub(super) fn alter_topic(
     image: &ClusterImage,
+    disks: &ClusterDisks,
     name: &str,
     changes: &ConfigChanges<'_>,
     growth: &Growth<'_>,
@@ -168,7 +171,7 @@ pub(super) fn alter_topic(
         return Err(CommandError::InvalidPartitionCount { message });
     }
     if partitions != present || added != 0 {
-        let added = plan_new_partitions(image, old, &Growth { partitions, ..*growth }, present, seed)?;
+        let added = plan_new_partitions(image, disks, old, &Growth { partitions, ..*growth }, present, seed)?;
         records.push(Record::PartitionsAdded { topic: old.id, partitions: added.clone() });
         new.partitions.extend(added);
     }
@@ -214,6 +217,7 @@ fn apply_configs_to_partitions(
 /// Returns the partitions to add to a topic.
 fn plan_new_partitions(
     image: &ClusterImage,
+    disks: &ClusterDisks,
     topic: &TopicState,
     growth: &Growth<'_>,
     present: u32,
@@ -237,14 +241,14 @@ fn plan_new_partitions(
         }
         check_replicas(image, growth.assignments, present as usize, topic.replication_factor())?;
         check_file_descriptors(image, growth.assignments)?;
-        return Ok(growth.assignments.iter().map(|replicas| new_partition(image, replicas.clone())).collect());
+        return Ok(growth.assignments.iter().map(|replicas| new_partition(image, disks, replicas.clone())).collect());
     }
     let replication_factor = u32::try_from(topic.replication_factor()).unwrap_or(u32::MAX);
     check_replication_factor(image, replication_factor)?;
-    let brokers = placement_brokers(image, Some(topic));
+    let brokers = placement_brokers(image, disks, Some(topic));
     let placed = place(&brokers, (partitions - present) as usize, replication_factor as usize, seed);
     check_file_descriptors(image, &placed)?;
-    Ok(placed.into_iter().map(|replicas| new_partition(image, replicas)).collect())
+    Ok(placed.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect())
 }
 
 /// Refuses a change of an internal topic. Without `__consumer_offsets` and `__transaction_state`, all groups would lose
@@ -268,17 +272,17 @@ fn new_topic_id(image: &ClusterImage, name: &TopicName, seed: u64) -> TopicId {
     TopicId::from_u128(u128::from(high) << 64 | u128::from(mix(version)))
 }
 
-/// Makes a new partition. All its replicas in service are in sync, because its log is empty. A drained broker leads it
-/// only if there is no other.
-fn new_partition(image: &ClusterImage, replicas: Vec<BrokerId>) -> PartitionState {
+/// Makes a new partition. All its replicas in service are in sync, because its log is empty. A broker that is drained
+/// or has a full disk leads it only if there is no other.
+fn new_partition(image: &ClusterImage, disks: &ClusterDisks, replicas: Vec<BrokerId>) -> PartitionState {
     let isr: Vec<BrokerId> = replicas.iter().copied().filter(|b| image.is_active(*b)).collect();
-    let leader = isr.iter().copied().find(|b| image.takes_load(*b)).or(isr.first().copied());
+    let leader = isr.iter().copied().min_by_key(|b| (disks.refuse_writes(*b), !image.takes_load(*b)));
     PartitionState { leader, ..PartitionState::new(replicas, isr) }
 }
 
 /// Returns the brokers with their load. Drained ones count as out of service, unless there are no others. `topic` is the
 /// topic that gets more partitions, if it exists already.
-fn placement_brokers(image: &ClusterImage, topic: Option<&TopicState>) -> Vec<PlacementBroker> {
+fn placement_brokers(image: &ClusterImage, disks: &ClusterDisks, topic: Option<&TopicState>) -> Vec<PlacementBroker> {
     let mut brokers: BTreeMap<BrokerId, PlacementBroker> = BTreeMap::new();
     let all_drained = !image.brokers.values().any(|b| b.takes_load());
     for broker in image.brokers.values() {
@@ -286,6 +290,7 @@ fn placement_brokers(image: &ClusterImage, topic: Option<&TopicState>) -> Vec<Pl
             id: broker.id,
             rack: broker.rack.clone(),
             active: broker.takes_load() || (all_drained && broker.is_active()),
+            fill: disks.fill(broker.id),
             topic_leaders: 0,
             topic_replicas: 0,
             leaders: 0,

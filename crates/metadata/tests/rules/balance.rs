@@ -343,6 +343,29 @@ fn a_broker_with_a_disk_that_is_too_full_gets_no_replicas() {
 }
 
 #[test]
+fn new_partitions_avoid_disks_that_are_too_full_and_a_full_broker_leads_none() {
+    let mut cluster = Cluster::new(4);
+    let mut full = disk(1000, 0);
+    full.data_dirs[0].is_full = true;
+    cluster.disks =
+        ids(&[1, 2, 3, 4]).into_iter().zip([disk(1000, 500), disk(1000, 150), disk(1000, 149), full]).collect();
+    let counts_after = |create: &dyn Fn(&mut Cluster)| {
+        let mut cluster = Cluster { image: cluster.image.clone(), disks: cluster.disks.clone(), ..cluster };
+        create(&mut cluster);
+        counts(&cluster.image).into_values().collect::<Vec<_>>()
+    };
+    let grown = counts_after(&|it| {
+        it.place("t", 2, 2).unwrap();
+        it.alter(&[], 6).unwrap();
+    });
+    assert_eq!(grown, [(6, 3), (6, 3), (0, 0), (0, 0)]);
+    assert_eq!(counts_after(&|it| _ = it.place("t", 6, 3).unwrap()), [(6, 2), (6, 2), (6, 2), (0, 0)]);
+    assert_eq!(counts_after(&|it| _ = it.place("t", 6, 4).unwrap()), [(6, 2), (6, 2), (6, 2), (6, 0)]);
+    cluster.create("t", vec![ids(&[4, 3])], &[]).unwrap();
+    assert_eq!(cluster.leader(), Some(3), "also if a client has chosen the replicas");
+}
+
+#[test]
 fn a_disk_that_is_too_full_gives_away_as_few_bytes_as_are_too_much() {
     let mut cluster = Cluster::new(2);
     cluster.create("t", vec![ids(&[1]); 5], &[]).unwrap();

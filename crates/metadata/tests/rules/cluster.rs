@@ -15,6 +15,8 @@ pub fn ids(ids: &[u32]) -> Vec<BrokerId> {
 
 pub struct Cluster {
     pub image: ClusterImage,
+    /// The disks that the brokers have reported.
+    pub disks: ClusterDisks,
     pub incarnations: u128,
     pub seed: u64,
     /// The time of the next commands. `None`: their records have no time, so there are no events.
@@ -28,7 +30,13 @@ pub fn strings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 impl Cluster {
     /// Makes a cluster with `brokers` brokers that are registered and unfenced. Their ids start at 1.
     pub fn new(brokers: u32) -> Self {
-        let mut cluster = Self { image: ClusterImage::default(), incarnations: 0, seed: 7, now: None };
+        let mut cluster = Self {
+            image: ClusterImage::default(),
+            disks: ClusterDisks::default(),
+            incarnations: 0,
+            seed: 7,
+            now: None,
+        };
         cluster.run(&Command::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
         for id in 1..=brokers {
             cluster.register(id, None, false).unwrap();
@@ -46,7 +54,7 @@ impl Cluster {
 
     pub fn run(&mut self, command: &Command) -> Result<CommandResponse, CommandError> {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let mut decision = decide(&self.image, command, self.seed)?;
+        let mut decision = decide_with_disks(&self.image, &self.disks, command, self.seed)?;
         if let Some(now) = self.now {
             decision = decision.decided_at(&self.image, now);
         }

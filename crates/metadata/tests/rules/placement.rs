@@ -2,13 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_metadata::{PlacementBroker, place};
+use highwater_metadata::{DiskFill, PlacementBroker, place};
 use highwater_types::BrokerId;
 use proptest::prelude::*;
 
 fn broker(id: u32, rack: Option<String>, active: bool) -> PlacementBroker {
     let id = BrokerId::new(id);
-    PlacementBroker { id, rack, active, topic_leaders: 0, topic_replicas: 0, leaders: 0, replicas: 0 }
+    PlacementBroker {
+        id,
+        rack,
+        active,
+        fill: DiskFill::HasRoom,
+        topic_leaders: 0,
+        topic_replicas: 0,
+        leaders: 0,
+        replicas: 0,
+    }
 }
 
 fn spread<'a>(brokers: &[PlacementBroker], chosen: impl Iterator<Item = &'a BrokerId>) -> usize {
@@ -60,6 +69,29 @@ proptest! {
         for replicas in place(&brokers, partitions, rf, seed) {
             let used: BTreeSet<_> = replicas.iter().map(|id| rack_of[id.get() as usize]).collect();
             prop_assert_eq!(used.len(), racks.min(rf));
+        }
+    }
+
+    #[test]
+    fn a_broker_without_room_gets_a_replica_only_for_a_rack_or_the_replication_factor(
+        states in prop::collection::vec((0u8..3, 0usize..3), 1..8), partitions in 1usize..20, rf in 1usize..5, seed: u64,
+    ) {
+        let fills = [DiskFill::HasRoom, DiskFill::NearlyFull, DiskFill::Full];
+        let with_state = |(id, (rack, fill)): (u32, &(u8, usize))| {
+            PlacementBroker { fill: fills[*fill], ..broker(id, Some(rack.to_string()), true) }
+        };
+        let brokers: Vec<_> = (0..).zip(&states).map(with_state).collect();
+        for replicas in place(&brokers, partitions, rf, seed) {
+            let (chosen, others): (Vec<_>, Vec<_>) = brokers.iter().partition(|it| replicas.contains(&it.id));
+            for it in &chosen {
+                let is_alone_in_rack = chosen.iter().filter(|other| other.rack == it.rack).count() == 1;
+                let is_for_rack = |other: &PlacementBroker| {
+                    it.fill == DiskFill::NearlyFull && is_alone_in_rack && other.rack != it.rack
+                };
+                prop_assert!(others.iter().all(|other| other.fill >= it.fill || is_for_rack(other)), "{replicas:?}");
+            }
+            let is_full = |it: &PlacementBroker| it.fill == DiskFill::Full;
+            prop_assert!(!is_full(&brokers[replicas[0].get() as usize]) || brokers.iter().all(is_full));
         }
     }
 
