@@ -6,7 +6,7 @@
 //! 1. The replicas of a partition are in different racks, as far as there are such racks.
 //! 2. No disk is too full ([`DISK_USE_MAX`](crate::DISK_USE_MAX)). A broker whose disks are too full gives replicas to
 //!    others, with as few bytes as possible.
-//! 3. All brokers have the same number of replicas.
+//! 3. All brokers have the same number of replicas. Of the replicas that serve this equally well, the smallest move.
 //! 4. All brokers are the preferred leaders of the same number of partitions (module `leaders`).
 //! 5. No broker has much more traffic with clients than the others (module `traffic`).
 //!
@@ -419,17 +419,25 @@ impl<'a> Planner<'a> {
         None
     }
 
-    /// Chooses the partition whose replica moves from one broker to another: of the topic that is spread least evenly
-    /// over the two. Returns `None` if no replica may move.
+    /// Chooses the partition whose replica moves from one broker to another: the smallest one of the topics that are
+    /// spread least evenly over the two. Returns `None` if no replica may move.
     fn choose_partition(&self, from: BrokerId, to: BrokerId, stay: &BTreeSet<TopicPartition>) -> Option<usize> {
         let moves_leader = self.leaders.get(from) >= self.leaders.get(to) + 2;
+        let surplus = |topic: &TopicCounts| (topic.replicas.get(from) + 1).saturating_sub(topic.replicas.get(to));
         let mut topics: Vec<&TopicCounts> = self.topics.iter().filter(|topic| topic.replicas.get(from) > 0).collect();
-        topics.sort_by_key(|topic| Reverse((topic.replicas.get(from) + 1).saturating_sub(topic.replicas.get(to))));
-        topics.into_iter().find_map(|topic| {
+        topics.sort_by_cached_key(|topic| Reverse(surplus(topic)));
+        let size = |index: usize| self.disks.listed_size(self.partitions[index].id);
+        let best_of = |topic: &&TopicCounts| {
             let may_move =
                 |index: &usize| !stay.contains(&self.partitions[*index].id) && self.can_move(*index, from, to);
-            let movable = topic.partitions.clone().filter(may_move);
-            movable.min_by_key(|index| (self.partitions[*index].replicas.first() == Some(&from)) != moves_leader)
+            let unevens_leaders =
+                |index: usize| (self.partitions[index].replicas.first() == Some(&from)) != moves_leader;
+            topic.partitions.clone().filter(may_move).min_by_key(|index| (size(*index), unevens_leaders(*index)))
+        };
+        topics.chunk_by(|one, other| surplus(one) == surplus(other)).find_map(|equal| {
+            // Few partitions are listed as large. So the first search ends early, even among very many topics.
+            let candidates = || equal.iter().filter_map(best_of);
+            candidates().find(|index| size(*index) == 0).or_else(|| candidates().min_by_key(|index| size(*index)))
         })
     }
 

@@ -74,6 +74,12 @@ impl DiskUse {
         large.or_else(|| state.replicas.iter().filter_map(small).max()).unwrap_or(0)
     }
 
+    /// Returns the size of a partition that a broker has listed as large. Returns 0 for all others, because nothing is
+    /// known that tells their sizes apart.
+    pub(super) fn listed_size(&self, partition: TopicPartition) -> u64 {
+        self.large_replicas.get(&partition).copied().unwrap_or(0)
+    }
+
     /// Notes that a replica of `bytes` goes to the broker.
     pub(super) fn add(&mut self, broker: BrokerId, bytes: u64) {
         if let Some(it) = self.brokers.get_mut(&broker) {

@@ -385,6 +385,19 @@ fn a_disk_that_is_too_full_gives_away_as_few_bytes_as_are_too_much() {
 }
 
 #[test]
+fn the_smallest_replicas_move_to_even_out_the_numbers_within_a_topic_and_among_topics() {
+    for (topics, partitions) in [(1, 4), (4, 1)] {
+        let mut cluster = Cluster::new(2);
+        for topic in 0..topics {
+            cluster.create(&format!("t{topic}"), vec![ids(&[1]); partitions], &[]).unwrap();
+        }
+        let sizes: BTreeMap<_, u64> = cluster.image.partitions().map(|(id, _)| id).zip([300, 20, 200, 10]).collect();
+        let plan = plan_balance(&cluster.image, &disks_of(&cluster.image, |_| 1000, |id| sizes[&id]));
+        assert_eq!(plan.iter().map(|it| sizes[&it.partition]).collect::<Vec<_>>(), [20, 10], "{topics} topics");
+    }
+}
+
+#[test]
 fn a_replica_that_shares_a_rack_moves_to_a_rack_without_one() {
     let mut cluster = Cluster::new(3);
     let racks = [(1, "a"), (2, "a"), (3, "b")];
