@@ -1,28 +1,70 @@
 //! Replicas move to other brokers while records are written, by the command line.
 
-use highwater_client::{BrokerId, BrokerStanding, PartitionMetadata};
-use highwater_testkit::LocalClusterConfig;
+use std::process::{Child, Command};
+use std::sync::Mutex;
+
+use highwater_client::{BrokerId, PartitionMetadata};
 use highwater_testkit::oracle::Expectations;
-use tokio::time::{Instant, sleep};
+use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
+use tempfile::NamedTempFile;
 
 use crate::cli::{fails, json, succeeds};
-use crate::common::{SOON, Scene, TOPIC, broker};
+use crate::common::{BINARY, SOON, Scene, TOPIC, broker, one_at_a_time, wait_until};
 
 /// Formats broker ids as arguments, as in `4,1,2`.
 fn list(brokers: &[BrokerId]) -> String {
     brokers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-async fn wait_stopped(scene: &Scene, id: BrokerId) {
-    let deadline = Instant::now() + SOON;
-    loop {
-        let check = scene.client.admin().check_cluster().await.unwrap_or_else(|error| panic!("{error}"));
-        if check.brokers.iter().any(|it| it.id == id && it.standing == BrokerStanding::Stopped) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{check:?}");
-        sleep(std::time::Duration::from_millis(50)).await;
+/// A command that runs beside the test.
+struct RunningCommand {
+    process: Mutex<Child>,
+    /// Standard output and standard error.
+    output: NamedTempFile,
+}
+
+impl RunningCommand {
+    fn start(bootstrap: &str, args: &str) -> Self {
+        let output = NamedTempFile::new().expect("a temporary file");
+        let file = || output.as_file().try_clone().expect("a file descriptor");
+        let mut command = Command::new(BINARY);
+        command.args(args.split_whitespace()).env("HIGHWATER_BOOTSTRAP", bootstrap);
+        command.stdin(std::process::Stdio::null()).stdout(file()).stderr(file());
+        Self { process: Mutex::new(command.spawn().expect("the binary runs")), output }
     }
+
+    fn printed(&self) -> String {
+        std::fs::read_to_string(self.output.path()).expect("text")
+    }
+
+    /// Waits until the command has ended with `code`, and returns what it has printed.
+    async fn ends_with(self, code: i32) -> String {
+        let status = || self.process.lock().expect("no panic").try_wait().expect("a child of this process");
+        wait_until("the end of the command", || status().is_some()).await;
+        assert_eq!(status().and_then(|it| it.code()), Some(code), "{}", self.printed());
+        self.printed()
+    }
+}
+
+impl Drop for RunningCommand {
+    fn drop(&mut self) {
+        if let Ok(process) = self.process.get_mut() {
+            let _ = process.kill().and_then(|()| process.wait());
+        }
+    }
+}
+
+/// Starts a cluster whose topic is on the brokers 1, 2 and 3. Broker 4 is configured, and has never run.
+async fn before_broker_4_joins(auto_balance: bool) -> Scene {
+    let turn = one_at_a_time().await;
+    let config = LocalClusterConfig { controllers: 1, brokers: 4, ..LocalClusterConfig::new(BINARY) };
+    let config = config.setting("controller.auto_balance", auto_balance);
+    let mut cluster = LocalCluster::prepare(config).unwrap_or_else(|error| panic!("{error}"));
+    for node in [NodeId::controller(1), NodeId::broker(1), NodeId::broker(2), NodeId::broker(3)] {
+        cluster.start_node(node).expect("the binary starts");
+    }
+    cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
+    Scene::of(cluster, turn, |topic| topic).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,6 +85,10 @@ async fn t23_a_partition_moves_and_a_broker_is_removed_while_records_are_written
     let moves = json(&succeeds(&at, "cluster moves -o json", ""));
     assert_eq!(moves[0]["catching_up"], serde_json::json!([new.get()]), "{moves}");
     assert_eq!(moves[0]["removing"], serde_json::json!([before[2].get()]), "{moves}");
+    assert_eq!(moves[0]["reason"], "requested", "{moves}");
+    let described = json(&succeeds(&at, &format!("topic describe {TOPIC} -o json"), ""));
+    let first = &described["partitions"][0];
+    assert!(described["replication_factor"] == 3 && first["move"]["reason"] == "requested", "{described}");
     assert!(succeeds(&at, &format!("cluster moves --cancel {TOPIC}"), "").contains("1 move(s) cancelled"));
     assert!(succeeds(&at, "cluster moves", "").contains("no replicas are being moved"));
     scene.wait_partitions("the replicas of before", |all| all[0].replicas == before).await;
@@ -64,16 +110,21 @@ async fn t23_a_partition_moves_and_a_broker_is_removed_while_records_are_written
     let leaving = before[0];
     let plan = succeeds(&at, &format!("cluster remove-broker {leaving} --dry-run"), "");
     assert!(plan.contains("would be moved") && scene.partition(0).replicas == target, "{plan}");
-    assert!(succeeds(&at, &format!("cluster remove-broker {leaving}"), "").contains("still runs"));
+    assert!(plan.contains("a broker is being removed"), "{plan}");
+    let removal = RunningCommand::start(&at, &format!("cluster remove-broker {leaving}"));
+    wait_until("the end of the moves", || removal.printed().contains("can be stopped now")).await;
     let without = |it: &PartitionMetadata| !it.replicas.contains(&leaving) && it.replicas.len() == 3;
     scene.wait_partitions("no replica on the broker", |all| all.iter().all(without)).await;
+    assert!(
+        succeeds(&at, &format!("cluster remove-broker {leaving} --no-wait"), "").contains("run this command again")
+    );
     scene.wait_acknowledged(100).await;
     scene.cluster.stop(broker(leaving), SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    wait_stopped(&scene, leaving).await;
-    assert!(succeeds(&at, &format!("cluster remove-broker {leaving}"), "").contains("is removed"));
+    assert!(removal.ends_with(0).await.contains("is removed"));
     let cluster = json(&succeeds(&at, "cluster describe -o json", ""));
     assert_eq!(cluster["brokers"].as_array().map(Vec::len), Some(3), "{cluster}");
-    assert!(succeeds(&at, "cluster balance", "").contains("spread evenly"));
+    assert!(succeeds(&at, "cluster balance --now", "").contains("spread evenly"));
+    fails(&at, "cluster balance --now --dry-run", "", 2);
 
     // Each partition needs three brokers now.
     let needed = scene.leader(0);
@@ -83,4 +134,30 @@ async fn t23_a_partition_moves_and_a_broker_is_removed_while_records_are_written
     scene.wait_acknowledged(100).await;
     writers.stop().await;
     scene.check(&Expectations::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained() {
+    let mut scene = before_broker_4_joins(false).await;
+    let at = scene.cluster.bootstrap();
+    scene.start(NodeId::broker(4));
+    scene.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
+
+    let removal = RunningCommand::start(&at, "cluster remove-broker 4");
+    wait_until("the wait for the broker", || removal.printed().contains("can be stopped now")).await;
+    succeeds(&at, "cluster undrain 4", "");
+    assert!(removal.ends_with(1).await.contains("somebody has undrained it"));
+
+    // No move can end while broker 3 is down, because each partition keeps its replica there.
+    scene.kill(NodeId::broker(3));
+    scene.wait_partitions("broker 3 out of sync", |all| all.iter().all(|it| it.isr.len() == 2)).await;
+    for (command, reason) in [("balance", "uneven numbers of replicas"), ("remove-broker 1", "is being removed")] {
+        let running = RunningCommand::start(&at, &format!("cluster {command} --at-once 1"));
+        scene.wait_partitions("a move", |all| all.iter().any(PartitionMetadata::is_moving)).await;
+        assert!(succeeds(&at, "cluster moves", "").contains(reason));
+        assert!(succeeds(&at, "cluster moves --cancel", "").contains("1 move(s) cancelled"));
+        assert!(running.ends_with(1).await.contains("were cancelled"));
+        assert!(succeeds(&at, "cluster moves", "").contains("no replicas are being moved"));
+        scene.wait_partitions("no move", |all| !all.iter().any(PartitionMetadata::is_moving)).await;
+    }
 }

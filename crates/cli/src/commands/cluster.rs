@@ -1,6 +1,7 @@
 //! `highwater cluster`: runs a local cluster, shows a cluster, and adds and removes nodes.
 
 mod balance;
+mod begun;
 mod carry_out;
 mod copied;
 mod describe;

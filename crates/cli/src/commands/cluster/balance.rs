@@ -1,7 +1,7 @@
 //! `highwater cluster balance` and `remove-broker`: move replicas to brokers that have joined, and away from those that
 //! leave.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{Admin, BrokerCheck, BrokerId, BrokerStanding, ReplicaMove};
@@ -14,28 +14,34 @@ use crate::args::{ConfirmArgs, ConnectArgs};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
 
+/// The interval at which a removal checks whether its broker has stopped.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Spread replicas and leaders over racks, disks and brokers, without waiting for the cluster to do so by itself.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   highwater cluster balance --dry-run   # only shows what would be moved
-  highwater cluster balance")]
+  highwater cluster balance --now")]
 pub struct Balance {
     /// Only show the plan.
     #[arg(long)]
     dry_run: bool,
+    /// Carry the plan out. This is the default.
+    #[arg(long, conflicts_with = "dry_run")]
+    now: bool,
     #[command(flatten)]
     limit: AtOnceArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// Move all replicas away from a broker. If it is stopped, also remove it from the list of brokers.
+/// Move all replicas away from a broker, wait until you have stopped it, and remove it from the list of brokers.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   highwater cluster remove-broker 4 --dry-run   # only shows what would be moved
-  highwater cluster remove-broker 4             # then stop broker 4, and run this again
+  highwater cluster remove-broker 4             # says when broker 4 can be stopped
   highwater cluster undrain 4                   # if broker 4 should stay after all")]
 pub struct RemoveBroker {
     /// Id of the broker.
@@ -43,6 +49,9 @@ pub struct RemoveBroker {
     /// Only show the plan.
     #[arg(long)]
     dry_run: bool,
+    /// End after the moves if the broker still runs. Once it has stopped, run the command again to remove it.
+    #[arg(long, conflicts_with = "dry_run")]
+    no_wait: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -65,7 +74,7 @@ impl Balance {
         if self.dry_run {
             return Ok(());
         }
-        let count = carry_out(&admin, moves, BTreeSet::new(), self.limit).await?;
+        let count = carry_out(&admin, moves, &[], self.limit).await?;
         print_line(format!("{count} partition(s) changed; the replicas and leaders are spread evenly"))
     }
 }
@@ -85,7 +94,7 @@ impl RemoveBroker {
         // removal that goes on beside this one.
         let was_drained = find_broker(&admin, broker).await?.is_some_and(|it| it.is_drained);
         admin.set_broker_drained(broker, true).await?;
-        let mut moves = match plan_removal(&admin, broker, false).await {
+        let moves = match plan_removal(&admin, broker, false).await {
             Ok(moves) => moves,
             Err(failure) if was_drained => return Err(failure),
             Err(failure) => {
@@ -96,30 +105,76 @@ impl RemoveBroker {
                 });
             }
         };
+        let still_drained = format!("broker {broker} is still drained; `highwater cluster undrain {broker}` ends that");
+        self.move_all_away(&admin, broker, moves).await.map_err(|failure| failure.with_note(&still_drained))?;
+        self.unregister_once_stopped(&admin, broker).await
+    }
+
+    /// Waits until the broker has stopped, and removes it from the list of brokers.
+    async fn unregister_once_stopped(&self, admin: &Admin, broker: BrokerId) -> Outcome {
+        let mut progress = find_progress(admin, broker).await?;
+        if progress == RemovalProgress::Running {
+            let next = match self.no_wait {
+                true => "after that, run this command again to remove it from the list of brokers",
+                false => "this command waits for that, and then removes it from the list of brokers",
+            };
+            print_line(format!("broker {broker} has no replicas any more, and can be stopped now; {next}"))?;
+            if self.no_wait {
+                return Ok(());
+            }
+        }
+        while progress == RemovalProgress::Running {
+            tokio::time::sleep(STOP_POLL_INTERVAL).await;
+            progress = find_progress(admin, broker).await?;
+        }
+        if progress == RemovalProgress::Stopped {
+            // During the wait, a client may have placed replicas on the broker.
+            self.move_all_away(admin, broker, plan_removal(admin, broker, false).await?).await?;
+            admin.unregister_broker(broker).await?;
+        }
+        print_line(format!("broker {broker} is removed from the cluster"))
+    }
+
+    /// Carries out `moves`, and further plans until the broker has no replicas.
+    async fn move_all_away(&self, admin: &Admin, broker: BrokerId, mut moves: Vec<ReplicaMove>) -> Outcome {
         let mut count = 0;
         loop {
-            let under_way = admin.moving_partitions().await?.into_iter().filter(|it| it.removing.contains(&broker));
-            let under_way = under_way.map(|it| it.partition).collect();
-            count += carry_out(&admin, moves, under_way, self.limit).await?;
+            let mut under_way = admin.moving_partitions().await?;
+            under_way.retain(|it| it.removing.contains(&broker));
+            count += carry_out(admin, moves, &under_way, self.limit).await?;
             // Some moves are left if other brokers were drained meanwhile.
-            moves = plan_removal(&admin, broker, false).await?;
+            moves = plan_removal(admin, broker, false).await?;
             if moves.is_empty() {
                 break;
             }
         }
-        if count > 0 {
-            print_line(format!("{count} partition(s) moved away from broker {broker}"))?;
+        if count == 0 {
+            return Ok(());
         }
-        let standing = find_broker(&admin, broker).await?.map(|it| it.standing);
-        if !matches!(standing, Some(BrokerStanding::Stopped | BrokerStanding::Unreachable)) {
-            return print_line(format!(
-                "broker {broker} has no replicas any more, and still runs: stop it, and run this command again to remove \
-                 it from the list of brokers"
-            ));
-        }
-        admin.unregister_broker(broker).await?;
-        print_line(format!("broker {broker} is removed from the cluster"))
+        print_line(format!("{count} partition(s) moved away from broker {broker}"))
     }
+}
+
+/// The state of a broker whose replicas have moved away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RemovalProgress {
+    Running,
+    /// The broker has ended or does not answer, and the controllers have fenced it.
+    Stopped,
+    /// Another command has removed the broker.
+    Unregistered,
+}
+
+/// Fails if the broker is not drained any more, because somebody wants to keep it then.
+async fn find_progress(admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgress> {
+    let Some(found) = find_broker(admin, broker).await? else { return Ok(RemovalProgress::Unregistered) };
+    if !found.is_drained {
+        return Err(Failure::failed(format!("broker {broker} is not removed, because somebody has undrained it")));
+    }
+    // A broker counts as unreachable a moment before it is fenced, and can't be removed until then.
+    let has_stopped = matches!(found.standing, BrokerStanding::Stopped | BrokerStanding::Unreachable)
+        && admin.describe_cluster().await?.brokers.iter().any(|it| it.id == broker && it.fenced);
+    Ok(if has_stopped { RemovalProgress::Stopped } else { RemovalProgress::Running })
 }
 
 /// Plans how to move all replicas away from a broker. Fails if other brokers can't take them. With `shows`, prints the

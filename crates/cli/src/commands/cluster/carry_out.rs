@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{Admin, BrokerId, ErrorCode, MovingPartition, ReplicaMove, TopicPartition};
+use highwater_client::{Admin, BrokerId, ErrorCode, MovingPartition, ReplicaMove};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
+use super::begun::BegunMoves;
 use super::copied::CopyMeter;
 use super::leaderless::LeaderlessMoves;
 use crate::failure::{Failure, Outcome};
@@ -25,13 +26,14 @@ pub struct AtOnceArgs {
 }
 
 /// Carries out moves. Returns once they have ended, and those in `under_way` too. The result is the number of partitions
-/// that have moved. If this fails, the moves that have begun go on.
+/// that have moved. This fails as soon as one of the moves is cancelled. After a failure, the other moves that have
+/// begun go on.
 ///
 /// A move is left out if its topic was deleted in the meantime, or if its new broker was drained.
 pub async fn carry_out(
     admin: &Admin,
     moves: Vec<ReplicaMove>,
-    under_way: BTreeSet<TopicPartition>,
+    under_way: &[MovingPartition],
     limit: AtOnceArgs,
 ) -> Outcome<usize> {
     let bar = progress_bar((moves.len() + under_way.len()) as u64);
@@ -45,7 +47,7 @@ pub async fn carry_out(
 async fn carry_out_with(
     admin: &Admin,
     moves: Vec<ReplicaMove>,
-    mut begun: BTreeSet<TopicPartition>,
+    under_way: &[MovingPartition],
     at_once: usize,
     bar: &ProgressBar,
 ) -> Outcome<usize> {
@@ -54,41 +56,39 @@ async fn carry_out_with(
     let mut waiting = moves.into_iter();
     let mut leaderless = LeaderlessMoves::default();
     let mut failures = Vec::new();
-    let mut moved = 0;
-    while !waiting.as_slice().is_empty() || !begun.is_empty() {
-        let next: Vec<ReplicaMove> = waiting.by_ref().take(at_once.saturating_sub(begun.len())).collect();
+    let mut begun = BegunMoves::default();
+    under_way.iter().for_each(|it| begun.add_moving(it));
+    while waiting.len() + begun.partitions().len() > 0 {
+        let next: Vec<ReplicaMove> = waiting.by_ref().take(at_once.saturating_sub(begun.partitions().len())).collect();
         if !next.is_empty() {
             for (it, result) in next.iter().zip(admin.move_as_planned(&next).await?) {
                 match result {
-                    Ok(()) => _ = begun.insert(it.partition),
+                    Ok(()) => begun.add_planned(it),
                     // The topic was deleted, or the new broker was drained.
                     Err(error) if matches!(error.code, ErrorCode::UnknownTopicId | ErrorCode::Conflict) => {}
                     Err(error) => failures.push(Failure::from(error)),
                 }
             }
         }
-        let moving = admin.moving_partitions().await?;
-        let before = begun.len();
-        begun.retain(|partition| moving.iter().any(|it| it.partition == *partition));
-        moved += before - begun.len();
-        let own: Vec<&MovingPartition> = moving.iter().filter(|it| begun.contains(&it.partition)).collect();
+        let moving = begun.update(admin).await?;
+        let own: Vec<&MovingPartition> = moving.iter().collect();
         for given_up in leaderless.look(&own, Instant::now()) {
-            begun.remove(&given_up);
+            begun.give_up(given_up);
         }
-        bar.set_position(bar.length().unwrap_or(0).saturating_sub((waiting.len() + begun.len()) as u64));
+        bar.set_position(bar.length().unwrap_or(0).saturating_sub((waiting.len() + begun.partitions().len()) as u64));
         let catching_up: BTreeSet<BrokerId> = own.iter().flat_map(|it| it.catching_up()).collect();
-        let unfinished = waiting.as_slice().iter().map(|it| it.partition).chain(begun.iter().copied()).collect();
+        let unfinished = waiting.as_slice().iter().map(|it| it.partition).chain(begun.partitions()).collect();
         let copied = match &mut meter {
             Some(meter) => meter.progress(admin, &unfinished).await,
             None => "",
         };
         bar.set_message(format!("{copied}brokers that catch up: {}", join_or_dash(catching_up)));
-        if !begun.is_empty() {
+        if begun.partitions().len() > 0 {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     failures.extend(leaderless.into_failure());
-    Failure::join(failures).map(|()| moved)
+    Failure::join(failures).map(|()| begun.ended())
 }
 
 /// Returns a progress bar, which is shown only on a terminal.
