@@ -161,3 +161,37 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
         scene.wait_partitions("no move", |all| !all.iter().any(PartitionMetadata::is_moving)).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_broker_gets_its_share_without_a_command_and_replaces_one_that_dies_for_good() {
+    let mut scene = before_broker_4_joins(true).await;
+    let at = scene.cluster.bootstrap();
+    let writers = scene.start_writers();
+    let reader = scene.start_reader();
+    scene.wait_acknowledged(100).await;
+
+    // Nine replicas on four brokers are at least two for each.
+    scene.start(NodeId::broker(4));
+    let is_even = |all: &[PartitionMetadata]| {
+        let replicas_of = |id| all.iter().filter(|it| it.isr.contains(&BrokerId::new(id))).count();
+        (1..=4).all(|id| replicas_of(id) >= 2) && !all.iter().any(PartitionMetadata::is_moving)
+    };
+    scene.wait_partitions("an even spread of the replicas", is_even).await;
+    let events = succeeds(&at, "events", "");
+    assert!(events.contains("to broker 4, because brokers had uneven numbers of replicas"), "{events}");
+    scene.wait_acknowledged(100).await;
+
+    let dead = scene.partition(0).replicas.into_iter().find(|id| id.get() != 4).expect("three replicas");
+    scene.kill(broker(dead));
+    let removal = RunningCommand::start(&at, &format!("cluster remove-broker {dead}"));
+    assert!(removal.ends_with(0).await.contains("is removed"));
+    let is_whole = |it: &PartitionMetadata| it.replicas.len() == 3 && it.isr.len() == 3 && !it.isr.contains(&dead);
+    scene.wait_partitions("three replicas in sync on the other brokers", |all| all.iter().all(is_whole)).await;
+    let events = succeeds(&at, "events", "");
+    assert!(events.contains("because a broker is being removed"), "{events}");
+    assert!(events.contains(&format!("broker {dead} was removed from the cluster")), "{events}");
+    scene.wait_acknowledged(100).await;
+    writers.stop().await;
+    reader.stop().await;
+    scene.check(&Expectations::default()).await;
+}
