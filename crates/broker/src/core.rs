@@ -51,6 +51,8 @@ pub struct Core {
     pub(crate) uncreated_topics: Arc<Mutex<BTreeMap<TopicName, FailedCreation>>>,
     /// Limits the rate at which replicas that are not in sync get old records.
     pub(crate) copying: CopyTurns,
+    /// Kafka's throttles: a limit for replicas that a move adds, in addition to that of `copying`.
+    pub(crate) replica_move_throttle: CopyTurns,
     /// A limit for logs that move between the data dirs, in addition to that of `copying`.
     pub(crate) log_move_throttle: LogMoveThrottle,
     /// Cancelled when the broker stops. Streams then accept no more requests, and end soon.
@@ -76,6 +78,7 @@ impl Core {
         let connections = Room::new(&config.limits);
         let measurements = Measurements::new(Duration::from_millis(config.settings.progress_time_max_ms));
         let copying = CopyTurns::new(clock.clone(), config.settings.move_bytes_per_second_max);
+        let replica_move_throttle = CopyTurns::unlimited(clock.clone());
         let log_move_throttle = LogMoveThrottle::new(clock.clone());
         Arc::new(Self {
             config,
@@ -89,6 +92,7 @@ impl Core {
             measurements,
             uncreated_topics: Arc::default(),
             copying,
+            replica_move_throttle,
             log_move_throttle,
             stopping,
             fatal,
@@ -99,7 +103,7 @@ impl Core {
     pub(crate) fn apply_throttles(&self, throttles: &MoveThrottles) {
         let rate = |throttle| throttles.effective(self.config.settings.id, throttle);
         for throttle in [MoveThrottle::Leader, MoveThrottle::Follower] {
-            self.copying.set_bound(throttle.key(), rate(throttle));
+            self.replica_move_throttle.set_bound(throttle.key(), rate(throttle));
         }
         self.log_move_throttle.set_rate(rate(MoveThrottle::DataDirs));
     }

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_replication::FollowerFetch;
 use highwater_storage::{FileRead, ReadError};
-use highwater_types::TopicPartition;
+use highwater_types::{BrokerId, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::core::Core;
@@ -50,6 +50,9 @@ impl ColdReads {
 
     /// Starts a read for a follower that is not in sync. It waits for its turn, so that producers do not notice it.
     /// Other partitions of the same follower do not wait for it.
+    ///
+    /// A replica that a move adds first waits for Kafka's throttles. It holds no turn meanwhile, so a low throttle does
+    /// not delay the replicas of a broker that has restarted.
     pub(super) fn start_in_turn(
         &self,
         core: &Arc<Core>,
@@ -60,6 +63,11 @@ impl ColdReads {
         let core = Arc::clone(core);
         let partition = Arc::clone(partition);
         let read = async move {
+            let throttle =
+                is_added_by_move(&core, partition.tp(), fetch.follower).then_some(&core.replica_move_throttle);
+            if let Some(throttle) = throttle {
+                throttle.begin(max_bytes).await;
+            }
             core.copying.begin(max_bytes).await;
             // During the wait, the records may have been deleted or compacted. So it is looked up only now where they
             // are.
@@ -72,7 +80,8 @@ impl ColdReads {
                     ColdRead { tp: partition.tp(), fetch, found, can_wait: true, _held: None }
                 }
             };
-            core.copying.end(max_bytes, read.found.as_ref().map_or(0, Bytes::len));
+            let bytes = read.found.as_ref().map_or(0, Bytes::len);
+            throttle.into_iter().chain([&core.copying]).for_each(|turns| turns.end(max_bytes, bytes));
             ColdRead { can_wait: true, ..read }
         };
         self.reads.push(read.boxed());
@@ -85,6 +94,12 @@ impl ColdReads {
             None => std::future::pending().await,
         }
     }
+}
+
+/// Returns whether the present move of a partition has brought the follower's replica.
+fn is_added_by_move(core: &Core, tp: TopicPartition, follower: BrokerId) -> bool {
+    // Partitions apply a new image before it is published. So the newest replica may be missing in this one.
+    core.partitions.image().partition(tp).is_some_and(|state| !state.original_replicas().contains(&follower))
 }
 
 /// Reads once there is room in the budget. If the file is missing, returns only after a pause.

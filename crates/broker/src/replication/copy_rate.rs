@@ -94,6 +94,11 @@ impl CopyRate {
         }
     }
 
+    /// Returns a rate that only its bounds limit, as long as nobody calls [`observe`](Self::observe).
+    pub(super) fn unlimited(now: Duration) -> Self {
+        Self { adaptive: RATE_MAX, ..Self::new(now) }
+    }
+
     /// Sets the bound with this name, in bytes per second, or removes it.
     pub(super) fn set_bound(&mut self, name: &'static str, bytes_per_second: Option<u64>) {
         match bytes_per_second {

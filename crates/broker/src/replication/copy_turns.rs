@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use super::copy_rate::{CopyRate, ProducerLoad};
 use crate::clock::Clock;
 
-/// The turns of all copies that this broker serves.
+/// The turns of copies that share a rate.
 pub struct CopyTurns {
     clock: Clock,
     rate: Mutex<CopyRate>,
@@ -24,6 +24,16 @@ impl CopyTurns {
         let mut rate = CopyRate::new(clock.now());
         let bound = Some(bytes_per_second_max).filter(|bound| *bound > 0);
         rate.set_bound("broker.move_bytes_per_second_max", bound);
+        Self::with_rate(clock, rate)
+    }
+
+    /// Returns turns whose rate does not adapt. Only [`set_bound`](Self::set_bound) limits it.
+    pub(crate) fn unlimited(clock: Clock) -> Self {
+        let rate = CopyRate::unlimited(clock.now());
+        Self::with_rate(clock, rate)
+    }
+
+    fn with_rate(clock: Clock, rate: CopyRate) -> Self {
         Self { clock, rate: Mutex::new(rate), next: tokio::sync::Mutex::default(), changed: Notify::new() }
     }
 

@@ -83,7 +83,7 @@ const fn noted(key: &'static str, config_type: ConfigType, why: &'static str) ->
 
 const FLUSH: &str = "the config durability decides when records are synced to disk";
 const TIERED: &str = "Highwater has no tiered storage";
-const THROTTLE: &str = "a throttle holds for all replicas that are not in sync";
+const THROTTLE: &str = "a throttle holds for all replicas that a move adds";
 const COMPRESSED: &str = "brokers store batches as the producer compressed them";
 
 /// All topic configs that Kafka clients can set and read, sorted by name.

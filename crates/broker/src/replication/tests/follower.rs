@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_metadata::{MoveThrottle, Record, ThrottleChange};
 use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_types::{BrokerId, Offset};
 
@@ -217,6 +218,31 @@ async fn a_copy_that_waits_for_its_turn_does_not_delay_partitions_in_sync() {
     cluster.nodes[&1].core.copying.set_bound("broker.move_bytes_per_second_max", None);
     cluster.converged(copied).await;
     eventually(|| cluster.isr(copied).len() == 2).await;
+}
+
+#[tokio::test]
+async fn a_throttle_slows_the_replicas_that_a_move_adds_and_no_others() {
+    let mut cluster = Cluster::start(0).await;
+    cluster.start_node(1, SimDisk::new(1), |config| config.settings.cache_bytes = 64 << 10).await;
+    let topic = cluster.create_topic_with_isr(2, &[1, 2], &[1], &[REPLICATED, ("min.insync.replicas", "1")]).await;
+    let (moved, returning) = (tp(topic, 0), tp(topic, 1));
+    cluster.change(moved, |state| state.adding = vec![BrokerId::new(2)]).await;
+    for n in 0..40 {
+        cluster.commit(1, moved, large(n, 100_000)).await;
+        cluster.commit(1, returning, large(n, 100_000)).await;
+    }
+    let set_throttle = async |cluster: &Cluster, bytes_per_second| {
+        let change = ThrottleChange { broker: None, throttle: MoveThrottle::Leader, bytes_per_second };
+        cluster.decide(Record::MoveThrottleChanged(change)).await;
+        cluster.nodes[&1].core.apply_throttles(&cluster.image.lock().throttles);
+    };
+    set_throttle(&cluster, Some(1)).await;
+    cluster.start_node(2, SimDisk::new(2), |_| {}).await;
+    eventually(|| cluster.isr(returning).len() == 2).await;
+    // The first read of the move need not wait. The next one would, for days.
+    assert!(cluster.log_end(2, moved) < cluster.log_end(1, moved) / 2);
+    set_throttle(&cluster, None).await;
+    cluster.converged(moved).await;
 }
 
 #[tokio::test]
