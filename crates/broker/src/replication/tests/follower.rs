@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{MoveThrottle, Record, ThrottleChange};
+use highwater_storage::ReadPlan;
 use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_types::{BrokerId, Offset};
 
@@ -243,6 +244,36 @@ async fn a_throttle_slows_the_replicas_that_a_move_adds_and_no_others() {
     assert!(cluster.log_end(2, moved) < cluster.log_end(1, moved) / 2);
     set_throttle(&cluster, None).await;
     cluster.converged(moved).await;
+}
+
+#[tokio::test]
+async fn replicas_that_catch_up_do_not_push_the_newest_batches_out_of_the_cache() {
+    let mut cluster = Cluster::start(0).await;
+    let small_cache = |config: &mut BrokerConfig| {
+        config.settings.cache_bytes = 1 << 20;
+        // Otherwise checkpoints would empty the cache of an idle log.
+        config.settings.checkpoint_interval_ms = 3_600_000;
+    };
+    let configs = [REPLICATED, ("min.insync.replicas", "1")];
+    cluster.start_node(1, SimDisk::new(1), small_cache).await;
+    let copied = tp(cluster.create_topic_with_isr(1, &[1, 2], &[1], &configs).await, 0);
+    for n in 0..40 {
+        cluster.commit(1, copied, large(n, 100_000)).await;
+    }
+    // Broker 2 leads a partition whose batches take most of its cache.
+    cluster.start_node(2, SimDisk::new(2), small_cache).await;
+    let busy = tp(cluster.create_topic(1, &[2], &configs).await, 0);
+    for n in 0..8 {
+        cluster.commit(2, busy, large(n, 100_000)).await;
+    }
+    eventually(|| cluster.isr(copied).len() == 2).await;
+    // A log gives up its part of the cache only when it appends.
+    cluster.commit(2, busy, large(8, 100_000)).await;
+    let is_cached = |id, tp, offset| {
+        matches!(cluster.partition(id, tp).read_log(Offset::new(offset), 1 << 20), Ok(ReadPlan::Cached(_)))
+    };
+    assert!(is_cached(2, busy, 0), "the broker that has copied 4 MB keeps the batches of its own partition");
+    assert!(is_cached(1, copied, 32) && !is_cached(1, copied, 0), "the leader keeps its newest batches, and no others");
 }
 
 #[tokio::test]
