@@ -4,6 +4,7 @@ use std::process::{Child, Command};
 use std::sync::Mutex;
 
 use highwater_client::{BrokerId, PartitionMetadata};
+use highwater_testkit::local_cluster::SmallDisk;
 use highwater_testkit::oracle::Expectations;
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use tempfile::NamedTempFile;
@@ -54,11 +55,19 @@ impl Drop for RunningCommand {
     }
 }
 
+/// Configures four brokers. No replica moves to a disk that is nearly full. So each broker gets an empty file system of
+/// its own, if this process may mount one.
+fn four_brokers(mut config: LocalClusterConfig, auto_balance: bool) -> LocalClusterConfig {
+    if SmallDisk::is_possible() {
+        config.small_disks.extend((1..=4).map(|id| (NodeId::broker(id), 4 << 30)));
+    }
+    LocalClusterConfig { brokers: 4, ..config }.setting("controller.auto_balance", auto_balance)
+}
+
 /// Starts a cluster whose topic is on the brokers 1, 2 and 3. Broker 4 is configured, and has never run.
 async fn before_broker_4_joins(auto_balance: bool) -> Scene {
     let turn = one_at_a_time().await;
-    let config = LocalClusterConfig { controllers: 1, brokers: 4, ..LocalClusterConfig::new(BINARY) };
-    let config = config.setting("controller.auto_balance", auto_balance);
+    let config = four_brokers(LocalClusterConfig { controllers: 1, ..LocalClusterConfig::new(BINARY) }, auto_balance);
     let mut cluster = LocalCluster::prepare(config).unwrap_or_else(|error| panic!("{error}"));
     for node in [NodeId::controller(1), NodeId::broker(1), NodeId::broker(2), NodeId::broker(3)] {
         cluster.start_node(node).expect("the binary starts");
@@ -70,8 +79,7 @@ async fn before_broker_4_joins(auto_balance: bool) -> Scene {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t23_a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
     // No replica may move unless this test moves it.
-    let config = |config| LocalClusterConfig { brokers: 4, ..config }.setting("controller.auto_balance", false);
-    let mut scene = Scene::with(config, |topic| topic).await;
+    let mut scene = Scene::with(|config| four_brokers(config, false), |topic| topic).await;
     let at = scene.cluster.bootstrap();
     let writers = scene.start_writers();
     scene.wait_acknowledged(100).await;
@@ -192,6 +200,6 @@ async fn a_new_broker_gets_its_share_without_a_command_and_replaces_one_that_die
     assert!(events.contains(&format!("broker {dead} was removed from the cluster")), "{events}");
     scene.wait_acknowledged(100).await;
     writers.stop().await;
-    reader.stop().await;
+    reader.stop().await.expect("the reader has seen no error");
     scene.check(&Expectations::default()).await;
 }

@@ -94,8 +94,8 @@ pub fn place(
     placed
 }
 
-/// Makes a follower with nearly full disks the leader, if it leads fewer partitions than the chosen leader. `chosen` are
-/// positions in `load`, the leader first.
+/// Makes a follower with nearly full disks the leader, if it leads fewer partitions than the chosen leader. `chosen`
+/// are positions in `load`, the leader first.
 ///
 /// **Example**: the disks of brokers 2 and 3 are 86 % full, and each partition has replicas on brokers 1, 2 and 3. A
 /// leader needs no more space than a follower, so there is no reason for broker 1 to lead all partitions.
