@@ -171,7 +171,8 @@ fn thin_clients(host: &str, env: Env) -> ExtraServices {
     let host = host.to_owned();
     ExtraServices::new(&[highwater_gateway::SERVICE_NAME], move |routes, broker| {
         let bootstrap = format!("{host}:{}", broker.internal_port);
-        Gateway::new(bootstrap, broker.access, GatewayLimits::default(), env, broker.ending).mount(routes)
+        Gateway::new(bootstrap, broker.access, broker.quotas, GatewayLimits::default(), env, broker.ending)
+            .mount(routes)
     })
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use highwater_security::Authorizer;
+use highwater_security::{Authorizer, UsageMeter};
 use highwater_types::HostPort;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +23,8 @@ pub struct ServiceContext {
     /// Says what the clients of the services may do. The extensions of each request have the client's
     /// [`ClientIdentity`](highwater_security::ClientIdentity).
     pub access: Arc<dyn Authorizer>,
+    /// Charges the clients of the services for the bytes that they send and receive.
+    pub quotas: Arc<dyn UsageMeter>,
     /// Cancelled as the first step of a shutdown, while the broker still leads and serves. Streams should end then,
     /// so that their clients go to other brokers.
     pub ending: CancellationToken,

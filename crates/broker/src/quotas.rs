@@ -17,12 +17,13 @@ use std::time::Duration;
 
 use highwater_findings::TroubleKind;
 use highwater_metadata::ClientQuotas;
-use highwater_security::{Principal, Quota, QuotaKey, QuotaScope, Quotas, TokenBucket};
+use highwater_security::{ClientIdentity, Principal, Quota, QuotaKey, QuotaScope, Quotas, TokenBucket, UsageMeter};
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::access::Caller;
+use crate::clock::Clock;
 use crate::troubled_clients::TroubledClients;
 
 /// The most buckets of a broker. Clients choose their client ids freely, so they could fill the memory otherwise.
@@ -151,6 +152,23 @@ impl QuotaMeter {
     /// Remembers for reports that a client has used up its quota.
     fn note_delay(&self, key: QuotaKey, user: &Principal, address: Option<IpAddr>, client_id: &str) {
         self.troubled_clients.note(TroubleKind::Throttled, user, address, client_id, &used_up(key), "");
+    }
+}
+
+/// Measures the clients of services in this process. They share their quotas with their other connections.
+pub(crate) struct ServiceQuotas {
+    pub(crate) meter: Arc<QuotaMeter>,
+    pub(crate) clock: Clock,
+}
+
+impl UsageMeter for ServiceQuotas {
+    fn charge(&self, client: &ClientIdentity, key: QuotaKey, amount: usize) -> Duration {
+        if !self.meter.has_quotas() {
+            return Duration::ZERO;
+        }
+        let user = client.principal.clone();
+        let client = MeteredClient { meter: &self.meter, user, address: client.address, client_id: "" };
+        client.charge(key, amount, self.clock.now())
     }
 }
 

@@ -47,6 +47,7 @@ use crate::listening::ConnectionRouter;
 use crate::metrics::BrokerScrape;
 use crate::partition::{FollowChange, IsrProposal, PartitionContext, Verifier};
 use crate::partitions::{LastRun, Partitions};
+use crate::quotas::ServiceQuotas;
 use crate::replication::{self, ReplicationService};
 use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, LocalPartitions, OtherBrokers, SelfReport};
 use crate::services::forward::GrpcBrokers;
@@ -252,7 +253,8 @@ impl Broker {
             .add_service(TransactionMarkersServer::new(markers))
             .add_service(ReportsServer::new(ReportsService(me)));
         let traces_requests = core.partitions.tracer().is_some();
-        let context = ServiceContext { internal_port, access, ending: ending.clone(), traces_requests };
+        let quotas = Arc::new(ServiceQuotas { meter: Arc::clone(&core.quotas), clock: core.clock.clone() });
+        let context = ServiceContext { internal_port, access, quotas, ending: ending.clone(), traces_requests };
         let (client_routes, kafka) =
             extra.mount(with_reflection(shared_services()), context, api.clone(), kafka_connections);
         let note_call = MapRequestLayer::new(note_call_of_node);

@@ -23,7 +23,7 @@ mod wire;
 use std::sync::Arc;
 
 use highwater_env::Env;
-use highwater_security::Authorizer;
+use highwater_security::{Authorizer, UsageMeter};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -44,16 +44,17 @@ pub struct Gateway {
 impl Gateway {
     /// Creates the service. `bootstrap` is the address of a broker, preferably of the one that this runs in. The
     /// gateway connects to it with the first call, as a node that may do everything. `access` says what the clients of
-    /// this service may do. Once `ending` is cancelled, calls are refused and streams end with UNAVAILABLE, so that
-    /// clients go to another broker.
+    /// this service may do, and `quotas` how much. Once `ending` is cancelled, calls are refused and streams end with
+    /// UNAVAILABLE, so that clients go to another broker.
     pub fn new(
         bootstrap: String,
         access: Arc<dyn Authorizer>,
+        quotas: Arc<dyn UsageMeter>,
         limits: GatewayLimits,
         env: Env,
         ending: CancellationToken,
     ) -> Self {
-        Self { state: Arc::new(GatewayState::new(bootstrap, access, limits, env, ending)), joins_traces: false }
+        Self { state: Arc::new(GatewayState::new(bootstrap, access, quotas, limits, env, ending)), joins_traces: false }
     }
 
     /// With `true`, published records get a header with the context of the client's trace, so that brokers and

@@ -7,6 +7,8 @@ use highwater_client::{
     Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, Offset, OffsetAt, Operation, PartitionId, StartAt,
 };
 use highwater_protocol::v1;
+use highwater_security::QuotaKey;
+use tokio::time::timeout;
 
 use crate::GatewayLimits;
 use crate::error::{IntoError as _, invalid};
@@ -108,6 +110,15 @@ impl Reading {
                 return Ok(Some(split_into_answers(records, self.response_bytes)));
             }
         }
+    }
+
+    /// Waits until the client's quota allows an answer, and charges the client for it. Fails if the client loses its
+    /// right to read the topic meanwhile.
+    pub async fn wait_and_charge(&mut self, answer: &v1::ReadResponse) -> Result<(), v1::Error> {
+        while timeout(POLL_WAIT, self.thin_client.wait_and_charge(QuotaKey::ConsumerByteRate, answer)).await.is_err() {
+            self.thin_client.check_topic(Operation::Read, &self.topic)?;
+        }
+        Ok(())
     }
 
     fn is_at_end(&mut self) -> bool {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::Stream;
 use highwater_protocol::v1;
 use highwater_protocol::v1::records_server::Records;
+use highwater_security::QuotaKey;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -37,6 +38,7 @@ impl Records for Service {
         let _room = self.state.admit_call().map_err(status)?;
         let thin_client = self.state.thin_client(&request);
         let (metadata, _, mut request) = request.into_parts();
+        thin_client.charge_call(QuotaKey::ProducerByteRate, &request).await.map_err(status)?;
         if self.joins_traces {
             trace_context::pass_on(&metadata, &mut request);
         }
@@ -115,7 +117,8 @@ enum PublishStep {
     End(Result<(), Status>),
 }
 
-/// Reads requests in order, and hands their records to producers. Waits while too many requests are unanswered.
+/// Reads requests in order, and hands their records to producers. Waits while too many requests are unanswered, and
+/// while the client has used up its quota.
 async fn accept_requests(
     state: Arc<GatewayState>,
     thin_client: ThinClient,
@@ -131,7 +134,7 @@ async fn accept_requests(
                 return;
             }
             () = taken.closed() => return,
-            request = requests.message() => request,
+            request = next_request(&thin_client, &mut requests) => request,
         };
         let step = match request {
             Ok(Some(request)) => PublishStep::Taken {
@@ -146,6 +149,18 @@ async fn accept_requests(
             return;
         }
     }
+}
+
+/// Returns the next request, once the client's quota allows it. Until then, HTTP/2's flow control stops the client.
+async fn next_request(
+    thin_client: &ThinClient,
+    requests: &mut Streaming<v1::PublishRequest>,
+) -> Result<Option<v1::PublishRequest>, Status> {
+    let request = requests.message().await?;
+    if let Some(request) = &request {
+        thin_client.wait_and_charge(QuotaKey::ProducerByteRate, request).await;
+    }
+    Ok(request)
 }
 
 /// Answers requests in their order.
@@ -167,6 +182,7 @@ async fn answer_requests(mut taken: mpsc::Receiver<PublishStep>, answers: Answer
 async fn send_records(mut reading: Reading, answers: &Answers<v1::ReadResponse>) -> Result<(), v1::Error> {
     while let Some(batch) = reading.next().await? {
         for answer in batch {
+            reading.wait_and_charge(&answer).await?;
             if answers.send(answer).await.is_err() {
                 return Ok(());
             }

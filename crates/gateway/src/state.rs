@@ -9,7 +9,7 @@ use std::time::Duration;
 use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig};
 use highwater_env::Env;
 use highwater_protocol::v1;
-use highwater_security::Authorizer;
+use highwater_security::{Authorizer, UsageMeter};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -40,6 +40,7 @@ pub(crate) struct GatewayState {
     bootstrap: String,
     /// Says what the clients of the gateway may do.
     access: Arc<dyn Authorizer>,
+    quotas: Arc<dyn UsageMeter>,
     env: Env,
     client: OnceCell<Client>,
     unacknowledged: OnceCell<Producer>,
@@ -56,6 +57,7 @@ impl GatewayState {
     pub fn new(
         bootstrap: String,
         access: Arc<dyn Authorizer>,
+        quotas: Arc<dyn UsageMeter>,
         limits: GatewayLimits,
         env: Env,
         ending: CancellationToken,
@@ -69,6 +71,7 @@ impl GatewayState {
             ending,
             bootstrap,
             access,
+            quotas,
             env,
             client: OnceCell::new(),
             unacknowledged: OnceCell::new(),
@@ -79,7 +82,7 @@ impl GatewayState {
 
     /// Returns the sender of a call.
     pub fn thin_client<T>(&self, request: &Request<T>) -> ThinClient {
-        ThinClient::new(request.extensions(), Arc::clone(&self.access))
+        ThinClient::new(request.extensions(), Arc::clone(&self.access), Arc::clone(&self.quotas))
     }
 
     /// The client of the cluster. It connects with the first call. If that fails, the next call tries again.
@@ -175,8 +178,8 @@ mod tests {
 
     fn state(ending: &CancellationToken) -> GatewayState {
         let limits = GatewayLimits { calls_max: 1, streams_max: 1, ..GatewayLimits::default() };
-        let access = Arc::new(EverythingIsAllowed);
-        GatewayState::new("127.0.0.1:1".to_owned(), access, limits, Env::real(), ending.clone())
+        let (access, quotas) = (Arc::new(EverythingIsAllowed), Arc::new(EverythingIsAllowed));
+        GatewayState::new("127.0.0.1:1".to_owned(), access, quotas, limits, Env::real(), ending.clone())
     }
 
     #[test]

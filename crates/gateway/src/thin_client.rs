@@ -1,29 +1,36 @@
-//! The clients of the service, and their rights.
+//! The clients of the service, their rights and their quotas.
 //!
 //! The gateway is a client of the cluster that may do everything. So it asks what its own clients may do before it does
-//! anything for them.
+//! anything for them. The gateway has no quota either, so it charges its clients for the bytes of their messages.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_protocol::v1;
-use highwater_security::{Authorizer, ClientIdentity, Operation, Principal, ResourceType};
+use highwater_security::{Authorizer, ClientIdentity, Operation, Principal, QuotaKey, ResourceType, UsageMeter};
 use highwater_types::{ErrorCode, GroupId, TopicName};
+use tokio::time::{sleep, timeout};
 use tonic::Extensions;
 
 use crate::error::invalid;
+
+/// The longest time that a single call waits for its client's quota. All clients share the room for calls, so calls
+/// that wait longer would keep other clients out.
+const CALL_QUOTA_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The client that has sent a call.
 #[derive(Clone)]
 pub(crate) struct ThinClient {
     identity: ClientIdentity,
     access: Arc<dyn Authorizer>,
+    quotas: Arc<dyn UsageMeter>,
 }
 
 impl ThinClient {
     /// Finds out who has sent a call with these extensions. A sender that the server has not identified is anonymous.
-    pub fn new(extensions: &Extensions, access: Arc<dyn Authorizer>) -> Self {
+    pub fn new(extensions: &Extensions, access: Arc<dyn Authorizer>, quotas: Arc<dyn UsageMeter>) -> Self {
         let anonymous = || ClientIdentity { principal: Principal::anonymous(), address: None };
-        Self { identity: extensions.get().cloned().unwrap_or_else(anonymous), access }
+        Self { identity: extensions.get().cloned().unwrap_or_else(anonymous), access, quotas }
     }
 
     pub fn identity(&self) -> &ClientIdentity {
@@ -48,6 +55,36 @@ impl ThinClient {
         topics.into_iter().try_for_each(|topic| self.check_topic(Operation::Read, topic))
     }
 
+    /// Returns how long the client has to wait, because it has used up this quota.
+    pub fn quota_wait(&self, key: QuotaKey) -> Duration {
+        self.quotas.charge(&self.identity, key, 0)
+    }
+
+    /// Charges the client for the bytes of a message.
+    pub fn charge(&self, key: QuotaKey, message: &impl prost::Message) {
+        self.quotas.charge(&self.identity, key, message.encoded_len());
+    }
+
+    /// Waits while the client has used up its quota, and then charges it for a message. Other streams of the client may
+    /// use the quota first, so it is asked for again after each wait. A future that is dropped has charged nothing.
+    pub async fn wait_and_charge(&self, key: QuotaKey, message: &impl prost::Message) {
+        loop {
+            match self.quota_wait(key) {
+                Duration::ZERO => return self.charge(key, message),
+                wait => sleep(wait).await,
+            }
+        }
+    }
+
+    /// Charges the client for the request of a single call. Fails if its quota stays used up for too long.
+    pub async fn charge_call(&self, key: QuotaKey, request: &impl prost::Message) -> Result<(), v1::Error> {
+        timeout(CALL_QUOTA_WAIT_MAX, self.wait_and_charge(key, request)).await.map_err(|_| {
+            let wait_ms = self.quota_wait(key).as_millis();
+            let message = format!("the quota {key} of this client is used up; try again in {wait_ms} ms");
+            v1::Error::new(ErrorCode::Throttled, message)
+        })
+    }
+
     /// Returns the name under which the cluster remembers a publisher of this client. Publishers of different users
     /// have different names, because an id has no slash. Those of anonymous clients are named by their ids alone.
     pub fn publisher_name(&self, publisher_id: &str) -> String {
@@ -59,7 +96,7 @@ impl ThinClient {
     }
 }
 
-/// An [`Authorizer`] for tests of other things.
+/// An [`Authorizer`] and a [`UsageMeter`] for tests of other things.
 #[cfg(test)]
 pub(crate) struct EverythingIsAllowed;
 
@@ -77,6 +114,13 @@ impl Authorizer for EverythingIsAllowed {
 }
 
 #[cfg(test)]
+impl UsageMeter for EverythingIsAllowed {
+    fn charge(&self, _: &ClientIdentity, _: QuotaKey, _: usize) -> Duration {
+        Duration::ZERO
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -85,7 +129,7 @@ mod tests {
         if let Some(user) = user {
             extensions.insert(ClientIdentity { principal: Principal::user(user), address: None });
         }
-        ThinClient::new(&extensions, Arc::new(EverythingIsAllowed))
+        ThinClient::new(&extensions, Arc::new(EverythingIsAllowed), Arc::new(EverythingIsAllowed))
     }
 
     #[test]

@@ -1,10 +1,11 @@
-//! Clients, and how a service asks what they may do.
+//! Clients, and how a service asks what they may do and how much.
 
 use core::net::IpAddr;
+use core::time::Duration;
 
 use highwater_types::RequestError;
 
-use crate::{Operation, Principal, ResourceType};
+use crate::{Operation, Principal, QuotaKey, ResourceType};
 
 /// The client that sends a request, as ACLs know it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,4 +28,13 @@ pub trait Authorizer: Send + Sync {
         resource: ResourceType,
         name: &str,
     ) -> Result<(), RequestError>;
+}
+
+/// Measures how much clients use of their quotas.
+///
+/// A service that uses the cluster as a node has no quota. It charges its own clients here, so that they can't get
+/// around their quotas through the service.
+pub trait UsageMeter: Send + Sync {
+    /// Charges the client for `amount`, and returns how long it has to wait. An `amount` of 0 only asks for that time.
+    fn charge(&self, client: &ClientIdentity, key: QuotaKey, amount: usize) -> Duration;
 }

@@ -49,7 +49,7 @@
 //! # What else is here
 //!
 //! - [`PrincipalRules`] name a client by the certificate that it shows.
-//! - An [`Authorizer`] answers services that act for clients.
+//! - An [`Authorizer`] and a [`UsageMeter`] answer services that act for clients.
 //! - [`ScramClientFirst`] begins the server's side of a login with a password, and [`ScramClient`] the client's.
 //! - [`Quotas`] say how much a client may use, and a [`TokenBucket`] how long it has to wait once it has used more.
 
@@ -66,7 +66,7 @@ pub use acl::{
     Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission,
     ResourceType,
 };
-pub use client::{Authorizer, ClientIdentity};
+pub use client::{Authorizer, ClientIdentity, UsageMeter};
 pub use index::AclIndex;
 pub use principal::{Principal, PrincipalError};
 pub use principal_rules::{PrincipalRules, PrincipalRulesError};

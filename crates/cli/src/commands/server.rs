@@ -403,7 +403,8 @@ fn gateway_services(listen_host: &str, env: Env) -> ExtraServices {
     let host = reachable_host(listen_host);
     ExtraServices::new(&[highwater_gateway::SERVICE_NAME], move |routes, broker| {
         let bootstrap = format!("{host}:{}", broker.internal_port);
-        let gateway = Gateway::new(bootstrap, broker.access, GatewayLimits::default(), env, broker.ending);
+        let gateway =
+            Gateway::new(bootstrap, broker.access, broker.quotas, GatewayLimits::default(), env, broker.ending);
         gateway.join_traces(broker.traces_requests).mount(routes)
     })
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use highwater_client::{ConsumeError, GroupConsumer, TopicName};
 use highwater_protocol::v1;
+use highwater_security::QuotaKey;
 use tokio::time::{sleep, timeout};
 use v1::subscribe_response::Response;
 
@@ -16,7 +17,8 @@ use crate::subscribe::SubscribedStream;
 use crate::subscribe::session::PartitionKey;
 
 const POLL_WAIT: Duration = Duration::from_millis(500);
-/// The longest time between two polls of the group while the client grants no credit or takes no answers.
+/// The longest time between two polls of the group while the client grants no credit, takes no answers or has used
+/// up its quota.
 const ATTEND_WAIT: Duration = Duration::from_millis(200);
 /// The pause after a failure that does not end the stream. One that comes again at once must not keep a processor
 /// busy.
@@ -55,12 +57,19 @@ async fn poll_until_failure(
         if let Err(error) = check_rights(stream, consumer) {
             return error;
         }
-        // Set if the client has granted credit but does not take its answers.
+        // Set if the client has granted credit, but does not take its answers or has used up its quota.
         let mut is_stuck = false;
         while !is_stuck && stream.lock().can_deliver() {
+            let quota_wait = stream.thin_client.quota_wait(QuotaKey::ConsumerByteRate);
+            if !quota_wait.is_zero() {
+                sleep(quota_wait.min(ATTEND_WAIT)).await;
+                is_stuck = true;
+                break;
+            }
             match timeout(ATTEND_WAIT, stream.answers.reserve()).await {
                 Ok(Ok(room)) => {
                     if let Some(delivery) = stream.lock().deliver(state.limits.response_bytes) {
+                        stream.thin_client.charge(QuotaKey::ConsumerByteRate, &delivery);
                         room.send(v1::SubscribeResponse { response: Some(Response::Delivery(delivery)) });
                     }
                 }

@@ -22,7 +22,7 @@ pub(super) struct TestRights {
 }
 
 impl TestRights {
-    fn forbid(&self, operation: Operation, name: &str) {
+    pub fn forbid(&self, operation: Operation, name: &str) {
         self.forbidden.lock().insert((operation, name.to_owned()));
     }
 }
@@ -52,7 +52,7 @@ fn refusal(status: &Status) -> ErrorCode {
     error_from_status(status).error_code()
 }
 
-fn publish(topic: &str, publisher_id: &str) -> v1::PublishRequest {
+pub(super) fn publish(topic: &str, publisher_id: &str) -> v1::PublishRequest {
     v1::PublishRequest {
         topic: topic.to_owned(),
         records: vec![v1::PublishRecord::default()],

@@ -21,12 +21,14 @@ use v1::subscribe_request::Request;
 use v1::subscribe_response::Response;
 
 use crate::fake::{Fake, soon, until};
+use crate::quotas::TestQuotas;
 use crate::rights::TestRights;
 
 /// A gateway in front of a fake cluster, whose topic `t` has 100 records in each partition.
 pub(super) struct TestGateway {
     pub fake: Arc<Fake>,
     pub rights: Arc<TestRights>,
+    pub quotas: Arc<TestQuotas>,
     port: u16,
     /// The service itself, to call it without a connection. A connection would buffer answers for a client that does
     /// not read them.
@@ -48,12 +50,14 @@ impl TestGateway {
         let ending = CancellationToken::new();
         let limits = GatewayLimits { response_bytes: 2000, ..GatewayLimits::default() };
         let rights = Arc::new(TestRights::default());
-        let gateway = Gateway::new(fake.bootstrap(), rights.clone(), limits, Env::real(), ending.clone());
+        let quotas = Arc::new(TestQuotas::default());
+        let gateway =
+            Gateway::new(fake.bootstrap(), rights.clone(), quotas.clone(), limits, Env::real(), ending.clone());
         let listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
         let port = listener.port();
         let routes = gateway.mount(Routes::default());
         tokio::spawn(Server::builder().add_routes(routes.clone()).serve_with_incoming(incoming(listener)));
-        Self { fake, rights, port, routes, ending }
+        Self { fake, rights, quotas, port, routes, ending }
     }
 
     /// Connects a new client.
