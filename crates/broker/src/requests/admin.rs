@@ -247,10 +247,12 @@ impl AdminRequests {
     }
 
     pub async fn alter_topic(&self, caller: &Caller, change: AlterTopic) -> Result<TopicState, RequestError> {
-        if change.changes_configs() {
+        let adds_partitions = change.partitions != 0 || !change.new_partitions.is_empty();
+        // A request that changes nothing may have set a config to the only value that it can have.
+        if change.changes_configs() || !adds_partitions {
             self.access.check_topic(caller, Operation::AlterConfigs, &change.name)?;
         }
-        if change.partitions != 0 || !change.new_partitions.is_empty() || !change.changes_configs() {
+        if adds_partitions {
             self.access.check_topic(caller, Operation::Alter, &change.name)?;
         }
         let command = Command::AlterTopic {

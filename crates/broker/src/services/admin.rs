@@ -82,7 +82,9 @@ impl Admin for AdminService {
         if let Some(topic) = created.as_ref().ok().filter(|_| !validate_only) {
             self.charge_mutations(&caller, topic.partitions.len());
         }
-        respond(created, |topic| CreateTopicResponse { topic: Some(topic_info(&topic)) })
+        respond(created, |topic| CreateTopicResponse {
+            topic: Some(topic_info(&topic, self.requests.access(), &caller)),
+        })
     }
 
     async fn delete_topic(&self, request: Request<DeleteTopicRequest>) -> Answer<DeleteTopicResponse> {
@@ -127,7 +129,9 @@ impl Admin for AdminService {
         if let Some(topic) = altered.as_ref().ok().filter(|_| adds_partitions) {
             self.charge_mutations(&caller, topic.partitions.len().saturating_sub(before));
         }
-        respond(altered, |topic| AlterTopicResponse { topic: Some(topic_info(&topic)) })
+        respond(altered, |topic| AlterTopicResponse {
+            topic: Some(topic_info(&topic, self.requests.access(), &caller)),
+        })
     }
 
     async fn delete_records(&self, request: Request<DeleteRecordsRequest>) -> Answer<DeleteRecordsResponse> {

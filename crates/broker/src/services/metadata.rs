@@ -34,6 +34,8 @@ const FIRST_IMAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_CONTROLLER_MAX: Duration = Duration::from_secs(2);
 /// The number of topic names that a request can state.
 const TOPICS_MAX: usize = 10_000;
+/// The configs of a topic that producers need. Everybody who may describe the topic is told them.
+const CONFIGS_FOR_PRODUCERS: [&str; 2] = ["cleanup.policy", "max.message.bytes"];
 
 /// The Metadata service.
 #[derive(Clone)]
@@ -107,6 +109,10 @@ impl ClientView {
         self.topics.iter().try_for_each(|topic| self.access.check_topic(&self.caller, Operation::Describe, topic))
     }
 
+    fn describe(&self, topic: &TopicState) -> TopicInfo {
+        topic_info(topic, &self.access, &self.caller)
+    }
+
     fn wants(&self, topic: &TopicState) -> bool {
         let name = topic.name.as_str();
         let is_asked = self.topics.is_empty() || self.topics.contains(name);
@@ -151,7 +157,7 @@ fn snapshot(image: &ClusterImage, view: &ClientView) -> MetadataUpdate {
         snapshot: true,
         brokers: image.brokers.values().map(|broker| broker_info(broker, &view.caller.listener)).collect(),
         removed_brokers: Vec::new(),
-        topics: image.topics.values().filter(|topic| view.wants(topic)).map(|topic| topic_info(topic)).collect(),
+        topics: image.topics.values().filter(|topic| view.wants(topic)).map(|topic| view.describe(topic)).collect(),
         removed_topics: Vec::new(),
         cluster_id: image.cluster_id.clone(),
     }
@@ -173,7 +179,7 @@ fn changes(step: &ImageStep, view: &ClientView) -> Option<MetadataUpdate> {
     }
     for id in &changes.topics {
         if let Some(topic) = image.topic(*id) {
-            update.topics.extend(view.wants(topic).then(|| topic_info(topic)));
+            update.topics.extend(view.wants(topic).then(|| view.describe(topic)));
         } else if let Some(topic) = before.topic(*id).filter(|topic| view.wants(topic)) {
             let name = topic.name.as_str().to_owned();
             update.removed_topics.push(RemovedTopic { topic_id: topic_id_bytes(topic.id), name });
@@ -196,12 +202,15 @@ pub(super) fn broker_info(broker: &BrokerState, listener: &str) -> BrokerInfo {
     }
 }
 
-pub(super) fn topic_info(topic: &TopicState) -> TopicInfo {
+/// Describes a topic. A caller that may not describe its configs gets only [`CONFIGS_FOR_PRODUCERS`].
+pub(super) fn topic_info(topic: &TopicState, access: &AccessControl, caller: &Caller) -> TopicInfo {
+    let sees_all = access.allows(caller, Operation::DescribeConfigs, ResourceType::Topic, topic.name.as_str());
+    let configs = topic.configs.iter().filter(|(key, _)| sees_all || CONFIGS_FOR_PRODUCERS.contains(&key.as_str()));
     TopicInfo {
         topic_id: topic_id_bytes(topic.id),
         name: topic.name.as_str().to_owned(),
         partitions: (0..).zip(&topic.partitions).map(|(index, state)| partition_info(index, state)).collect(),
-        configs: topic.configs.iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        configs: configs.map(|(key, value)| (key.clone(), value.clone())).collect(),
     }
 }
 

@@ -76,7 +76,8 @@ impl Admin {
     /// some milliseconds later.
     ///
     /// If an answer is lost, the request is repeated. The topic may exist by then. If it has exactly the settings that
-    /// were asked for, it counts as created by this call, even if somebody else has created it.
+    /// were asked for, it counts as created by this call, even if somebody else has created it. Comparing its configs
+    /// needs the right `DescribeConfigs`; without that, the call can fail with [`ErrorCode::TopicAlreadyExists`].
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicMetadata, AdminError> {
         let what = format!("create topic {:?}", topic.name);
         let validate_only = topic.validate_only;

@@ -45,7 +45,8 @@ pub struct TopicMetadata {
     pub name: TopicName,
     /// The partitions, in the order of their ids.
     pub partitions: Vec<PartitionMetadata>,
-    /// The configs that were set on the topic. Configs that have their default are not listed.
+    /// The configs that were set on the topic. Configs that have their default are not listed. A user without the right
+    /// `DescribeConfigs` on the topic sees only `cleanup.policy` and `max.message.bytes`.
     pub configs: BTreeMap<String, String>,
 }
 

@@ -1,6 +1,7 @@
 //! CreatePartitions: adds partitions to existing topics.
 
 use highwater_broker::requests::AlterTopic;
+use highwater_security::Operation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -55,6 +56,7 @@ async fn add_partitions(
     topic: &CreatePartitionsTopic,
     validate_only: bool,
 ) -> Result<(), ItemError> {
+    call.check_topic(Operation::Alter, &topic.name)?;
     let request = to_broker_request(topic, validate_only)?;
     let before = call.listener.api.image().topic_by_name(&topic.name).map_or(0, |topic| topic.partitions.len());
     if !validate_only {

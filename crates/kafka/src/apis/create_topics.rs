@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use highwater_broker::requests::CreateTopic;
 use highwater_metadata::TopicState;
+use highwater_security::{Operation, ResourceType};
 use highwater_types::{BrokerId, describe_topic_configs, topic_configs_from_kafka};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
@@ -52,7 +53,10 @@ impl Handler for CreateTopics {
                 true => Err(ItemError::duplicate_topic(&name)),
                 false => create(call, mutations, deadline, &topic, request.validate_only).await,
             };
-            topic_result(created, request.validate_only).with_name(name)
+            let may_see_configs = created.is_err()
+                || call.access().allows(&call.caller(), Operation::DescribeConfigs, ResourceType::Topic, &name);
+            let result = topic_result(created, request.validate_only).with_name(name);
+            if may_see_configs { result } else { without_configs(result) }
         };
         let topics = run_concurrently(topics.into_iter().map(create).collect()).await;
         Ok(CreateTopicsResponse::default().with_topics(topics).with_throttle_time_ms(mutations.throttle_time_ms()))
@@ -66,6 +70,7 @@ async fn create(
     topic: &CreatableTopic,
     validate_only: bool,
 ) -> Result<TopicState, ItemError> {
+    call.access().check_cluster_or_topic(&call.caller(), Operation::Create, &topic.name)?;
     let request = to_broker_request(topic, validate_only)?;
     if !validate_only {
         mutations.check()?;
@@ -155,6 +160,15 @@ fn topic_result(created: Result<TopicState, ItemError>, validate_only: bool) -> 
         .with_num_partitions(i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
         .with_replication_factor(i16::try_from(replication_factor).unwrap_or(i16::MAX))
         .with_configs(Some(describe_topic_configs(&overrides).into_iter().map(config).collect()))
+}
+
+/// Removes what only clients with the right DESCRIBE_CONFIGS are told about a new topic (KIP-525).
+fn without_configs(result: CreatableTopicResult) -> CreatableTopicResult {
+    result
+        .with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code())
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_configs(Some(Vec::new()))
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ impl Handler for DeleteTopics {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum TopicIdentity {
     Id(Uuid),
-    /// This broker knows no topic of this name.
+    /// This broker knows no topic of this name, or the client may not know of it.
     Name(String),
 }
 
@@ -72,7 +72,8 @@ fn identity(call: &Call, topic: &DeleteTopicState) -> Result<TopicIdentity, Item
     let image = call.listener.api.link.image();
     match (&topic.name, topic.topic_id.is_nil()) {
         (Some(name), true) => {
-            let known = image.topic_by_name(name).map(|topic| Uuid::from_bytes(*topic.id.as_bytes()));
+            let known = image.topic_by_name(name).filter(|_| call.may_describe(name));
+            let known = known.map(|topic| Uuid::from_bytes(*topic.id.as_bytes()));
             Ok(known.map_or_else(|| TopicIdentity::Name(name.to_string()), TopicIdentity::Id))
         }
         (None, false) => Ok(TopicIdentity::Id(topic.topic_id)),
@@ -101,6 +102,7 @@ async fn delete(
     mutations.check()?;
     let deleted = deadline.wait_for(call.listener.api.admin.delete_topic(&call.caller(), to_delete)).await?;
     mutations.charge(known.map_or(0, |known| known.partitions.len()));
+    let known = known.filter(|known| call.may_describe(known.name.as_str()));
     let known_name = || known.map(|known| TopicName(StrBytes::from_string(known.name.as_str().to_owned())));
     let name = topic.name.clone().or_else(known_name);
     Ok((name, uuid_of(deleted)))

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_metadata::{Election, ElectionOutcome};
+use highwater_security::Operation;
 use highwater_types::{PartitionId, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
@@ -31,6 +32,10 @@ impl Handler for ElectLeaders {
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[int8().since(1), array(&[text(), int32s()]), int32()] };
 
     async fn handle(call: &Call, request: ElectLeadersRequest) -> Result<ElectLeadersResponse, CloseConnection> {
+        // This comes first, so that the answer does not show which topics exist.
+        if let Err(error) = call.access().check_cluster(&call.caller(), Operation::Alter) {
+            return Ok(refuse_all(request, &error.into(), call.version));
+        }
         let mut response = ElectLeadersResponse::default();
         let election = match request.election_type {
             PREFERRED => Election::Preferred,
@@ -88,6 +93,16 @@ impl Handler for ElectLeaders {
         response.replica_election_results = not_empty.collect();
         Ok(response)
     }
+}
+
+/// Returns the response to a request that is refused as a whole. Version 0 has errors only for partitions.
+fn refuse_all(request: ElectLeadersRequest, error: &ItemError, version: i16) -> ElectLeadersResponse {
+    let results = request.topic_partitions.into_iter().flatten().map(|topic| {
+        let partitions = topic.partitions.iter().map(|index| partition_result(*index, &Err(error.clone())));
+        ReplicaElectionResult::default().with_partition_result(partitions.collect()).with_topic(topic.topic)
+    });
+    let code = if version == 0 { crate::error::NONE } else { error.error.code() };
+    ElectLeadersResponse::default().with_error_code(code).with_replica_election_results(results.collect())
 }
 
 fn partition_result(index: i32, result: &Result<(), ItemError>) -> PartitionResult {

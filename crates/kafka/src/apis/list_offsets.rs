@@ -1,12 +1,12 @@
 //! ListOffsets: finds the first offset, the last offset, or the offset of a timestamp.
 
 use highwater_metadata::ClusterImage;
+use highwater_security::Operation;
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, OffsetAt, TimestampMs};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use kafka_protocol::messages::{ApiKey, ListOffsetsRequest, ListOffsetsResponse, TopicName};
-use uuid::Uuid;
 
 use super::{Call, CloseConnection, Handler, topics};
 use crate::error;
@@ -76,7 +76,7 @@ async fn find_offset(
     };
     let answer = ListOffsetsPartitionResponse::default().with_partition_index(request.partition_index);
     let found = async {
-        let tp = topics::partition(topics::resolve(call, image, false, name, Uuid::nil())?, request.partition_index)?;
+        let tp = topics::partition(topics::resolve(call, image, Operation::Describe, name)?, request.partition_index)?;
         let at = at?;
         let epoch = LeaderEpoch::new(request.current_leader_epoch);
         let partition = call.listener.api.core.partitions.find_described(&call.caller(), tp);

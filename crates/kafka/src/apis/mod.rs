@@ -47,7 +47,7 @@ use highwater_broker::access::AccessControl;
 use highwater_broker::quotas::{MeteredClient, measure_time};
 use highwater_broker::requests::Caller;
 use highwater_security::{Operation, Principal, ResourceType};
-use highwater_types::MetadataVersion;
+use highwater_types::{MetadataVersion, RequestError};
 use kafka_protocol::messages::{ApiKey, FetchRequest, ProduceRequest};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
@@ -242,6 +242,22 @@ impl Call {
     /// Returns whether the client may know that a topic exists.
     pub(crate) fn may_describe(&self, topic: &str) -> bool {
         self.access().allows(&self.caller(), Operation::Describe, ResourceType::Topic, topic)
+    }
+
+    /// Fails if the client may not carry out `operation` on a topic of this name.
+    ///
+    /// The broker checks the same, but only for topics that exist. So requests that name topics ask here before they
+    /// look at anything else. Otherwise their errors would show which topics exist.
+    pub(crate) fn check_topic(&self, operation: Operation, topic: &str) -> Result<(), RequestError> {
+        match self.access().is_enabled() {
+            true => self.access().check_topic(&self.caller(), operation, topic),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails if the client may not use this transactional id. This error goes before those of topics, as in Kafka.
+    pub(crate) fn check_transactional_id(&self, id: &str) -> Result<(), RequestError> {
+        self.access().check(&self.caller(), Operation::Write, ResourceType::TransactionalId, id)
     }
 
     pub(crate) fn reply_header(&self) -> ReplyHeader {

@@ -8,12 +8,12 @@
 //!    the truncation to its application.
 
 use highwater_metadata::ClusterImage;
+use highwater_security::Operation;
 use highwater_types::{LeaderEpoch, TopicId};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
 use kafka_protocol::messages::{ApiKey, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
-use uuid::Uuid;
 
 use super::{Call, CloseConnection, Handler, topics};
 use crate::layout::{Layout, array, int32, text};
@@ -31,7 +31,7 @@ impl Handler for OffsetForLeaderEpoch {
     async fn handle(call: &Call, request: OffsetForLeaderEpochRequest) -> Result<Self::Response, CloseConnection> {
         let image: &ClusterImage = &call.listener.api.image();
         let topics = request.topics.into_iter().map(|topic| {
-            let id = topics::resolve(call, image, false, &topic.topic, Uuid::nil());
+            let id = topics::resolve(call, image, Operation::Describe, &topic.topic);
             let partitions = topic.partitions.iter().map(|request| epoch_end(call, image, id, request));
             OffsetForLeaderTopicResult::default().with_partitions(partitions.collect()).with_topic(topic.topic)
         });

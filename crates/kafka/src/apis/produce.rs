@@ -14,8 +14,8 @@ use highwater_broker::quotas::measure_time;
 use highwater_broker::requests::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
 use highwater_metadata::ClusterImage;
 use highwater_record::{BatchError, RecordProblem};
-use highwater_security::QuotaKey;
-use highwater_types::{LeaderEpoch, TimestampMs, TopicPartition, TransactionalId};
+use highwater_security::{Operation, QuotaKey};
+use highwater_types::{LeaderEpoch, RequestError, TimestampMs, TopicId, TopicPartition, TransactionalId};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_request::TopicProduceData;
 use kafka_protocol::messages::produce_response::{
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::metadata::node_id;
 use super::{Call, CloseConnection, ResponseBytes, decode, topics};
-use crate::error;
+use crate::error::{self, Responder};
 use crate::known_errors;
 use crate::layout::{Layout, array, blob, int16, int32, text, uuid};
 use crate::listener::KafkaListener;
@@ -57,8 +57,11 @@ enum PartitionOutcome {
     /// From the broker. The number is the partition's index among the results.
     FromBroker(usize),
     /// The partition was refused before the broker was asked.
-    Refused(ResponseError, Option<String>),
+    Refused(Refusal),
 }
+
+/// An error, and the message for the client.
+type Refusal = (ResponseError, Option<String>);
 
 /// A topic of a request, without its records. The partitions are in the order of the request, by their index.
 struct RequestedTopic {
@@ -115,7 +118,11 @@ impl Pipeline {
             None => Ok(None),
             Some(text) => TransactionalId::new(text.as_str()).map(Some).map_err(|_| ResponseError::InvalidRequest),
         };
-        let refuse_all = acks.as_ref().err().or(transactional_id.as_ref().err()).copied();
+        let refuse_all = acks.as_ref().err().or(transactional_id.as_ref().err()).map(|error| (*error, None));
+        let refuse_all = refuse_all.or_else(|| {
+            let id = transactional_id.as_ref().ok()?.as_ref()?;
+            call.check_transactional_id(id.as_str()).err().map(|error| not_authorized(&call, error))
+        });
         let acks = acks.unwrap_or(Acks::Leader);
         let (topics, partitions) = separate_records(&call, request.topic_data, refuse_all, bytes);
         let wait_ms = u32::try_from(request.timeout_ms.max(0)).unwrap_or(0).min(limits.wait_ms_max);
@@ -162,12 +169,30 @@ fn charge_bytes(call: &Call, bytes: usize) -> Duration {
     client.map_or(Duration::ZERO, |client| client.charge(QuotaKey::ProducerByteRate, bytes, call.now()))
 }
 
+/// Counts a refusal for a missing right, and converts it.
+fn not_authorized(call: &Call, error: RequestError) -> Refusal {
+    call.listener.api.core.partitions.metrics().refused(Measured::Produce, error.code);
+    (error::from_code(Responder::Leader, error.code), Some(error.message))
+}
+
+/// Finds a topic of a request. The answer to a name that the client may not write to does not show whether it exists.
+fn find_topic(call: &Call, image: &ClusterImage, topic: &TopicProduceData) -> Result<TopicId, Refusal> {
+    let by_id = call.version >= BY_ID;
+    let found = if by_id {
+        image.topic(topics::topic_id(topic.topic_id))
+    } else {
+        call.check_topic(Operation::Write, &topic.name).map_err(|error| not_authorized(call, error))?;
+        image.topic_by_name(&topic.name)
+    };
+    found.map(|topic| topic.id).ok_or((topics::unknown_topic(by_id), None))
+}
+
 /// Separates the records, which go to the broker, from what is kept until the answer. With `refuse_all`, no records go
 /// to the broker.
 fn separate_records(
     call: &Call,
     topic_data: Vec<TopicProduceData>,
-    refuse_all: Option<ResponseError>,
+    refuse_all: Option<Refusal>,
     request_bytes: usize,
 ) -> (Vec<RequestedTopic>, Vec<ProduceTo>) {
     let image = call.listener.api.image();
@@ -177,18 +202,15 @@ fn separate_records(
     for mut topic in topic_data {
         // Copies the name. Otherwise it would keep the memory of the whole request, with all records, until the answer.
         topic.name = StrBytes::from_string(topic.name.to_string()).into();
-        let id = topics::resolve(call, &image, call.version >= BY_ID, &topic.name, topic.topic_id);
+        let id = refuse_all.clone().map_or_else(|| find_topic(call, &image, &topic), Err);
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in std::mem::take(&mut topic.partition_data) {
-            let found = match refuse_all {
-                Some(error) => Err(error),
-                None => id.and_then(|id| topics::partition(id, data.index)),
-            };
+            let found = id.clone().and_then(|id| topics::partition(id, data.index).map_err(|error| (error, None)));
             let outcome = match found {
-                Err(error) => PartitionOutcome::Refused(error, None),
+                Err(refusal) => PartitionOutcome::Refused(refusal),
                 Ok(_) if for_broker.len() >= partitions_max => {
                     let why = format!("at most {partitions_max} partitions are allowed in one request");
-                    PartitionOutcome::Refused(ResponseError::InvalidRequest, Some(why))
+                    PartitionOutcome::Refused((ResponseError::InvalidRequest, Some(why)))
                 }
                 Ok(partition) => {
                     let records = data.records.unwrap_or_default();
@@ -223,7 +245,7 @@ impl UnansweredRequest {
             let mut answered = TopicProduceResponse::default().with_name(topic.name).with_topic_id(topic.topic_id);
             for (index, outcome) in partitions {
                 let partition = match outcome {
-                    PartitionOutcome::Refused(error, message) => refused(error, message),
+                    PartitionOutcome::Refused((error, message)) => refused(error, message),
                     PartitionOutcome::FromBroker(n) => match results.get_mut(n).and_then(Option::take) {
                         Some(result) => encode(&call, &image, result, &mut response.node_endpoints),
                         // Can't happen: the broker returns a result for each partition.

@@ -3,13 +3,14 @@
 
 use highwater_broker::partition::PartitionError;
 use highwater_metadata::ClusterImage;
+use highwater_security::Operation;
 use highwater_types::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 use uuid::Uuid;
 
 use super::Call;
-use crate::error;
+use crate::error::{self, Responder};
 use crate::listener::KafkaListener;
 
 /// Converts a topic id to the type of the protocol.
@@ -23,20 +24,16 @@ pub(crate) fn topic_id(id: Uuid) -> TopicId {
     TopicId::from_slice(id.as_bytes()).unwrap_or(TopicId::NIL)
 }
 
-/// Finds the topic of a request: by `id` if `by_id`, and otherwise by `name`. For a name that does not exist, the client
-/// gets the same error as for a topic that it may not describe, if that applies to the name.
+/// Finds a topic by its name. If the client may not carry out `operation` on it, the error is the same whether the
+/// topic exists or not.
 pub(crate) fn resolve(
     call: &Call,
     image: &ClusterImage,
-    by_id: bool,
+    operation: Operation,
     name: &TopicName,
-    id: Uuid,
 ) -> Result<TopicId, ResponseError> {
-    let found = if by_id { image.topic(topic_id(id)) } else { image.topic_by_name(name) };
-    found.map(|topic| topic.id).ok_or_else(|| match by_id || call.may_describe(name) {
-        true => unknown_topic(by_id),
-        false => ResponseError::TopicAuthorizationFailed,
-    })
+    call.check_topic(operation, name).map_err(|error| error::from_code(Responder::Leader, error.code))?;
+    image.topic_by_name(name).map(|topic| topic.id).ok_or(unknown_topic(false))
 }
 
 /// Returns the error for a topic that does not exist.

@@ -118,14 +118,14 @@ async fn alter<C>(
 ) -> Vec<(i8, StrBytes, Result<(), ItemError>)> {
     let duplicates = duplicates(resources.iter().map(|(resource_type, name, _)| (*resource_type, name.clone())));
     let alter_one = |(resource_type, name, configs): (i8, StrBytes, C)| {
-        let change = match resource_type {
+        let change = check_right(call, resource_type, &name).and_then(|()| match resource_type {
             _ if duplicates.contains(&(resource_type, name.clone())) => {
                 Err(ItemError::invalid(format!("the request has the configs of {:?} more than once", &*name)))
             }
             TOPIC => to_topic_change(&name, &configs).map(ResourceChange::Topic),
             BROKER => to_throttle_changes(&name, &configs).map(ResourceChange::Throttles),
             resource_type => Err(unsupported_resource_type(resource_type)),
-        };
+        });
         async move {
             let altered = match change {
                 Ok(change) => apply(call, change, validate_only).await,
@@ -137,13 +137,20 @@ async fn alter<C>(
     run_concurrently(resources.into_iter().map(alter_one).collect()).await
 }
 
+/// Fails if the client may not change the configs of a resource. Nothing else about the resource is looked at before.
+fn check_right(call: &Call, resource_type: i8, name: &str) -> Result<(), ItemError> {
+    match resource_type {
+        TOPIC => Ok(call.check_topic(Operation::AlterConfigs, name)?),
+        BROKER => Ok(call.access().check_cluster(&call.caller(), Operation::AlterConfigs)?),
+        resource_type => Err(unsupported_resource_type(resource_type)),
+    }
+}
+
 async fn apply(call: &Call, change: ResourceChange, validate_only: bool) -> Result<(), ItemError> {
     let (admin, caller) = (&call.listener.api.admin, call.caller());
     match change {
         ResourceChange::Topic(change) => _ = admin.alter_topic(&caller, change).await?,
-        ResourceChange::Throttles(_) if validate_only => {
-            call.access().check_cluster(&caller, Operation::AlterConfigs)?;
-        }
+        ResourceChange::Throttles(_) if validate_only => {}
         ResourceChange::Throttles(changes) => admin.alter_move_throttles(&caller, changes).await?,
     }
     Ok(())

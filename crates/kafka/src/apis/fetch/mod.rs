@@ -19,7 +19,8 @@ use highwater_broker::Api as MeasuredApi;
 use highwater_broker::fetch::{Attempt, FetchRequest as Fetch, Fetched, Reader};
 use highwater_broker::partition::{FetchFrom, FetchWaiter, PartitionError};
 use highwater_broker::quotas::{MeteredClient, measure_time};
-use highwater_security::QuotaKey;
+use highwater_metadata::ClusterImage;
+use highwater_security::{Operation, QuotaKey};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, FetchRequest};
@@ -27,6 +28,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{Call, CloseConnection, ResponseBytes, decode, topics};
+use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, structure, text, uuid};
 use session::{FetchContext, PartitionToFetch, SentOffsets, TopicKey};
 
@@ -72,7 +74,7 @@ enum FetchResult {
     Fetched(Fetched),
     /// The partition has refused the request.
     Failed(PartitionError),
-    /// The partition does not exist.
+    /// The partition does not exist, or the client has named a topic that it may not read.
     NotFound(ResponseError),
 }
 
@@ -153,6 +155,30 @@ impl FetchLimits {
     }
 }
 
+/// Looks up the partitions of `context`. The answer to a name that the client may not read does not show whether the
+/// topic exists. Partitions of the same topic cost one look-up if they follow each other.
+fn find_partitions(
+    call: &Call,
+    image: &ClusterImage,
+    context: &FetchContext,
+) -> Vec<Result<TopicPartition, ResponseError>> {
+    let find_topic = |topic: &TopicKey| {
+        if let TopicKey::Name(name) = topic
+            && let Err(error) = call.check_topic(Operation::Read, name)
+        {
+            call.listener.api.core.partitions.metrics().refused(MeasuredApi::Fetch, error.code);
+            return Err(error::from_code(Responder::Leader, error.code));
+        }
+        topic.resolve(image)
+    };
+    let mut found = Vec::with_capacity(context.partitions.len());
+    for of_topic in context.partitions.chunk_by(|one, next| one.key.topic == next.key.topic) {
+        let topic = find_topic(&of_topic[0].key.topic);
+        found.extend(of_topic.iter().map(|to_fetch| topics::partition(topic?, to_fetch.key.index)));
+    }
+    found
+}
+
 /// Reads all partitions of `context`. The result leaves out those for which the response had no space.
 async fn fetch(
     call: &Call,
@@ -164,17 +190,10 @@ async fn fetch(
     let image = call.listener.api.image();
     let isolation = if is_read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
     let mut partitions = Vec::with_capacity(context.partitions.len());
-    let mut found: Vec<Result<TopicPartition, ResponseError>> = Vec::with_capacity(context.partitions.len());
-    for to_fetch in &context.partitions {
-        let key = &to_fetch.key;
+    let found = find_partitions(call, &image, context);
+    for (to_fetch, tp) in context.partitions.iter().zip(&found) {
         let position = &to_fetch.position;
-        let topic = key.topic.resolve(&image).map_err(|error| match &key.topic {
-            // The client gets the same error for a topic that exists, and so does not learn which ones do.
-            TopicKey::Name(name) if !call.may_describe(name) => ResponseError::TopicAuthorizationFailed,
-            _ => error,
-        });
-        let tp = topic.and_then(|topic| topics::partition(topic, key.index));
-        if let Ok(partition) = tp {
+        if let Ok(partition) = *tp {
             partitions.push(FetchFrom {
                 partition,
                 offset: Offset::new(position.offset),
@@ -185,7 +204,6 @@ async fn fetch(
                 not_elsewhere: false,
             });
         }
-        found.push(tp);
     }
     let has_errors = found.iter().any(Result::is_err);
     if has_errors && partitions.is_empty() {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use highwater_broker::requests::{CommitOffsets, CommitResults, FetchOffsets, names};
 use highwater_coordination::group::{self, CommittedOffset};
 use highwater_metadata::ClusterImage;
+use highwater_security::Operation;
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, RequestError, TopicId, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
@@ -12,7 +13,6 @@ use kafka_protocol::messages::offset_delete_response::{OffsetDeleteResponseParti
 use kafka_protocol::messages::offset_fetch_response as fetched;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
-use uuid::Uuid;
 
 use super::super::topics::{partition, resolve};
 use super::super::{Call, CloseConnection, Handler};
@@ -86,7 +86,7 @@ impl RequestedOffset<'_> {
 pub(crate) struct OffsetsToCommit {
     /// The offsets that the coordinator is asked to commit: those of topics that exist.
     pub offsets: Vec<group::OffsetCommit>,
-    /// All partitions of the request, for the response. `Err`: the topic does not exist.
+    /// All partitions of the request, for the response. `Err`: the topic does not exist, or is forbidden.
     partitions: ByTopic<(i32, Result<TopicPartition, ResponseError>)>,
 }
 
@@ -100,7 +100,7 @@ impl OffsetsToCommit {
         partitions: impl Iterator<Item = RequestedOffset<'a>>,
     ) {
         let add = |it: RequestedOffset<'_>| {
-            let partition = find_partition(call, image, topic, it.index);
+            let partition = find_partition(call, image, Operation::Read, topic, it.index);
             if let Ok(tp) = partition {
                 self.offsets.push(it.to_commit(tp));
             }
@@ -118,14 +118,16 @@ impl OffsetsToCommit {
     }
 }
 
-/// Finds a partition by the name of its topic. Fails only if the topic does not exist, or the index is negative.
+/// Finds a partition by the name of its topic. Fails only if the client may not carry out `operation` on the topic,
+/// if the topic does not exist, or if the index is negative.
 pub(crate) fn find_partition(
     call: &Call,
     image: &ClusterImage,
+    operation: Operation,
     topic: &TopicName,
     index: i32,
 ) -> Result<TopicPartition, ResponseError> {
-    partition(resolve(call, image, false, topic, Uuid::nil())?, index)
+    partition(resolve(call, image, operation, topic)?, index)
 }
 
 pub(crate) struct OffsetCommit;
@@ -182,12 +184,14 @@ impl Handler for OffsetCommit {
 }
 
 /// Returns the error code of one partition: the partition does not exist, the coordinator has refused the whole
-/// request, or it has refused this partition.
+/// request, or it has refused this partition. A missing right on the group or the transactional id goes first.
 pub(crate) fn partition_error_code(
     partition: Result<TopicPartition, ResponseError>,
     result: &Result<RefusedPartitions, ResponseError>,
 ) -> i16 {
+    use ResponseError::{GroupAuthorizationFailed, TransactionalIdAuthorizationFailed};
     let error = match (partition, result) {
+        (_, Err(error @ (GroupAuthorizationFailed | TransactionalIdAuthorizationFailed))) => Some(*error),
         (Err(error), _) => Some(error),
         (Ok(_), Err(error)) => Some(*error),
         (Ok(tp), Ok(refused)) => refused.get(&tp).copied(),
@@ -290,9 +294,10 @@ type FailedQuery = (ResponseError, ByTopic<i32>);
 /// Asks the coordinator for committed offsets.
 async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffset>, FailedQuery> {
     let image = call.listener.api.image();
+    let find = |name: &TopicName, index| find_partition(call, &image, Operation::Describe, name, index);
     let existing = |topics: &ByTopic<i32>| -> Vec<TopicPartition> {
         let of_topic = |(name, indexes): &(TopicName, Vec<i32>)| -> Vec<TopicPartition> {
-            indexes.iter().filter_map(|index| find_partition(call, &image, name, *index).ok()).collect()
+            indexes.iter().filter_map(|index| find(name, *index).ok()).collect()
         };
         topics.iter().flat_map(of_topic).collect()
     };
@@ -318,12 +323,13 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
     let Some(topics) = query.topics else { return Ok(by_topic(&image, &offsets)) };
     let found: BTreeMap<_, _> = offsets.into_iter().collect();
     let of_topic = |(name, indexes): (TopicName, Vec<i32>)| {
-        // A topic that does not exist has no offsets.
-        let offset_of = |index: i32| {
-            found.get(&find_partition(call, &image, &name, index).ok()?).map(|it| PartitionOffset::new(index, it))
+        let offset_of = |index: i32| match find(&name, index).map(|tp| found.get(&tp)) {
+            Ok(Some(committed)) => PartitionOffset::new(index, committed),
+            // A topic that does not exist has no offsets.
+            Ok(None) | Err(ResponseError::UnknownTopicOrPartition) => PartitionOffset::none(index),
+            Err(error) => PartitionOffset { error: error.code(), ..PartitionOffset::none(index) },
         };
-        let offsets = indexes.into_iter().map(|index| offset_of(index).unwrap_or_else(|| PartitionOffset::none(index)));
-        let offsets = offsets.collect();
+        let offsets = indexes.into_iter().map(offset_of).collect();
         (name, offsets)
     };
     Ok(topics.into_iter().map(of_topic).collect())
@@ -413,8 +419,10 @@ impl Handler for OffsetDelete {
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let indexes: Vec<i32> = topic.partitions.iter().map(|it| it.partition_index).collect();
-            let partitions: Vec<_> =
-                indexes.iter().map(|index| find_partition(call, &image, &topic.name, *index)).collect();
+            let partitions: Vec<_> = indexes
+                .iter()
+                .map(|index| find_partition(call, &image, Operation::Read, &topic.name, *index))
+                .collect();
             let existing: Vec<_> = partitions.iter().filter_map(|partition| partition.ok()).collect();
             let deleted = async {
                 let group = names::group_id(&request.group_id)?;

@@ -3,6 +3,7 @@
 use highwater_broker::NamePattern;
 use highwater_broker::requests::{ProducerDescription, names};
 use highwater_coordination::transaction::TransactionDescription;
+use highwater_security::Operation;
 use highwater_types::{Offset, TimestampMs, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_producers_response::{PartitionResponse, ProducerState, TopicResponse};
@@ -49,7 +50,7 @@ fn describe_producers(call: &Call, topic: &TopicName, index: i32) -> PartitionRe
     let refused = |error: ResponseError, message: Option<String>| {
         partition.clone().with_error_code(error.code()).with_error_message(message.map(StrBytes::from_string))
     };
-    let tp = match find_partition(call, &call.listener.api.image(), topic, index) {
+    let tp = match find_partition(call, &call.listener.api.image(), Operation::Read, topic, index) {
         Ok(tp) => tp,
         Err(error) => return refused(error, None),
     };

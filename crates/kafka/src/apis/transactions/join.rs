@@ -1,7 +1,7 @@
 //! AddPartitionsToTxn, AddOffsetsToTxn and TxnOffsetCommit: add partitions and offsets to a transaction.
 
 use highwater_broker::requests::{AddPartitions, CommitOffsets, names};
-use highwater_security::{Operation, ResourceType};
+use highwater_security::Operation;
 use highwater_types::TopicPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
@@ -64,17 +64,17 @@ impl Handler for AddPartitionsToTxn {
     }
 }
 
-/// Adds all partitions of the request to a transaction, or none if one of them does not exist.
+/// Adds all partitions of the request to a transaction, or none if one of them does not exist or is forbidden.
 async fn add_partitions(call: &Call, request: AddPartitionsToTxnTransaction) -> Vec<AddPartitionsToTxnTopicResult> {
     let image = call.listener.api.image();
+    let allowed = call.check_transactional_id(&request.transactional_id);
+    let allowed = allowed.map_err(|error| error::from_coordinator_error(&error));
     let find_all = |topic: &AddPartitionsToTxnTopic| -> Vec<Result<TopicPartition, ResponseError>> {
-        let may_write = call.access().allows(&call.caller(), Operation::Write, ResourceType::Topic, &topic.name);
-        let existing = |tp: TopicPartition| match image.partition(tp) {
-            _ if !may_write => Err(ResponseError::TopicAuthorizationFailed),
-            Some(_) => Ok(tp),
-            None => Err(ResponseError::UnknownTopicOrPartition),
+        let find = |index: &i32| {
+            allowed?;
+            let tp = find_partition(call, &image, Operation::Write, &topic.name, *index)?;
+            image.partition(tp).map(|_| tp).ok_or(ResponseError::UnknownTopicOrPartition)
         };
-        let find = |index: &i32| find_partition(call, &image, &topic.name, *index).and_then(existing);
         topic.partitions.iter().map(find).collect()
     };
     let partitions: Vec<_> = request.topics.iter().map(find_all).collect();

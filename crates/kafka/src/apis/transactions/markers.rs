@@ -2,6 +2,7 @@
 //! too. Here they write their markers in another way.
 
 use highwater_broker::requests::names;
+use highwater_security::Operation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::write_txn_markers_request::WritableTxnMarker;
 use kafka_protocol::messages::write_txn_markers_response::{
@@ -9,8 +10,7 @@ use kafka_protocol::messages::write_txn_markers_response::{
 };
 use kafka_protocol::messages::{ApiKey, TopicName, WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
-use super::super::groups::offsets::find_partition;
-use super::super::{Call, CloseConnection, Handler};
+use super::super::{Call, CloseConnection, Handler, topics};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int16, int32, int32s, int64, text};
 
@@ -50,11 +50,15 @@ impl Handler for WriteTxnMarkers {
 /// Aborts the transaction in one partition. Only the coordinator knows whether a transaction can be committed, so that is
 /// refused.
 async fn abort(call: &Call, marker: &WritableTxnMarker, topic: &TopicName, index: i32) -> Result<(), ResponseError> {
+    // This comes first, so that the answer does not show whether the topic exists.
+    let allowed = call.access().check_cluster(&call.caller(), Operation::Alter);
+    allowed.map_err(|error| error::from_code(Responder::Leader, error.code))?;
     if marker.transaction_result {
         return Err(ResponseError::InvalidRequest);
     }
     let api = &call.listener.api;
-    let tp = find_partition(call, &api.image(), topic, index)?;
+    let id = api.image().topic_by_name(topic).map(|topic| topic.id).ok_or(topics::unknown_topic(false))?;
+    let tp = topics::partition(id, index)?;
     let aborted = async {
         let producer = names::producer(marker.producer_id.0, marker.producer_epoch.into())?;
         api.coordinator.abort_hanging_transaction(&call.caller(), tp, producer, marker.coordinator_epoch).await
