@@ -79,7 +79,7 @@ impl Handler for ElectLeaders {
                     }
                 }
                 Err(error) => {
-                    response.error_code = error.error.code();
+                    response.error_code = code_of_request(&error, call.version);
                     for tp in partitions {
                         add(tp, &Err(error.clone()));
                     }
@@ -95,14 +95,19 @@ impl Handler for ElectLeaders {
     }
 }
 
-/// Returns the response to a request that is refused as a whole. Version 0 has errors only for partitions.
+/// Returns the response to a request that is refused as a whole.
 fn refuse_all(request: ElectLeadersRequest, error: &ItemError, version: i16) -> ElectLeadersResponse {
     let results = request.topic_partitions.into_iter().flatten().map(|topic| {
         let partitions = topic.partitions.iter().map(|index| partition_result(*index, &Err(error.clone())));
         ReplicaElectionResult::default().with_partition_result(partitions.collect()).with_topic(topic.topic)
     });
-    let code = if version == 0 { crate::error::NONE } else { error.error.code() };
+    let code = code_of_request(error, version);
     ElectLeadersResponse::default().with_error_code(code).with_replica_election_results(results.collect())
+}
+
+/// Returns the error code of a whole request. Version 0 has errors only for partitions.
+fn code_of_request(error: &ItemError, version: i16) -> i16 {
+    if version == 0 { crate::error::NONE } else { error.error.code() }
 }
 
 fn partition_result(index: i32, result: &Result<(), ItemError>) -> PartitionResult {
