@@ -1,6 +1,7 @@
 //! The rules of the metadata, from commands to records. Numbers such as T43 refer to `docs/traps.md`.
 #![allow(clippy::unwrap_used)]
 
+mod access;
 mod balance;
 mod brokers;
 mod cluster;

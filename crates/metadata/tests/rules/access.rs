@@ -1,0 +1,106 @@
+//! Changes of ACLs and users apply whole or not at all, and touch nothing else.
+
+use highwater_metadata::{ACLS_MAX, Command, CommandError, CommandResponse, CredentialChange, decide};
+use highwater_security::ScramMechanism::{self, Sha256, Sha512};
+use highwater_security::{
+    Acl, AclFilter, Operation, PatternType, Permission, Principal, ResourceType, ScramCredential,
+};
+
+use crate::cluster::Cluster;
+
+fn acl(user: &str, operation: Operation, topic: &str) -> Acl {
+    Acl {
+        resource_type: ResourceType::Topic,
+        name: topic.to_owned(),
+        pattern_type: PatternType::Literal,
+        principal: Principal::user(user),
+        host: "*".to_owned(),
+        operation,
+        permission: Permission::Allow,
+    }
+}
+
+fn create(acls: &[Acl]) -> Command {
+    Command::CreateAcls { acls: acls.to_vec() }
+}
+
+fn acls(cluster: &Cluster) -> Vec<Acl> {
+    cluster.image.access.acls.iter().cloned().collect()
+}
+
+/// Sets (`true`) or removes credentials.
+fn alter_users(changes: &[(&str, ScramMechanism, bool)]) -> Command {
+    let change = |&(user, mechanism, is_set): &(&str, ScramMechanism, bool)| {
+        let credential = is_set.then(|| ScramCredential::from_password(mechanism, "password", b"salt", 1));
+        CredentialChange { user: user.to_owned(), mechanism, credential }
+    };
+    Command::AlterCredentials { changes: changes.iter().map(change).collect() }
+}
+
+fn is_invalid(result: Result<CommandResponse, CommandError>) -> bool {
+    matches!(result, Err(CommandError::InvalidRequest { .. }))
+}
+
+#[test]
+fn acls_are_created_once_and_one_that_is_invalid_keeps_out_the_others() {
+    let mut cluster = Cluster::new(1);
+    let read = acl("alice", Operation::Read, "t");
+    assert!(is_invalid(cluster.run(&create(&[read.clone(), acl("alice", Operation::Read, "")]))));
+    assert_eq!(acls(&cluster), []);
+    let twice = create(&[read.clone(), read.clone()]);
+    cluster.run(&twice).unwrap();
+    assert_eq!(acls(&cluster), [read]);
+    assert_eq!(decide(&cluster.image, &twice, 1).unwrap().records, []);
+}
+
+#[test]
+fn a_deletion_says_what_each_filter_matched_and_leaves_the_other_acls_of_the_resource() {
+    let mut cluster = Cluster::new(1);
+    let [read, write] = [Operation::Read, Operation::Write].map(|operation| acl("alice", operation, "t"));
+    let of_bob = acl("bob", Operation::Read, "t");
+    cluster.run(&create(&[read.clone(), write.clone(), of_bob.clone()])).unwrap();
+    let filters = vec![
+        AclFilter { principal: Some(Principal::user("alice")), ..AclFilter::ALL },
+        AclFilter { name: Some("other".to_owned()), ..AclFilter::ALL },
+        AclFilter { operation: Some(Operation::Write), ..AclFilter::ALL },
+    ];
+    let delete = Command::DeleteAcls { filters };
+    let deleted = vec![vec![read, write.clone()], Vec::new(), vec![write]];
+    assert_eq!(cluster.run(&delete).unwrap(), CommandResponse::AclsDeleted { deleted });
+    assert_eq!(acls(&cluster), [of_bob]);
+    assert_eq!(decide(&cluster.image, &delete, 1).unwrap().records, []);
+}
+
+#[test]
+fn a_cluster_with_the_most_acls_refuses_only_new_ones() {
+    let mut cluster = Cluster::new(1);
+    let all: Vec<Acl> = (0..ACLS_MAX).map(|number| acl("alice", Operation::Read, &number.to_string())).collect();
+    cluster.run(&create(&all)).unwrap();
+    cluster.run(&create(&all[..1])).unwrap();
+    assert!(is_invalid(cluster.run(&create(&[acl("bob", Operation::Read, "t")]))));
+}
+
+#[test]
+fn one_wrong_change_of_users_keeps_out_the_others() {
+    let mut cluster = Cluster::new(1);
+    let set = ("alice", Sha256, true);
+    assert!(is_invalid(cluster.run(&alter_users(&[set, ("", Sha256, true)]))));
+    assert!(is_invalid(cluster.run(&alter_users(&[set, set]))));
+    let unknown = cluster.run(&alter_users(&[set, ("bob", Sha256, false)]));
+    assert_eq!(unknown, Err(CommandError::UnknownUser { user: "bob".to_owned() }));
+    assert!(cluster.image.access.is_empty());
+}
+
+#[test]
+fn a_user_goes_with_the_last_credential_and_the_secret_for_logins_stays() {
+    let mut cluster = Cluster::new(1);
+    let without_users = cluster.image.access.login_secret();
+    cluster.run(&alter_users(&[("alice", Sha256, true), ("alice", Sha512, true)])).unwrap();
+    let secret = cluster.image.access.login_secret();
+    assert_ne!(secret, without_users);
+    cluster.run(&alter_users(&[("alice", Sha256, false)])).unwrap();
+    assert_eq!(cluster.image.access.credentials["alice"].keys().collect::<Vec<_>>(), [&Sha512]);
+    cluster.run(&alter_users(&[("alice", Sha512, false)])).unwrap();
+    assert!(cluster.image.access.credentials.is_empty());
+    assert_eq!(cluster.image.access.login_secret(), secret);
+}
