@@ -154,6 +154,14 @@ impl Authentication {
         self.settings.protocols.get(name)
     }
 
+    /// Returns the time at which a login that begins now ends. `token_ends_at` is `None` for a login with a password.
+    /// Returns `None` if the login lasts as long as its connection.
+    pub fn end_of_login(&self, token_ends_at: Option<Instant>) -> Option<Instant> {
+        let max_ms = Some(self.settings.max_reauth_ms).filter(|ms| *ms > 0);
+        let latest = max_ms.map(|ms| Instant::now() + Duration::from_millis(ms.into()));
+        token_ends_at.into_iter().chain(latest).min()
+    }
+
     /// Returns whether clients can log in with tokens.
     pub fn accepts_tokens(&self) -> bool {
         self.tokens.is_some()

@@ -85,8 +85,8 @@ pub struct PageContext {
     pub broker: Arc<ConsoleBroker>,
     pub params: Params,
     pub caller: Caller,
-    /// The time at which the viewer's token ends. `None`: the viewer has none.
-    pub token_ends_at: Option<Instant>,
+    /// The time at which the viewer's login ends. `None`: it has no end.
+    pub login_ends_at: Option<Instant>,
 }
 
 /// The rights of a viewer to see parts of a cluster.
@@ -119,7 +119,7 @@ impl PageContext {
         let may_log_in = authentication.may_send_password(DEFAULT_LISTENER, peer);
         let authorization = request.headers.get(AUTHORIZATION);
         let identified = authentication.by_http_header(DEFAULT_LISTENER, peer, authorization).await;
-        let (principal, token_ends_at) = identified.map_err(|error| match error.code {
+        let (principal, login_ends_at) = identified.map_err(|error| match error.code {
             // The error is for programs. It names HTTP headers.
             ErrorCode::AuthenticationFailed if may_log_in && authorization.is_none() => Problem::login_needed(LOG_IN),
             ErrorCode::AuthenticationFailed if may_log_in => Problem::login_needed(error.message),
@@ -134,7 +134,7 @@ impl PageContext {
             is_forwarding_broker: false,
         };
         let params = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
-        let context = Self { broker, params, caller, token_ends_at };
+        let context = Self { broker, params, caller, login_ends_at };
         if !context.has_logged_in() && (request.uri.path() == "/login" || context.sees_nothing()) {
             return Err(match may_log_in {
                 true => Problem::login_needed(LOG_IN),

@@ -43,7 +43,7 @@ struct Updates {
 pub fn respond(console: Arc<Console>, context: PageContext, uri: Uri, place: OwnedSemaphorePermit) -> Response {
     let ending = context.api().ending.clone();
     let latest = Instant::now() + STREAM_TIME_MAX;
-    let end = context.token_ends_at.map_or(latest, |at| at.min(latest));
+    let end = context.login_ends_at.map_or(latest, |at| at.min(latest));
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let updates = Updates { console, context, uri, last: String::new(), ticks, _place: place };

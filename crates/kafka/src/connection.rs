@@ -282,7 +282,7 @@ impl Connection {
         if self.next_request.is_some() && self.client.login.has_failed() {
             return false;
         }
-        // Once the client's token has ended, the next request may close the connection. Earlier requests get their
+        // Once the client's login has ended, the next request may close the connection. Earlier requests get their
         // responses first.
         let owes_responses = !self.produce_requests.is_empty() || !self.writer.is_empty();
         if owes_responses && self.client.login.has_ended() {

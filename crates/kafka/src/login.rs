@@ -4,7 +4,7 @@
 //! **Invariants**
 //! - A client that has not logged in can only send ApiVersions, SaslHandshake and SaslAuthenticate.
 //! - A client can log in again (KIP-368), and stays the same user.
-//! - A login with a token ends when the token does. After that, the client can only log in again.
+//! - A login ends with its token, or after `security.max_reauth_ms`. After that, the client can only log in again.
 //! - After a failed login, the connection is closed once the client has been told.
 
 use std::net::IpAddr;
@@ -217,19 +217,18 @@ impl Login {
         }
     }
 
-    /// Notes that the client is `principal`, until `ends_at` if there is such a time. Fails if the client was another
-    /// user before.
+    /// Notes that the client is `principal`, until its login ends. Fails if the client was another user before.
     async fn succeed(
         &self,
         authentication: &Authentication,
         principal: Principal,
-        ends_at: Option<Instant>,
+        token_ends_at: Option<Instant>,
     ) -> Result<(), RequestError> {
         if *self.principal.get_or_init(|| principal.clone()) != principal {
             let why = "the connection belongs to another user; a client can't change its user";
             return Err(authentication.refuse(principal.name(), self.address, why).await);
         }
-        *self.ends_at.lock() = ends_at;
+        *self.ends_at.lock() = authentication.end_of_login(token_ends_at);
         *self.state.lock() = State::Idle;
         Ok(())
     }
@@ -246,7 +245,7 @@ pub fn decode_plain(message: &[u8]) -> Option<(&str, &str)> {
 
 /// Returns the user to act as, which may be empty, and the token in a message of the mechanism OAUTHBEARER (RFC 7628,
 /// section 3.1): `n,[a=user],` SOH `auth=Bearer token` SOH SOH. There may be more pairs like `auth=...`.
-fn decode_oauth_bearer(message: &[u8]) -> Option<(String, &str)> {
+pub fn decode_oauth_bearer(message: &[u8]) -> Option<(String, &str)> {
     const SEPARATOR: char = '\x01';
     let (header, pairs) = std::str::from_utf8(message).ok()?.split_once(SEPARATOR)?;
     let act_as = match header.strip_prefix("n,").or(header.strip_prefix("y,"))?.strip_suffix(',')? {

@@ -306,6 +306,11 @@ settings! {
         /// SASL_PLAINTEXT: a login without encryption. A listener that is not named: PLAINTEXT.
         protocols: ListenerProtocols = ListenerProtocols::default();
 
+        /// The longest time for which a login with a password or a token lasts. After it, Kafka clients have to log in
+        /// again (KIP-368), and streams of gRPC clients end. So a deleted user is locked out after this time. 0: only
+        /// the end of a token ends a login.
+        max_reauth_ms: u32 = 0;
+
         /// Rules that make a user of the subject in a client's certificate, as in Kafka's
         /// ssl.principal.mapping.rules. RULE:^CN=([^,]+).*$/$1/ takes the common name. DEFAULT takes the whole subject.
         principal_rules: String = "RULE:^CN=([^,]+).*$/$1/,DEFAULT".to_owned();

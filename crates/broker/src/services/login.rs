@@ -1,6 +1,7 @@
 //! Finds out who sends a gRPC call, before the call reaches its service.
 //!
-//! A stream ends when the client's token does. Its client opens another one, and needs a new token for that.
+//! A stream ends when the client's login does: with its token, or after `security.max_reauth_ms`. The client then opens
+//! another stream, for which its password or token is checked again.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -69,12 +70,12 @@ where
         let address = evidence.connection.as_ref().and_then(|connection| connection.peer.address);
         Box::pin(async move {
             match evidence.identify(&authentication).await {
-                Ok((principal, token_ends_at)) => {
+                Ok((principal, login_ends_at)) => {
                     request.extensions_mut().insert(ClientIdentity { principal, address });
                     // No service needs the password or the token, and so none can show it.
                     request.headers_mut().remove(header::AUTHORIZATION);
                     let response = inner.call(request).await;
-                    match token_ends_at {
+                    match login_ends_at {
                         Some(at) => response.map(|it| it.map(|body| Body::new(BodyUntil::new(body, at)))),
                         None => response,
                     }
@@ -115,7 +116,7 @@ impl Evidence {
 
 impl Authentication {
     /// Finds out who sends an HTTP request: by its header `authorization` or, without one, by the certificate of the
-    /// connection. Also returns the time at which the sender's token ends; `None` if the sender has no token. Fails if the
+    /// connection. Also returns the time at which the sender's login ends; `None` if it has no end. Fails if the
     /// listener needs a login, and there is none.
     pub async fn by_http_header(
         &self,
@@ -131,14 +132,14 @@ impl Authentication {
             let authorization = authorization.to_str().unwrap_or_default();
             if let Some(token) = decode_bearer(authorization) {
                 let TokenLogin { principal, ends_at } = self.by_token(token, "", peer.address).await?;
-                return Ok((principal, Some(ends_at)));
+                return Ok((principal, self.end_of_login(Some(ends_at))));
             }
             let Some((user, password)) = decode_basic(authorization) else {
                 return refused(
                     "the header authorization must be: Basic, and user:password in base64; or Bearer, and a token",
                 );
             };
-            return Ok((self.by_password(&user, &password, peer.address).await?, None));
+            return Ok((self.by_password(&user, &password, peer.address).await?, self.end_of_login(None)));
         }
         if self.protocol(listener).needs_login() && peer.certificate().is_none() {
             return refused(
@@ -164,8 +165,8 @@ fn decode_bearer(header: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// The body of a response to a client whose token ends at some time. After that, the body ends with an error that can be
-/// retried: the client has to send the request again, with a new token.
+/// The body of a response to a client whose login ends at some time. After that, the body ends with an error that can be
+/// retried: the client has to send the request again, with a token or password that is still valid.
 struct BodyUntil {
     body: Body,
     end: Pin<Box<Sleep>>,
@@ -190,7 +191,8 @@ impl http_body::Body for BodyUntil {
             return Pin::new(&mut self.body).poll_frame(cx);
         }
         self.has_ended = true;
-        let error = RequestError::new(ErrorCode::Unavailable, "the client's token has ended: log in with a new one");
+        let message = "the client's login has ended: call again, with a new token if the old one has expired";
+        let error = RequestError::new(ErrorCode::Unavailable, message);
         let mut trailers = HeaderMap::new();
         Poll::Ready(Some(status_from_error(error).add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     }

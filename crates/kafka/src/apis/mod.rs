@@ -288,7 +288,7 @@ pub(crate) enum CloseConnection {
     NotLoggedIn { api: ApiKey },
     #[error("the client has failed to log in")]
     LoginFailed,
-    #[error("the client's token has ended, and it sent a request of {api:?} before it had logged in again")]
+    #[error("the client's login has ended, and it sent a request of {api:?} before it had logged in again")]
     LoginEnded { api: ApiKey },
     /// Records of a producer with `acks=0` were refused. It reads no response, so closing the connection is the only
     /// signal.
