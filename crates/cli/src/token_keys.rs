@@ -1,10 +1,6 @@
-//! Checks the tokens with which clients log in (JWT, RFC 7519), by the public keys in `security.oauth_jwks`.
+//! Keeps the public keys in `security.oauth_jwks` up to date, and checks the tokens of clients by them.
 //!
-//! **Invariants**
-//! - A token is valid only if one of these keys has signed it, and if it names the issuer and the audience of the
-//!   settings. Otherwise, a token for any other service of the same issuer would be a login here.
-//! - The algorithm has to fit the type of the key. `none` and HMAC fit no key.
-//! - If new keys can't be read or used, the previous ones stay in use.
+//! **Invariant**: if new keys can't be read or used, the previous ones stay in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +8,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_broker::authentication::{TokenVerifier, VerifiedToken};
 use highwater_settings::SecuritySettings;
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, JwkSet, KeyAlgorithm, KeyOperations, PublicKeyUse};
-use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
+use highwater_tls::{TokenKeySet, TokenRules, ValidToken};
 use parking_lot::RwLock;
-use serde_json::{Map, Value};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tracing::{error, info};
@@ -25,12 +18,8 @@ use crate::failure::{Failure, Outcome};
 use crate::key_source::KeySource;
 use crate::server_tls::{hangups, wait_for_reload};
 
-/// The difference between the clocks of the issuer and of this machine that does not make a new token invalid.
-const CLOCK_SKEW_MS: i64 = 30_000;
 /// The least time between two attempts to find the unknown key that a token names. Anybody can send such tokens.
 const UNKNOWN_KEY_PAUSE: Duration = Duration::from_secs(10);
-
-type Claims = Map<String, Value>;
 
 /// Returns the check of clients' tokens, if the settings say where the keys are. Fails if the keys are in a file that
 /// can't be used. If a web server has them, it may be down for the moment.
@@ -59,11 +48,8 @@ async fn reload_regularly(keys: Arc<TokenKeys>) {
 /// Checks tokens by the keys of one source.
 struct TokenKeys {
     source: KeySource,
-    /// The claim that has the name of the user.
-    user_claim: String,
-    /// The claims that each token needs.
-    validation: Validation,
-    keys: RwLock<KeySet>,
+    rules: TokenRules,
+    keys: RwLock<TokenKeySet>,
     /// Locked while the keys are read.
     last_reading: Mutex<KeyReading>,
 }
@@ -76,42 +62,19 @@ struct KeyReading {
     failure: Option<String>,
 }
 
-/// Keys, and the text from which they were parsed.
-#[derive(Default)]
-struct KeySet {
-    text: String,
-    keys: Vec<Key>,
-}
-
-/// The public key of an issuer.
-struct Key {
-    id: Option<String>,
-    /// The algorithms that fit the type of the key.
-    algorithms: Vec<Algorithm>,
-    key: DecodingKey,
-}
-
 impl TokenKeys {
     async fn open(source: &str, security: &SecuritySettings) -> Result<Self, String> {
         let (Some(issuer), Some(audience)) = (&security.oauth_issuer, &security.oauth_audience) else {
             return Err("needs security.oauth_issuer and security.oauth_audience".to_owned());
         };
-        // `signed_claims` replaces the algorithm by the one of the token.
-        let mut validation = Validation::new(Algorithm::RS256);
-        validation.set_required_spec_claims(&["exp", "sub", "iss", "aud"]);
-        validation.set_issuer(&[issuer]);
-        validation.set_audience(&[audience]);
-        // `check` compares the times with the broker's clock.
-        validation.validate_exp = false;
         let source = KeySource::parse(source)?;
         let keys = match &source {
-            KeySource::File(_) => KeySet::parse(source.read().await?)?,
-            KeySource::Url(_) => KeySet::default(),
+            KeySource::File(_) => TokenKeySet::parse(source.read().await?)?,
+            KeySource::Url(_) => TokenKeySet::default(),
         };
         Ok(Self {
             source,
-            user_claim: security.oauth_user_claim.clone(),
-            validation,
+            rules: TokenRules::new(issuer, audience, &security.oauth_user_claim),
             keys: RwLock::new(keys),
             last_reading: Mutex::default(),
         })
@@ -132,17 +95,12 @@ impl TokenKeys {
 
     /// Uses the keys in `text` from now on. Returns whether it has changed.
     fn replace_keys(&self, text: String) -> Result<bool, String> {
-        if self.keys.read().text == text {
+        if self.keys.read().text() == text {
             return Ok(false);
         }
-        let keys = KeySet::parse(text)?;
+        let keys = TokenKeySet::parse(text)?;
         *self.keys.write() = keys;
         Ok(true)
-    }
-
-    /// Returns whether the token is signed by a key that is not known here. The issuer may have a new one.
-    fn names_unknown_key(&self, token: &str) -> bool {
-        decode_header(token).is_ok_and(|header| !self.keys.read().keys.iter().any(|key| key.fits(&header)))
     }
 
     /// Reads the keys again, unless that was done a moment ago. Several tokens at the same time share one attempt.
@@ -153,112 +111,22 @@ impl TokenKeys {
         }
     }
 
-    /// Returns the claims of a token that a known key has signed, and that is for this cluster. It may have expired.
-    fn signed_claims(&self, token: &str) -> Result<Claims, String> {
-        let header = decode_header(token).map_err(|_| "it is no JWT with a signature by RSA or ECDSA")?;
-        let mut validation = self.validation.clone();
-        validation.algorithms = vec![header.alg];
-        let mut why = "no key in security.oauth_jwks has its id and fits its algorithm";
-        for key in self.keys.read().keys.iter().filter(|key| key.fits(&header)) {
-            match decode::<Claims>(token, &key.key, &validation) {
-                Ok(token) => return Ok(token.claims),
-                // If the keys have no ids, each one has to be tried.
-                Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => why = "its signature is wrong",
-                Err(error) => return Err(describe(error.kind())),
-            }
-        }
-        Err(why.to_owned())
-    }
-
     /// Checks a token by the keys that are known now.
     fn check(&self, token: &str, now_ms: i64) -> Result<VerifiedToken, String> {
-        let claims = self.signed_claims(token)?;
-        let expires_ms = time_ms(&claims, "exp")?.ok_or("it never expires")?;
-        if expires_ms <= now_ms {
-            return Err("it has expired".to_owned());
-        }
-        if time_ms(&claims, "nbf")?.is_some_and(|begins_ms| begins_ms > now_ms.saturating_add(CLOCK_SKEW_MS)) {
-            return Err("it can't be used yet".to_owned());
-        }
-        let user = claims.get(&self.user_claim).and_then(Value::as_str).filter(|user| !user.is_empty());
-        let user = user.ok_or_else(|| format!("its claim {:?} has no name of a user", self.user_claim))?;
-        Ok(VerifiedToken { user: user.to_owned(), expires_ms })
+        let ValidToken { user, expires_ms } = self.rules.check(&self.keys.read(), token, now_ms)?;
+        Ok(VerifiedToken { user, expires_ms })
     }
 }
 
 impl TokenVerifier for TokenKeys {
     fn verify<'a>(&'a self, token: &'a str, now_ms: i64) -> BoxFuture<'a, Result<VerifiedToken, String>> {
         Box::pin(async move {
-            if self.names_unknown_key(token) {
+            let names_unknown_key = self.keys.read().lacks_key_of(token);
+            if names_unknown_key {
                 self.look_for_new_keys().await;
             }
             self.check(token, now_ms)
         })
-    }
-}
-
-impl KeySet {
-    /// Parses a JSON Web Key Set (RFC 7517). Leaves out keys that are not for signatures, or of an unknown type.
-    fn parse(text: String) -> Result<Self, String> {
-        let set: JwkSet =
-            serde_json::from_str(&text).map_err(|error| format!("there is no JSON Web Key Set: {error}"))?;
-        let mut keys = Vec::new();
-        for jwk in &set.keys {
-            let algorithms = allowed_algorithms(jwk);
-            if !algorithms.is_empty() {
-                let id = jwk.common.key_id.clone();
-                let key =
-                    DecodingKey::from_jwk(jwk).map_err(|error| format!("the key {id:?} is malformed: {error}"))?;
-                keys.push(Key { id, algorithms, key });
-            }
-        }
-        if keys.is_empty() {
-            return Err("there is no public key for signatures (RSA, or EC with P-256 or P-384)".to_owned());
-        }
-        Ok(Self { text, keys })
-    }
-}
-
-impl Key {
-    /// Returns whether this key may have signed a token with this header.
-    fn fits(&self, header: &Header) -> bool {
-        let is_named = match (&self.id, &header.kid) {
-            (Some(id), Some(named)) => id == named,
-            _ => true,
-        };
-        is_named && self.algorithms.contains(&header.alg)
-    }
-}
-
-fn allowed_algorithms(jwk: &Jwk) -> Vec<Algorithm> {
-    use Algorithm::{ES256, ES384, PS256, PS384, PS512, RS256, RS384, RS512};
-    let by_type: &[Algorithm] = match &jwk.algorithm {
-        AlgorithmParameters::RSA(_) => &[RS256, RS384, RS512, PS256, PS384, PS512],
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => &[ES256],
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => &[ES384],
-        _ => &[],
-    };
-    let stated = &jwk.common;
-    let is_for_signatures = stated.public_key_use.as_ref().is_none_or(|it| *it == PublicKeyUse::Signature)
-        && stated.key_operations.as_ref().is_none_or(|it| it.contains(&KeyOperations::Verify));
-    let is_stated = |it: Algorithm| stated.key_algorithm.is_none_or(|stated| stated == KeyAlgorithm::from(it));
-    by_type.iter().copied().filter(|it| is_for_signatures && is_stated(*it)).collect()
-}
-
-/// Returns a time that a token states in seconds since 1970, in milliseconds. Returns `None` if it states none.
-fn time_ms(claims: &Claims, claim: &str) -> Result<Option<i64>, String> {
-    let Some(value) = claims.get(claim) else { return Ok(None) };
-    let seconds = value.as_f64().ok_or_else(|| format!("its claim {claim:?} is not a time"))?;
-    Ok(Some((seconds * 1000.0) as i64))
-}
-
-/// Returns why a token with a right signature is not valid.
-fn describe(error: &ErrorKind) -> String {
-    match error {
-        ErrorKind::MissingRequiredClaim(claim) => format!("it has no valid claim {claim:?}"),
-        ErrorKind::InvalidIssuer => "it is from another issuer than security.oauth_issuer".to_owned(),
-        ErrorKind::InvalidAudience => "it is meant for another audience than security.oauth_audience".to_owned(),
-        _ => "it is malformed".to_owned(),
     }
 }
 
@@ -273,7 +141,7 @@ mod tests {
     };
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-    use serde_json::json;
+    use serde_json::{Value, json};
     use tempfile::TempDir;
 
     use super::*;

@@ -25,4 +25,4 @@ mod reply;
 pub use apis::{SUPPORTED, Supported, can_be_read};
 pub use frame::read_frames;
 pub use listener::serve;
-pub use login::decode_plain;
+pub use login::{decode_oauth_bearer, decode_plain};

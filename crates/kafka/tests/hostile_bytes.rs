@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use highwater_allocations::{Counting, peak_of};
-use highwater_kafka::{SUPPORTED, can_be_read, decode_plain, read_frames};
+use highwater_kafka::{SUPPORTED, can_be_read, decode_oauth_bearer, decode_plain, read_frames};
 use proptest::prelude::*;
 
 #[global_allocator]
@@ -146,6 +146,16 @@ proptest! {
         let peak = peak_of(|| _ = read(bytes, vec![size]));
         // While a buffer grows, its old and its new memory exist. The constant is for the runtime.
         prop_assert!(peak <= 4 * received + (256 << 10), "{peak} bytes of memory for {received} of {stated} bytes");
+    }
+
+    #[test]
+    fn the_token_of_an_oauthbearer_message_is_a_part_of_its_only_pair_auth(
+        message in "([ny],(a=[a=2C3D,é]{0,5})?,)?(\x01|auth=|auth=Bearer |[a. é]){0,8}",
+    ) {
+        if let Some((_, token)) = decode_oauth_bearer(message.as_bytes()) {
+            let pairs: Vec<&str> = message.split('\x01').filter(|pair| pair.starts_with("auth=")).collect();
+            prop_assert!(pairs.len() == 1 && pairs[0].contains(token), "{token:?}");
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! TLS for the connections of nodes and clients. [`TlsNet`] is a [`Net`](highwater_env::Net) around another one, so the
 //! code that binds ports and opens connections does not know whether they are encrypted.
 //!
+//! [`TokenRules`] check the signed tokens of clients, with the same library for cryptography.
+//!
 //! **Invariants**
 //! - Only this crate and the binary know of rustls.
 //! - `accept` never waits for a handshake. The first read or write runs it, so a slow client delays only itself.
@@ -20,6 +22,7 @@ mod errors;
 mod files;
 mod handshake;
 mod net;
+mod tokens;
 mod wire;
 
 pub use certificates::{Authority, IssueError, IssuedCertificate, WriteError};
@@ -29,3 +32,4 @@ pub use config::{
 pub use credentials::{ReloadOutcome, ReloadResult};
 pub use files::TlsFileError;
 pub use net::TlsNet;
+pub use tokens::{TokenKeySet, TokenRules, ValidToken};
