@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use highwater_client::{BrokerId, ErrorCode};
+use highwater_env::{BoxedIo, Net, TcpNet};
 use highwater_protocol::v1;
 use highwater_record::{BatchBuilder, Compression, split};
 use highwater_types::TimestampMs;
@@ -17,7 +18,6 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use v1::records_client::RecordsClient;
 
@@ -25,14 +25,18 @@ use crate::common::{SOON, Scene, TOPIC, broker};
 
 /// A Kafka client that is connected to one broker.
 pub(crate) struct Kafka {
-    io: TcpStream,
+    io: BoxedIo,
     correlation_id: i32,
 }
 
 impl Kafka {
     pub(crate) async fn connect(scene: &Scene, id: BrokerId) -> Self {
         let port = scene.cluster.node(broker(id)).expect("a node").port();
-        Self { io: TcpStream::connect(("127.0.0.1", port)).await.expect("it listens"), correlation_id: 0 }
+        Self::connect_by(&TcpNet, port).await
+    }
+
+    pub(crate) async fn connect_by(net: &dyn Net, port: u16) -> Self {
+        Self { io: net.connect("127.0.0.1", port).await.expect("it listens"), correlation_id: 0 }
     }
 
     /// Connects to the leader of the topic's first partition. Waits until that broker knows that it leads.
@@ -55,7 +59,8 @@ impl Kafka {
         (leader, kafka)
     }
 
-    async fn send<R: Request>(&mut self, version: i16, request: &R) {
+    /// Returns the frame of the next request.
+    pub(crate) fn encode<R: Request>(&mut self, version: i16, request: &R) -> BytesMut {
         self.correlation_id += 1;
         let header = RequestHeader::default()
             .with_request_api_key(R::KEY)
@@ -68,18 +73,33 @@ impl Kafka {
         request.encode(&mut frame, version).expect("a request");
         let length = i32::try_from(frame.len() - 4).expect("small");
         frame[..4].copy_from_slice(&length.to_be_bytes());
-        self.io.write_all(&frame).await.expect("it is taken");
+        frame
     }
 
-    /// Reads the next answer, which must have this correlation id.
-    async fn receive<R: Request>(&mut self, version: i16, correlation_id: i32) -> R::Response {
+    pub(crate) async fn send<R: Request>(&mut self, version: i16, request: &R) {
+        let frame = self.encode(version, request);
+        self.send_bytes(&frame).await.expect("it is taken");
+    }
+
+    pub(crate) async fn send_bytes(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        self.io.write_all(bytes).await?;
+        self.io.flush().await
+    }
+
+    /// Reads the next answer. Fails if the broker has closed the connection.
+    pub(crate) async fn read_frame(&mut self) -> std::io::Result<Bytes> {
         let read = async {
             let length = self.io.read_i32().await?;
             let mut frame = vec![0; usize::try_from(length).expect("a length")];
             self.io.read_exact(&mut frame).await?;
             std::io::Result::Ok(Bytes::from(frame))
         };
-        let mut frame = timeout(SOON, read).await.expect("an answer in time").expect("an answer");
+        timeout(SOON, read).await.expect("an answer in time")
+    }
+
+    /// Reads the next answer, which must have this correlation id.
+    pub(crate) async fn receive<R: Request>(&mut self, version: i16, correlation_id: i32) -> R::Response {
+        let mut frame = self.read_frame().await.expect("an answer");
         let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version)).expect("a header");
         assert_eq!(header.correlation_id, correlation_id, "answers come in the order of the requests");
         let response = R::Response::decode(&mut frame, version).expect("an answer of this version");

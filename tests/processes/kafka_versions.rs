@@ -30,7 +30,7 @@ use crate::common::{SOON, Scene, TOPIC};
 use crate::kafka::{Kafka, name, produce};
 use crate::kafka_both_protocols::read_committed;
 
-fn text(text: &str) -> StrBytes {
+pub(crate) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
@@ -434,7 +434,7 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
 }
 
 /// A batch with one record of a transaction.
-fn in_transaction(producer: (i64, i16), sequence: i32, value: u32) -> Bytes {
+pub(crate) fn in_transaction(producer: (i64, i16), sequence: i32, value: u32) -> Bytes {
     let mut builder = BatchBuilder::with_capacity(Compression::None, None, 128);
     builder.append(TimestampMs::new(1_700_000_000_000), None, Some(value.to_string().as_bytes()), &[]).expect("room");
     builder.set_producer(ProducerId::new(producer.0), ProducerEpoch::new(producer.1), Sequence::new(sequence));

@@ -29,6 +29,7 @@ mod quickstart;
 mod reassignment;
 mod recovery;
 mod restart;
+mod rights;
 mod security;
 mod strangers;
 mod thin;

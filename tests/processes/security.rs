@@ -53,7 +53,7 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let [nodes, clients] = ["nodes", "clients"].map(|name| {
             let (authority, issued) = Authority::create(name, DAYS).expect("an authority");
@@ -87,6 +87,11 @@ impl Certificates {
         files_in(&self.dir, "nodes").certificate
     }
 
+    /// Returns the certificate of the authority for clients.
+    pub fn clients_ca(&self) -> PathBuf {
+        files_in(&self.dir, "clients").certificate
+    }
+
     /// Returns the network of a client that shows the certificate `own`, if there is one.
     pub fn net(&self, own: Option<CertificateFiles>) -> Arc<dyn Net> {
         let ca = Some(self.ca());
@@ -94,7 +99,7 @@ impl Certificates {
     }
 
     /// Replaces the section `[security]` in the configuration of a node. It counts from the node's next start.
-    fn configure(&self, cluster: &LocalCluster, node: NodeId, cluster_tls: &str, more: &str) {
+    pub fn configure(&self, cluster: &LocalCluster, node: NodeId, cluster_tls: &str, more: &str) {
         let own = self.of_node(number_of(node));
         let ca = self.ca();
         let path = cluster.node(node).expect("it is in the cluster").config_path();
@@ -155,7 +160,7 @@ impl SecureCluster {
         let config = LocalClusterConfig { controllers: 1, brokers: 2, ..LocalClusterConfig::new(BINARY) };
         let mut cluster = LocalCluster::prepare(config.setting("log.level", "\"trace\"")).expect("a new folder");
         certificates.configure(&cluster, NodeId::controller(1), "require", "");
-        let clients_ca = files_in(&certificates.dir, "clients").certificate;
+        let clients_ca = certificates.clients_ca();
         let ports_for_nodes = [(1, "SSL"), (2, "SASL_SSL")].map(|(id, protocol)| {
             let security = format!(
                 "client_ca = {clients_ca:?}\nprotocols = \"DEFAULT:{protocol}\"\nsuper_users = \"User:{SUPER_USER}\"\n"
@@ -422,20 +427,6 @@ pub async fn log_in_by_kafka(net: &Arc<dyn Net>, port: u16, user: &str) -> bool 
     connection.write_all(&plain_login(user, PASSWORD)).await.expect("the broker reads");
     // After a wrong password, the broker closes the connection.
     timeout(SOON, connection.read_i32()).await.expect("an answer, or the end of the connection").is_ok()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_kafka_client_has_one_guess_of_a_password_on_each_connection() {
-    let secure = SecureCluster::start().await;
-    secure.client.admin().set_password("carol", PASSWORD).await.unwrap_or_else(|error| panic!("{error}"));
-    let net = secure.certificates.net(None);
-    let mut connection = net.connect("127.0.0.1", secure.port(NodeId::broker(2))).await.expect("it listens");
-    // The second guess is right, and is sent before the first one has its answer.
-    let guess = |password| [sasl_handshake(1), kafka_request(36, 0, &plain_login("carol", password))].concat();
-    connection.write_all(&[guess("wrong"), guess(PASSWORD)].concat()).await.expect("the broker reads");
-    let mut answers = Vec::new();
-    // An error means that the connection has ended before the client was told.
-    let _ = timeout(SOON, connection.read_to_end(&mut answers)).await.expect("the end of the connection");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,286 @@
+//! The rights that gRPC calls need. They are those of the same request in Kafka's protocol.
+
+use std::fmt::Debug;
+
+use futures::{Stream, StreamExt as _, stream};
+use highwater_client::Operation::{
+    Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
+};
+use highwater_client::ResourceType;
+use highwater_protocol::error_from_status;
+use highwater_protocol::v1::admin_client::AdminClient;
+use highwater_protocol::v1::coordinator_client::CoordinatorClient;
+use highwater_protocol::v1::data_client::DataClient;
+use highwater_protocol::v1::insight_client::InsightClient;
+use highwater_protocol::v1::metadata_client::MetadataClient;
+use highwater_protocol::v1::records_client::RecordsClient;
+use highwater_protocol::v1::*;
+use tonic::{Response, Status, Streaming};
+
+use super::table::{Request, Row, call_until_ready};
+use super::{GROUP, GROUP_WITH_MEMBERS, RETENTION_MS, Right, TRANSACTIONAL_ID, Target};
+use crate::common::TOPIC;
+use crate::kafka::batch;
+use crate::kafka_versions::in_transaction;
+
+/// Makes a message with these fields. The others have their defaults.
+macro_rules! message {
+    ($type:ident { $($field:ident: $value:expr),* $(,)? }) => {{
+        #[allow(clippy::needless_update, reason = "some messages have no other fields")]
+        let message = $type { $($field: $value,)* ..Default::default() };
+        message
+    }};
+}
+
+/// Makes a [`Request`] that calls a method. For a stream of answers, `first` returns the first one.
+macro_rules! grpc {
+    ($client:ident.$method:ident, |$target:ident| $request:expr $(, $first:ident)?) => {
+        Request {
+            api: stringify!($method).to_owned(),
+            send: Box::new(|$target: Target| {
+                Box::pin(async move {
+                    let request = $request;
+                    let answer = $client::new($target.channel.clone()).$method(request).await.map(Response::into_inner);
+                    $(let answer = $first(answer).await;)?
+                    describe(answer)
+                })
+            }),
+        }
+    };
+}
+
+async fn first<T>(answers: Result<Streaming<T>, Status>) -> Result<Option<T>, Status> {
+    answers?.message().await
+}
+
+pub(super) fn describe(answer: Result<impl Debug, Status>) -> String {
+    format!("{:?}", answer.map_err(|status| error_from_status(&status)))
+}
+
+/// Returns a stream that has one request and stays open.
+fn only<T>(request: T) -> impl Stream<Item = T> {
+    stream::iter([request]).chain(stream::pending())
+}
+
+fn partitions(target: &Target) -> Vec<TopicPartitions> {
+    vec![TopicPartitions { topic_id: target.id(), partitions: vec![0] }]
+}
+
+pub(super) fn commit(target: &Target) -> CommitOffsetsRequest {
+    let offsets = vec![message!(OffsetToCommit { topic_id: target.id() })];
+    message!(CommitOffsetsRequest { group_id: GROUP.into(), offsets: offsets })
+}
+
+fn init_producer(id: &str) -> InitProducerIdRequest {
+    message!(InitProducerIdRequest { transactional_id: id.into(), transaction_timeout_ms: 60_000, producer_id: -1 })
+}
+
+/// Has the super user start a producer with the transactional id.
+pub(super) async fn new_producer(target: &Target) -> InitProducerIdResponse {
+    let client = || CoordinatorClient::new(target.admin_channel.clone());
+    call_until_ready(|| async { client().init_producer_id(init_producer(TRANSACTIONAL_ID)).await }).await
+}
+
+/// Returns a commit of a producer that exists. The commit of any other one fails before its topics are looked at.
+async fn commit_in_transaction(target: &Target) -> CommitOffsetsInTransactionRequest {
+    let InitProducerIdResponse { producer_id, producer_epoch } = new_producer(target).await;
+    let CommitOffsetsRequest { group_id, offsets, .. } = commit(target);
+    let request = message!(CommitOffsetsInTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() });
+    CommitOffsetsInTransactionRequest { producer_id, producer_epoch, group_id, offsets, ..request }
+}
+
+fn produce(target: &Target, transactional_id: &str) -> ProduceRequest {
+    let records = if transactional_id.is_empty() { batch(0..1) } else { in_transaction((4711, 0), 0, 0) };
+    let partitions = vec![ProducePartition { topic_id: target.id(), partition: 0, leader_epoch: -1, records }];
+    message!(ProduceRequest {
+        acks: Acks::All.into(),
+        partitions: partitions,
+        transactional_id: transactional_id.into()
+    })
+}
+
+pub(super) fn fetch(target: &Target, offset: i64, wait_ms: u32) -> FetchRequest {
+    let from = message!(FetchPartition { topic_id: target.id(), fetch_offset: offset });
+    let partitions = vec![FetchPartition { leader_epoch: -1, last_fetched_epoch: -1, ..from }];
+    message!(FetchRequest { partitions: partitions, max_wait_ms: wait_ms, min_bytes: 1 })
+}
+
+/// Returns a request with one record, whose value has this size.
+pub(super) fn publish(target: &Target, bytes: usize) -> PublishRequest {
+    let records = vec![message!(PublishRecord { value: Some(vec![b'7'; bytes].into()) })];
+    message!(PublishRequest { topic: target.topic.into(), records: records })
+}
+
+fn subscribe(target: &Target) -> SubscribeRequest {
+    let join = message!(SubscribeJoin { group_id: GROUP_WITH_MEMBERS.into(), topics: vec![target.topic.into()] });
+    SubscribeRequest { request: Some(subscribe_request::Request::Join(join)) }
+}
+
+pub(super) fn rows() -> Vec<Row> {
+    [records(), topics(), groups(), transactions(), cluster()].into_iter().flatten().collect()
+}
+
+#[rustfmt::skip]
+fn records() -> Vec<Row> {
+    let [write, read, describe_topic] = [Write, Read, Describe].map(Right::topic);
+    vec![
+        grpc!(DataClient.produce, |it| only(produce(&it, "")), first).needs(&[write]),
+        grpc!(DataClient.produce, |it| only(produce(&it, TRANSACTIONAL_ID)), first)
+            .needs(&[Right::transactional_id(Write), write]),
+        grpc!(DataClient.fetch, |it| only(fetch(&it, 0, 1)), first).needs(&[read]),
+        grpc!(DataClient.list_offsets, |it| {
+            let at = Some(list_offsets_partition::At::Latest(true));
+            let partition = message!(ListOffsetsPartition { topic_id: it.id(), at: at });
+            message!(ListOffsetsRequest { partitions: vec![partition] })
+        }).needs(&[describe_topic]),
+        grpc!(DataClient.offsets_for_leader_epoch, |it| {
+            OffsetsForLeaderEpochRequest { partitions: vec![message!(EpochOfPartition { topic_id: it.id() })] }
+        }).needs(&[describe_topic]),
+        grpc!(RecordsClient.publish, |it| publish(&it, 1)).needs(&[write]),
+        grpc!(RecordsClient.publish_stream, |it| only(publish(&it, 1)), first).needs(&[write]),
+        grpc!(RecordsClient.read, |it| message!(ReadRequest { topic: it.topic.into() }), first).needs(&[read]),
+        grpc!(RecordsClient.subscribe, |it| only(subscribe(&it)), first)
+            .needs(&[Right(Read, ResourceType::Group, GROUP_WITH_MEMBERS), read]),
+    ]
+}
+
+#[rustfmt::skip]
+fn topics() -> Vec<Row> {
+    let [describe_topic, see_configs, delete, alter] = [Describe, DescribeConfigs, Delete, Alter].map(Right::topic);
+    let get = || grpc!(MetadataClient.get_metadata, |it| GetMetadataRequest { topics: vec![it.topic.into()] });
+    let watch =
+        || grpc!(MetadataClient.watch_metadata, |it| WatchMetadataRequest { topics: vec![it.topic.into()] }, first);
+    let add_partitions = || grpc!(AdminClient.alter_topic, |it| {
+        message!(AlterTopicRequest { name: it.topic.into(), partitions: 2, validate_only: true })
+    });
+    vec![
+        get().needs(&[describe_topic]),
+        get().shows(&[describe_topic], see_configs, RETENTION_MS.1),
+        watch().needs(&[describe_topic]),
+        watch().shows(&[describe_topic], see_configs, RETENTION_MS.1),
+        grpc!(MetadataClient.get_metadata, |it| GetMetadataRequest::default()).shows(&[], describe_topic, TOPIC),
+        grpc!(AdminClient.create_topic, |it| message!(CreateTopicRequest { name: it.topic.into() }))
+            .needs(&[Right::topic(Create)]),
+        grpc!(AdminClient.delete_topic, |it| message!(DeleteTopicRequest { name: it.topic.into() })).needs(&[delete]),
+        grpc!(AdminClient.delete_topic, |it| message!(DeleteTopicRequest { topic_id: it.id() })).needs(&[delete]),
+        grpc!(AdminClient.delete_records, |it| message!(DeleteRecordsRequest { topic_id: it.id() })).needs(&[delete]),
+        add_partitions().needs(&[alter]),
+        add_partitions().shows(&[alter], see_configs, RETENTION_MS.1),
+        grpc!(AdminClient.alter_topic, |it| {
+            let unset = vec![RETENTION_MS.0.into()];
+            message!(AlterTopicRequest { name: it.topic.into(), unset_configs: unset, validate_only: true })
+        }).needs(&[Right::topic(AlterConfigs)]),
+        grpc!(AdminClient.describe_topic_configs, |it| DescribeTopicConfigsRequest { name: it.topic.into() })
+            .needs(&[see_configs]),
+        grpc!(AdminClient.describe_partitions, |it| message!(DescribePartitionsRequest { topic_id: it.id() }))
+            .needs(&[describe_topic]),
+    ]
+}
+
+#[rustfmt::skip]
+fn groups() -> Vec<Row> {
+    let [read, describe_group, delete] = [Read, Describe, Delete].map(Right::group);
+    let lag = || grpc!(CoordinatorClient.describe_group_lag, |it| DescribeGroupLagRequest { group_id: GROUP.into() });
+    vec![
+        grpc!(CoordinatorClient.find_coordinator, |it| {
+            FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: GROUP.into() }
+        }).needs(&[describe_group]),
+        grpc!(CoordinatorClient.group_heartbeat, |it| {
+            let subscription = Some(message!(GroupSubscription { topics: vec![it.topic.into()] }));
+            let request = message!(GroupHeartbeatRequest { group_id: GROUP.into(), member_id: "m".into() });
+            GroupHeartbeatRequest { member_epoch: 5, subscription, ..request }
+        }).needs(&[read, Right::topic(Describe)]),
+        grpc!(CoordinatorClient.commit_offsets, |it| commit(&it)).needs(&[read, Right::topic(Read)]),
+        grpc!(CoordinatorClient.fetch_offsets, |it| {
+            message!(FetchOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&it) })
+        }).needs(&[describe_group, Right::topic(Describe)]),
+        grpc!(CoordinatorClient.delete_offsets, |it| {
+            DeleteOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&it) }
+        }).needs(&[delete, Right::topic(Read)]),
+        grpc!(CoordinatorClient.list_groups, |it| ListGroupsRequest {}).shows(&[], describe_group, GROUP),
+        grpc!(CoordinatorClient.describe_group, |it| DescribeGroupRequest { group_id: GROUP.into() })
+            .needs(&[describe_group]),
+        lag().needs(&[describe_group]),
+        lag().shows(&[describe_group], Right::topic(Describe), "PartitionLag"),
+        grpc!(CoordinatorClient.delete_group, |it| DeleteGroupRequest { group_id: GROUP.into() }).needs(&[delete]),
+    ]
+}
+
+#[rustfmt::skip]
+fn transactions() -> Vec<Row> {
+    let [write, describe_id] = [Write, Describe].map(Right::transactional_id);
+    let init_idempotent = || grpc!(CoordinatorClient.init_producer_id, |it| init_producer(""));
+    vec![
+        grpc!(CoordinatorClient.find_coordinator, |it| {
+            FindCoordinatorRequest { kind: CoordinatorKind::Transaction.into(), key: TRANSACTIONAL_ID.into() }
+        }).needs(&[describe_id]),
+        init_idempotent().needs(&[Right::cluster(IdempotentWrite)]),
+        init_idempotent().allowed_by(Right::topic(Write)),
+        grpc!(CoordinatorClient.init_producer_id, |it| init_producer(TRANSACTIONAL_ID)).needs(&[write]),
+        grpc!(CoordinatorClient.add_partitions_to_transaction, |it| {
+            let id = TRANSACTIONAL_ID.into();
+            message!(AddPartitionsToTransactionRequest { transactional_id: id, partitions: partitions(&it) })
+        }).needs(&[write, Right::topic(Write)]),
+        grpc!(CoordinatorClient.add_partitions_to_transaction, |it| {
+            let id = TRANSACTIONAL_ID.into();
+            message!(AddPartitionsToTransactionRequest { transactional_id: id, group_id: GROUP.into() })
+        }).needs(&[write, Right::group(Read)]),
+        grpc!(CoordinatorClient.commit_offsets_in_transaction, |it| commit_in_transaction(&it).await)
+            .needs(&[write, Right::group(Read), Right::topic(Read)]),
+        grpc!(CoordinatorClient.end_transaction, |it| {
+            message!(EndTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() })
+        }).needs(&[write]),
+        grpc!(CoordinatorClient.list_transactions, |it| ListTransactionsRequest {})
+            .shows(&[], describe_id, TRANSACTIONAL_ID),
+        grpc!(CoordinatorClient.describe_transaction, |it| {
+            DescribeTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() }
+        }).needs(&[describe_id]),
+        grpc!(CoordinatorClient.describe_producers, |it| message!(DescribeProducersRequest { topic_id: it.id() }))
+            .needs(&[Right::topic(Read)]),
+        grpc!(CoordinatorClient.abort_hanging_transaction, |it| {
+            message!(AbortHangingTransactionRequest { topic_id: it.id() })
+        }).needs(&[Right::cluster(Alter)]),
+    ]
+}
+
+#[rustfmt::skip]
+fn cluster() -> Vec<Row> {
+    let describing = [
+        grpc!(AdminClient.check_cluster, |it| CheckClusterRequest {}),
+        grpc!(AdminClient.list_reassignments, |it| ListReassignmentsRequest {}),
+        grpc!(AdminClient.plan_reassignments, |it| PlanReassignmentsRequest::default()),
+        grpc!(AdminClient.describe_log_dirs, |it| DescribeLogDirsRequest::default()),
+        grpc!(AdminClient.describe_acls, |it| DescribeAclsRequest { filter: Some(AclFilter::default()) }),
+        grpc!(AdminClient.describe_users, |it| DescribeUsersRequest {}),
+        grpc!(InsightClient.explain, |it| {
+            ExplainRequest { subject: Some(explain_request::Subject::Broker(99)) }
+        }),
+        grpc!(InsightClient.list_events, |it| ListEventsRequest::default()),
+        grpc!(InsightClient.describe_activity, |it| DescribeActivityRequest {}),
+    ];
+    let altering = [
+        grpc!(AdminClient.elect_preferred_leaders, |it| ElectPreferredLeadersRequest { topics: vec![it.topic.into()] }),
+        grpc!(AdminClient.elect_leaders, |it| ElectLeadersRequest::default()),
+        grpc!(AdminClient.reassign_partitions, |it| ReassignPartitionsRequest::default()),
+        grpc!(AdminClient.set_broker_drained, |it| SetBrokerDrainedRequest { broker_id: 1, drained: false }),
+        grpc!(AdminClient.unregister_broker, |it| UnregisterBrokerRequest { broker_id: 99 }),
+        grpc!(AdminClient.move_log, |it| message!(MoveLogRequest { broker_id: 99, topic_id: it.id() })),
+        grpc!(AdminClient.add_controller, |it| {
+            // The controller 1 exists at another address, so nothing changes.
+            AddControllerRequest { controller_id: 1, endpoint: Some(Endpoint { host: "127.0.0.1".into(), port: 1 }) }
+        }),
+        grpc!(AdminClient.remove_controller, |it| RemoveControllerRequest { controller_id: 99 }),
+        grpc!(AdminClient.create_acls, |it| CreateAclsRequest::default()),
+        grpc!(AdminClient.delete_acls, |it| DeleteAclsRequest::default()),
+        grpc!(AdminClient.alter_users, |it| AlterUsersRequest::default()),
+    ];
+    let mut rows = vec![
+        grpc!(AdminClient.describe_cluster, |it| DescribeClusterRequest {})
+            .shows(&[], Right::cluster(Describe), "ControllerInfo"),
+        grpc!(AdminClient.describe_quotas, |it| DescribeQuotasRequest {}).needs(&[Right::cluster(DescribeConfigs)]),
+        grpc!(AdminClient.alter_quotas, |it| AlterQuotasRequest::default()).needs(&[Right::cluster(AlterConfigs)]),
+    ];
+    rows.extend(describing.map(|request| request.needs(&[Right::cluster(Describe)])));
+    rows.extend(altering.map(|request| request.needs(&[Right::cluster(Alter)])));
+    rows
+}

@@ -1,0 +1,224 @@
+//! Sends every request of both protocols without its rights, with them, and with a denial of each.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use highwater_client::{ErrorCode, Permission};
+use highwater_protocol::v1;
+use highwater_protocol::v1::coordinator_client::CoordinatorClient;
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+use tokio::time::{sleep, timeout};
+
+use super::{GROUP, GuardedCluster, Right, Target, grpc_requests, kafka_requests};
+use crate::common::{SOON, TOPIC};
+
+/// The name of a topic that does not exist.
+const MISSING_TOPIC: &str = "missing";
+
+/// The errors for missing rights, with their numbers in Kafka's protocol.
+const REFUSALS: [(ErrorCode, i16); 4] = [
+    (ErrorCode::TopicNotAuthorized, 29),
+    (ErrorCode::GroupNotAuthorized, 30),
+    (ErrorCode::ClusterNotAuthorized, 31),
+    (ErrorCode::TransactionalIdNotAuthorized, 53),
+];
+
+/// A request of one of the protocols.
+pub(super) struct Request {
+    /// The name of Kafka's API, as in `JoinGroup`, or of the gRPC method, as in `join_group`.
+    pub api: String,
+    /// Sends the request, and returns the `Debug` text of the answer.
+    pub send: Box<dyn Fn(Target) -> BoxFuture<'static, String>>,
+}
+
+/// A row of the table.
+pub(super) enum Row {
+    /// The request is refused without these rights. The error is that of the first one that the client lacks.
+    Needs(Vec<Right>, Request),
+    /// This right is enough for the request, in place of those of its other row.
+    AllowedBy(Right, Request),
+    /// With the rights in the list, the request is not refused. Its answer has the text only with the further right.
+    Shows(Vec<Right>, Right, &'static str, Request),
+}
+
+impl Request {
+    pub fn needs(self, rights: &[Right]) -> Row {
+        Row::Needs(rights.to_vec(), self)
+    }
+
+    pub fn allowed_by(self, right: Right) -> Row {
+        Row::AllowedBy(right, self)
+    }
+
+    pub fn shows(self, needed: &[Right], further: Right, text: &'static str) -> Row {
+        Row::Shows(needed.to_vec(), further, text, self)
+    }
+
+    async fn answer(&self, target: Target) -> String {
+        timeout(SOON, (self.send)(target)).await.unwrap_or_else(|_| panic!("{} has no answer", self.api))
+    }
+}
+
+/// Returns the errors for missing rights that an answer has, at any depth.
+pub(super) fn refusals(answer: &str) -> Vec<ErrorCode> {
+    // The first field does not say that the request was refused. Afterwards each number ends with a comma.
+    let answer = answer.replace("topic_config_error_code", "").replace(" }", ",");
+    let has = |(code, number): &(ErrorCode, i16)| {
+        answer.contains(&format!("code: {code:?}")) || answer.contains(&format!("error_code: {number},"))
+    };
+    REFUSALS.into_iter().filter(has).map(|(code, _)| code).collect()
+}
+
+/// Runs rows, and collects what is wrong, so that one run shows all of it.
+struct TableRun {
+    guarded: GuardedCluster,
+    failures: Vec<String>,
+}
+
+impl TableRun {
+    /// Sends a request, and returns the answer. It must have the error of the right that the client `lacks`.
+    async fn expect(&mut self, request: &Request, state: &str, lacks: Option<Right>) -> String {
+        let answer = request.answer(self.guarded.target.clone()).await;
+        if refusals(&answer) != Vec::from_iter(lacks.map(Right::error)) {
+            self.failures.push(format!("{} {state}: {answer}", request.api));
+        }
+        self.guarded.create_topic_if_missing().await;
+        answer
+    }
+
+    /// Checks that the answer to a client without rights on topics does not show whether a topic exists.
+    async fn expect_same_for_missing_topic(&mut self, request: &Request) {
+        for index in [0, -1] {
+            let target = Target { index, ..self.guarded.target.clone() };
+            let existing = request.answer(target.clone()).await;
+            let missing = request.answer(Target { topic: MISSING_TOPIC, ..target }).await;
+            if existing != missing.replace(MISSING_TOPIC, TOPIC) {
+                self.failures.push(format!("{} shows that a topic exists: {existing}, but {missing}", request.api));
+            }
+        }
+    }
+
+    /// Checks requests that need the same rights.
+    async fn check_needs(&mut self, rights: &[Right], requests: &[&Request]) {
+        for right in rights {
+            for request in requests {
+                self.expect(request, &format!("without {right:?}"), Some(*right)).await;
+                self.expect_same_for_missing_topic(request).await;
+            }
+            self.guarded.add_acl(Permission::Allow, *right).await;
+        }
+        for right in rights {
+            self.guarded.add_acl(Permission::Deny, *right).await;
+            for request in requests {
+                self.expect(request, &format!("with a denial of {right:?}"), Some(*right)).await;
+            }
+            self.guarded.delete_acls(Some(Permission::Deny)).await;
+        }
+        for request in requests {
+            self.expect(request, &format!("with {rights:?}"), None).await;
+        }
+        self.guarded.delete_acls(None).await;
+    }
+
+    async fn check_shows(&mut self, needed: &[Right], further: Right, text: &str, request: &Request) {
+        for right in needed {
+            self.guarded.add_acl(Permission::Allow, *right).await;
+        }
+        for permission in [None, Some(Permission::Allow), Some(Permission::Deny)] {
+            if let Some(permission) = permission {
+                self.guarded.add_acl(permission, further).await;
+            }
+            let state = format!("with {permission:?} for {further:?}");
+            let answer = self.expect(request, &state, None).await;
+            if answer.contains(text) != (permission == Some(Permission::Allow)) {
+                self.failures.push(format!("{} {state} is wrong about {text:?}: {answer}", request.api));
+            }
+        }
+        self.guarded.delete_acls(None).await;
+    }
+}
+
+/// Repeats a call while the broker says that it can be retried.
+pub(super) async fn call_until_ready<T, F>(call: impl Fn() -> F) -> T
+where
+    F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+{
+    let answered = async {
+        loop {
+            match call().await {
+                Ok(answer) => return answer.into_inner(),
+                Err(status) => assert!(highwater_protocol::error_from_status(&status).retriable, "{status}"),
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(SOON, answered).await.expect("the broker is ready")
+}
+
+/// Creates the group and the transactional id. Afterwards their coordinators are ready.
+async fn create_group_and_transactional_id(target: &Target) {
+    let client = || CoordinatorClient::new(target.admin_channel.clone());
+    for kind in [v1::CoordinatorKind::Group, v1::CoordinatorKind::Transaction] {
+        let find = v1::FindCoordinatorRequest { kind: kind.into(), key: GROUP.to_owned() };
+        call_until_ready(|| async { client().find_coordinator(find.clone()).await }).await;
+    }
+    call_until_ready(|| async { client().commit_offsets(grpc_requests::commit(target)).await }).await;
+    grpc_requests::new_producer(target).await;
+    call_until_ready(|| async { client().list_groups(v1::ListGroupsRequest {}).await }).await;
+    call_until_ready(|| async { client().list_transactions(v1::ListTransactionsRequest {}).await }).await;
+}
+
+/// Returns the names of all APIs that the broker lists, and of all methods in the .proto files for clients.
+async fn all_apis(target: &Target) -> BTreeSet<String> {
+    let listed = target.kafka().await.call(0, &ApiVersionsRequest::default()).await.api_keys;
+    let name = |key: i16| format!("{:?}", ApiKey::try_from(key).expect("a known API"));
+    let mut apis: BTreeSet<String> = listed.iter().map(|api| name(api.api_key)).collect();
+    let snake_case = |name: &str| {
+        let letter = |it: char| if it.is_uppercase() { format!("_{}", it.to_lowercase()) } else { it.to_string() };
+        name.chars().map(letter).collect::<String>().split_off(1)
+    };
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/highwater/v1")).expect("a folder") {
+        let text = std::fs::read_to_string(file.expect("a file").path()).expect("text");
+        let methods = text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
+        apis.extend(methods.map(|(name, _)| snake_case(name)));
+    }
+    apis
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_request_of_both_protocols_needs_exactly_its_rights() {
+    let guarded = GuardedCluster::start("protocols = \"DEFAULT:SSL\"").await;
+    let rows: Vec<Row> = kafka_requests::rows().into_iter().chain(grpc_requests::rows()).collect();
+    let api = |(Row::Needs(_, it) | Row::AllowedBy(_, it) | Row::Shows(.., it)): &Row| it.api.clone();
+    let tested = rows.iter().map(api).collect();
+    let untested: Vec<String> = all_apis(&guarded.target).await.difference(&tested).cloned().collect();
+    assert!(untested.is_empty(), "add rows that say which rights these need: {untested:?}");
+
+    create_group_and_transactional_id(&guarded.target).await;
+    let mut run = TableRun { guarded, failures: Vec::new() };
+    // Requests with the same rights share the changes of ACLs, which take most of the time.
+    let mut by_rights: Vec<(&[Right], Vec<&Request>)> = Vec::new();
+    for row in &rows {
+        match row {
+            Row::Shows(needed, further, text, request) => run.check_shows(needed, *further, text, request).await,
+            Row::AllowedBy(..) => {}
+            Row::Needs(rights, request) => match by_rights.iter_mut().find(|(same, _)| same == rights) {
+                Some((_, requests)) => requests.push(request),
+                None => by_rights.push((rights, vec![request])),
+            },
+        }
+    }
+    for (rights, requests) in by_rights {
+        run.check_needs(rights, &requests).await;
+    }
+    // These come last, because one of them deletes the topic with the offsets that other rows look for.
+    for row in &rows {
+        if let Row::AllowedBy(right, request) = row {
+            run.guarded.add_acl(Permission::Allow, *right).await;
+            run.expect(request, &format!("with {right:?}"), None).await;
+            run.guarded.delete_acls(None).await;
+        }
+    }
+    assert!(run.failures.is_empty(), "{}", run.failures.join("\n\n"));
+}
