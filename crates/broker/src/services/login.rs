@@ -165,8 +165,8 @@ fn decode_bearer(header: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// The body of a response to a client whose login ends at some time. After that, the body ends with an error that can be
-/// retried: the client has to send the request again, with a token or password that is still valid.
+/// The body of a response to a client whose login ends at some time. After that, the body ends with an error that can
+/// be retried: the client has to send the request again, with a token or password that is still valid.
 struct BodyUntil {
     body: Body,
     end: Pin<Box<Sleep>>,
