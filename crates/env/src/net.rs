@@ -29,6 +29,13 @@ pub struct CertificateNames {
     pub uris: Vec<String>,
 }
 
+impl CertificateNames {
+    /// Returns the brokers and controllers that the certificate names.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeName> {
+        self.uris.iter().filter_map(|uri| uri.parse().ok())
+    }
+}
+
 impl std::fmt::Display for CertificateNames {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:?}", self.subject)?;
@@ -60,7 +67,7 @@ impl Peer {
     /// node. Without one the listener accepts everybody, and there is nothing to compare.
     pub fn check_is(&self, name: NodeName) -> Result<(), RequestError> {
         let Some(certificate) = self.certificate() else { return Ok(()) };
-        let is_named = certificate.uris.iter().any(|uri| uri.parse() == Ok(name));
+        let is_named = certificate.nodes().any(|named| named == name);
         if is_named || mutation::is_on(Mutation::NodeIdNotCompared) {
             return Ok(());
         }

@@ -35,6 +35,8 @@ pub(crate) struct Acceptor {
     pub listener: Arc<str>,
     /// Connections without TLS are accepted, too.
     pub allows_plaintext: bool,
+    /// A certificate has to name a node, because the CA of the nodes may also sign certificates of users.
+    pub is_for_nodes: bool,
     pub refusals: Arc<LogLimiter>,
 }
 
@@ -63,6 +65,14 @@ impl Acceptor {
                 let error = format!("the names in the certificate of {client} are malformed");
                 return Err(self.refuse(stream.into_inner().0, error).await);
             };
+            if self.is_for_nodes && names.nodes().next().is_none() {
+                let error = format!(
+                    "this port is for nodes, and the certificate of {client} names none: it is for {:?}, and has no \
+                     URI such as highwater://broker/1",
+                    names.subject
+                );
+                return Err(self.refuse(stream.into_inner().0, error).await);
+            }
             peer.set_certificate(names);
         }
         Ok(OpenConnection::Tls(Box::new(TlsStream::from(stream)), client))

@@ -181,6 +181,7 @@ impl Net for TlsNet {
         let acceptor = Acceptor {
             listener: name.into(),
             allows_plaintext: credentials.allow_plaintext(),
+            is_for_nodes: role == ListenerRole::Nodes,
             refusals: Arc::new(LogLimiter::default()),
         };
         Ok(Box::new(TlsListener { listener, credentials, acceptor }))

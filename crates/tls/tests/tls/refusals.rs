@@ -75,6 +75,19 @@ async fn a_client_without_a_certificate_is_refused_where_one_is_required() {
 }
 
 #[tokio::test]
+async fn a_port_for_nodes_refuses_a_user_whose_certificate_is_of_the_ca_of_the_nodes() {
+    let ca = Ca::new();
+    let node = node(&ca, ca.node(1), ClusterTlsMode::Require);
+    let [_, error] = refused(&node, ListenerRole::Nodes, &client(&ca, Some(ca.client("alice")))).await;
+    let expected = "this port is for nodes, and the certificate of the client at 127.0.0.1 names none: it is for \
+                    \"CN=alice\", and has no URI such as highwater://broker/1";
+    assert_eq!(error, expected);
+    // `highwater health` is a client with the certificate of a node.
+    let echo = Echo::start(&node, ListenerRole::Nodes).await;
+    connect_and_ping(&client(&ca, Some(ca.node(2))), "localhost", echo.port).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_refusal_after_the_handshake_of_the_client_is_known_as_one_and_a_broken_connection_is_none() {
     let ca = Ca::new();
     let watched = RefusalWatch::new(Arc::new(client(&ca, None)));
