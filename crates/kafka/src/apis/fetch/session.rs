@@ -6,15 +6,20 @@
 //!    5, which has new records.
 //! 3. The client sends session id 7, epoch 2, and partition 5 with its new offset.
 //!
-//! **Invariant**: the number of sessions and the number of partitions in all sessions are bounded. A new session
-//! replaces the one that was unused for the longest time, if that time is at least [`UNUSED_MIN`]. Otherwise the client
-//! gets no session, and lists all its partitions in each request.
+//! **Invariants**
+//! - The number of sessions and the number of partitions in all sessions are bounded. A new session replaces the one
+//!   that was unused for the longest time, if that time is at least [`UNUSED_MIN`].
+//! - Otherwise it replaces a session of the address that has the most, if that address still has no fewer afterwards.
+//!   So one address can't keep all sessions from others. A client without a session lists all its partitions each time.
+//! - Only the principal that has opened a session can use or close it.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use highwater_metadata::ClusterImage;
+use highwater_security::Principal;
 use highwater_types::{Offset, TopicId};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::FetchRequest;
@@ -109,7 +114,14 @@ impl From<ResponseError> for RefusedFetch {
     }
 }
 
+/// The client that has opened a session.
+struct SessionOwner {
+    principal: Option<Principal>,
+    address: Option<IpAddr>,
+}
+
 struct FetchSession {
+    owner: SessionOwner,
     /// The epoch that the next request has to state.
     next_epoch: i32,
     /// True if the client identifies topics by id, and not by name.
@@ -154,13 +166,16 @@ impl FetchSessions {
             return Err(RefusedFetch { error: ResponseError::InvalidRequest, partitions });
         }
         let random_id = || call.listener.api.env.entropy.below(i32::MAX as u64 - 1) as i32 + 1;
+        let principal = call.client.login.principal();
+        let owner = || SessionOwner { principal: principal.cloned(), address: call.client.peer };
         let mut cache = self.cache.lock();
         cache.rotation += 1;
+        let id = cache.id_if_owned(id, principal);
         match epoch {
             0 | NO_SESSION_EPOCH => {
                 cache.close(id);
                 let rotation = cache.rotation;
-                let session_id = if epoch == 0 { cache.create(by_id, &partitions, random_id) } else { 0 };
+                let session_id = if epoch == 0 { cache.create(owner(), by_id, &partitions, random_id) } else { 0 };
                 Ok(FetchContext { session_id, is_incremental: false, rotation, partitions, rack })
             }
             _ => {
@@ -186,6 +201,12 @@ impl FetchSessions {
 }
 
 impl SessionCache {
+    /// Returns `id` if `principal` has opened that session. Otherwise returns 0, which no session has.
+    fn id_if_owned(&self, id: i32, principal: Option<&Principal>) -> i32 {
+        let is_owned = self.sessions.get(&id).is_some_and(|session| session.owner.principal.as_ref() == principal);
+        if is_owned { id } else { 0 }
+    }
+
     fn close(&mut self, id: i32) {
         if let Some(session) = self.sessions.remove(&id) {
             self.partition_count -= session.partitions.len();
@@ -193,8 +214,14 @@ impl SessionCache {
     }
 
     /// Creates a session and returns its id. Returns 0 if there is no space for one.
-    fn create(&mut self, by_id: bool, partitions: &[PartitionToFetch], random_id: impl Fn() -> i32) -> i32 {
-        if partitions.is_empty() || !self.make_space(partitions.len()) {
+    fn create(
+        &mut self,
+        owner: SessionOwner,
+        by_id: bool,
+        partitions: &[PartitionToFetch],
+        random_id: impl Fn() -> i32,
+    ) -> i32 {
+        if partitions.is_empty() || !self.make_space(owner.address, partitions.len()) {
             return 0;
         }
         let mut id = random_id();
@@ -204,21 +231,39 @@ impl SessionCache {
         let partitions: BTreeMap<_, _> = partitions.iter().map(|it| (it.key.clone(), (it.position, None))).collect();
         self.partition_count += partitions.len();
         let last_used = Instant::now();
-        self.sessions.insert(id, FetchSession { next_epoch: 1, by_id, last_used, rotation: 0, partitions });
+        self.sessions.insert(id, FetchSession { owner, next_epoch: 1, by_id, last_used, rotation: 0, partitions });
         id
     }
 
-    /// Closes unused sessions until there is space for a new one with this number of partitions. Returns `false` if too
-    /// many sessions are in use.
-    fn make_space(&mut self, partitions: usize) -> bool {
+    /// Closes sessions until there is space for a new one of `address` with this number of partitions. Returns `false`
+    /// if no further session may be closed.
+    fn make_space(&mut self, address: Option<IpAddr>, partitions: usize) -> bool {
         while self.sessions.len() >= SESSIONS_MAX || self.partition_count + partitions > PARTITIONS_MAX {
             let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_used);
-            match oldest {
-                Some((id, session)) if session.last_used.elapsed() >= UNUSED_MIN => self.close(*id),
-                _ => return false,
+            let unused = oldest.filter(|(_, session)| session.last_used.elapsed() >= UNUSED_MIN).map(|(id, _)| *id);
+            match unused.or_else(|| self.session_beyond_share(address, partitions)) {
+                Some(id) => self.close(id),
+                None => return false,
             }
         }
         true
+    }
+
+    /// Returns the session that gives way to a new one of `address`: the least recently used one of the address that
+    /// has the most. Counts sessions if these are short, and partitions otherwise.
+    ///
+    /// Example: 10.0.0.9 has all 1,000 sessions. 10.0.0.1 gets new ones until both have 500.
+    fn session_beyond_share(&self, address: Option<IpAddr>, partitions: usize) -> Option<i32> {
+        let size = |partitions: usize| if self.sessions.len() >= SESSIONS_MAX { 1 } else { partitions };
+        let mut held: BTreeMap<Option<IpAddr>, usize> = BTreeMap::new();
+        for session in self.sessions.values() {
+            *held.entry(session.owner.address).or_default() += size(session.partitions.len());
+        }
+        let wanted = held.get(&address).unwrap_or(&0) + size(partitions);
+        let (richest, most) = held.into_iter().max_by_key(|(_, held)| *held)?;
+        let of_richest = self.sessions.iter().filter(|(_, session)| session.owner.address == richest);
+        let (id, session) = of_richest.min_by_key(|(_, session)| session.last_used)?;
+        (most - size(session.partitions.len()) >= wanted).then_some(*id)
     }
 
     /// Applies the changes in a request to its session, and returns all partitions of the session.
@@ -314,8 +359,12 @@ mod tests {
         PartitionToFetch { key: FetchKey { topic: TopicKey::Name("t".to_owned()), index }, position, sent: None }
     }
 
+    fn alice_at(host: u8) -> SessionOwner {
+        SessionOwner { principal: Some(Principal::user("alice")), address: Some(IpAddr::from([10, 0, 0, host])) }
+    }
+
     fn create(cache: &mut SessionCache, id: i32) -> i32 {
-        cache.create(false, &[partition(0), partition(1)], || id)
+        cache.create(alice_at(1), false, &[partition(0), partition(1)], || id)
     }
 
     #[tokio::test(start_paused = true)]
@@ -350,5 +399,26 @@ mod tests {
         assert_eq!(cache.sessions.len(), SESSIONS_MAX);
         assert!(!cache.sessions.contains_key(&1));
         assert_eq!(cache.partition_count, 2 * SESSIONS_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_session_does_not_exist_for_other_principals() {
+        let mut cache = SessionCache::default();
+        create(&mut cache, 7);
+        assert_eq!(cache.id_if_owned(7, Some(&Principal::user("alice"))), 7);
+        assert_eq!(cache.id_if_owned(7, Some(&Principal::user("mallory"))), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_that_has_all_sessions_or_all_partitions_gives_up_half_of_them() {
+        for (size, sessions) in [(1, SESSIONS_MAX), (10_000, PARTITIONS_MAX / 10_000)] {
+            let mut cache = SessionCache::default();
+            let partitions: Vec<_> = (0..size).map(partition).collect();
+            let mut ids = 1..;
+            let mut count_new_sessions = |host| {
+                ids.by_ref().take_while(|id| cache.create(alice_at(host), false, &partitions, || *id) != 0).count()
+            };
+            assert_eq!([9, 1, 9].map(&mut count_new_sessions), [sessions, sessions / 2, 0]);
+        }
     }
 }
