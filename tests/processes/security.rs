@@ -430,6 +430,15 @@ pub async fn log_in_by_kafka(net: &Arc<dyn Net>, port: u16, user: &str) -> bool 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_login_is_logged_with_the_user_and_the_address() {
+    let secure = SecureCluster::start().await;
+    assert!(!log_in_by_kafka(&secure.certificates.net(None), secure.port(NodeId::broker(2)), "mallory").await);
+    let path = secure.cluster.node(NodeId::broker(2)).expect("it is in the cluster").log_path();
+    let is_logged = || std::fs::read_to_string(&path).is_ok_and(|log| log.contains(r#""mallory" address="127.0.0.1""#));
+    wait_until("a line with the user and the address", is_logged).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_with_a_line_break_makes_no_line_in_the_log() {
     let secure = SecureCluster::start().await;
     let net = secure.certificates.net(None);

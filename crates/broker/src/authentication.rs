@@ -15,22 +15,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_env::{Entropy, Env, LogLimiter, Peer, WallClock};
+use highwater_env::{Entropy, Env, KeyedLogLimiter, Peer, WallClock};
 use highwater_findings::TroubleKind;
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
 use highwater_settings::{SecurityProtocol, SecuritySettings};
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::access::{AccessControl, no_metadata};
+use crate::address_turns::AddressTurns;
 
 /// The number of passwords that are checked at the same time. Each check takes some milliseconds of a processor.
 const CHECKS_MAX: usize = 2;
-/// With more addresses than this, those without a check are forgotten.
-const CHECKED_ADDRESSES_MAX: usize = 1_024;
+/// The failed logins from one address have one line in the log in this time.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of addresses that have such lines of their own. All further ones share one line.
+const FAILING_ADDRESSES_MAX: usize = 1_024;
 /// The time for which a password that was right is remembered.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// The number of passwords to remember.
@@ -73,11 +75,12 @@ pub struct Authentication {
     tokens: Option<Arc<dyn TokenVerifier>>,
     clock: Arc<dyn WallClock>,
     entropy: Arc<dyn Entropy>,
-    checks: PasswordChecks,
+    /// Limits the checks of passwords.
+    checks: AddressTurns,
     /// Random, so that the remembered hashes are of no use to anybody who reads this process's memory.
     salt: [u8; 16],
     remembered: Mutex<RememberedPasswords>,
-    failures: LogLimiter,
+    failures: KeyedLogLimiter,
 }
 
 /// Hashes of passwords that were right for the users in `access`, and the times until which they are remembered.
@@ -85,45 +88,6 @@ pub struct Authentication {
 struct RememberedPasswords {
     access: Arc<Access>,
     until: BTreeMap<Vec<u8>, Instant>,
-}
-
-/// Limits the checks of passwords: one at a time for each address, and [`CHECKS_MAX`] in all.
-///
-/// Example: a program at 10.0.0.9 tries 10,000 passwords at once. One of them at a time waits for its turn among all
-/// addresses, so a client at 10.0.0.1 has its own turn within milliseconds.
-struct PasswordChecks {
-    all: Arc<Semaphore>,
-    /// `None` stands for clients whose address is not known.
-    by_address: Mutex<BTreeMap<Option<IpAddr>, Arc<Semaphore>>>,
-}
-
-/// The turn of one check. Dropping it gives the next one its turn.
-struct Turn {
-    _of_address: Option<OwnedSemaphorePermit>,
-    _of_all: Option<OwnedSemaphorePermit>,
-}
-
-impl Default for PasswordChecks {
-    fn default() -> Self {
-        Self { all: Arc::new(Semaphore::new(CHECKS_MAX)), by_address: Mutex::default() }
-    }
-}
-
-impl PasswordChecks {
-    /// Waits until the password of a client at `address` may be checked.
-    async fn wait_for_turn(&self, address: Option<IpAddr>) -> Turn {
-        let of_address = {
-            let mut by_address = self.by_address.lock();
-            if by_address.len() >= CHECKED_ADDRESSES_MAX {
-                // Checks that wait or run have clones.
-                by_address.retain(|_, one| Arc::strong_count(one) > 1);
-            }
-            Arc::clone(by_address.entry(address).or_insert_with(|| Arc::new(Semaphore::new(1))))
-        };
-        // The semaphores are never closed, so that acquiring does not fail.
-        let of_address = of_address.acquire_owned().await.ok();
-        Turn { _of_address: of_address, _of_all: Arc::clone(&self.all).acquire_owned().await.ok() }
-    }
 }
 
 impl Authentication {
@@ -143,9 +107,9 @@ impl Authentication {
             clock: Arc::clone(&env.clock),
             salt: env.entropy.next_u128().to_be_bytes(),
             entropy: Arc::clone(&env.entropy),
-            checks: PasswordChecks::default(),
+            checks: AddressTurns::new(CHECKS_MAX),
             remembered: Mutex::default(),
-            failures: LogLimiter::default(),
+            failures: KeyedLogLimiter::new(FAILURE_LOG_INTERVAL, FAILING_ADDRESSES_MAX),
         })
     }
 
@@ -273,8 +237,9 @@ impl Authentication {
 
     /// Logs `why` a login failed. Returns the error with `message` after a pause.
     async fn fail(&self, user: &str, address: Option<IpAddr>, why: &str, message: String) -> RequestError {
-        if let Some(held_back) = self.failures.admit() {
-            tracing::warn!(target: "audit", user, held_back, "a login failed: {why}");
+        if let Some(held_back) = self.failures.admit(&address) {
+            let address = address.map(|address| address.to_string());
+            tracing::warn!(target: "audit", user, address, held_back, "a login failed: {why}");
         }
         let error = self.failed_login(user, address, message);
         tokio::time::sleep(FAILED_PAUSE).await;
@@ -336,7 +301,7 @@ mod tests {
             let log_in = |host: u8| {
                 let address = Some(IpAddr::from([10, 0, 0, host]));
                 assert!(authentication.by_password("alice", "secret", address).now_or_never().is_none());
-                authentication.checks.all.available_permits()
+                authentication.checks.all().available_permits()
             };
             assert_eq!([1, 1, 1].map(log_in), [CHECKS_MAX - 1; 3]);
             assert_eq!(log_in(2), CHECKS_MAX - 2);
@@ -344,7 +309,20 @@ mod tests {
             free_thread.send(()).unwrap();
             busy.await.unwrap().unwrap();
             let all = u32::try_from(CHECKS_MAX).unwrap();
-            assert!(authentication.checks.all.acquire_many(all).await.is_ok(), "the checks end");
+            assert!(authentication.checks.all().acquire_many(all).await.is_ok(), "the checks end");
         });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_logins_from_one_address_do_not_keep_those_from_another_out_of_the_log() {
+        let access = Arc::new(AccessControl::new(Vec::new(), false));
+        let authentication = Authentication::new(access, SecuritySettings::default(), None, &Env::real()).unwrap();
+        let [noisy, quiet] = [1, 2].map(|host| Some(IpAddr::from([10, 0, 0, host])));
+        for address in [noisy, noisy, noisy, quiet] {
+            authentication.refuse("admin", address, "the password is wrong").await;
+        }
+        tokio::time::advance(FAILURE_LOG_INTERVAL).await;
+        let held_back = [noisy, quiet].map(|address| authentication.failures.admit(&address));
+        assert_eq!(held_back, [Some(2), Some(0)]);
     }
 }

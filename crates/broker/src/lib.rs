@@ -15,6 +15,7 @@
 //! - `server`: starts and stops all of this.
 
 pub mod access;
+mod address_turns;
 mod api;
 mod audit;
 pub mod authentication;

@@ -37,11 +37,12 @@ use highwater_storage::{
     finish_interrupted_copies, is_shortage, run_on,
 };
 use highwater_types::{BrokerId, MetadataVersion, TopicConfig, TopicId, TopicPartition, is_internal_topic};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use crate::access::{AccessControl, Caller};
+use crate::address_turns::AddressTurns;
 use crate::error::StartError;
 use crate::metrics::BrokerMetrics;
 use crate::partition::{Assignment, Partition, PartitionContext, PartitionError, Verifier};
@@ -80,8 +81,8 @@ pub struct Partitions {
     /// Partitions whose missing files were restored, and which need their role (leader or follower) again.
     awaiting_assignment: Mutex<BTreeSet<TopicPartition>>,
     /// Held while a batch is checked that decompresses to a large size. Only one is checked at a time, whatever
-    /// clients send (T47).
-    large_batches: Semaphore,
+    /// clients send (T47). The addresses of clients take turns.
+    large_batches: AddressTurns,
     /// Work on the folders of partitions, such as deletions. It ends before the logs are closed.
     folder_work: TaskTracker,
     /// Partitions that were moved away, and whose folders are not deleted yet.
@@ -156,7 +157,7 @@ impl Partitions {
             doubtful: Mutex::default(),
             to_reopen: Mutex::default(),
             awaiting_assignment: Mutex::default(),
-            large_batches: Semaphore::new(1),
+            large_batches: AddressTurns::new(1),
             folder_work: TaskTracker::new(),
             being_deleted: Arc::default(),
             known_metadata,
@@ -262,7 +263,7 @@ impl Partitions {
         self.context.tracer.as_ref()
     }
 
-    pub(crate) fn large_batches(&self) -> &Semaphore {
+    pub(crate) fn large_batches(&self) -> &AddressTurns {
         &self.large_batches
     }
 

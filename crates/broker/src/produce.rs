@@ -6,6 +6,7 @@
 //!   each call before the next one.
 //! - Each request is answered exactly once: see [`PendingProduce`].
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -91,7 +92,8 @@ impl Partitions {
                 pending.complete(slot, Err(PartitionError::NotAuthorized(error)));
                 continue;
             }
-            match self.validate(&mut to, decompressed_bytes_max, &mut turn_bytes, pending.trace()).await {
+            match self.validate(&mut to, caller.address, decompressed_bytes_max, &mut turn_bytes, pending.trace()).await
+            {
                 Ok((partition, batches)) => {
                     pending.note_time(slot, |times, now| {
                         times.checked = Some(now);
@@ -120,6 +122,7 @@ impl Partitions {
     async fn validate(
         &self,
         to: &mut ProduceTo,
+        sender: Option<IpAddr>,
         decompressed_bytes_max: usize,
         turn_bytes: &mut usize,
         trace: Option<&ProduceTrace>,
@@ -157,8 +160,7 @@ impl Partitions {
                     tokio::task::yield_now().await;
                     *turn_bytes = BYTES_PER_TURN;
                 }
-                // Acquiring can't fail, because this semaphore is never closed.
-                Step::Large => large_permit = self.large_batches().acquire().await.ok(),
+                Step::Large => large_permit = Some(self.large_batches().wait_for_turn(sender).await),
             }
         }
     }

@@ -289,6 +289,26 @@ async fn t47_large_batches_are_decompressed_one_at_a_time_and_other_tasks_get_th
 }
 
 #[tokio::test]
+async fn many_large_batches_from_one_address_do_not_hold_up_that_of_another() {
+    let mut test = TestBroker::start().await;
+    let mut requests = Vec::new();
+    for (token, host) in (0..).zip([9, 9, 9, 1]) {
+        let mut request = large_request(&mut test, 1).await;
+        (request.token, request.caller.address) = (token, Some([10, 0, 0, host].into()));
+        requests.push(request);
+    }
+    let (answers, _answered) = tokio::sync::mpsc::unbounded_channel();
+    let checked = parking_lot::Mutex::new(Vec::new());
+    let produce = async |request: crate::produce::ProduceRequest| {
+        let token = request.token;
+        test.core.partitions.produce(request, 64 << 20, None, &answers).await;
+        checked.lock().push(token);
+    };
+    soon(futures::future::join_all(requests.into_iter().map(produce))).await;
+    assert_eq!(*checked.lock(), [0, 3, 1, 2]);
+}
+
+#[tokio::test]
 async fn a_request_that_is_dropped_during_its_checks_writes_nothing_and_frees_its_permit() {
     let mut test = TestBroker::start().await;
     let asked = large_request(&mut test, 1).await;
