@@ -4,17 +4,22 @@
 //! **Invariants**
 //! - A connection that sends nothing, or too little, is closed after a time limit. Later silence is noticed by the
 //!   protocol itself, as by HTTP/2 keep-alive.
+//! - On a listener that needs a login, a connection is closed if nobody logs in on it within the same time limit.
+//! - Slow clients can occupy only a bounded amount of memory ([`memory`], [`watchdog`]).
 //! - Clients can't keep other nodes of the cluster from connecting (T57). Nodes have a listener of their own, and a part
 //!   of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
 //! - Connections to that listener on which no call has come give way to newer ones ([`node_places`]).
 
+mod memory;
 mod node_places;
+mod watchdog;
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -23,13 +28,16 @@ use futures::{Stream, StreamExt};
 use highwater_env::{BoxedIo, FIRST_BYTES, Listener, LogLimiter, Peer, incoming};
 use highwater_metadata::NODES_LISTENER;
 use highwater_settings::Limits;
-use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::body::Body;
 use tonic::transport::server::Connected;
 
+pub use self::memory::{AnswerShare, ConnectionMemory};
+pub(crate) use self::memory::{ClientBudgets, SMALL_ANSWER_BYTES};
 use self::node_places::{Eviction, NodePlace, NodePlaces};
+use self::watchdog::Watchdog;
 use crate::core::Core;
 use crate::metrics::BrokerMetrics;
 use crate::quotas::QuotaMeter;
@@ -50,6 +58,7 @@ pub(crate) struct Room {
     /// The number of open client connections from each address.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
     refusals: LogLimiter,
+    pub(crate) budgets: Arc<ClientBudgets>,
 }
 
 /// Why a new connection is closed at once.
@@ -89,6 +98,7 @@ impl Room {
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
             refusals: LogLimiter::default(),
+            budgets: ClientBudgets::new(limits),
         })
     }
 
@@ -131,11 +141,6 @@ impl Room {
 }
 
 impl Place {
-    /// Returns whether a node has made a call on the connection.
-    fn had_call_of_node(&self) -> bool {
-        matches!(self, Self::Node { place, .. } if place.had_call())
-    }
-
     /// Returns the place, if the connection came in at the listener for other nodes.
     fn of_node(&self) -> Weak<NodePlace> {
         match self {
@@ -167,9 +172,19 @@ pub struct ConnectionInfo {
     pub(crate) peer: Peer,
     /// The connection's place. It is gone if the connection is closed, or if it is that of a client.
     place: Weak<NodePlace>,
+    pub(crate) memory: Arc<ConnectionMemory>,
+    has_caller: Arc<AtomicBool>,
 }
 
 impl ConnectionInfo {
+    /// Notes that a node, or a client that has logged in, has made a call. The connection may then stay open.
+    pub(crate) fn note_caller(&self) {
+        self.has_caller.store(true, Ordering::Relaxed);
+        if let Some(place) = self.place.upgrade() {
+            place.note_call();
+        }
+    }
+
     /// Returns whether the connection came in at the listener for other nodes.
     pub(crate) fn is_from_node(&self) -> bool {
         &*self.listener == NODES_LISTENER
@@ -180,14 +195,20 @@ impl ConnectionInfo {
 impl ConnectionInfo {
     /// Describes a connection to `listener`.
     pub(crate) fn by(listener: &str) -> Self {
-        Self { listener: listener.into(), peer: Peer::at(IpAddr::from([127, 0, 0, 1])), place: Weak::new() }
+        Self {
+            listener: listener.into(),
+            peer: Peer::at(IpAddr::from([127, 0, 0, 1])),
+            place: Weak::new(),
+            memory: ConnectionMemory::unlimited(),
+            has_caller: Arc::default(),
+        }
     }
 }
 
 /// Notes that `request` has come on its connection, which keeps its place from then on.
 pub(crate) fn note_call_of_node(request: http::Request<Body>) -> http::Request<Body> {
-    if let Some(place) = request.extensions().get().and_then(|connection: &ConnectionInfo| connection.place.upgrade()) {
-        place.note_call();
+    if let Some(connection) = request.extensions().get::<ConnectionInfo>() {
+        connection.note_caller();
     }
     request
 }
@@ -216,6 +237,7 @@ pub(crate) fn guard_connections(
 ) -> impl Stream<Item = io::Result<GuardedIo>> + Send + use<> {
     let name: Arc<str> = name.into();
     let handshake = Duration::from_millis(core.config.limits.handshake_ms);
+    let needs_login = core.config.security.protocols.get(&name).needs_login();
     let room = Arc::clone(&core.connections);
     let quotas = Arc::clone(&core.quotas);
     let clock = core.clock.clone();
@@ -224,7 +246,16 @@ pub(crate) fn guard_connections(
         let guarded = match accepted {
             Err(error) => Some(Err(error)),
             Ok(io) => match admit(&room, &quotas, clock.now(), io.peer().address, &name) {
-                Ok(place) => Some(Ok(GuardedIo::new(io, &name, handshake, place, Arc::clone(&metrics)))),
+                Ok(place) => {
+                    let watchdog = match place {
+                        Place::Node { .. } => Watchdog::new(ConnectionMemory::unlimited(), Some(handshake)),
+                        Place::Client { .. } => {
+                            let memory = ConnectionMemory::new(Arc::clone(&room.budgets));
+                            Watchdog::new(memory, needs_login.then_some(handshake))
+                        }
+                    };
+                    Some(Ok(GuardedIo::new(io, &name, handshake, place, watchdog, Arc::clone(&metrics))))
+                }
                 Err(why) => {
                     metrics.connections_refused.inc();
                     if let Some(held_back) = room.refusals.admit() {
@@ -238,12 +269,14 @@ pub(crate) fn guard_connections(
     })
 }
 
-/// A connection whose peer must begin to send within a time limit.
+/// A connection whose peer must begin to send within a time limit. Its [`Watchdog`] can close it later.
 pub struct GuardedIo {
     io: BoxedIo,
-    /// The time limit, and the number of bytes that must still arrive. `None` once the connection may stay. That of a node
-    /// may stay once a call has come.
+    /// The time limit, and the number of bytes that must still arrive. `None` once they have arrived.
     handshake: Option<(Pin<Box<Sleep>>, usize)>,
+    watchdog: Watchdog,
+    /// This side has closed the connection, so reading and writing fail.
+    is_aborted: bool,
     /// Bytes that [`peek`](Self::peek) has read, and that the next read returns.
     peeked: Vec<u8>,
     listener: Arc<str>,
@@ -258,14 +291,26 @@ impl Drop for GuardedIo {
 }
 
 impl GuardedIo {
-    fn new(io: BoxedIo, listener: &Arc<str>, time: Duration, place: Place, metrics: Arc<BrokerMetrics>) -> Self {
+    fn new(
+        io: BoxedIo,
+        listener: &Arc<str>,
+        time: Duration,
+        place: Place,
+        watchdog: Watchdog,
+        metrics: Arc<BrokerMetrics>,
+    ) -> Self {
         metrics.connections_accepted.inc();
-        let missing = match &place {
-            Place::Client { .. } => HTTP2_HANDSHAKE_BYTES,
-            Place::Node { .. } => usize::MAX,
-        };
-        let handshake = Some((Box::pin(tokio::time::sleep(time)), missing));
-        Self { io, handshake, peeked: Vec::new(), listener: Arc::clone(listener), place, metrics }
+        let handshake = Some((Box::pin(tokio::time::sleep(time)), HTTP2_HANDSHAKE_BYTES));
+        Self {
+            io,
+            handshake,
+            watchdog,
+            is_aborted: false,
+            peeked: Vec::new(),
+            listener: Arc::clone(listener),
+            place,
+            metrics,
+        }
     }
 
     /// Returns the first bytes. The next read returns them again.
@@ -276,8 +321,10 @@ impl GuardedIo {
         Ok(first)
     }
 
-    /// Sets the number of bytes that the peer must send within the time limit, including the first ones.
+    /// Sets the number of bytes that the peer must send within the time limit, including the first ones. The
+    /// protocol that calls this has its own time limit for the login.
     pub(crate) fn expect(&mut self, bytes: usize) {
+        self.watchdog.caller_timer = None;
         if let Some((_, missing)) = &mut self.handshake {
             *missing = bytes.saturating_sub(FIRST_BYTES);
         }
@@ -292,6 +339,31 @@ impl GuardedIo {
     pub fn peer(&self) -> &Peer {
         self.io.peer()
     }
+
+    /// Returns the account for the answers that wait for this connection.
+    pub fn memory(&self) -> &Arc<ConnectionMemory> {
+        &self.watchdog.memory
+    }
+
+    /// Fails if the connection has to close. Otherwise wakes the task when that may have changed.
+    fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.is_aborted = self.is_aborted
+            || match &mut self.place {
+                Place::Node { eviction, .. } => eviction.poll(cx).is_ready(),
+                Place::Client { .. } => false,
+            }
+            || self.watchdog.poll_offence(cx, self.io.peer().address).is_some();
+        if self.is_aborted { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+    }
+
+    /// Returns the result of a write. If the write has to wait, the connection may be closed instead. HTTP/2 stops
+    /// reading while it can't write, so a check of reads alone would miss a peer that does not read.
+    fn watch_write<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if written.is_pending() {
+            self.check_open(cx)?;
+        }
+        written
+    }
 }
 
 impl AsyncRead for GuardedIo {
@@ -304,15 +376,13 @@ impl AsyncRead for GuardedIo {
         }
         let before = buf.filled().len();
         let this = &mut *self;
-        if let Place::Node { eviction, .. } = &mut this.place
-            && eviction.poll(cx).is_ready()
-        {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        this.check_open(cx)?;
         let read = Pin::new(&mut this.io).poll_read(cx, buf);
+        let received = buf.filled().len() - before;
+        this.watchdog.received_bytes += received as u64;
         if let Some((timer, missing)) = &mut this.handshake {
-            *missing = missing.saturating_sub(buf.filled().len() - before);
-            if *missing == 0 || this.place.had_call_of_node() {
+            *missing = missing.saturating_sub(received);
+            if *missing == 0 {
                 this.handshake = None;
             } else if read.is_pending() && timer.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -322,12 +392,46 @@ impl AsyncRead for GuardedIo {
     }
 }
 
-highwater_env::forward_writes!(GuardedIo, io);
+impl AsyncWrite for GuardedIo {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.watch_write(cx, written).map_ok(|bytes| self.watchdog.count_sent(bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.watch_write(cx, written).map_ok(|bytes| self.watchdog.count_sent(bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.io).poll_flush(cx);
+        self.watch_write(cx, flushed)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let shut_down = Pin::new(&mut self.io).poll_shutdown(cx);
+        self.watch_write(cx, shut_down)
+    }
+}
 
 impl Connected for GuardedIo {
     type ConnectInfo = ConnectionInfo;
     fn connect_info(&self) -> ConnectionInfo {
-        ConnectionInfo { listener: Arc::clone(&self.listener), peer: self.peer().clone(), place: self.place.of_node() }
+        ConnectionInfo {
+            listener: Arc::clone(&self.listener),
+            peer: self.peer().clone(),
+            place: self.place.of_node(),
+            memory: Arc::clone(self.memory()),
+            has_caller: Arc::clone(&self.watchdog.has_caller),
+        }
     }
 }
 

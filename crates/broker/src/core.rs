@@ -163,6 +163,14 @@ pub struct Growth {
     pub while_incomplete: OwnedSemaphorePermit,
 }
 
+/// The budget's permission to receive more of a request.
+#[derive(Debug)]
+pub enum BudgetGrant {
+    Growth(Option<Growth>),
+    /// The request may exceed the budget up to its end: see [`Budget::overdraft`].
+    Overdraft(Option<OwnedSemaphorePermit>),
+}
+
 /// Counts a request as waiting until this is dropped.
 struct WaitingCount(Arc<AtomicUsize>);
 
@@ -224,6 +232,16 @@ impl Budget {
         let while_incomplete = Arc::clone(&self.large).acquire_many_owned(large).await.ok()?;
         let permit = Arc::clone(&self.permits).acquire_many_owned(all).await.ok()?;
         Some(Growth { permit, while_incomplete })
+    }
+
+    /// Waits until a request may grow from `had` to `bytes`, within the budget or by the overdraft.
+    pub async fn wait_for_grant(&self, had: usize, bytes: usize) -> BudgetGrant {
+        tokio::select! {
+            biased;
+            growth = self.grow(had, bytes) => BudgetGrant::Growth(growth),
+            // A request that has no share blocks no other, so it does not need the overdraft.
+            overdraft = self.overdraft(), if had > 0 => BudgetGrant::Overdraft(overdraft),
+        }
     }
 
     /// Returns whether a request waits in [`grow`](Self::grow).

@@ -5,7 +5,7 @@
 //! offsets again. So the answer is true at the end of the wait, not only at its start (T25).
 //!
 //! Records in the cache are passed on without a copy. Records in files are read after the attempt, without any lock
-//! ([`Partitions::read`]).
+//! ([`Partitions::answer`]). An answer takes a share of `limits.unsent_bytes_max` until it is sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,19 @@ use bytes::Bytes;
 use highwater_security::Operation;
 use highwater_storage::{AbortedTransaction, ReadError};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::Caller;
+use crate::connections::{AnswerShare, ConnectionMemory, SMALL_ANSWER_BYTES};
 use crate::core::Budget;
 use crate::partition::{
     FetchFrom, FetchWaiter, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds, ReadRecords,
 };
 use crate::partitions::Partitions;
 use crate::traces::FetchTrace;
+
+/// The least that is reserved for an answer from files, because its first batch may be larger than the request allows.
+const FILE_ANSWER_BYTES_MIN: usize = 1 << 20;
 
 /// A fetch request.
 #[derive(Debug, Clone)]
@@ -57,11 +62,28 @@ pub struct Attempt {
     pub found: Vec<(FetchFrom, Result<PartitionRead, PartitionError>)>,
     /// The request can be answered now. Otherwise the caller may wait for more records.
     pub is_enough: bool,
-    /// Some of the records are in files. [`Partitions::read`] reads them.
+    /// Some of the records are in files. [`Partitions::answer`] reads them.
     pub needs_read: bool,
     /// The most bytes that are read from files, as far as batches fit into the limits of the request. Records in the
     /// cache do not count.
     pub file_bytes_max: usize,
+    /// The size of the records that were found in the cache.
+    cached_bytes: usize,
+}
+
+/// The answer to a fetch request.
+#[derive(Debug)]
+pub struct FetchAnswer {
+    pub partitions: Vec<FetchedPartition>,
+    /// The memory of the records. The protocol keeps this, or a share of its own, until they are sent.
+    pub share: AnswerShare,
+}
+
+/// The permission to read the records of an attempt from files.
+#[derive(Default)]
+struct ReadTurn {
+    _permit: Option<OwnedSemaphorePermit>,
+    trace: Option<FetchTrace>,
 }
 
 /// The answer for one partition.
@@ -95,7 +117,8 @@ impl Partitions {
     pub fn fetch(&self, request: &FetchRequest, waiter: Option<&Arc<FetchWaiter>>) -> Attempt {
         let count = request.partitions.len();
         let first = (request.token % count.max(1) as u64) as usize;
-        let mut attempt = Attempt { found: Vec::new(), is_enough: count == 0, needs_read: false, file_bytes_max: 0 };
+        let mut attempt =
+            Attempt { found: Vec::new(), is_enough: count == 0, needs_read: false, file_bytes_max: 0, cached_bytes: 0 };
         let mut bytes = 0;
         let mut bytes_left = request.max_bytes;
         let nearby = request.reader.as_ref().map(|reader| self.nearby_brokers(reader));
@@ -134,6 +157,7 @@ impl Partitions {
         }
         // The size of records in files is known only after they are read, so they always count as enough.
         attempt.is_enough |= attempt.needs_read || bytes >= request.min_bytes.max(1);
+        attempt.cached_bytes = bytes;
         attempt
     }
 
@@ -144,14 +168,53 @@ impl Partitions {
         NearbyBrokers { brokers: brokers.map(|broker| broker.id).collect(), spread: reader.spread }
     }
 
-    /// Returns the answer of an attempt, after reading the records that are in files. Waits until `budget` has room for
-    /// them.
-    pub async fn read(&self, attempt: Attempt, budget: &Budget) -> Vec<FetchedPartition> {
+    /// Returns the answer of an attempt at `request`. Reads the records that are in files, once `read_budget` has room
+    /// for them. If `memory` has no room for the answer, makes a new attempt for a small one.
+    ///
+    /// The future holds a share of `read_budget` at times, so the caller must not stop polling it.
+    pub async fn answer(
+        &self,
+        request: &FetchRequest,
+        mut attempt: Attempt,
+        read_budget: &Budget,
+        memory: &Arc<ConnectionMemory>,
+    ) -> FetchAnswer {
+        loop {
+            // The order matters. Attempts that only wait for their turn must not fill the budget for answers.
+            let turn = self.wait_for_read_turn(&attempt, read_budget).await;
+            if let Some(share) = memory.try_reserve(attempt.answer_bytes_max()) {
+                return self.read(attempt, turn, share).await;
+            }
+            drop((attempt, turn));
+            if let Some(share) = memory.wait_for_small_answer().await {
+                let max_bytes = request.max_bytes.min(SMALL_ANSWER_BYTES);
+                let attempt = self.fetch(&FetchRequest { max_bytes, ..request.clone() }, None);
+                let turn = self.wait_for_read_turn(&attempt, read_budget).await;
+                return self.read(attempt, turn, share).await;
+            }
+            attempt = self.fetch(request, None);
+        }
+    }
+
+    /// Waits until `budget` has room for the records of `attempt` that are in files.
+    async fn wait_for_read_turn(&self, attempt: &Attempt, budget: &Budget) -> ReadTurn {
+        if !attempt.needs_read {
+            return ReadTurn::default();
+        }
         let mut trace = self.tracer().map(FetchTrace::begin);
-        let _permit = budget.acquire(attempt.file_bytes_max).await;
+        let permit = budget.acquire(attempt.file_bytes_max).await;
         if let Some(trace) = &mut trace {
             trace.leave_queue();
         }
+        ReadTurn { _permit: permit, trace }
+    }
+
+    /// Returns the answer of an attempt, after reading the records that are in files.
+    async fn read(&self, attempt: Attempt, turn: ReadTurn, share: AnswerShare) -> FetchAnswer {
+        if !attempt.needs_read {
+            return attempt.into_answer(share);
+        }
+        let ReadTurn { _permit, mut trace } = turn;
         let mut answer = Vec::with_capacity(attempt.found.len());
         let mut is_file_missing = false;
         for (from, read) in attempt.found {
@@ -172,7 +235,7 @@ impl Partitions {
             // The consumer asks again as soon as it has this answer.
             tokio::time::sleep(MISSING_FILE_PAUSE).await;
         }
-        answer
+        FetchAnswer::new(answer, share)
     }
 
     /// Reads the records of one partition from its file, if that is where they are. Sets `is_file_missing` if the file
@@ -212,9 +275,32 @@ impl Partitions {
     }
 }
 
+impl FetchAnswer {
+    fn new(partitions: Vec<FetchedPartition>, mut share: AnswerShare) -> Self {
+        let fetched = partitions.iter().filter_map(|partition| partition.result.as_ref().ok());
+        share.set_bytes(fetched.flat_map(|fetched| &fetched.records).map(Bytes::len).sum());
+        Self { partitions, share }
+    }
+}
+
 impl Attempt {
+    /// Returns the answer, if no records are in files and `memory` has room. Otherwise returns the attempt, for
+    /// [`Partitions::answer`].
+    pub(crate) fn try_into_answer(self, memory: &Arc<ConnectionMemory>) -> Result<FetchAnswer, Self> {
+        let share = if self.needs_read { None } else { memory.try_reserve(self.cached_bytes) };
+        match share {
+            Some(share) => Ok(self.into_answer(share)),
+            None => Err(self),
+        }
+    }
+
+    /// Returns the bytes to reserve for the answer.
+    fn answer_bytes_max(&self) -> usize {
+        self.cached_bytes + if self.needs_read { self.file_bytes_max.max(FILE_ANSWER_BYTES_MIN) } else { 0 }
+    }
+
     /// Returns the answer of an attempt that found no records in files ([`needs_read`](Self::needs_read) is false).
-    pub fn into_answer(self) -> Vec<FetchedPartition> {
+    fn into_answer(self, share: AnswerShare) -> FetchAnswer {
         let fetched = |read: PartitionRead| Fetched {
             high_watermark: read.high_watermark,
             last_stable: read.last_stable,
@@ -231,6 +317,6 @@ impl Attempt {
             partition: from.partition,
             result: read.map(fetched),
         };
-        self.found.into_iter().map(answer).collect()
+        FetchAnswer::new(self.found.into_iter().map(answer).collect(), share)
     }
 }

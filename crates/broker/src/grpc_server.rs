@@ -17,8 +17,8 @@ use crate::connections::GuardedIo;
 use crate::core::Core;
 
 /// HTTP/2 flow control: the bytes that a peer may send ahead on one stream, and on one connection.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 

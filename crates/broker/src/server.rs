@@ -25,6 +25,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::body::Body;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower::layer::util::Stack;
@@ -53,6 +54,7 @@ use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, Local
 use crate::services::forward::GrpcBrokers;
 use crate::services::login::LoginLayer;
 use crate::services::reports::ReportsService;
+use crate::services::request_memory::charge_request;
 use crate::services::request_time::RequestTimeLayer;
 use crate::services::routes::{client_services, with_reflection};
 use crate::tasks;
@@ -258,11 +260,14 @@ impl Broker {
         let (client_routes, kafka) =
             extra.mount(with_reflection(shared_services()), context, api.clone(), kafka_connections);
         let note_call = MapRequestLayer::new(note_call_of_node);
-        // The login comes first, because the client's user has the quota.
-        let request_time = RequestTimeLayer { quotas: Arc::clone(&core.quotas), clock: core.clock.clone() };
-        let for_clients = Stack::new(request_time, LoginLayer(authentication));
         let servers = vec![
-            serve(connections.clients, client_routes, for_clients, &core, stop_accepting.clone()),
+            serve(
+                connections.clients,
+                client_routes,
+                client_layers(&core, authentication),
+                &core,
+                stop_accepting.clone(),
+            ),
             serve(connections.nodes, node_routes, note_call, &core, stop_accepting.clone()),
         ];
         let kafka = tokio::spawn(kafka);
@@ -452,7 +457,20 @@ fn link_config(
     }
 }
 
-/// Serves `routes` on a listener for clients and on one for nodes, without a server for the Kafka protocol.
+type ChargeLayer = MapRequestLayer<fn(http::Request<Body>) -> http::Request<Body>>;
+
+/// Returns the layers that each gRPC call of a client passes before its service.
+fn client_layers(
+    core: &Core,
+    authentication: Arc<Authentication>,
+) -> Stack<ChargeLayer, Stack<RequestTimeLayer, LoginLayer>> {
+    let request_time = RequestTimeLayer { quotas: Arc::clone(&core.quotas), clock: core.clock.clone() };
+    // The login comes first, because the client's user has the quota.
+    Stack::new(ChargeLayer::new(charge_request), Stack::new(request_time, LoginLayer(authentication)))
+}
+
+/// Serves `routes` on a listener for clients and on one for nodes, without a server for the Kafka protocol. Clients can
+/// log in with any token.
 #[cfg(test)]
 pub(crate) fn serve_on(
     for_clients: Box<dyn Listener>,
@@ -464,8 +482,11 @@ pub(crate) fn serve_on(
     let (router, connections) = ConnectionRouter::new(Arc::clone(core), stop.clone());
     drop(router.accept(for_clients, DEFAULT_LISTENER));
     drop(router.accept(for_nodes, NODES_LISTENER));
-    let no_login = tower::layer::util::Identity::new();
-    drop(serve(connections.clients, routes.clone(), no_login, core, stop.clone()));
+    let (access, security) = (Arc::clone(core.partitions.access()), core.config.security.clone());
+    let authentication =
+        Authentication::new(access, security, Some(Arc::new(crate::tests::harness::AnyToken)), &Env::real());
+    let layers = client_layers(core, Arc::new(authentication.unwrap()));
+    drop(serve(connections.clients, routes.clone(), layers, core, stop.clone()));
     drop(serve(connections.nodes, routes, MapRequestLayer::new(note_call_of_node), core, stop));
 }
 

@@ -7,20 +7,19 @@
 //! - **Quotas**: a client that has used up a quota gets its response at once, with the time to wait. Until then, this
 //!   side reads nothing and begins no request, because many clients ignore that time (KIP-219).
 //! - **Slow readers**: the next request does not start while a large response waits to be written. So a client that
-//!   does not read its responses occupies the memory of one.
+//!   does not read its responses occupies the memory of one. That counts against `limits.unsent_bytes_max`.
 
-use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_broker::GuardedIo;
 use kafka_protocol::messages::ApiKey;
-use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, Sleep};
 
 use crate::apis::produce::Pipeline;
@@ -29,13 +28,8 @@ use crate::frame::{Frame, FrameError, FrameReader, RequestHeader};
 use crate::listener::KafkaListener;
 use crate::login::{self, Login};
 use crate::metrics::CloseReason;
+use crate::response_writer::ResponseWriter;
 
-/// The largest number of chunks that one system call writes.
-const CHUNKS_PER_WRITE_MAX: usize = 64;
-/// The next request starts only while at most this many chunks of earlier responses wait to be written.
-const QUEUED_CHUNKS_MAX: usize = 8;
-/// The next request starts only while at most this many bytes of earlier responses wait to be written.
-const QUEUED_BYTES_MAX: usize = 64 << 10;
 /// The time that librdkafka may be silent between AddOffsetsToTxn and EndTxn: see [`Connection::is_adding_offsets`].
 const ADDING_OFFSETS_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The version of AddOffsetsToTxn that librdkafka sends. Other present clients send newer ones.
@@ -143,7 +137,9 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             return;
         }
     };
+    let memory = Arc::clone(io.memory());
     let (reader, writer) = tokio::io::split(io);
+    let writer = ResponseWriter::new(writer, memory.empty_share());
     let core = Arc::clone(&listener.api.core);
     let budget = core.produce_budget.clone();
     let on_wait = Box::new(move || core.partitions.metrics().produce_throttled.inc());
@@ -161,12 +157,13 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             login,
             number,
             peer,
+            memory,
             client_id: OnceLock::new(),
             software: OnceLock::new(),
             throttled_until_ms: AtomicU64::new(0),
         }),
         reader,
-        writer: ResponseWriter::new(writer),
+        writer,
         produce_requests: Pipeline::new(),
         next_request: None,
         in_progress: None,
@@ -405,56 +402,6 @@ impl Connection {
             return Err(ConnectionError::SlowRequest);
         }
         self.silence_timer.as_mut().reset(deadline);
-        Ok(())
-    }
-}
-
-/// Writes responses, which may consist of several chunks.
-struct ResponseWriter<W> {
-    io: W,
-    chunks: VecDeque<Bytes>,
-    /// The time at which the client last took bytes. If there were none to take, the time at which there are some
-    /// again.
-    last_progress: Instant,
-}
-
-impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
-    fn new(io: W) -> Self {
-        Self { io, chunks: VecDeque::new(), last_progress: Instant::now() }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
-    }
-
-    /// Returns whether so much waits to be written that no further request should start.
-    fn is_full(&self) -> bool {
-        self.chunks.len() > QUEUED_CHUNKS_MAX || self.chunks.iter().map(Bytes::len).sum::<usize>() > QUEUED_BYTES_MAX
-    }
-
-    fn push(&mut self, response: ResponseBytes) {
-        if self.chunks.is_empty() {
-            self.last_progress = Instant::now();
-        }
-        self.chunks.extend(response.into_iter().filter(|chunk| !chunk.is_empty()));
-    }
-
-    /// Writes as much as the socket takes at once. Cancel safe: if the future is dropped, nothing is lost.
-    async fn write(&mut self) -> io::Result<()> {
-        let slices: Vec<_> = self.chunks.iter().take(CHUNKS_PER_WRITE_MAX).map(|chunk| IoSlice::new(chunk)).collect();
-        let mut written = self.io.write_vectored(&slices).await?;
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        self.last_progress = Instant::now();
-        while let Some(first) = self.chunks.front_mut() {
-            if written < first.len() {
-                first.advance(written);
-                break;
-            }
-            written -= first.len();
-            self.chunks.pop_front();
-        }
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use highwater_broker::{Budget, Growth};
+use highwater_broker::{Budget, BudgetGrant, Growth};
 use kafka_protocol::protocol::StrBytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::OwnedSemaphorePermit;
@@ -69,12 +69,6 @@ pub(crate) struct BudgetShare {
     pub queued_since: Option<Instant>,
     /// Set if the request exceeds the budget: see [`Budget::overdraft`].
     overdraft: Option<OwnedSemaphorePermit>,
-}
-
-/// The budget's permission to receive more of a frame.
-enum BudgetGrant {
-    Growth(Option<Growth>),
-    Overdraft(Option<OwnedSemaphorePermit>),
 }
 
 /// The rest of a request's header, and the request's body.
@@ -257,14 +251,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 self.share.queued_since.get_or_insert_with(Instant::now);
                 let pending = self.pending_grant.get_or_insert_with(|| {
                     on_wait();
-                    Box::pin(async move {
-                        tokio::select! {
-                            biased;
-                            growth = budget.grow(reserved, bytes) => BudgetGrant::Growth(growth),
-                            // A frame that has reserved nothing blocks no other, so it does not need the overdraft.
-                            overdraft = budget.overdraft(), if reserved > 0 => BudgetGrant::Overdraft(overdraft),
-                        }
-                    })
+                    Box::pin(async move { budget.wait_for_grant(reserved, bytes).await })
                 });
                 let grant = pending.await;
                 self.pending_grant = None;

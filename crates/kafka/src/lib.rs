@@ -21,6 +21,7 @@ mod listener;
 mod login;
 mod metrics;
 mod reply;
+mod response_writer;
 
 pub use apis::{SUPPORTED, Supported, can_be_read};
 pub use frame::read_frames;

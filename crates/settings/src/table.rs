@@ -345,7 +345,7 @@ settings! {
         /// Produce requests received and not yet answered, on one stream; beyond it the stream waits.
         produce_stream_bytes_max: usize = 32 << 20, allowed 1..;
 
-        /// The same, but over all streams of the broker.
+        /// The same, but over all streams of the broker. gRPC requests that are arriving can take as much again.
         produce_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Fetch requests open at a time on one stream; beyond it the stream waits.
@@ -353,6 +353,9 @@ settings! {
 
         /// The largest fetch answer, whatever is asked for.
         fetch_bytes_max: usize = 56 << 20, allowed 1..;
+
+        /// Answers that clients have not taken. Beyond it, fetch answers are small, and slow readers are closed.
+        unsent_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Partitions in one request.
         partitions_per_request_max: usize = 10_000, allowed 1..;
@@ -366,7 +369,7 @@ settings! {
         /// A peer that does not answer a ping for so long is gone.
         keepalive_ms: u64 = 10_000, allowed 1..;
 
-        /// A connection that has not spoken HTTP/2 by then is closed.
+        /// A connection is closed if it has not begun to speak by then, or has not logged in where that is needed.
         handshake_ms: u64 = 10_000, allowed 1..;
     }
 

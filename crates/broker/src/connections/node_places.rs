@@ -131,7 +131,7 @@ impl NodePlace {
         }
     }
 
-    pub(super) fn had_call(&self) -> bool {
+    fn had_call(&self) -> bool {
         self.had_call.load(Ordering::Relaxed)
     }
 }

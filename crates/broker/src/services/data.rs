@@ -17,6 +17,7 @@ use super::caller::caller_of_http;
 use super::error::{invalid, to_wire};
 use super::{fetch_session, produce_session, vectored_encode};
 use crate::access::Caller;
+use crate::connections::{ConnectionInfo, ConnectionMemory};
 use crate::core::Core;
 use crate::partition::PartitionError;
 
@@ -66,11 +67,11 @@ impl Service<http::Request<Body>> for DataService {
             "/highwater.v1.Data/Produce" => Box::pin(async move {
                 Ok(vectored_encode::response(produce_session::produce(core, caller, messages(request))))
             }),
-            "/highwater.v1.Data/Fetch" => {
-                Box::pin(
-                    async move { Ok(vectored_encode::response(fetch_session::fetch(core, caller, messages(request)))) },
-                )
-            }
+            "/highwater.v1.Data/Fetch" => Box::pin(async move {
+                let connection = request.extensions().get::<ConnectionInfo>();
+                let memory = connection.map_or_else(ConnectionMemory::unlimited, |it| Arc::clone(&it.memory));
+                Ok(vectored_encode::response(fetch_session::fetch(core, caller, memory, messages(request))))
+            }),
             "/highwater.v1.Data/ListOffsets" => Box::pin(async move {
                 let list = service_fn(move |request: Request<v1::ListOffsetsRequest>| {
                     list_offsets(Arc::clone(&core), caller.clone(), request.into_inner())

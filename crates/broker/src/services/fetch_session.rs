@@ -3,6 +3,9 @@
 //!
 //! One task reads the requests and sends the answers. It makes an answer only after the transport has taken the
 //! previous one. So a slow consumer keeps the records of one answer in memory, not of many.
+//!
+//! Each read from files is a task of its own. So it ends and gives back its share of the read budget, also if the
+//! client takes no answers. Followers need the same budget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,22 +13,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::Stream;
 use futures::stream::{FuturesUnordered, StreamExt};
-use futures::{FutureExt, Stream};
 use highwater_protocol::{Inbound, PartitionKey, topic_id_bytes, v1};
 use highwater_security::QuotaKey;
 use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset};
 use tokio::sync::mpsc;
+use tokio::task::JoinError;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::error::{invalid, to_wire};
 use super::quota_pause::QuotaPause;
 use super::vectored_encode::VectoredMessage;
 use crate::access::Caller;
+use crate::connections::ConnectionMemory;
 use crate::core::Core;
-use crate::fetch::{Attempt, FetchRequest, FetchedPartition, Reader};
+use crate::fetch::{Attempt, FetchAnswer, FetchRequest, FetchedPartition, Reader};
 use crate::metrics::Api;
 use crate::partition::{FetchFrom, FetchWaiter, PartitionError};
 use crate::requests::Deadlines;
@@ -55,12 +60,13 @@ struct OpenFetch {
     _waiter: Arc<FetchWaiter>,
 }
 
-/// A read from files, which returns the answer to a request.
-type Read = BoxFuture<'static, (ReceivedRequest, Vec<FetchedPartition>)>;
+/// A task that reads from files or waits for memory, and returns the answer to a request.
+type Read = AbortOnDropHandle<(ReceivedRequest, FetchAnswer)>;
 
 struct FetchSession {
     core: Arc<Core>,
     caller: Caller,
+    memory: Arc<ConnectionMemory>,
     /// The requests. `None`: the client has ended them, or the broker stops.
     inbound: Option<Inbound<v1::FetchRequest>>,
     /// The requests that wait, by token.
@@ -81,7 +87,7 @@ struct FetchSession {
 
 enum Event {
     /// The records of an answer were read from files.
-    Read(ReceivedRequest, Vec<FetchedPartition>),
+    Read(Result<(ReceivedRequest, FetchAnswer), JoinError>),
     /// The time of a waiting request is over.
     Expired(u64),
     /// There may be records for a waiting request.
@@ -97,6 +103,7 @@ enum Event {
 pub(crate) fn fetch(
     core: Arc<Core>,
     caller: Caller,
+    memory: Arc<ConnectionMemory>,
     inbound: Inbound<v1::FetchRequest>,
 ) -> impl Stream<Item = Result<VectoredMessage, Status>> + Send {
     let (ready_sender, ready) = mpsc::unbounded_channel();
@@ -104,6 +111,7 @@ pub(crate) fn fetch(
         spread: core.fetch_streams.fetch_add(1, Ordering::Relaxed),
         core,
         caller,
+        memory,
         inbound: Some(inbound),
         open: BTreeMap::new(),
         reads: FuturesUnordered::new(),
@@ -125,10 +133,14 @@ impl FetchSession {
                 return self.final_error.take().map(Err);
             }
             let answer = match self.event().await {
-                Event::Read(received, found) => Some(self.encode(received, found)),
+                Event::Read(Ok((received, answer))) => Some(self.encode_answer(received, answer)),
+                Event::Read(Err(error)) => return Some(Err(Status::internal(format!("a read has failed: {error}")))),
                 Event::Expired(token) => match self.open.remove(&token) {
                     Some(open) if self.quota_pause.is_on() => Some(self.encode(open.received, Vec::new())),
-                    Some(open) => self.answer(open.received, self.core.partitions.fetch(&open.request, None)),
+                    Some(open) => {
+                        let attempt = self.core.partitions.fetch(&open.request, None);
+                        self.answer(open.received, open.request, attempt)
+                    }
                     None => None,
                 },
                 Event::Ready(token) => self.retry(token),
@@ -158,7 +170,7 @@ impl FetchSession {
         let inbound = self.inbound.as_mut().filter(|_| may_read && has_room);
         tokio::select! {
             biased;
-            Some((received, found)) = self.reads.next(), if !self.reads.is_empty() => Event::Read(received, found),
+            Some(read) = self.reads.next(), if !self.reads.is_empty() => Event::Read(read),
             token = self.deadlines.next() => Event::Expired(token),
             // The channel is never closed, because the session has a sender itself.
             Some(token) = self.ready.recv(), if may_read => Event::Ready(token),
@@ -185,7 +197,7 @@ impl FetchSession {
         };
         let attempt = self.core.partitions.fetch(&request, None);
         if attempt.is_enough || request.max_wait.is_zero() {
-            return self.answer(received, attempt);
+            return self.answer(received, request, attempt);
         }
         let deadline = Instant::now() + request.max_wait;
         self.try_or_wait(received, request, deadline)
@@ -209,7 +221,7 @@ impl FetchSession {
         let waiter = FetchWaiter::new(request.token, self.ready_sender.clone());
         let attempt = self.core.partitions.fetch(&request, Some(&waiter));
         if attempt.is_enough {
-            return self.answer(received, attempt);
+            return self.answer(received, request, attempt);
         }
         let token = request.token;
         self.deadlines.add(deadline, token);
@@ -217,14 +229,22 @@ impl FetchSession {
         None
     }
 
-    /// Returns the answer to a request. If records have to be read from files, starts the read and returns `None`.
-    fn answer(&mut self, received: ReceivedRequest, attempt: Attempt) -> Option<VectoredMessage> {
-        if !attempt.needs_read {
-            return Some(self.encode(received, attempt.into_answer()));
-        }
-        let core = Arc::clone(&self.core);
-        let read = async move { (received, core.partitions.read(attempt, &core.read_budget).await) };
-        self.reads.push(read.boxed());
+    /// Returns the answer to a request. If that needs records from files or has to wait for memory, starts a task for
+    /// it and returns `None`.
+    fn answer(
+        &mut self,
+        received: ReceivedRequest,
+        request: FetchRequest,
+        attempt: Attempt,
+    ) -> Option<VectoredMessage> {
+        let attempt = match attempt.try_into_answer(&self.memory) {
+            Ok(answer) => return Some(self.encode_answer(received, answer)),
+            Err(attempt) => attempt,
+        };
+        let (core, memory) = (Arc::clone(&self.core), Arc::clone(&self.memory));
+        let read =
+            async move { (received, core.partitions.answer(&request, attempt, &core.read_budget, &memory).await) };
+        self.reads.push(AbortOnDropHandle::new(tokio::spawn(read)));
         None
     }
 
@@ -238,6 +258,16 @@ impl FetchSession {
         self.open.clear();
         self.deadlines = Deadlines::default();
         None
+    }
+
+    /// Encodes an answer, which keeps its share of the memory until it is sent.
+    fn encode_answer(&mut self, received: ReceivedRequest, answer: FetchAnswer) -> VectoredMessage {
+        let has_partitions = !answer.partitions.is_empty();
+        let mut message = self.encode(received, answer.partitions);
+        if has_partitions {
+            message.keep_until_sent(answer.share);
+        }
+        message
     }
 
     /// Encodes an answer, and charges the client for its records.

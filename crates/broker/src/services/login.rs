@@ -104,13 +104,14 @@ impl Evidence {
     }
 
     async fn identify(self, authentication: &Authentication) -> Result<(Principal, Option<Instant>), RequestError> {
-        let Some(ConnectionInfo { listener, peer, .. }) = self.connection else {
-            return Ok((Principal::anonymous(), None));
-        };
+        let Some(connection) = self.connection else { return Ok((Principal::anonymous(), None)) };
+        let ConnectionInfo { listener, peer, .. } = &connection;
         if self.asks_for_health && self.authorization.is_none() {
-            return Ok((authentication.by_certificate(&peer)?, None));
+            return Ok((authentication.by_certificate(peer)?, None));
         }
-        authentication.by_http_header(&listener, &peer, self.authorization.as_ref()).await
+        let identified = authentication.by_http_header(listener, peer, self.authorization.as_ref()).await?;
+        connection.note_caller();
+        Ok(identified)
     }
 }
 

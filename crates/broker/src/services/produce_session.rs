@@ -16,6 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::budget_wait::wait_in_task;
 use super::error::{batch_fault, invalid, to_wire};
 use super::quota_pause::QuotaPause;
 use super::vectored_encode::VectoredMessage;
@@ -165,8 +166,15 @@ impl ProduceSession {
             return self.append(received, Some(permit)).await;
         }
         self.core.partitions.metrics().produce_throttled.inc();
-        let core = Arc::clone(&self.core);
-        let permit = Box::pin(async move { core.produce_budget.acquire(bytes).await });
+        let budget = self.core.produce_budget.clone();
+        let permit = Box::pin(async move {
+            loop {
+                let budget = budget.clone();
+                if let Some(permit) = wait_in_task(async move { budget.acquire(bytes).await }).await {
+                    return permit;
+                }
+            }
+        });
         self.throttled = Some(ThrottledRequest { received, permit });
         None
     }

@@ -18,11 +18,13 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::connections::AnswerShare;
+
 /// Records smaller than this are copied, because a piece of its own would cost more.
 const COPY_BELOW_BYTES: usize = 4 << 10;
 /// The length of the prefix of a gRPC message: 1 byte tells whether the message is compressed, and 4 bytes state its
 /// length.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// An encoded message, as a list of pieces.
 #[derive(Debug, Default)]
@@ -32,6 +34,19 @@ pub struct VectoredMessage {
     tail: BytesMut,
     /// The length of the whole message in bytes.
     len: usize,
+    share: Option<AnswerShare>,
+}
+
+/// The last piece of a message. The transport drops it once the whole message is written, or the stream has ended.
+struct LastPiece {
+    piece: Bytes,
+    _share: AnswerShare,
+}
+
+impl AsRef<[u8]> for LastPiece {
+    fn as_ref(&self) -> &[u8] {
+        &self.piece
+    }
 }
 
 impl VectoredMessage {
@@ -58,17 +73,19 @@ impl VectoredMessage {
     /// `payload_tag`. That field must be empty in `message`.
     pub fn field_with_payload(&mut self, tag: u32, message: &impl Message, payload_tag: u32, payload: &[Bytes]) {
         let payload_len: usize = payload.iter().map(Bytes::len).sum();
-        let mut payload_head = BytesMut::with_capacity(16);
-        if payload_len > 0 {
-            put_key(&mut payload_head, payload_tag);
-            prost::encoding::encode_varint(payload_len as u64, &mut payload_head);
-        }
-        let message_len = message.encoded_len() + payload_head.len() + payload_len;
+        let payload_head_len = match payload_len {
+            0 => 0,
+            len => prost::encoding::key_len(payload_tag) + prost::encoding::encoded_len_varint(len as u64),
+        };
+        let message_len = message.encoded_len() + payload_head_len + payload_len;
         let before = self.tail.len();
         put_key(&mut self.tail, tag);
         prost::encoding::encode_varint(message_len as u64, &mut self.tail);
         let _ = message.encode(&mut self.tail);
-        self.tail.extend_from_slice(&payload_head);
+        if payload_len > 0 {
+            put_key(&mut self.tail, payload_tag);
+            prost::encoding::encode_varint(payload_len as u64, &mut self.tail);
+        }
         self.len += self.tail.len() - before + payload_len;
         for piece in payload {
             if piece.len() < COPY_BELOW_BYTES {
@@ -78,6 +95,12 @@ impl VectoredMessage {
                 self.pieces.push_back(piece.clone());
             }
         }
+    }
+
+    /// Keeps `share` for as long as the message is in memory, also after the transport has taken its pieces.
+    pub(super) fn keep_until_sent(&mut self, mut share: AnswerShare) {
+        share.set_bytes(self.len);
+        self.share = Some(share);
     }
 
     /// Makes the encoded fields so far a piece.
@@ -100,6 +123,9 @@ impl VectoredMessage {
             self.pieces.pop_front();
         }
         self.pieces.push_front(prefix.freeze());
+        if let (Some(share), Some(last)) = (self.share, self.pieces.back_mut()) {
+            *last = Bytes::from_owner(LastPiece { piece: std::mem::take(last), _share: share });
+        }
         self.pieces
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use highwater_env::{Env, ListenerRole, channel};
 use highwater_metadata::{
     BrokerState, ClusterImage, DEFAULT_LISTENER, PartitionState, QuotaChange, Record, TopicState,
@@ -25,6 +26,7 @@ use tokio_util::task::TaskTracker;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
+use crate::authentication::{TokenVerifier, VerifiedToken};
 use crate::config::BrokerConfig;
 use crate::core::Core;
 use crate::partition::{FollowChange, IsrProposal, Partition};
@@ -55,6 +57,15 @@ pub(crate) async fn eventually(mut condition: impl FnMut() -> bool) {
         }
     })
     .await;
+}
+
+/// Accepts each token as a login of the user with that name.
+pub(crate) struct AnyToken;
+
+impl TokenVerifier for AnyToken {
+    fn verify<'a>(&'a self, token: &'a str, _: i64) -> BoxFuture<'a, Result<VerifiedToken, String>> {
+        Box::pin(std::future::ready(Ok(VerifiedToken { user: token.to_owned(), expires_ms: i64::MAX })))
+    }
 }
 
 /// A running broker with the id [`ME`].

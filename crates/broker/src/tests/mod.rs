@@ -17,6 +17,7 @@ mod produce;
 pub(crate) mod producers;
 mod quotas;
 mod roles;
+mod slow_clients;
 mod storage;
 mod traces;
 mod transactions;

@@ -43,6 +43,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use highwater_broker::ConnectionMemory;
 use highwater_broker::access::AccessControl;
 use highwater_broker::quotas::{MeteredClient, measure_time};
 use highwater_broker::requests::Caller;
@@ -151,6 +152,7 @@ pub(crate) struct ClientInfo {
     /// A number for this connection that is unique in this process.
     pub number: u64,
     pub peer: Option<IpAddr>,
+    pub memory: Arc<ConnectionMemory>,
     /// The client id in the client's first request that has one. Clients do not change it.
     pub client_id: OnceLock<Arc<str>>,
     /// Name and version of the client library. Set by the first ApiVersions request, from version 3 on.

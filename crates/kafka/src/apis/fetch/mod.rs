@@ -224,10 +224,8 @@ async fn fetch(
         with_empty: true,
     };
     let attempt = long_poll(call, &request).await;
-    let fetched = match attempt.needs_read {
-        true => core.partitions.read(attempt, &core.read_budget).await,
-        false => attempt.into_answer(),
-    };
+    // The answer's share of the memory ends here. The connection takes its own for the encoded response.
+    let fetched = core.partitions.answer(&request, attempt, &core.read_budget, &call.client.memory).await.partitions;
     let mut results: BTreeMap<TopicPartition, _> = fetched.into_iter().map(|it| (it.partition, it.result)).collect();
     let in_order = context.partitions.iter().zip(found).filter_map(|(partition, tp)| {
         let result = match tp {
