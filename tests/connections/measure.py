@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
 """Measures what clients notice while one address holds many connections that are silent or slow.
 
-Usage: measure.py path/to/highwater [--count 10000] [--seconds 10]
+Usage: measure.py path/to/highwater [--count 10000] [--readers 150] [--seconds 10]
 
 Starts three brokers with a consumer group. Then it compares the latency of producers without such connections and with
-each kind of them. Exit code 1: a member of the group was lost. Needs a limit of open files above the number of
-connections (`ulimit -n`).
+each kind of them. The last kind asks for all records and hardly reads them. Exit code 1: a member of the group was
+lost. Needs a limit of open files above the number of connections (`ulimit -n`).
 """
 
 import argparse
@@ -33,6 +33,7 @@ TLS_OFFSET = 50
 # Clients of the cluster come from 127.0.0.1, and have a limit of their own.
 ADDRESS = "127.0.0.2"
 MEMBERS = 3
+PARTITIONS = 6
 # A connection that the server has closed is opened again after this time.
 REOPEN_S = 10
 # What a connection sends at its start, its port, and whether it goes on with a byte every 9 seconds.
@@ -98,6 +99,28 @@ class Strangers(threading.Thread):
         self.join()
 
 
+class SlowReaders(Strangers):
+    """Asks for all records of the topic on each connection, and reads 256 KiB of them every 4 seconds."""
+
+    def __init__(self, ports, count):
+        # Fetch in version 4, without a client id.
+        request = struct.pack(">hhihiiiibih7si", 1, 4, 1, -1, -1, 0, 1, 50 << 20, 0, 1, 7, b"watched", PARTITIONS)
+        request += b"".join(struct.pack(">iqi", partition, 0, 25 << 20) for partition in range(PARTITIONS))
+        super().__init__(ports, count, struct.pack(">i", len(request)) + request, False)
+
+    def run(self):
+        while self.missing:
+            self.open(self.missing.popleft()[1])
+        while not self.stopping.wait(4):
+            for key, _ in self.selector.select(timeout=0):
+                try:
+                    key.fileobj.recv(256 << 10)
+                except OSError:
+                    self.close(key.fileobj, key.data)
+        for key in list(self.selector.get_map().values()):
+            key.fileobj.close()
+
+
 def start_cluster(binary, folder):
     cluster = Cluster(binary, folder / "cluster", PORT)
     certificates = folder / "certificates"
@@ -127,10 +150,25 @@ def p99_ms(cluster, seconds):
     return json.loads(cluster.command("bench", "produce", *load))["latency_ms"]["p99"]
 
 
+def measure_slow_readers(cluster, count, seconds):
+    """Prints the latency of producers beside slow readers, and the most memory that a broker has had meanwhile."""
+    brokers = list(cluster.brokers.values())
+    for broker in brokers:
+        broker.forget_peak()
+    readers = SlowReaders([port_of(broker) for broker in brokers], count)
+    readers.start()
+    until("the readers", lambda: readers.attempts >= count)
+    p99 = p99_ms(cluster, seconds)
+    peak = max(broker.resident_bytes(most=True) for broker in brokers)
+    readers.end()
+    print(f"{count} readers that hardly read: p99 {p99} ms, at most {peak >> 20} MiB in a broker", flush=True)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=lambda it: Path(it).resolve())
     parser.add_argument("--count", type=int, default=10_000, help="connections to hold")
+    parser.add_argument("--readers", type=int, default=150, help="connections that hardly read their answers")
     parser.add_argument("--seconds", type=int, default=10, help="time of each measurement, at most 40")
     arguments = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -142,7 +180,7 @@ def main():
         cluster = start_cluster(arguments.binary, Path(folder))
         consumers = []
         try:
-            cluster.command("topic", "create", "watched", "--partitions", 6)
+            cluster.command("topic", "create", "watched", "--partitions", PARTITIONS)
             environment = {**os.environ, "HIGHWATER_BOOTSTRAP": cluster.bootstrap}
             command = [arguments.binary, "consume", "watched", "--group", "watched"]
             consumers += [subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL) for _ in range(MEMBERS)]
@@ -162,6 +200,10 @@ def main():
                 print(f"{kind}: p99 {p99} ms, {held} of {arguments.count} connections held, {lost} members lost", flush=True)
                 if lost:
                     return 1
+            measure_slow_readers(cluster, arguments.readers, arguments.seconds)
+            if lost := len(before - members(cluster)):
+                print(f"{lost} members lost")
+                return 1
         finally:
             for consumer in consumers:
                 consumer.terminate()
