@@ -103,6 +103,8 @@ class Cluster:
     def __init__(self, binary, folder, port, brokers=3, settings=()):
         self.binary = str(binary)
         self.folder = folder
+        # Further variables for the command line tool, such as those for TLS.
+        self.environment = {}
         command = [self.binary, "cluster", "up", "--controllers", "1", "--brokers", str(brokers)]
         command += ["--port", str(port), "--data-dir", str(folder)]
         for setting in settings:
@@ -139,7 +141,7 @@ class Cluster:
 
     def command(self, *arguments, stdin=None, fails=False):
         """Runs a command of the command line tool, and returns its output."""
-        environment = {**os.environ, "HIGHWATER_BOOTSTRAP": self.bootstrap}
+        environment = {**os.environ, **self.environment, "HIGHWATER_BOOTSTRAP": self.bootstrap}
         done = subprocess.run(
             [self.binary, *map(str, arguments)], input=stdin, capture_output=True, env=environment, timeout=60
         )
@@ -150,6 +152,7 @@ class Cluster:
         done = subprocess.run(
             [self.binary, "cluster", "describe", "--bootstrap", self.bootstrap, "--timeout", "2s", "--output", "json"],
             capture_output=True,
+            env={**os.environ, **self.environment},
         )
         if done.returncode != 0:
             return set()

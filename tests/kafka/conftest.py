@@ -9,6 +9,7 @@ import pytest
 
 from clients import CLIENTS, LIBRARIES
 from cluster import Cluster
+from loads import LOADS
 
 # The first port for clusters. Each worker of pytest-xdist has a range of its own.
 PORT = 24092 + 1000 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
@@ -68,3 +69,12 @@ def library(request, cluster):
 def clients(cluster):
     """All clients, for a test that uses them together."""
     return [it(cluster.kafka) for it in CLIENTS.values()]
+
+
+@pytest.fixture
+def load(client, cluster, new_topic):
+    """A producer of the tested client that writes all the time. Its topic has six partitions, so each broker leads some."""
+    running = LOADS[client.name](cluster.kafka, new_topic(6))
+    running.start()
+    yield running
+    running.stopping.set()

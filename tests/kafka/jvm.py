@@ -4,8 +4,10 @@ HIGHWATER_KAFKA_CLIENTS_JARS is the class path of kafka-clients and slf4j. run.s
 `/opt/kafka/libs/*`, the folder of a whole Kafka, its command line tools are tested, too.
 """
 
+import functools
 import os
 import subprocess
+import tempfile
 from glob import glob
 from pathlib import Path
 
@@ -19,7 +21,17 @@ class Java:
         """Compiles the program into the folder."""
         self.class_path = f"{JARS}:{folder}"
         self.program = program
-        subprocess.run(["javac", "-cp", JARS, "-d", folder, SOURCES / f"{program}.java"], check=True)
+        subprocess.run(["javac", "-cp", JARS, "-sourcepath", SOURCES, "-d", folder, SOURCES / f"{program}.java"], check=True)
 
     def command(self, *arguments):
         return ["java", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", self.class_path, self.program, *arguments]
+
+
+@functools.cache
+def compiled(program):
+    """Compiles the program once for all tests of this process."""
+    folder = tempfile.TemporaryDirectory()
+    java = Java(folder.name, program)
+    # The folder is deleted when nothing refers to it any more.
+    java.folder = folder
+    return java

@@ -17,9 +17,10 @@ KEYS = 20
 class Load(threading.Thread):
     """One idempotent producer that sends records, numbered for each key, until it is told to stop."""
 
-    def __init__(self, bootstrap, topic):
+    def __init__(self, bootstrap, topic, settings=None):
+        """`settings` are further ones for a library, by the names that it has for them."""
         super().__init__(daemon=True)
-        self.bootstrap, self.topic = bootstrap, topic
+        self.bootstrap, self.topic, self.settings = bootstrap, topic, settings or {}
         self.stopping = threading.Event()
         self.sent, self.failures = 0, []
         # (key, number) -> (partition, offset)
@@ -61,6 +62,7 @@ class ConfluentLoad(Load):
     def send_all(self):
         producer = confluent_kafka.Producer(
             {"bootstrap.servers": self.bootstrap, "enable.idempotence": True, "linger.ms": 2, "delivery.timeout.ms": 60_000}
+            | self.settings
         )
         while not self.stopping.is_set():
             if self.waiting() < 500:
@@ -79,9 +81,8 @@ class ConfluentLoad(Load):
 
 class KafkaPythonLoad(Load):
     def send_all(self):
-        producer = kafka.KafkaProducer(
-            bootstrap_servers=self.bootstrap.split(","), enable_idempotence=True, linger_ms=2, delivery_timeout_ms=60_000
-        )
+        settings = {"bootstrap_servers": self.bootstrap.split(","), **self.settings}
+        producer = kafka.KafkaProducer(enable_idempotence=True, linger_ms=2, delivery_timeout_ms=60_000, **settings)
         open_ones = threading.Semaphore(500)
 
         def settled(place):
@@ -110,9 +111,8 @@ class AioKafkaLoad(Load):
         asyncio.run(self.send_in_loop())
 
     async def send_in_loop(self):
-        producer = aiokafka.AIOKafkaProducer(
-            bootstrap_servers=self.bootstrap.split(","), enable_idempotence=True, linger_ms=2, request_timeout_ms=60_000
-        )
+        settings = {"bootstrap_servers": self.bootstrap.split(","), **self.settings}
+        producer = aiokafka.AIOKafkaProducer(enable_idempotence=True, linger_ms=2, request_timeout_ms=60_000, **settings)
         await producer.start()
         open_ones = asyncio.Semaphore(500)
 
@@ -183,6 +183,47 @@ def check_log(client, load):
         by_key.setdefault(it.key, []).append(int(it.value))
     for key, values in by_key.items():
         assert values == list(range(len(values))), f"key {key} is out of order"
+
+
+class Reader(threading.Thread):
+    """Reads all partitions of a topic with librdkafka, and checks that no offset is left out or comes twice."""
+
+    def __init__(self, bootstrap, topic, brokers_stop=False, settings=None):
+        """Every error is a failure, except for those about a missing broker if `brokers_stop`."""
+        super().__init__(daemon=True)
+        self.brokers_stop = brokers_stop
+        self.consumer = confluent_kafka.Consumer(
+            {"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False, **(settings or {})}
+        )
+        self.consumer.assign([confluent_kafka.TopicPartition(topic, it, 0) for it in range(6)])
+        self.seen, self.offsets, self.stopping = 0, {}, threading.Event()
+        self.failures = []
+
+    def run(self):
+        while not self.stopping.is_set():
+            for it in self.consumer.consume(500, timeout=0.2):
+                if it.error() is not None:
+                    # Errors about a missing broker are reported here, and librdkafka recovers by itself.
+                    recovers = it.error().retriable() or it.error().code() == confluent_kafka.KafkaError._ALL_BROKERS_DOWN
+                    if not (self.brokers_stop and recovers):
+                        self.failures.append(it.error())
+                    continue
+                if it.offset() != self.offsets.get(it.partition(), -1) + 1:
+                    self.failures.append((it.partition(), it.offset(), self.offsets.get(it.partition())))
+                self.offsets[it.partition()] = it.offset()
+                self.seen += 1
+        self.consumer.close()
+
+    def end(self, count):
+        until(f"{count} records read", lambda: self.seen >= count or self.failures)
+        self.stopping.set()
+        self.join(30)
+        assert not self.failures, self.failures[:5]
+        assert self.seen == count
+
+
+def all_in_sync(cluster, topic):
+    return all(len(it["isr"]) == 3 for it in cluster.describe(topic)["partitions"])
 
 
 class Transactions(threading.Thread):

@@ -1,7 +1,6 @@
 """Brokers that die and restart while clients send and read."""
 
 import json
-import threading
 
 import confluent_kafka
 import confluent_kafka.admin
@@ -9,16 +8,7 @@ import kafka.admin
 import pytest
 
 from cluster import SOON_S, until
-from loads import LOADS, TRANSACTION_LOADS, check_log
-
-
-@pytest.fixture
-def load(client, cluster, new_topic):
-    """A producer of the tested client that writes all the time. Its topic has six partitions, so each broker leads some."""
-    running = LOADS[client.name](cluster.kafka, new_topic(6))
-    running.start()
-    yield running
-    running.stopping.set()
+from loads import TRANSACTION_LOADS, Reader, all_in_sync, check_log
 
 
 @pytest.fixture(autouse=True)
@@ -46,7 +36,7 @@ def test_a_killed_leader_loses_nothing_acknowledged_and_leaves_nothing_twice(clu
 
 
 def test_a_rolling_restart_fails_no_request_of_a_client(cluster, client, load):
-    reader = Reader(cluster.kafka, load.topic)
+    reader = Reader(cluster.kafka, load.topic, brokers_stop=True)
     reader.start()
     for broker in cluster.brokers.values():
         load.until_acknowledged(500)
@@ -115,41 +105,3 @@ def test_transactions_are_whole_or_not_at_all_when_brokers_are_killed(cluster, n
         until("all replicas in sync", lambda: all(all_in_sync(cluster, it.topic) for it in loads.values()))
     for name in list(loads):
         end(name)
-
-
-class Reader(threading.Thread):
-    """Reads all partitions of a topic with librdkafka, while brokers die and come back."""
-
-    def __init__(self, bootstrap, topic):
-        super().__init__(daemon=True)
-        self.consumer = confluent_kafka.Consumer(
-            {"bootstrap.servers": bootstrap, "group.id": "unused", "enable.auto.commit": False}
-        )
-        self.consumer.assign([confluent_kafka.TopicPartition(topic, it, 0) for it in range(6)])
-        self.seen, self.offsets, self.stopping = 0, {}, threading.Event()
-        self.failures = []
-
-    def run(self):
-        while not self.stopping.is_set():
-            for it in self.consumer.consume(500, timeout=0.2):
-                if it.error() is not None:
-                    # Errors about a missing broker are reported here, and librdkafka recovers by itself.
-                    if not it.error().retriable() and it.error().code() != confluent_kafka.KafkaError._ALL_BROKERS_DOWN:
-                        self.failures.append(it.error())
-                    continue
-                if it.offset() != self.offsets.get(it.partition(), -1) + 1:
-                    self.failures.append((it.partition(), it.offset(), self.offsets.get(it.partition())))
-                self.offsets[it.partition()] = it.offset()
-                self.seen += 1
-        self.consumer.close()
-
-    def end(self, count):
-        until(f"{count} records read", lambda: self.seen >= count)
-        self.stopping.set()
-        self.join(30)
-        assert not self.failures, self.failures[:5]
-        assert self.seen == count
-
-
-def all_in_sync(cluster, topic):
-    return all(len(it["isr"]) == 3 for it in cluster.describe(topic)["partitions"])

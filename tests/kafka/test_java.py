@@ -1,12 +1,17 @@
 """Tests with the Java client. They are skipped if its packages are missing (jvm.py)."""
 
+import contextlib
+import json
 import re
+import shutil
 import subprocess
 
 import pytest
 
-from cluster import SOON_S, until
+from cluster import SOON_S, Node, until
+from conftest import PORT
 from jvm import JARS, SOURCES, Java
+from test_reassign import move_off_leaders
 
 CHECKS = re.findall(r'CHECKS\.put\("([\w-]+)"', (SOURCES / "JavaClient.java").read_text())
 
@@ -25,8 +30,10 @@ def test_java_client(cluster, java, check):
     assert ran.returncode == 0, ran.stdout[-3000:]
 
 
-def test_java_client_while_every_broker_in_turn_is_killed(cluster, java):
-    command = java.command(cluster.kafka, "java-killed", "load")
+@contextlib.contextmanager
+def java_load(cluster, java, prefix):
+    """Runs the check `load` until the end of the block. Yields a function that waits for more rounds of the load."""
+    command = java.command(cluster.kafka, prefix, "load")
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as load:
 
         def rounds(count):
@@ -40,12 +47,44 @@ def test_java_client_while_every_broker_in_turn_is_killed(cluster, java):
             raise AssertionError("".join(seen[-60:]))
 
         rounds(20)
+        yield rounds
+        load.stdin.close()
+        rest = load.stdout.read()
+        assert load.wait(timeout=4 * SOON_S) == 0, rest[-3000:]
+
+
+def test_java_client_while_every_broker_in_turn_is_killed(cluster, java):
+    with java_load(cluster, java, "java-killed") as rounds:
         for broker in cluster.brokers.values():
             broker.kill()
             rounds(20)
             broker.start()
             until("the broker back in service", lambda: cluster.in_service() == set(cluster.brokers))
             rounds(20)
-        load.stdin.close()
-        rest = load.stdout.read()
-        assert load.wait(timeout=4 * SOON_S) == 0, rest[-3000:]
+
+
+def test_java_client_while_every_partition_moves_off_its_leader(cluster, java):
+    with java_load(cluster, java, "java-moved") as rounds:
+        for _ in range(3):
+            move_off_leaders(cluster, "java-moved-load", "java-moved-load-ledger")
+            rounds(20)
+
+
+def test_java_client_unregisters_a_broker_that_has_stopped(cluster, java, tmp_path):
+    shutil.copy(cluster.brokers[1].folder / "highwater.toml", tmp_path)
+    fourth = Node(cluster.binary, tmp_path)
+    fourth.configure("broker", id=4, listen=f"127.0.0.1:{PORT + 3}", data_dirs=[str(tmp_path / "data")])
+    fourth.configure("node", console_listen="off", metrics_listen=f"127.0.0.1:{PORT + 43}")
+    fourth.start()
+    try:
+        until("the fourth broker in service", lambda: 4 in cluster.in_service())
+    finally:
+        fourth.stop()
+    until("the fourth broker out of service", lambda: cluster.in_service() == set(cluster.brokers))
+
+    def listed():
+        return {it["id"] for it in json.loads(cluster.command("cluster", "describe", "--output", "json"))["brokers"]}
+
+    assert 4 in listed()
+    subprocess.run(java.command(cluster.kafka, "--unregister", "4"), check=True, timeout=SOON_S)
+    assert listed() == set(cluster.brokers)

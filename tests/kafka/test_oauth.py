@@ -14,8 +14,9 @@ from confluent_kafka.admin import AclOperation, ResourceType
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from cluster import SOON_S, until
+from jvm import JARS, compiled
 from test_bad_input import METADATA, RawConnection, frame, text
-from test_security import COPIES, SASL, SASL_SSL, SSL, Secured
+from test_security import COPIES, SASL, SASL_SSL, SSL, Secured, java_settings
 
 SASL_HANDSHAKE, SASL_AUTHENTICATE, AUTHENTICATION_FAILED = 17, 36, 58
 ISSUER, AUDIENCE = "https://id.example.org", "highwater"
@@ -30,17 +31,19 @@ def make_token(lasts_s=300, key=RSA_KEY, algorithm="RS256", **claims):
     return jwt.encode(claims, key, algorithm, headers={"kid": "ec" if key is EC_KEY else "rsa"})
 
 
-@pytest.fixture(scope="module")
-def secured(binary, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("oauth")
+def accepting_tokens(binary, folder):
+    """A server that accepts the tokens of `make_token`. It is not started yet."""
     keys = [
         jwt.algorithms.RSAAlgorithm.to_jwk(RSA_KEY.public_key(), as_dict=True) | {"kid": "rsa"},
         jwt.algorithms.ECAlgorithm.to_jwk(EC_KEY.public_key(), as_dict=True) | {"kid": "ec"},
     ]
     (folder / "keys.json").write_text(json.dumps({"keys": keys}))
-    running = Secured(
-        binary, folder, oauth_jwks=str(folder / "keys.json"), oauth_issuer=ISSUER, oauth_audience=AUDIENCE
-    )
+    return Secured(binary, folder, oauth_jwks=str(folder / "keys.json"), oauth_issuer=ISSUER, oauth_audience=AUDIENCE)
+
+
+@pytest.fixture(scope="module")
+def secured(binary, tmp_path_factory):
+    running = accepting_tokens(binary, tmp_path_factory.mktemp("oauth"))
     running.start()
     try:
         yield running
@@ -50,9 +53,7 @@ def secured(binary, tmp_path_factory):
 
 @pytest.fixture
 def topic(secured, request):
-    name = f"topic-{abs(hash(request.node.name))}"
-    [created] = secured.admin.create_topics([confluent_kafka.admin.NewTopic(name, 1, 1)]).values()
-    created.result(SOON_S)
+    name = secured.create_topic(f"topic-{abs(hash(request.node.name))}")
     secured.allow(ResourceType.TOPIC, name, AclOperation.READ, AclOperation.WRITE)
     secured.allow(ResourceType.GROUP, f"group-{name}", AclOperation.READ)
     return name
@@ -186,6 +187,21 @@ def test_librdkafka_logs_in_again_on_the_same_connections(secured, topic):
     until("new tokens", write)
     assert set(errors) == {None}
     assert all(it["connects"] <= 1 for it in stats[-1]["brokers"].values()), stats[-1]["brokers"]
+
+
+@pytest.mark.skipif(not JARS, reason="HIGHWATER_KAFKA_CLIENTS_JARS is not set")
+def test_java_logs_in_with_a_token_and_again_on_the_same_connections(secured, topic, tmp_path):
+    """The program writes and reads until its first token has expired. It asks this test for each token."""
+    file = java_settings(with_tokens(secured, make_token, encrypted=True), tmp_path)
+    command = compiled("SecuredClient").command(file, "tokens", topic, f"group-{topic}")
+    said = []
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as java:
+        for line in java.stdout:
+            said.append(line)
+            if line == "token?\n":
+                ends = int(time.time()) + 8
+                print(ends, make_token(exp=ends), file=java.stdin, flush=True)
+    assert java.returncode == 0, "".join(said)
 
 
 def test_the_command_line_logs_in_with_the_token_in_a_file(secured, topic):

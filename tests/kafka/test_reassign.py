@@ -4,6 +4,8 @@ import kafka
 
 from clients import Confluent, Record
 from cluster import until
+from loads import Reader, check_log
+from members import MEMBERS
 from test_admin import KafkaPythonAdmin
 
 INVALID_REPLICAS, NOTHING_TO_CANCEL, UNKNOWN_TOPIC = 39, 85, 3
@@ -38,6 +40,8 @@ def test_replicas_are_moved_to_other_brokers_and_a_move_is_cancelled(cluster, ne
 
     # Broker 3 can't catch up, so the move waits until it is cancelled.
     cluster.brokers[3].kill()
+    # kafka-python fails if it picks a dead broker that is still listed.
+    until("the broker out of service", lambda: cluster.in_service() == {1, 2})
     assert alter([3, 2]) is None
     found = moving()
     assert (found["replicas"], found["adding_replicas"], found["removing_replicas"]) == ([3, 2, 1], [3, 2], [1])
@@ -56,3 +60,45 @@ def test_replicas_are_moved_to_other_brokers_and_a_move_is_cancelled(cluster, ne
     assert alter([2, 9]) == INVALID_REPLICAS
     assert alter([1], kafka.TopicPartition(topic, 7)) == UNKNOWN_TOPIC
     assert alter([1], kafka.TopicPartition("not-there", 0)) == UNKNOWN_TOPIC
+
+
+def move_off_leaders(cluster, *topics):
+    """Moves each partition to the two brokers that do not lead it, and waits until that is done.
+
+    The leader loses its replica. From the second call on, the broker that lost its replica before has to copy the log.
+    """
+    targets = {
+        kafka.TopicPartition(topic, it["partition"]): [number for number in cluster.brokers if number != it["leader"]]
+        for topic in topics
+        for it in cluster.describe(topic)["partitions"]
+    }
+    admin = KafkaPythonAdmin(cluster.kafka)
+    errors = admin.call(lambda it: it.alter_partition_reassignments(targets))
+    assert errors == dict.fromkeys(targets)
+
+    def are_moved():
+        found = {kafka.TopicPartition(topic, it["partition"]): it for topic in topics for it in cluster.describe(topic)["partitions"]}
+        return all(found[at]["replicas"] == brokers and found[at]["leader"] in brokers for at, brokers in targets.items())
+
+    until("all partitions moved", are_moved)
+
+
+def test_clients_produce_and_consume_while_every_partition_moves_off_its_leader(cluster, client, load):
+    reader = Reader(cluster.kafka, load.topic)
+    member = MEMBERS[client.name](cluster.kafka, f"group-{load.topic}", load.topic, "range")
+    try:
+        reader.start()
+        member.start()
+        until("records from each partition", lambda: len({it[0] for it in list(member.seen)}) == 6 or member.failure)
+        for _ in range(3):
+            move_off_leaders(cluster, load.topic)
+            load.until_acknowledged(1000)
+        load.end()
+        reader.end(load.sent)
+        until("the member has read everything", lambda: len(member.seen) >= load.sent or member.failure)
+        member.end()
+    finally:
+        reader.stopping.set()
+        member.stopping.set()
+    check_log(client, load)
+    assert sorted(member.seen) == sorted((*place, value) for (_, value), place in load.acknowledged.items())

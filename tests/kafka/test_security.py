@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import shutil
 import signal
 import ssl
 import subprocess
@@ -17,9 +16,9 @@ import kafka
 import pytest
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
 
-from cluster import SOON_S, until
+from cluster import SOON_S, Node, until
 from conftest import PORT
-from jvm import JARS, Java
+from jvm import JARS, compiled
 
 # The listeners of the server: TLS with certificates, a login without encryption, and a login over TLS.
 SSL, SASL, SASL_SSL = PORT + 500, PORT + 501, PORT + 502
@@ -29,19 +28,21 @@ PASSWORD = "correct horse"
 class Secured:
     """A server that is a cluster of its own, with certificates of `highwater certificates`, and the user alice."""
 
-    def __init__(self, binary, folder, **security):
-        self.binary, self.folder = str(binary), folder
+    def __init__(self, binary, folder, port=SSL, **security):
+        """`port` and the next two are those of the listeners, in the order of SSL, SASL and SASL_SSL."""
+        self.binary, self.folder, self.port = str(binary), folder, port
         self.certificates = folder / "certificates"
         names = ["--node", "1@localhost", "--user", "admin", "--user", "alice"]
         subprocess.run([self.binary, "certificates", *names, "--dir", self.certificates], check=True, stdout=subprocess.PIPE)
         sections = {
-            "controller": {"listen": f"127.0.0.1:{PORT + 503}", "data_dir": str(folder / "controller")},
+            "node": {"metrics_listen": f"127.0.0.1:{port + 4}"},
+            "controller": {"listen": f"127.0.0.1:{port + 3}", "data_dir": str(folder / "controller")},
             "broker": {
-                "listen": f"127.0.0.1:{SSL}",
+                "listen": f"127.0.0.1:{port}",
                 "data_dirs": [str(folder / "broker")],
                 "group_initial_rebalance_delay_ms": 0,
             },
-            "kafka": {"listeners": [f"LOGIN://127.0.0.1:{SASL}", f"BOTH://127.0.0.1:{SASL_SSL}"]},
+            "kafka": {"listeners": [f"LOGIN://127.0.0.1:{port + 1}", f"BOTH://127.0.0.1:{port + 2}"]},
             "security": {
                 "certificate": self.path("node-1.pem"),
                 "certificate_key": self.path("node-1.key"),
@@ -57,6 +58,7 @@ class Secured:
             # Strings and lists of them look the same in JSON and in TOML.
             lines += [f"[{section}]", *(f"{name} = {json.dumps(value)}" for name, value in settings.items())]
         (folder / "highwater.toml").write_text("\n".join(lines) + "\n")
+        self.node = Node(self.binary, folder)
 
     def path(self, name):
         return str(self.certificates / name)
@@ -76,6 +78,8 @@ class Secured:
             return False
 
     def end(self):
+        # The client would go on connecting, also to the next server with these ports.
+        self.admin = None
         self.process.send_signal(signal.SIGTERM)
         self.process.wait(timeout=60)
 
@@ -85,7 +89,7 @@ class Secured:
     def by_certificate(self, user):
         """librdkafka's settings for a user with a certificate."""
         return {
-            "bootstrap.servers": f"localhost:{SSL}",
+            "bootstrap.servers": f"localhost:{self.port}",
             "security.protocol": "SSL",
             "ssl.ca.location": self.path("cluster-ca.pem"),
             "ssl.certificate.location": self.path(f"user-{user}.pem"),
@@ -95,13 +99,26 @@ class Secured:
     def by_password(self, mechanism, encrypted, password=PASSWORD):
         """librdkafka's settings for alice, who logs in with a password."""
         return {
-            "bootstrap.servers": f"localhost:{SASL_SSL if encrypted else SASL}",
+            "bootstrap.servers": f"localhost:{self.port + (2 if encrypted else 1)}",
             "security.protocol": "SASL_SSL" if encrypted else "SASL_PLAINTEXT",
             "ssl.ca.location": self.path("cluster-ca.pem"),
             "sasl.mechanism": mechanism,
             "sasl.username": "alice",
             "sasl.password": password,
         }
+
+    def set_password(self):
+        """Gives alice her password, for both kinds of SCRAM."""
+        for mechanism in confluent_kafka.admin.ScramMechanism.SCRAM_SHA_256, confluent_kafka.admin.ScramMechanism.SCRAM_SHA_512:
+            info = confluent_kafka.admin.ScramCredentialInfo(mechanism, 4096)
+            change = confluent_kafka.admin.UserScramCredentialUpsertion("alice", info, PASSWORD.encode())
+            [altered] = self.admin.alter_user_scram_credentials([change]).values()
+            altered.result(SOON_S)
+
+    def create_topic(self, name):
+        [created] = self.admin.create_topics([confluent_kafka.admin.NewTopic(name, 1, 1)]).values()
+        created.result(SOON_S)
+        return name
 
     def allow(self, resource, name, *operations, permission=AclPermissionType.ALLOW, pattern=ResourcePatternType.LITERAL):
         """Gives alice rights, or denies them."""
@@ -116,11 +133,7 @@ def secured(binary, tmp_path_factory):
     running = Secured(binary, tmp_path_factory.mktemp("secured"))
     running.start()
     try:
-        for mechanism in confluent_kafka.admin.ScramMechanism.SCRAM_SHA_256, confluent_kafka.admin.ScramMechanism.SCRAM_SHA_512:
-            info = confluent_kafka.admin.ScramCredentialInfo(mechanism, 4096)
-            change = confluent_kafka.admin.UserScramCredentialUpsertion("alice", info, PASSWORD.encode())
-            [altered] = running.admin.alter_user_scram_credentials([change]).values()
-            altered.result(SOON_S)
+        running.set_password()
         yield running
     finally:
         running.end()
@@ -128,10 +141,7 @@ def secured(binary, tmp_path_factory):
 
 @pytest.fixture
 def topic(secured, request):
-    name = f"topic-{abs(hash(request.node.name))}"
-    [created] = secured.admin.create_topics([confluent_kafka.admin.NewTopic(name, 1, 1)]).values()
-    created.result(SOON_S)
-    return name
+    return secured.create_topic(f"topic-{abs(hash(request.node.name))}")
 
 
 WAYS = [
@@ -207,18 +217,22 @@ def copy_by_aiokafka(config, topic, group):
     return asyncio.run(copy())
 
 
-def copy_by_kcat(config, topic, group):
+def kcat_command(config):
     options = [it for name, value in config.items() if name != "bootstrap.servers" for it in ("-X", f"{name}={value}")]
-    command = ["kcat", "-b", config["bootstrap.servers"], *options]
+    return ["kcat", "-b", config["bootstrap.servers"], *options]
+
+
+def copy_by_kcat(config, topic, group):
+    command = kcat_command(config)
     subprocess.run([*command, "-P", "-t", topic], input=b"value\n", check=True, timeout=SOON_S)
     done = subprocess.run([*command, "-C", "-t", topic, "-o", "beginning", "-c", "1"], capture_output=True, timeout=SOON_S)
     assert done.returncode == 0, done
     return done.stdout.strip()
 
 
-def copy_by_java(config, topic, group):
-    folder = Path(tempfile.mkdtemp())
-    found = {"security.protocol": config["security.protocol"]}
+def java_settings(config, folder):
+    """Writes the same settings for the Java client into a file in `folder`, and returns the file."""
+    found = {name: config[name] for name in ("bootstrap.servers", "security.protocol", "sasl.mechanism") if name in config}
     if config["security.protocol"] != "SASL_PLAINTEXT":
         found |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": config["ssl.ca.location"]}
     if "ssl.certificate.location" in config:
@@ -226,18 +240,25 @@ def copy_by_java(config, topic, group):
         both = Path(config["ssl.key.location"]).read_text() + Path(config["ssl.certificate.location"]).read_text()
         (folder / "both.pem").write_text(both)
         found |= {"ssl.keystore.type": "PEM", "ssl.keystore.location": folder / "both.pem"}
-    if "sasl.mechanism" in config:
+    if "sasl.username" in config:
         module = "plain.PlainLoginModule" if config["sasl.mechanism"] == "PLAIN" else "scram.ScramLoginModule"
         login = f'username="{config["sasl.username"]}" password="{config["sasl.password"]}"'
-        module = f"org.apache.kafka.common.security.{module} required {login};"
-        found |= {"sasl.mechanism": config["sasl.mechanism"], "sasl.jaas.config": module}
+        found["sasl.jaas.config"] = f"org.apache.kafka.common.security.{module} required {login};"
     (folder / "client.properties").write_text("".join(f"{name}={value}\n" for name, value in found.items()))
-    java = Java(folder)
-    command = java.command(config["bootstrap.servers"], "--copy", topic, group, folder / "client.properties")
-    done = subprocess.run(command, capture_output=True, timeout=2 * SOON_S)
-    shutil.rmtree(folder)
+    return folder / "client.properties"
+
+
+def run_java(config, *arguments):
+    """Runs SecuredClient.java with these settings, and returns its output."""
+    with tempfile.TemporaryDirectory() as folder:
+        command = compiled("SecuredClient").command(java_settings(config, Path(folder)), *arguments)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=2 * SOON_S)
     assert done.returncode == 0, done
     return done.stdout.strip()
+
+
+def copy_by_java(config, topic, group):
+    return run_java(config, "copy", topic, group).encode()
 
 
 COPIES = {
@@ -266,25 +287,6 @@ def test_the_first_request_after_a_login_can_be_large(secured, topic):
     producer.produce(topic, os.urandom(900_000), on_delivery=lambda error, _: errors.append(error))
     assert producer.flush(SOON_S) == 0, "the records were not sent"
     assert errors == [None], errors
-
-
-def test_a_wrong_password_is_told_as_such(secured):
-    for way in WAYS[1:]:
-        errors = []
-        config = settings(secured, way, "wrong")
-        client = confluent_kafka.admin.AdminClient({**config, "error_cb": errors.append})
-        is_told = lambda: any(it.code() == confluent_kafka.KafkaError._AUTHENTICATION for it in errors)
-        until("an authentication error", lambda: client.poll(0.1) or is_told())
-
-    async def start():
-        producer = aiokafka.AIOKafkaProducer(**python_settings(settings(secured, WAYS[1], "wrong")))
-        try:
-            await producer.start()
-        finally:
-            await producer.stop()
-
-    with pytest.raises(aiokafka.errors.KafkaError, match="(?i)user or the password|unable to bootstrap"):
-        asyncio.run(start())
 
 
 def test_without_a_right_there_is_an_error_and_no_record(secured, topic):

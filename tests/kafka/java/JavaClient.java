@@ -17,9 +17,9 @@ import org.apache.kafka.common.header.internals.*;
  *
  * <p>{@code JavaClient BOOTSTRAP PREFIX [CHECK ...]} runs the checks with these names. Their topics begin with PREFIX.
  *
- * <p>{@code JavaClient BOOTSTRAP --copy TOPIC GROUP FILE} writes and reads a record, with the settings in the file.
- *
  * <p>{@code JavaClient BOOTSTRAP --follow TOPIC RACK} prints the values of a partition as they arrive, until it is terminated.
+ *
+ * <p>{@code JavaClient BOOTSTRAP --unregister ID} removes a broker from the list of brokers.
  */
 public class JavaClient {
     static final int PARTITIONS = 6;
@@ -56,11 +56,10 @@ public class JavaClient {
             follow(args[2], args[3]);
             return;
         }
-        if (prefix.equals("--copy")) {
-            try (java.io.Reader file = java.nio.file.Files.newBufferedReader(java.nio.file.Path.of(args[4]))) {
-                SHARED.load(file);
+        if (prefix.equals("--unregister")) {
+            try (Admin admin = admin()) {
+                admin.unregisterBroker(Integer.parseInt(args[2])).all().get();
             }
-            copy(args[2], args[3]);
             return;
         }
         Collection<String> wanted = args.length > 2 ? Arrays.asList(args).subList(2, args.length) : CHECKS.keySet();
@@ -175,17 +174,6 @@ public class JavaClient {
                 for (int to = 0; to < partitions; to++)
                     sent.add(producer.send(new ProducerRecord<>(topic, to, null, bytes(to + "/" + n))));
             for (Future<RecordMetadata> one : sent) one.get();
-        }
-    }
-
-    /** Writes a record, reads it as a member of a group, and prints it. */
-    static void copy(String topic, String group) throws Exception {
-        try (KafkaProducer<byte[], byte[]> producer = producer()) {
-            producer.send(new ProducerRecord<>(topic, bytes("value"))).get();
-        }
-        try (KafkaConsumer<byte[], byte[]> consumer = consumer("group.id", group)) {
-            consumer.subscribe(List.of(topic));
-            System.out.println(text(take(consumer, 1).get(0).value()));
         }
     }
 
@@ -697,8 +685,8 @@ public class JavaClient {
     }
 
     /**
-     * Writes with an idempotent and a transactional producer until standard input ends, while the test kills brokers. Then checks that
-     * every acknowledged record is there, once and in order.
+     * Writes with an idempotent and a transactional producer until standard input ends, while the test kills brokers or moves partitions.
+     * A consumer reads all the time. Then checks that every acknowledged record is there, once and in order, and was read so.
      */
     static void load() throws Exception {
         String plain = topic("load", 3, Map.of()), ledger = topic("load-ledger", 3, Map.of());
@@ -717,7 +705,11 @@ public class JavaClient {
         Set<String> committed = new HashSet<>(), aborted = new HashSet<>();
         try (KafkaProducer<byte[], byte[]> writer = producer("delivery.timeout.ms", 120_000, "linger.ms", 2);
                 KafkaProducer<byte[], byte[]> transactor = producer("transactional.id", prefix + "-load", "delivery.timeout.ms", 120_000,
-                    "max.block.ms", 120_000)) {
+                    "max.block.ms", 120_000);
+                KafkaConsumer<byte[], byte[]> reader = consumer()) {
+            reader.assign(all(plain, 3));
+            List<List<String>> read = List.of(new ArrayList<>(), new ArrayList<>(), new ArrayList<>());
+            Runnable poll = () -> reader.poll(Duration.ofMillis(1)).forEach(it -> read.get(it.partition()).add(text(it.value())));
             transactor.initTransactions();
             for (int round = 0; round < 50 || !ends.get(); round++) {
                 List<Future<RecordMetadata>> sent = new ArrayList<>();
@@ -731,9 +723,15 @@ public class JavaClient {
                     sent.get(n).get();
                     acknowledged.get(n % 3).add(round + "/" + n);
                 }
+                poll.run();
                 System.out.printf("round %d%n", round);
                 System.out.flush();
             }
+            until("the reader has all records", () -> {
+                poll.run();
+                return IntStream.range(0, 3).allMatch(at -> read.get(at).size() >= acknowledged.get(at).size());
+            });
+            same(read, acknowledged);
         }
         for (int at = 0; at < 3; at++) {
             try (KafkaConsumer<byte[], byte[]> consumer = consumer()) {
