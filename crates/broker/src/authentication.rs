@@ -235,6 +235,15 @@ impl Authentication {
         self.fail(user, address, why, "the user or the password is wrong".to_owned()).await
     }
 
+    /// Logs that a client at `address` has asked for a SASL mechanism that it can't use. Returns after the same pause as
+    /// for a wrong password, because librdkafka tries again at once.
+    pub async fn refuse_mechanism(&self, mechanism: &str, address: Option<IpAddr>) {
+        // Names of mechanisms have at most 20 characters (RFC 4422). A stranger can send longer ones.
+        let mechanism: String = mechanism.chars().take(20).collect();
+        let why = format!("the client can't use the SASL mechanism {mechanism:?} on this connection");
+        self.fail("", address, &why, why.clone()).await;
+    }
+
     /// Logs `why` a login failed. Returns the error with `message` after a pause.
     async fn fail(&self, user: &str, address: Option<IpAddr>, why: &str, message: String) -> RequestError {
         if let Some(held_back) = self.failures.admit(&address) {

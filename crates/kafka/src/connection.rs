@@ -34,6 +34,8 @@ use crate::response_writer::ResponseWriter;
 const ADDING_OFFSETS_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The version of AddOffsetsToTxn that librdkafka sends. Other present clients send newer ones.
 const LIBRDKAFKA_ADD_OFFSETS_VERSION: i16 = 0;
+/// The time that a client has to read why its login failed: see [`Connection::wait_until_refusal_is_read`].
+const REFUSAL_READ_MAX: Duration = Duration::from_secs(1);
 
 /// Why this side closes a connection.
 #[derive(Debug, thiserror::Error)]
@@ -209,6 +211,7 @@ impl Connection {
                 return Ok(());
             }
             if is_idle && self.client.login.has_failed() {
+                self.wait_until_refusal_is_read().await;
                 return Err(CloseConnection::LoginFailed.into());
             }
             self.update_silence_timer();
@@ -229,6 +232,22 @@ impl Connection {
                 }
                 ConnectionEvent::SilenceTimer => self.check_silence()?,
             }
+        }
+    }
+
+    /// Waits until a client whose login has failed disconnects or sends a request, for at most [`REFUSAL_READ_MAX`].
+    ///
+    /// kafka-python drops a response that it reads together with the end of the connection. It would then report
+    /// "socket disconnected" for a wrong password.
+    async fn wait_until_refusal_is_read(&mut self) {
+        if self.next_request.is_some() {
+            return;
+        }
+        tokio::select! {
+            biased;
+            _ = self.reader.next() => {}
+            () = self.listener.api.core.stopping.cancelled() => {}
+            () = tokio::time::sleep(REFUSAL_READ_MAX) => {}
         }
     }
 

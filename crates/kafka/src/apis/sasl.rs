@@ -25,7 +25,10 @@ impl Handler for SaslHandshake {
         let code = match login.mechanisms().is_empty() {
             true => ResponseError::IllegalSaslState.code(),
             false if login.choose(&request.mechanism, call.version == 0) => error::NONE,
-            false => ResponseError::UnsupportedSaslMechanism.code(),
+            false => {
+                call.listener.api.authentication.refuse_mechanism(&request.mechanism, call.client.peer).await;
+                ResponseError::UnsupportedSaslMechanism.code()
+            }
         };
         Ok(SaslHandshakeResponse::default().with_error_code(code).with_mechanisms(names))
     }
