@@ -21,6 +21,8 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 from grpc_status import rpc_status
 from grpc_tools import protoc
 
+import logins
+
 PROTO = Path(__file__).resolve().parents[2] / "proto"
 STATES_WITHIN_S = 20
 # Keys with their murmur2 hashes, from Kafka's own UtilsTest.
@@ -416,6 +418,10 @@ def main():
             ):
                 check()
                 print(f"{time.monotonic() - started:5.1f} s: {name}: passed", flush=True)
+        with tempfile.TemporaryDirectory() as data, logins.Secured(sys.argv[1], data) as server:
+            logins.check_right_logins(server)
+            logins.check_wrong_logins(server)
+        print(f"{time.monotonic() - started:5.1f} s: logins: passed", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,144 @@
+"""Logins of a thin client over TLS: with a password, with a certificate and with a token. thin_client.py runs these checks."""
+
+import base64
+import json
+import os
+import subprocess
+import time
+import urllib.request
+from pathlib import Path
+
+import grpc
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
+
+PORT, CONTROLLER_PORT, METRICS_PORT = 19492, 19493, 19494
+PASSWORD = "correct horse"
+ISSUER, AUDIENCE = "https://id.example.org", "highwater"
+KEY = ec.generate_private_key(ec.SECP256R1())
+# A wrong login has to be reported as such before this deadline of the call.
+TOLD_WITHIN_S = 5
+
+
+class Secured:
+    """A server that needs TLS and a login, until the end of the `with` block. alice may write and read the topic `orders`."""
+
+    def __init__(self, binary, folder):
+        self.binary, self.folder = os.path.abspath(binary), Path(folder)
+        for name in "own", "foreign":
+            self.command("certificates", "--node", "1@localhost", "--user", "admin", "--user", "alice", "--dir", name)
+        keys = [jwt.algorithms.ECAlgorithm.to_jwk(KEY.public_key(), as_dict=True)]
+        (self.folder / "keys.json").write_text(json.dumps({"keys": keys}))
+        (self.folder / "highwater.toml").write_text(f"""
+            [node]
+            console_listen = "off"
+            metrics_listen = "127.0.0.1:{METRICS_PORT}"
+            [controller]
+            listen = "127.0.0.1:{CONTROLLER_PORT}"
+            data_dir = "controller"
+            [broker]
+            listen = "127.0.0.1:{PORT}"
+            data_dirs = ["broker"]
+            [security]
+            certificate = "own/node-1.pem"
+            certificate_key = "own/node-1.key"
+            cluster_ca = "own/cluster-ca.pem"
+            client_ca = "own/clients-ca.pem"
+            protocols = ["DEFAULT:SASL_SSL"]
+            super_users = ["User:admin"]
+            oauth_jwks = "keys.json"
+            oauth_issuer = "{ISSUER}"
+            oauth_audience = "{AUDIENCE}"
+        """)
+
+    def __enter__(self):
+        command = [self.binary, "server", "--end-with-stdin", "--config", "highwater.toml"]
+        with open(self.folder / "node.log", "wb") as log:
+            self.process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=log, stderr=log)
+        admin = ["--bootstrap", f"127.0.0.1:{PORT}", "--timeout", "30", "--tls-ca", "own/cluster-ca.pem"]
+        admin += ["--tls-certificate", "own/user-admin.pem", "--tls-key", "own/user-admin.key"]
+        self.command("topic", "create", "orders", "forbidden", *admin)
+        self.command("user", "create", "alice", *admin, stdin=PASSWORD)
+        self.command("acl", "create", "--allow", "User:alice", "--operation", "read,write", "--topic", "orders", *admin)
+        return self
+
+    def __exit__(self, *_):
+        self.process.terminate()
+        self.process.wait(timeout=60)
+
+    def command(self, *arguments, stdin=""):
+        subprocess.run([self.binary, *arguments], cwd=self.folder, input=stdin, text=True, stdout=subprocess.PIPE, check=True)
+
+    def channel(self, header=None, certificate=None, authority="own"):
+        """`header` is the value of `authorization`. `certificate` and `authority` name the folders of these files."""
+        files = [f"{authority}/cluster-ca.pem"] + ([f"{certificate}/user-alice.key", f"{certificate}/user-alice.pem"] if certificate else [])
+        credentials = grpc.ssl_channel_credentials(*((self.folder / it).read_bytes() for it in files))
+        if header:
+            of_call = grpc.metadata_call_credentials(lambda _, answer: answer([("authorization", header)], None))
+            credentials = grpc.composite_channel_credentials(credentials, of_call)
+        return grpc.secure_channel(f"127.0.0.1:{PORT}", credentials)
+
+    def connections(self):
+        """The number of connections that the broker has accepted."""
+        with urllib.request.urlopen(f"http://127.0.0.1:{METRICS_PORT}/metrics", timeout=20) as page:
+            [count] = (it.split()[1] for it in page if it.startswith(b"highwater_connections_accepted_total "))
+        return int(count)
+
+
+def basic(user, password):
+    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+
+
+def bearer(**claims):
+    claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": "alice", "exp": int(time.time()) + 300} | claims
+    return "Bearer " + jwt.encode(claims, KEY, "ES256")
+
+
+def publish(channel, topic, value=b"", timeout=20):
+    from highwater.v1 import records_pb2, records_pb2_grpc
+
+    request = records_pb2.PublishRequest(topic=topic, records=[records_pb2.PublishRecord(partition=0, value=value)])
+    return records_pb2_grpc.RecordsStub(channel).Publish(request, timeout=timeout)
+
+
+def refusal(channel, topic, timeout=20):
+    """Returns the code and the message with which a call fails."""
+    try:
+        answer = publish(channel, topic, timeout=timeout)
+    except grpc.RpcError as failure:
+        return failure.code(), failure.details()
+    raise AssertionError(f"the call was not refused: {answer}")
+
+
+def check_right_logins(server):
+    """Each way to log in makes the caller alice, with her rights and no others."""
+    from highwater.v1 import records_pb2, records_pb2_grpc
+
+    ways = {b"password": {"header": basic("alice", PASSWORD)}, b"certificate": {"certificate": "own"}, b"token": {"header": bearer()}}
+    for name, login in ways.items():
+        with server.channel(**login) as channel:
+            assert publish(channel, "orders", name).results[0].HasField("offset")
+            answers = records_pb2_grpc.RecordsStub(channel).Read(records_pb2.ReadRequest(topic="orders"), timeout=20)
+            assert [record.value for answer in answers for record in answer.records][-1] == name
+            code, message = refusal(channel, "forbidden")
+            assert code == grpc.StatusCode.PERMISSION_DENIED and "User:alice" in message, (name, code, message)
+
+
+def check_wrong_logins(server):
+    """Each wrong login fails with its reason, and not with the deadline. The client does not connect again and again."""
+    refused, unavailable = grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.UNAVAILABLE
+    for login, code, reason in (
+        ({"header": basic("alice", "wrong")}, refused, "the user or the password is wrong"),
+        ({"header": basic("nobody", PASSWORD)}, refused, "the user or the password is wrong"),
+        ({"header": "Negotiate abcd"}, refused, "the header authorization must be"),
+        ({"header": bearer(exp=int(time.time()) - 60)}, refused, "it has expired"),
+        ({}, refused, "this listener needs a login"),
+        # grpcio hides this reason from its caller. It writes the broker's TLS alert to standard error only.
+        ({"certificate": "foreign"}, unavailable, ""),
+        ({"certificate": "own", "authority": "foreign"}, unavailable, "CERTIFICATE_VERIFY_FAILED"),
+    ):
+        before = server.connections()
+        with server.channel(**login) as channel:
+            found, message = refusal(channel, "orders", TOLD_WITHIN_S)
+        assert found == code and reason in message, (login, found, message)
+        assert server.connections() - before <= 2, login
