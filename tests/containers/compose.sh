@@ -20,7 +20,7 @@ export COMPOSE_PROJECT_NAME=highwater-test-$$ HIGHWATER_IMAGE=highwater-test:$$ 
 work=$(mktemp -d)
 # The cluster must not balance itself. Otherwise it could return the partitions that the test moves off a broker before the
 # test has seen that they were moved.
-export COMPOSE_FILE=docker-compose.yml:$work/without-balancing.yml
+export COMPOSE_FILE=docker-compose.yml:$work/without-balancing.yml:tests/containers/fourth-broker.yml
 {
   echo "services:"
   printf '  controller-%s: {environment: {HIGHWATER_CONTROLLER_AUTO_BALANCE: "false"}}\n' 1 2 3
@@ -201,6 +201,53 @@ cli topic move orders --to 1,2,3 >/dev/null || fail "the partitions can't be mov
 until_true "new copies on broker-$victim" 60 no_moves
 until_true "all in sync again" 60 all_in_sync
 say "all partitions moved off broker-$victim and back within $((SECONDS - began)) s"
+
+# The same as `cli`, but in the container of a broker. That saves the time to create a container.
+cli_in_broker() { docker exec "$(node broker-1)" /highwater "$@" 2>>"$work/said"; }
+# Prints the line of broker $1 in the list of brokers, or nothing. Fails if the cluster does not answer.
+broker_line() { cli_in_broker cluster describe | awk -v address="broker-$1:9092" '$2 == address'; }
+broker_is() { local line; line=$(broker_line "$1") && [[ $line =~ $2 ]]; } # id, pattern
+leads() { [ "$(leader 0)" = "$1" ]; }
+# Waits until the reader has 500 records more, so that the load has run in the present state of the cluster.
+load_goes_on() {
+  local wanted=$(($(wc -l <"$work/live") + 500))
+  reader_has_them() { [ "$(wc -l <"$work/live")" -ge $wanted ]; }
+  until_true "records $1" 60 reader_has_them
+}
+
+# Drains a broker. It keeps its replicas, and leads none of them.
+began=$SECONDS
+victim=$(leader 0)
+cli_in_broker cluster drain "$victim" >/dev/null || fail "broker-$victim can't be drained"
+until_true "no leaders on broker-$victim, and still replicas" 30 broker_is "$victim" 'drained, in service.*  0  +[1-9]'
+load_goes_on "while broker-$victim is drained"
+cli_in_broker cluster undrain "$victim" >/dev/null || fail "broker-$victim can't be undrained"
+say "broker-$victim drained and undrained within $((SECONDS - began)) s"
+
+# Adds a broker, which gets a replica of a partition and then leads it.
+began=$SECONDS
+"${compose[@]}" run --rm -T certificates certificates --dir /data --broker 4@broker-4 >>"$work/said" 2>&1
+"${compose[@]}" up -d --no-deps broker-4 >>"$work/said" 2>&1
+until_true "broker-4 in service" 60 broker_is 4 'in service'
+cli_in_broker topic move orders --partition 0 --to "4,$(printf '%s\n' 1 2 3 | grep -vx "$victim" | paste -sd, -)" >/dev/null ||
+  fail "no partition can be moved to broker-4"
+until_true "a copy on broker-4" 60 no_moves
+cli_in_broker topic elect-leaders orders >/dev/null || fail "the preferred leaders can't be elected"
+until_true "broker-4 leads" 30 leads 4
+load_goes_on "while broker-4 leads"
+say "broker-4 has joined, and leads, within $((SECONDS - began)) s"
+
+# Removes that broker. Its replica can only go to the broker that was drained.
+began=$SECONDS
+id=$(node broker-4)
+docker stop "$id" >/dev/null
+[ "$(docker inspect -f '{{.State.ExitCode}}' "$id")" = 0 ] || fail "broker-4 did not shut down cleanly"
+cli_in_broker cluster remove-broker 4 --yes >>"$work/said" || fail "broker-4 can't be removed"
+broker_is 4 '^$' || fail "broker-4 is still in the list of brokers"
+docker rm "$id" >/dev/null
+until_true "all in sync again" 60 all_in_sync
+load_goes_on "without broker-4"
+say "broker-4 removed within $((SECONDS - began)) s"
 
 touch "$work/enough"
 writer_ended() { ! kill -0 "$writer" 2>/dev/null; }
