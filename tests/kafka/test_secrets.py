@@ -22,14 +22,10 @@ TOKEN, REFUSED_TOKEN = make_token(lasts_s=7200), make_token(aud="billing")
 def secured(binary, tmp_path):
     running = accepting_tokens(binary, tmp_path)
     running.node.configure("log", level="trace")
-    running.start()
-    try:
-        running.set_password()
+    with running.serving():
         running.allow(ResourceType.TOPIC, running.create_topic("orders"), AclOperation.READ, AclOperation.WRITE)
         running.allow(ResourceType.GROUP, "*", AclOperation.READ)
         yield running
-    finally:
-        running.end()
 
 
 def secrets(secured):

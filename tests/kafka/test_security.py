@@ -1,6 +1,7 @@
 """Encryption, logins and access control, with each Kafka client against one server."""
 
 import asyncio
+import contextlib
 import json
 import os
 import signal
@@ -83,6 +84,16 @@ class Secured:
         self.process.send_signal(signal.SIGTERM)
         self.process.wait(timeout=60)
 
+    @contextlib.contextmanager
+    def serving(self):
+        """Runs the server until the end of the block, with a password for alice."""
+        self.start()
+        try:
+            self.set_password()
+            yield
+        finally:
+            self.end()
+
     def as_admin(self):
         return self.by_certificate("admin")
 
@@ -131,12 +142,8 @@ class Secured:
 @pytest.fixture(scope="module")
 def secured(binary, tmp_path_factory):
     running = Secured(binary, tmp_path_factory.mktemp("secured"))
-    running.start()
-    try:
-        running.set_password()
+    with running.serving():
         yield running
-    finally:
-        running.end()
 
 
 @pytest.fixture

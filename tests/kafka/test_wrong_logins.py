@@ -49,12 +49,8 @@ def secured(binary, tmp_path_factory):
     running = Secured(binary, tmp_path_factory.mktemp("wrong-logins"), PORT + 520, client_certificate_required=True)
     names = ["--node", "1@localhost", "--user", "alice"]
     subprocess.run([binary, "certificates", *names, "--dir", running.path("foreign")], check=True, stdout=subprocess.PIPE)
-    running.start()
-    try:
-        running.set_password()
+    with running.serving():
         yield running
-    finally:
-        running.end()
 
 
 def right_settings(secured):
