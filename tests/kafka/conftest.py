@@ -11,8 +11,9 @@ from clients import CLIENTS, LIBRARIES
 from cluster import Cluster
 from loads import LOADS
 
-# The first port for clusters. Each worker of pytest-xdist has a range of its own.
-PORT = 24092 + 1000 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+# The first port for clusters. Each worker of pytest-xdist has a range of its own. The consoles of `cluster up` listen
+# 1000 below their brokers, and must not take the ports of another worker's brokers.
+PORT = 24092 + 2000 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 
 
 def pytest_addoption(parser):
