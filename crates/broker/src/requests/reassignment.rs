@@ -13,6 +13,10 @@ use highwater_types::{BrokerId, ErrorCode, MoveReason, RequestError, TopicName, 
 use super::{AdminRequests, BrokerLogDirs, Caller, LogDir, unexpected_answer};
 use crate::audit::partition_name;
 
+/// The most partitions of a cluster whose plans are made without another thread. The simulated cluster is that small,
+/// and a thread would make its runs differ from each other.
+const PLANNED_IN_PLACE_MAX: usize = 128;
+
 /// The replicas that partitions should have, the preferred leader first. `None` cancels the present move.
 pub type ReplicaTargets = Vec<(TopicPartition, Option<Vec<BrokerId>>)>;
 
@@ -112,11 +116,16 @@ impl AdminRequests {
             return Err(RequestError::new(ErrorCode::UnknownBroker, format!("broker {unknown} is not registered")));
         }
         let disks = self.disks(&image).await;
-        // With very many partitions, a plan takes seconds.
-        let plan = tokio::task::spawn_blocking(move || match leaving.is_empty() {
+        let is_small = image.partitions().nth(PLANNED_IN_PLACE_MAX).is_none();
+        let plan = move || match leaving.is_empty() {
             true => ReassignmentPlan { moves: plan_balance(&image, &disks), impossible: Vec::new() },
             false => plan_removal(&image, &disks, &leaving),
-        });
+        };
+        if is_small {
+            return Ok(plan());
+        }
+        // With very many partitions, a plan takes seconds.
+        let plan = tokio::task::spawn_blocking(plan);
         plan.await.map_err(|error| RequestError::new(ErrorCode::Internal, format!("planning has failed: {error}")))
     }
 
