@@ -2,8 +2,8 @@
 //! and must pass the same seeds without the bug. If a bug is not caught, then a fault, a workload or a checker is
 //! missing.
 //!
-//! Some bugs need more brokers than the simulated cluster has, or a rare order of events. The tests of the metadata's
-//! rules must catch those. They run here once without a bug, and once in a process of its own for each bug.
+//! The tests of the metadata's rules must catch bugs of moves too, also one that needs a topic which the simulated
+//! cluster does not have. They run here once without a bug, and once in a process of its own for each bug.
 //!
 //! Run it with `cargo test -p highwater-tests --profile sim --features mutations --test mutations`.
 //! `HIGHWATER_MUTATION=<name>` chooses a single bug.
@@ -57,18 +57,18 @@ const SOME: &[u64] = &[1, 2, 3, 4, 5, 6];
 const MANY: &[u64] = &[3, 2, 4, 1, 5, 6, 7, 8, 9, 10, 11, 12];
 
 /// Returns the faults and workloads without which a bug does not show, and seeds that are known to catch it. Returns
-/// `None` for the bugs that [`rule_of`] catches.
+/// `None` for the bugs that only [`rule_of`] catches.
 const fn setup_of(mutation: Mutation) -> Option<Setup> {
     use Mutation as M;
     Some(match mutation {
-        M::RemovedReplicaInIsr
-        | M::CancelledMoveKeepsLeader
+        M::EmptyReplicaIsCandidate => return None,
+        M::CancelledMoveKeepsLeader
         | M::CancelledMoveLosesCopies
-        | M::OldCopyGoesOn
         | M::MoveKeepsLeaderEpoch
-        | M::EmptyReplicaIsCandidate
-        | M::DrainedBrokerLeads => return None,
-        M::OldReplicaGoesTooEarly => scenario("moved", "none", MANY),
+        | M::DrainedBrokerLeads
+        | M::BrokerRemovedWithReplicas => scenario("cancelled", "none", SOME),
+        M::OldCopyGoesOn => scenario("returned", "table", SOME),
+        M::OldReplicaGoesTooEarly | M::RemovedReplicaInIsr => scenario("moved", "none", MANY),
         M::LastSegmentNotCopied => scenario("relocated", "none", SOME),
         M::FolderNotSynced => setup("power", "none", &[2, 3, 4]),
         M::ReadAboveHighWatermark => setup("crash,network", "none", &[5, 14]),
@@ -114,7 +114,7 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
     })
 }
 
-/// Returns the test of a rule that must fail with the bug. Returns `None` for the bugs that the simulation catches.
+/// Returns the test of a rule that must fail with the bug. Returns `None` if only the simulation catches the bug.
 fn rule_of(mutation: Mutation) -> Option<fn()> {
     use Mutation as M;
     let rule: fn() = match mutation {
@@ -180,6 +180,7 @@ fn parse_end(output: &Output, text: &str) -> End {
         match indent {
             1 if matches!(word, "P1" | "P2" | "P3" | "P4" | "P5" | "P6" | "P7") => promise = Some(word),
             1 if word == "liveness" => promise = Some("L"),
+            1 if word == "metadata" => promise = Some("M"),
             2 if inner.contains(" (at ") => {
                 if let Some(promise) = promise {
                     broke.entry(promise.to_owned()).or_default().insert(word.to_owned());
@@ -309,9 +310,9 @@ fn assert_seeds_pass_without_bugs<'a>(caught: impl Iterator<Item = &'a Caught>) 
 }
 
 #[test]
-fn the_rules_of_the_metadata_catch_the_bugs_that_the_simulation_does_not() {
+fn the_rules_of_the_metadata_catch_the_bugs_of_moves() {
     let mut missed = Vec::new();
-    for mutation in chosen_mutations().into_iter().filter(|one| setup_of(*one).is_none()) {
+    for mutation in chosen_mutations().into_iter().filter(|one| rule_of(*one).is_some() || setup_of(*one).is_none()) {
         let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
         command.args(["--ignored", "--exact", "a_rule_is_tested_with_a_bug"]).env(BUG_OF_RULE, mutation.name());
         let output = command.output().expect("this program starts again");

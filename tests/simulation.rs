@@ -35,6 +35,12 @@ fn t23_the_guarantees_hold_while_logs_move_between_data_dirs_and_brokers_die() {
     assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "relocated", "--minutes", "0.2"]));
 }
 
+#[test]
+fn t23_the_guarantees_hold_while_brokers_are_added_drained_and_removed() {
+    let run = ["--seed", "1", "--seeds", "2", "--workloads", "none", "--minutes", "0.3"];
+    assert_passed(&simulate(&[&run[..], &["--faults", "scaling,crash,network"]].concat()));
+}
+
 /// A failure can only be studied if its seed gives the same history again.
 #[test]
 fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {

@@ -22,7 +22,10 @@ use crate::world::World;
 
 /// The controllers that a new cluster starts with. One more runs, and waits to be added.
 pub const CONTROLLERS: u64 = 3;
+/// The brokers that a new cluster starts with.
 pub const BROKERS: u32 = 3;
+/// The brokers with the spare ones, which only runs that change the brokers have.
+pub const ALL_BROKERS: u32 = 5;
 pub const PORT: u16 = 9092;
 /// The data dirs of each broker. Most runs use only the first one.
 pub const DATA_DIRS: [&str; 2] = ["/data", "/data2"];
@@ -48,6 +51,12 @@ pub fn controllers() -> Vec<String> {
     (1..=CONTROLLERS + 1).map(controller_host).collect()
 }
 
+/// Whether the cluster of this seed balances itself. Replicas that move by themselves are one more cause of changes, so
+/// not every run has that.
+pub fn balances_itself(seed: u64) -> bool {
+    seed.is_multiple_of(4)
+}
+
 /// All nodes, by host name.
 pub type Nodes = BTreeMap<String, Node>;
 
@@ -55,12 +64,13 @@ pub type Nodes = BTreeMap<String, Node>;
 const RETENTION_INTERVAL_MS: u64 = 500;
 
 /// Registers all nodes with the simulation. Some workloads and faults need brokers with other settings.
-pub fn build(sim: &mut turmoil::Sim<'_>, world: &World, mix: &Mix, kinds: &BTreeSet<Kind>) -> Nodes {
+pub fn build(sim: &mut turmoil::Sim<'_>, world: &World, mix: &Mix, kinds: &BTreeSet<Kind>, has_spares: bool) -> Nodes {
     let controllers = (1..=CONTROLLERS + 1).map(|id| (controller_host(id), add_controller(sim, world, id)));
     let mut nodes: Nodes = controllers.collect();
     let used = if kinds.contains(&Kind::Relocated) { DATA_DIRS.len() } else { 1 };
     let data_dirs: Vec<PathBuf> = DATA_DIRS[..used].iter().map(PathBuf::from).collect();
-    nodes.extend((1..=BROKERS).map(|id| (broker_host(id), add_broker(sim, world, id, mix, &data_dirs))));
+    let brokers = if has_spares { ALL_BROKERS } else { BROKERS };
+    nodes.extend((1..=brokers).map(|id| (broker_host(id), add_broker(sim, world, id, mix, &data_dirs))));
     nodes
 }
 
@@ -87,8 +97,7 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
             rebuild_from_survivors: switch.take_rebuilds(),
             // A low value, so that logs are purged and snapshots are sent during a run.
             snapshot_interval_entries: 200,
-            // Replicas that move by themselves are one more cause of changes, so that not every run has it.
-            auto_balance: world.seed().is_multiple_of(4),
+            auto_balance: balances_itself(world.seed()),
             ..plain.settings
         };
         // A low value, so that most nodes get the metadata in several pieces when they start.
@@ -117,6 +126,7 @@ async fn run_controller(
         Ok(handle) => handle,
         Err(error) => return format!("could not start: {error}"),
     };
+    world.metadata.follow(host, handle.watch_image());
     let why = tokio::select! {
         biased;
         () = switch.stopped() => "was told to stop".to_owned(),
@@ -131,6 +141,9 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
     let disk = SimDisk::new(world.seed().wrapping_add(u64::from(id)));
     disk.set_latency(SimLatency::ssd());
     let node = Node::new(Storage::Disk(disk.clone()), world.seed());
+    if id > BROKERS {
+        node.switch.end_use();
+    }
     let plain = BrokerConfig::default();
     let settings = BrokerSettings {
         id: BrokerId::new(id),
@@ -178,6 +191,9 @@ fn thin_clients(host: &str, env: Env) -> ExtraServices {
 
 /// Runs a broker's process. Returns why it ended.
 async fn run_broker(config: BrokerConfig, world: &World, host: &str, disk: &SimDisk, switch: &Switch) -> String {
+    if !switch.wait_for_use().await {
+        return "was not in use".to_owned();
+    }
     let handle =
         match Broker::start_with(config, world.env(host), disk.mount(), thin_clients(host, world.env(host))).await {
             Ok(handle) => handle,

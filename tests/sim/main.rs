@@ -7,12 +7,14 @@
 mod args;
 mod budget;
 mod cluster;
+mod committed;
 mod faults;
 mod mutation;
 mod node;
 mod one;
 mod operator;
 mod run;
+mod scaler;
 mod story;
 mod workloads;
 mod world;

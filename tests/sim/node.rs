@@ -85,6 +85,8 @@ struct Inner {
     joins: Cell<bool>,
     /// Whether the controller is told at its next start that most disks are lost (`rebuild_from_survivors`).
     rebuilds: Cell<bool>,
+    /// Whether no broker runs on the host, because it was not added yet, or was removed.
+    is_unused: watch::Sender<bool>,
 }
 
 impl Switch {
@@ -112,6 +114,31 @@ impl Switch {
     /// Why the process has ended. Returns it only once.
     pub fn take_end(&self) -> Option<String> {
         self.0.ended.take()
+    }
+
+    /// Lets a broker run on the host.
+    pub fn begin_use(&self) {
+        self.0.is_unused.send_replace(false);
+    }
+
+    /// Tells the broker to shut down. No broker runs on the host until [`Self::begin_use`].
+    pub fn end_use(&self) {
+        if !self.0.is_unused.send_replace(true) {
+            self.stop();
+        }
+    }
+
+    /// Waits until a broker may run on the host. Returns false if the process is told to stop before that.
+    pub async fn wait_for_use(&self) -> bool {
+        if !*self.0.is_unused.borrow() {
+            return true;
+        }
+        let mut is_unused = self.0.is_unused.subscribe();
+        tokio::select! {
+            biased;
+            () = self.stopped() => false,
+            _ = is_unused.wait_for(|is_unused| !is_unused) => true,
+        }
     }
 
     pub fn joins(&self) -> bool {

@@ -1,5 +1,5 @@
 //! The administrator of the simulated cluster, on a host of its own. Changes the quorum of controllers and moves
-//! replicas during other faults, and reports who leads.
+//! replicas during other faults, and reports who leads. Its [`Scaler`] changes the brokers.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -15,8 +15,9 @@ use tokio::time::Instant;
 
 use crate::cluster::{BROKERS, DATA_DIRS, PORT, controller_host};
 use crate::faults::Fault;
+use crate::scaler::Scaler;
 use crate::story::Story;
-use crate::workloads::{Fallible, PATIENCE, boxed, connect};
+use crate::workloads::{Fallible, PATIENCE, REPLICAS, boxed, connect};
 use crate::world::World;
 
 pub const HOST: &str = "operator";
@@ -30,12 +31,14 @@ pub struct Operator {
     is_busy: Rc<Cell<bool>>,
     /// Controllers that were removed from the quorum, and whose processes are still to be ended.
     removed: Rc<RefCell<Vec<u64>>>,
+    /// `None` in runs whose brokers do not change.
+    scaler: Option<Scaler>,
 }
 
 impl Operator {
     /// Registers the administrator's host with the simulation.
-    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, story: &Story) -> Self {
-        let operator = Self::default();
+    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, story: &Story, scaler: Option<Scaler>) -> Self {
+        let operator = Self { scaler, ..Self::default() };
         let it = operator.clone();
         let world = world.clone();
         let story = story.clone();
@@ -46,15 +49,21 @@ impl Operator {
             async move {
                 let client = connect(&world, HOST, PATIENCE).await.map_err(boxed)?;
                 tokio::task::spawn_local(report_leaders(client.clone(), story.clone()));
+                if let Some(scaler) = it.scaler.clone() {
+                    tokio::task::spawn_local(scaler.run(client.admin()));
+                }
                 it.make_changes(&client, &story).await.map_err(boxed)
             }
         });
         operator
     }
 
-    /// Adds a change of the quorum or of replicas to those to be made. Changes are made one after the other, and other
-    /// faults are ignored.
+    /// Adds a change of the quorum or of replicas to those to be made. Changes are made one after the other. Changes of
+    /// brokers go on beside them, and other faults are ignored.
     pub fn enqueue(&self, fault: &Fault) {
+        if let Some(scaler) = &self.scaler {
+            scaler.note(fault);
+        }
         let is_change = matches!(
             fault,
             Fault::AddController { .. }
@@ -62,10 +71,16 @@ impl Operator {
                 | Fault::MoveReplicas { .. }
                 | Fault::CancelMoves
                 | Fault::MoveLogs { .. }
+                | Fault::MoveAmong { .. }
         );
         if is_change {
             self.changes.borrow_mut().push_back(fault.clone());
         }
+    }
+
+    /// Notes that no further fault comes.
+    pub fn end_faults(&self) {
+        self.scaler.iter().for_each(Scaler::end_faults);
     }
 
     /// A controller that was removed, and was not returned by this method before.
@@ -76,13 +91,21 @@ impl Operator {
     /// Waits until all changes are made.
     pub async fn wait_until_done(&self, patience: Duration) -> Fallible<()> {
         let deadline = Instant::now() + patience;
-        while self.is_busy.get() || !self.changes.borrow().is_empty() {
+        while let Some(left) = self.unfinished() {
             if Instant::now() >= deadline {
-                return Err(format!("after {patience:?} these changes are still to be made: {:?}", self.changes).into());
+                return Err(format!("after {patience:?} these changes are still to be made: {left}").into());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(())
+    }
+
+    /// Describes the changes that are still to be made, if there are any.
+    fn unfinished(&self) -> Option<String> {
+        match self.is_busy.get() || !self.changes.borrow().is_empty() {
+            true => Some(format!("{:?}", self.changes)),
+            false => self.scaler.as_ref()?.unfinished(),
+        }
     }
 
     async fn make_changes(&self, client: &Client, story: &Story) -> Fallible<()> {
@@ -120,7 +143,11 @@ impl Operator {
                 }
                 Ok(())
             }
-            Fault::MoveReplicas { draw, to_all } => move_replicas(client, *draw, *to_all).await,
+            Fault::MoveReplicas { draw, to_all } => {
+                let brokers: Vec<u32> = (1..=BROKERS).collect();
+                move_replicas(client, &brokers, *draw, *to_all).await
+            }
+            Fault::MoveAmong { brokers, draw } => move_replicas(client, brokers, *draw, true).await,
             Fault::CancelMoves => {
                 let moving = admin.moving_partitions().await?;
                 // A move may have ended since, or may have to go on because the old replicas are behind.
@@ -132,18 +159,19 @@ impl Operator {
     }
 }
 
-/// Draws other replicas for the partitions of all topics, the internal ones included.
-async fn move_replicas(client: &Client, draw: u64, to_all: bool) -> Result<(), AdminError> {
+/// Draws other replicas for the partitions of all topics, the internal ones included. With `is_full`, each partition
+/// gets up to three of the `brokers`. Otherwise it gets two, or stays as it is.
+async fn move_replicas(client: &Client, brokers: &[u32], draw: u64, is_full: bool) -> Result<(), AdminError> {
     let random = SeededEntropy::new(draw);
     let mut moves = Vec::new();
     for topic in client.admin().list_topics().await? {
         for partition in topic.partitions {
-            let mut left: Vec<BrokerId> = (1..=BROKERS).map(BrokerId::new).collect();
+            let mut left: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
             let mut to = Vec::new();
-            while !left.is_empty() {
+            while !left.is_empty() && to.len() < REPLICAS as usize {
                 to.push(left.remove(random.below(left.len() as u64) as usize));
             }
-            if !to_all {
+            if !is_full {
                 to.truncate(2);
                 if random.below(3) == 0 {
                     continue;

@@ -13,6 +13,7 @@ use highwater_testkit::oracle::{self, Anomaly, Expectations, Report};
 use crate::cluster;
 use crate::faults::{Fault, FaultInjector, Kind, MESSAGE_MAX, Plan, Schedule};
 use crate::operator::Operator;
+use crate::scaler::Scaler;
 use crate::story::Story;
 use crate::workloads::mix::Mix;
 use crate::workloads::{self, Workloads};
@@ -79,26 +80,21 @@ impl Progress {
 /// If a guarantee is broken, or the cluster does not work again after the faults.
 pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let story = progress.story.clone();
-    let mut sim = turmoil::Builder::new()
-        .rng_seed(task.seed)
-        .simulation_duration(task.load + REST_MAX)
-        .tick_duration(Duration::from_millis(1))
-        .min_message_latency(Duration::from_micros(100))
-        .max_message_latency(MESSAGE_MAX)
-        .tcp_capacity(4096)
-        .build();
+    let mut sim = new_simulation(task);
     let world = World::new(task.seed);
-    let nodes = cluster::build(&mut sim, &world, &task.mix, &task.kinds);
+    let schedule = task.schedule();
+    let nodes = cluster::build(&mut sim, &world, &task.mix, &task.kinds, schedule.changes_brokers());
     let history = History::timed_by(|| turmoil::sim_elapsed().unwrap_or_default());
-    let operator = Operator::start(&mut sim, &world, &story);
+    let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &story));
+    let operator = Operator::start(&mut sim, &world, &story, scaler);
     let work = Workloads::start(&mut sim, &world, &task.mix, &history, &operator);
     while !work.is_ready() {
         step(&mut sim, progress, &history);
     }
     let start = sim.elapsed();
     story.tell_at(start, "the load begins");
-    let mut injector = FaultInjector::new(world, nodes, workloads::hosts());
-    let mut coming = task.schedule().events(task.only.as_ref()).into_iter().peekable();
+    let mut injector = FaultInjector::new(world.clone(), nodes, workloads::hosts());
+    let mut coming = schedule.events(task.only.as_ref()).into_iter().peekable();
     let is_calm = coming.peek().is_none();
     let mut is_over = false;
     let mut wrong_clocks = BTreeSet::new();
@@ -124,6 +120,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             operator.enqueue(&fault);
             injector.apply(&mut sim, &fault);
         }
+        world.metadata.record_changes(&history, sim.elapsed());
         if let Some(removed) = operator.take_removed() {
             injector.remove_controller(&mut sim, removed);
         }
@@ -137,6 +134,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         if !is_over && sim.elapsed() >= start + task.load && coming.peek().is_none() {
             story.tell_at(sim.elapsed(), "the load ends");
             work.stop();
+            operator.end_faults();
             if is_calm {
                 // No fault came that could end. The time for recovery counts from here.
                 history.record_at(sim.elapsed(), Event::Healed);
@@ -150,6 +148,17 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     story.tell_at(sim.elapsed(), "everything works again, and all records were read back");
     let report = history.assert_keeps(&Expectations::default().recovers(RECOVERY, work.signs()));
     Outcome { history: history.to_json_lines(), report }
+}
+
+fn new_simulation<'a>(task: &RunConfig) -> turmoil::Sim<'a> {
+    turmoil::Builder::new()
+        .rng_seed(task.seed)
+        .simulation_duration(task.load + REST_MAX)
+        .tick_duration(Duration::from_millis(1))
+        .min_message_latency(Duration::from_micros(100))
+        .max_message_latency(MESSAGE_MAX)
+        .tcp_capacity(4096)
+        .build()
 }
 
 fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress, history: &History) -> bool {

@@ -1,4 +1,4 @@
-//! What all hosts of a simulation share: the seed, the connections, and the clocks.
+//! What all hosts of a simulation share: the seed, the connections, the clocks, and a view of the metadata.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,11 +9,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use highwater_env::{CertificateNames, Env, SeededEntropy, WallClock};
 use highwater_testkit::sim_net::Connections;
 
+use crate::committed::CommittedMetadata;
+
 /// Clones are the same world.
 #[derive(Clone)]
 pub struct World {
     seed: u64,
     pub connections: Connections,
+    pub metadata: CommittedMetadata,
     /// How far each host's wall clock is off, in milliseconds.
     skews: Rc<RefCell<BTreeMap<String, Arc<AtomicI64>>>>,
 }
@@ -31,7 +34,7 @@ impl WallClock for SimClock {
 
 impl World {
     pub fn new(seed: u64) -> Self {
-        Self { seed, connections: Connections::default(), skews: Rc::default() }
+        Self { seed, connections: Connections::default(), metadata: CommittedMetadata::default(), skews: Rc::default() }
     }
 
     pub fn seed(&self) -> u64 {

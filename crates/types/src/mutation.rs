@@ -6,7 +6,8 @@
 //! most one bug, for all of its life.
 
 /// Declares the bugs. Each row has the variant, its name on the command line, the number of its trap in
-/// `docs/traps.md`, the promises of which it breaks at least one (L: liveness), and what it does.
+/// `docs/traps.md`, the promises of which it breaks at least one (L: liveness; M: a rule of the committed metadata),
+/// and what it does.
 macro_rules! mutations {
     ($($variant:ident = $name:literal, $trap:literal, $promises:literal, $what:literal;)*) => {
         /// A deliberate bug; see the module.
@@ -71,20 +72,22 @@ mutations! {
         "a topic's id is derived from its name, so that a topic that is created again has the id of the deleted one";
     OldReplicaGoesTooEarly = "old-replica-goes-too-early", "T23", "P1 P2",
         "the new replicas of a partition count as in sync at once, so the old ones go before they were copied";
-    RemovedReplicaInIsr = "removed-replica-in-isr", "T23", "P1 P2 L",
+    RemovedReplicaInIsr = "removed-replica-in-isr", "T23", "P1 P2 L M",
         "the old replicas stay in the ISR after a move, and one of them leads on, although it deletes its copy";
-    CancelledMoveKeepsLeader = "cancelled-move-keeps-leader", "T23", "P1 P2 L",
+    CancelledMoveKeepsLeader = "cancelled-move-keeps-leader", "T23", "P1 P2 L M",
         "a new replica leads on after its move was cancelled, although it deletes its copy";
-    CancelledMoveLosesCopies = "cancelled-move-loses-copies", "T23", "P1 P2",
+    CancelledMoveLosesCopies = "cancelled-move-loses-copies", "T23", "P1 P2 M",
         "a move can be cancelled although only the new replicas have all committed records";
     OldCopyGoesOn = "old-copy-goes-on", "T23", "P1 P2",
         "a replica that was moved away and back goes on with its old log, and not with an empty one";
-    MoveKeepsLeaderEpoch = "move-keeps-leader-epoch", "T7", "P1 P2",
+    MoveKeepsLeaderEpoch = "move-keeps-leader-epoch", "T7", "P1 P2 M",
         "a replica leaves without a new leader epoch, so its fetches from before count when it is back without records";
     EmptyReplicaIsCandidate = "empty-replica-is-candidate", "T19", "P1 P2 L",
         "an unclean election counts on new replicas that have copied nothing yet";
-    DrainedBrokerLeads = "drained-broker-leads", "T23", "L",
+    DrainedBrokerLeads = "drained-broker-leads", "T23", "L M",
         "a drained broker is elected although others are in sync, so it never gets rid of its partitions";
+    BrokerRemovedWithReplicas = "broker-removed-with-replicas", "T23", "L M",
+        "a broker that is down can be removed from the cluster although partitions still have replicas on it";
     LastSegmentNotCopied = "last-segment-not-copied", "T23", "P1 P2 P6 L",
         "a log goes on in another data dir of its broker although its last segment was not copied there";
     FolderNotSynced = "folder-not-synced", "T24", "P1 P2",

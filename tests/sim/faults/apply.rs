@@ -8,8 +8,8 @@ use std::time::Duration;
 use highwater_controller::MemStore;
 use highwater_storage::sim::{SimDisk, SimLatency};
 
-use super::{Fault, Way};
-use crate::cluster::{Nodes, controller_host};
+use super::{BrokerChange, Fault, Way};
+use crate::cluster::{Nodes, broker_host, controller_host};
 use crate::node::{Node, Storage};
 use crate::world::World;
 
@@ -118,12 +118,21 @@ impl FaultInjector {
             Fault::Reset { host, peer } => {
                 self.world.connections.reset(|a, b| a == host && peer.as_ref().is_none_or(|peer| b == peer));
             }
-            // The administrator does this; see `operator`.
+            Fault::Broker { id, change: BrokerChange::Lose } => {
+                // If the end of another fault starts the host again, no broker runs on it.
+                let host = broker_host(*id);
+                self.node(&host).switch.end_use();
+                self.keep_down(sim, &host, true);
+            }
+            // The administrator does this; see `operator` and `scaler`.
             Fault::AddController { .. }
             | Fault::RemoveController { .. }
             | Fault::MoveReplicas { .. }
             | Fault::CancelMoves
-            | Fault::MoveLogs { .. } => {}
+            | Fault::MoveLogs { .. }
+            | Fault::MoveAmong { .. }
+            | Fault::Broker { .. }
+            | Fault::Balance => {}
         }
     }
 

@@ -4,12 +4,14 @@
 //! The steps of a scenario are fixed. The seed decides which brokers it hits, and the exact times. Each broker leads
 //! some partition, so the broker that a scenario calls the leader does lead one.
 
+mod brokers;
+
 use std::time::Duration;
 
 use highwater_env::{Entropy, SeededEntropy};
 
 use super::{Episode, Fault, Kind, Plan, Way};
-use crate::cluster::{CONTROLLERS, brokers, controller_host, controllers};
+use crate::cluster::{CONTROLLERS, broker_host, brokers, controller_host, controllers};
 
 /// The pause before each scenario: a minimum, and a random part of less than the second value. In milliseconds.
 const PAUSE_MS: (u64, u64) = (800, 700);
@@ -67,6 +69,8 @@ impl Scenario<'_> {
             Kind::Exhausted => self.exhausted(),
             Kind::Moved => self.moved(),
             Kind::Relocated => self.relocated(),
+            Kind::Cancelled => self.cancelled(),
+            Kind::Returned => self.returned(),
             // `draw` handles the kinds that are no scenarios.
             _ => {}
         }
@@ -638,8 +642,7 @@ impl Scenario<'_> {
 
     /// The brokers in random order.
     fn shuffled_brokers(&self) -> [String; 3] {
-        let mut left = brokers();
-        std::array::from_fn(|_| left.remove(self.random.below(left.len() as u64) as usize))
+        self.shuffled_ids().map(broker_host)
     }
 
     fn chance(&self, percent: u64) -> bool {

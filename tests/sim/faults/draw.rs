@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::ValueEnum as _;
 use highwater_env::{Entropy, SeededEntropy};
 
-use super::{Episode, Fault, Kind, Schedule, Way, directed};
-use crate::cluster::{BROKERS, CONTROLLERS, broker_host, brokers, controllers};
+use super::{Episode, Fault, Kind, Schedule, Way, directed, scaling};
+use crate::cluster::{ALL_BROKERS, BROKERS, CONTROLLERS, broker_host, controllers};
 
 /// What a schedule is drawn from. The same plan gives the same schedule.
 #[derive(Debug, Clone)]
@@ -35,16 +36,20 @@ impl Plan {
     /// others' copies must be able to heal it.
     pub fn draw(&self) -> Schedule {
         let random = SeededEntropy::new(self.seed.rotate_left(17));
-        let (directed, asked): (Vec<Kind>, Vec<Kind>) = self.kinds.iter().partition(|kind| kind.is_directed());
+        let others = self.kinds.iter().filter(|kind| **kind != Kind::Scaling);
+        let (directed, asked): (Vec<Kind>, Vec<Kind>) = others.partition(|kind| kind.is_directed());
         // A seed does not use every kind, because some kinds hide the effects of others.
         let mut kinds: Vec<Kind> = asked.iter().copied().filter(|_| random.below(10) < 7).collect();
         if kinds.is_empty() {
             kinds = asked;
         }
-        let damaged = broker_host(1 + random.below(BROKERS.into()) as u32);
+        let damaged = 1 + random.below(BROKERS.into()) as u32;
         let tracks = 1 + random.below(3);
-        let draw = Draw { random, plan: self, damaged };
+        let scaling = scaling::draw(self, damaged);
+        let brokers = (1..=if scaling.is_empty() { BROKERS } else { ALL_BROKERS }).map(broker_host).collect();
+        let draw = Draw { random, plan: self, brokers, damaged: broker_host(damaged) };
         let mut episodes = directed::draw(self, &directed);
+        episodes.push(scaling);
         let has = |kind: &Kind| kinds.contains(kind);
         let nodes: Vec<Kind> = kinds.iter().copied().filter(|kind| !matches!(kind, Kind::Members)).collect();
         for _ in 0..if nodes.is_empty() { 0 } else { tracks } {
@@ -60,11 +65,18 @@ impl Plan {
         episodes.sort_by_key(|episode| episode.first().map(|(at, _)| *at));
         Schedule(episodes)
     }
+
+    /// Whether the plan has all kinds that are no scenarios, as with `--faults all`.
+    pub(super) fn is_every_kind_asked(&self) -> bool {
+        Kind::value_variants().iter().all(|kind| kind.is_directed() || self.kinds.contains(kind))
+    }
 }
 
 struct Draw<'a> {
     random: SeededEntropy,
     plan: &'a Plan,
+    /// The hosts of brokers, with the spare ones if the run has any.
+    brokers: Vec<String>,
     damaged: String,
 }
 
@@ -91,11 +103,11 @@ impl Draw<'_> {
     }
 
     fn node(&self) -> String {
-        self.pick(&[brokers(), controllers()].concat())
+        self.pick(&[self.brokers.clone(), controllers()].concat())
     }
 
     fn broker(&self) -> String {
-        self.pick(&brokers())
+        self.pick(&self.brokers)
     }
 
     /// Draws a node three times out of four, and otherwise a client.
@@ -133,7 +145,7 @@ impl Draw<'_> {
             2 => self.crash_at_call(at, until, power_loss),
             // All brokers at once, or all controllers.
             _ => {
-                let hosts = if self.chance(50) { brokers() } else { controllers() };
+                let hosts = if self.chance(50) { self.brokers.clone() } else { controllers() };
                 self.all(&hosts, at, until, power_loss)
             }
         }
@@ -147,8 +159,8 @@ impl Draw<'_> {
                 vec![(at, Fault::Crash { host: host.clone(), power_loss }), (until, Fault::Restart { host })]
             }
             2 => self.crash_at_call(at, until, power_loss),
-            3 => self.all(&brokers(), at, until, power_loss),
-            _ => self.all(&[brokers(), controllers()].concat(), at, until, power_loss),
+            3 => self.all(&self.brokers, at, until, power_loss),
+            _ => self.all(&[self.brokers.clone(), controllers()].concat(), at, until, power_loss),
         }
     }
 
@@ -252,7 +264,7 @@ impl Draw<'_> {
 
     /// Cuts one host off from all others, in both directions or in one.
     fn isolation(&self, host: String, at: Duration, until: Duration) -> Episode {
-        let mut others = [brokers(), controllers(), self.plan.clients.clone()].concat();
+        let mut others = [self.brokers.clone(), controllers(), self.plan.clients.clone()].concat();
         others.retain(|other| *other != host);
         let one = vec![host];
         if self.chance(50) { self.cut(one, others, at, until) } else { self.cut(others, one, at, until) }
@@ -261,7 +273,7 @@ impl Draw<'_> {
     /// Splits the nodes into two parts that can't reach each other. Clients reach both.
     fn split(&self, at: Duration, until: Duration) -> Episode {
         let (one, other): (Vec<_>, Vec<_>) =
-            [brokers(), controllers()].concat().into_iter().partition(|_| self.chance(40));
+            [self.brokers.clone(), controllers()].concat().into_iter().partition(|_| self.chance(40));
         if one.is_empty() || other.is_empty() {
             return Episode::new();
         }
@@ -286,7 +298,7 @@ impl Draw<'_> {
     /// Shuts nodes down and starts them again: one after the other, as in a rolling upgrade, or a single one.
     fn restart(&self, at: Duration) -> Episode {
         let mut hosts = match self.random.below(4) {
-            0 => brokers(),
+            0 => self.brokers.clone(),
             1 => controllers(),
             _ => vec![self.node()],
         };

@@ -3,6 +3,7 @@
 mod apply;
 mod directed;
 mod draw;
+mod scaling;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,6 +38,8 @@ pub enum Kind {
     Membership,
     /// Members of groups and pipelines die, or lose their brokers.
     Members,
+    /// Brokers are added, drained and removed, one may die for good, and replicas move. Other faults go on meanwhile.
+    Scaling,
     /// All replicas die but one, which was cut off while the others went on.
     LeftBehind,
     /// All replicas die but one, which has just joined the ISR or is about to.
@@ -87,6 +90,10 @@ pub enum Kind {
     /// Replicas move between the data dirs of their brokers, which die meanwhile. Only with this kind, brokers have two
     /// data dirs.
     Relocated,
+    /// Moves to new brokers are cancelled while a new replica leads, and while old replicas are dead.
+    Cancelled,
+    /// A broker is down while its replicas move away and back. Then it leads.
+    Returned,
 }
 
 impl Kind {
@@ -258,6 +265,30 @@ pub enum Fault {
     MoveLogs {
         draw: u64,
     },
+    /// The administrator gives each partition up to three replicas on these brokers, by the number `draw`.
+    MoveAmong {
+        brokers: Vec<u32>,
+        draw: u64,
+    },
+    /// Something happens to a broker as a member of the cluster.
+    Broker {
+        id: u32,
+        change: BrokerChange,
+    },
+    /// From now on, every broker is to get its share of the replicas.
+    Balance,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BrokerChange {
+    /// The broker is started for the first time, or again after its removal.
+    Add,
+    Drain,
+    Undrain,
+    /// The administrator drains the broker, moves its replicas away, stops it and unregisters it.
+    Remove,
+    /// The broker loses power, and never comes back.
+    Lose,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -314,7 +345,22 @@ impl fmt::Display for Fault {
             Self::MoveReplicas { draw, .. } => write!(f, "replicas are to move, as {draw:x} says"),
             Self::CancelMoves => write!(f, "moves of replicas are to be cancelled"),
             Self::MoveLogs { draw } => write!(f, "replicas are to change their data dirs, as {draw:x} says"),
+            Self::MoveAmong { brokers, draw } => write!(f, "replicas are to move to {brokers:?}, as {draw:x} says"),
+            Self::Broker { id, change } => write!(f, "broker {id} {change}"),
+            Self::Balance => write!(f, "every broker is to get its share of the replicas"),
         }
+    }
+}
+
+impl fmt::Display for BrokerChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Add => "is added",
+            Self::Drain => "is to be drained",
+            Self::Undrain => "is to be undrained",
+            Self::Remove => "is to be removed",
+            Self::Lose => "dies for good",
+        })
     }
 }
 
@@ -326,6 +372,11 @@ pub type Episode = Vec<(Duration, Fault)>;
 pub struct Schedule(pub Vec<Episode>);
 
 impl Schedule {
+    /// Whether the brokers of the cluster change. Only such runs have spare brokers.
+    pub fn changes_brokers(&self) -> bool {
+        self.0.iter().flatten().any(|(_, fault)| matches!(fault, Fault::Broker { .. } | Fault::Balance))
+    }
+
     /// The episodes whose numbers are in `only`, or all of them, each with its number.
     pub fn chosen<'a>(&'a self, only: Option<&'a BTreeSet<usize>>) -> impl Iterator<Item = (usize, &'a Episode)> {
         self.0.iter().enumerate().filter(move |(number, _)| only.is_none_or(|only| only.contains(number)))

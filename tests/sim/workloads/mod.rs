@@ -59,7 +59,7 @@ const FAST: &str = "fast";
 const HASTY: &str = "hasty";
 pub const PARTITIONS: u32 = 3;
 const PARTITIONS_MAX: u32 = 6;
-const REPLICAS: u32 = 3;
+pub const REPLICAS: u32 = 3;
 /// How long a client looks for a broker that answers, and how long the cluster may take to return all records.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a record may wait for its acknowledgement.

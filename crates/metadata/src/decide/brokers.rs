@@ -180,7 +180,7 @@ pub(super) fn unregister_broker(image: &ClusterImage, broker: BrokerId) -> Resul
         return Err(CommandError::BrokerInUse { broker, why });
     }
     let replicas = image.partitions_of(broker).count();
-    if replicas > 0 {
+    if replicas > 0 && !mutation::is_on(Mutation::BrokerRemovedWithReplicas) {
         let why = format!("it has replicas of {replicas} partitions; move them to other brokers first");
         return Err(CommandError::BrokerInUse { broker, why });
     }

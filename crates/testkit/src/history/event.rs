@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_types::{Offset, PartitionId};
+use highwater_types::{BrokerId, LeaderEpoch, Offset, PartitionId};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a record within a history: the `number`-th record that writer `writer` sent.
@@ -114,6 +114,46 @@ impl std::fmt::Display for Sign {
     }
 }
 
+/// What the committed metadata says about the replicas of a partition, and about their brokers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaRoles {
+    pub replicas: Vec<BrokerId>,
+    pub leader: Option<BrokerId>,
+    pub leader_epoch: LeaderEpoch,
+    pub isr: Vec<BrokerId>,
+    /// The replicas outside the ISR that may have committed records which few others have: the ELR and the last known
+    /// ELR.
+    pub eligible: Vec<BrokerId>,
+    /// `min.insync.replicas`, bounded by the replication factor.
+    pub min_insync: usize,
+    /// The replicas that can be asked to lead: they are undamaged, and their brokers are in service and not drained.
+    pub willing: Vec<BrokerId>,
+    /// The replicas on drained brokers.
+    pub drained: Vec<BrokerId>,
+    /// The replicas on brokers that are not registered.
+    pub unregistered: Vec<BrokerId>,
+}
+
+impl std::fmt::Display for ReplicaRoles {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.leader {
+            Some(leader) => write!(f, "leader {leader} in epoch {}", self.leader_epoch)?,
+            None => write!(f, "no leader in epoch {}", self.leader_epoch)?,
+        }
+        let lists = [
+            ("replicas", &self.replicas),
+            ("ISR", &self.isr),
+            ("eligible", &self.eligible),
+            ("drained", &self.drained),
+            ("unregistered", &self.unregistered),
+        ];
+        for (name, brokers) in lists.into_iter().filter(|(_, brokers)| !brokers.is_empty()) {
+            write!(f, ", {name} {:?}", brokers.iter().map(|broker| broker.get()).collect::<Vec<_>>())?;
+        }
+        Ok(())
+    }
+}
+
 /// Something that happened to a client or to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
@@ -205,6 +245,9 @@ pub enum Event {
     /// The cluster decided wrongly about a right. `granted`: it carried out a request that the sender had no right to.
     /// Otherwise it refused one that the sender had the right to.
     WrongAccess { granted: bool, what: String },
+    /// The controllers have committed a change of the partition. Changes that follow each other at once may appear as
+    /// one.
+    Decided { place: PartitionName, roles: Box<ReplicaRoles> },
     /// A fault was injected, or ended.
     Fault { what: String },
     /// The node lost power, and with it everything that it had not fsynced.

@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use event::{
-    AckedBy, Event, FIRST_MEMBER_READER, PartitionName, RecordId, Removal, Sign, Timed, Told, TransactionId, life_of,
-    member_of, reader_of,
+    AckedBy, Event, FIRST_MEMBER_READER, PartitionName, RecordId, Removal, ReplicaRoles, Sign, Timed, Told,
+    TransactionId, life_of, member_of, reader_of,
 };
 pub use payload::{checksum, payload, record_id};
 

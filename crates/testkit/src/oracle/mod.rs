@@ -1,5 +1,6 @@
 //! Checks a history against the guarantees P1 to P7 of `docs/guarantees.md`. Each has a checker in a file that is
-//! named after it. One more checker, `liveness`, checks that everything works again once all faults are over.
+//! named after it. One more checker, `liveness`, checks that everything works again once all faults are over. Another
+//! one, `metadata`, checks the decisions of the controllers, if the history has them.
 //!
 //! The oracle shares only ids and offsets with the product's code. It reports only what is certainly wrong. If the
 //! outcome of a request is unknown, every possible outcome is allowed.
@@ -8,6 +9,7 @@ mod facts;
 #[cfg(test)]
 mod history_builder;
 mod liveness;
+mod metadata;
 mod p1_durable;
 mod p2_immutable;
 mod p2_retention;
@@ -94,6 +96,7 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
         p6_honest::check,
         p7_authorized::check,
         liveness::check,
+        metadata::check,
     ] {
         checker(&facts, &mut report.violations);
     }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::facts::Facts;
 use crate::history::{Event, PartitionName, Told};
 
-/// A guarantee of `docs/guarantees.md`; or liveness, which means that everything works again after the last fault.
+/// A guarantee of `docs/guarantees.md`; or liveness, which means that everything works again after the last fault; or
+/// the rules of the committed metadata, on which the guarantees rest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
     P1Durable,
@@ -18,6 +19,7 @@ pub enum Promise {
     P6Honest,
     P7Authorized,
     Liveness,
+    Metadata,
 }
 
 impl fmt::Display for Promise {
@@ -31,6 +33,7 @@ impl fmt::Display for Promise {
             Self::P6Honest => "P6 (honest: every request is answered, and truthfully)",
             Self::P7Authorized => "P7 (authorized: clients and nodes do what they have a right to, and nothing else)",
             Self::Liveness => "liveness",
+            Self::Metadata => "metadata (the controllers' decisions about replicas keep their rules)",
         })
     }
 }
@@ -125,6 +128,19 @@ pub enum Anomaly {
     NotRecovered,
     /// Something works again after the faults, but later than allowed.
     RecoveredLate,
+
+    /// A broker that has no replica of a partition is in its ISR or ELR.
+    InSyncWithoutReplica,
+    /// The leader of a partition is not in its ISR.
+    LeaderOutsideIsr,
+    /// A drained broker leads although another in-sync replica could.
+    DrainedLeader,
+    /// A partition has a replica on a broker that is not registered.
+    ReplicaWithoutBroker,
+    /// A replica with committed records has left, and fewer than `min.insync.replicas` such replicas remain.
+    TooFewCopiesLeft,
+    /// A replica has left, and no new leader epoch has begun.
+    LeftInSameEpoch,
 }
 
 impl Anomaly {
@@ -165,6 +181,12 @@ impl Anomaly {
             | Self::WrongByTime => Promise::P6Honest,
             Self::GrantedWithoutRight | Self::RefusedDespiteRight => Promise::P7Authorized,
             Self::NotRecovered | Self::RecoveredLate => Promise::Liveness,
+            Self::InSyncWithoutReplica
+            | Self::LeaderOutsideIsr
+            | Self::DrainedLeader
+            | Self::ReplicaWithoutBroker
+            | Self::TooFewCopiesLeft
+            | Self::LeftInSameEpoch => Promise::Metadata,
         }
     }
 }

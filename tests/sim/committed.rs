@@ -1,0 +1,81 @@
+//! The metadata that the controllers have committed, as the run sees it from outside the simulated network.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_metadata::{BrokerState, ClusterImage, PartitionState, TopicState};
+use highwater_testkit::History;
+use highwater_testkit::history::{Event, PartitionName, ReplicaRoles};
+use highwater_types::{BrokerId, TopicPartition};
+use tokio::sync::watch;
+
+/// Follows the images of all controllers. It starts no task and sends no message, so it does not change a run. Clones
+/// are the same one.
+#[derive(Clone, Default)]
+pub struct CommittedMetadata(Rc<RefCell<Inner>>);
+
+#[derive(Default)]
+struct Inner {
+    /// The image of each controller's latest process, by host.
+    controllers: BTreeMap<String, watch::Receiver<Arc<ClusterImage>>>,
+    newest: Arc<ClusterImage>,
+    /// What the history says last about each partition.
+    recorded: BTreeMap<TopicPartition, ReplicaRoles>,
+}
+
+impl CommittedMetadata {
+    /// Follows the image of a controller that has started.
+    pub fn follow(&self, host: &str, image: watch::Receiver<Arc<ClusterImage>>) {
+        self.0.borrow_mut().controllers.insert(host.to_owned(), image);
+    }
+
+    /// The image with the highest version that any controller has had.
+    pub fn newest(&self) -> Arc<ClusterImage> {
+        Arc::clone(&self.0.borrow().newest)
+    }
+
+    /// Looks for a newer image, and adds the partitions that have changed to the history.
+    pub fn record_changes(&self, history: &History, at: Duration) {
+        let Inner { controllers, newest, recorded } = &mut *self.0.borrow_mut();
+        let before = newest.version;
+        for image in controllers.values().map(watch::Receiver::borrow) {
+            if image.version > newest.version {
+                *newest = Arc::clone(&image);
+            }
+        }
+        if newest.version == before {
+            return;
+        }
+        for topic in newest.topics.values() {
+            for (partition, state) in topic.iter() {
+                let roles = replica_roles(newest, topic, state);
+                if recorded.insert(partition, roles.clone()).as_ref() != Some(&roles) {
+                    // The id tells apart topics that had the same name one after the other.
+                    let place =
+                        PartitionName::new(&format!("{} ({})", topic.name, topic.id), partition.partition.get());
+                    history.record_at(at, Event::Decided { place, roles: Box::new(roles) });
+                }
+            }
+        }
+    }
+}
+
+fn replica_roles(image: &ClusterImage, topic: &TopicState, state: &PartitionState) -> ReplicaRoles {
+    let replicas_where = |condition: &dyn Fn(Option<&BrokerState>) -> bool| -> Vec<BrokerId> {
+        state.replicas.iter().copied().filter(|id| condition(image.broker(*id))).collect()
+    };
+    ReplicaRoles {
+        replicas: state.replicas.clone(),
+        leader: state.leader,
+        leader_epoch: state.leader_epoch,
+        isr: state.isr.clone(),
+        eligible: [&state.elr[..], &state.last_known_elr[..]].concat(),
+        min_insync: topic.config().min_insync_effective(state.replication_factor()),
+        willing: replicas_where(&|it| it.is_some_and(|it| it.takes_load() && !state.unusable.contains(&it.id))),
+        drained: replicas_where(&|it| it.is_some_and(|it| it.drained)),
+        unregistered: replicas_where(&|it| it.is_none()),
+    }
+}
