@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use highwater_types::TimestampMs;
-use rustix::fs::{FallocateFlags, FlockOperation, Timespec, Timestamps};
+use rustix::fs::{FallocateFlags, FlockOperation, StatVfs, Timespec, Timestamps};
 
 use super::removal::FileRemover;
 use super::threads::DiskThreads;
@@ -65,6 +65,20 @@ fn run_on_threads<T: Send + 'static>(
 
 pub(super) fn id_of(metadata: &fs::Metadata) -> FileId {
     FileId { device: metadata.dev(), inode: metadata.ino() }
+}
+
+/// Returns the space of the file system that has `path`.
+pub(super) fn space_of(path: &Path) -> io::Result<DiskSpace> {
+    Ok(usable_space(&rustix::fs::statvfs(path)?))
+}
+
+/// Leaves out the blocks that are reserved for others, as `df` does in its column `Use%`.
+///
+/// Example: of 100 GB, 40 are used, 50 are reserved and 10 are available. The total is 50 GB, of which 80 % are used.
+fn usable_space(stat: &StatVfs) -> DiskSpace {
+    let used_blocks = stat.f_blocks.saturating_sub(stat.f_bfree);
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    DiskSpace { available: bytes(stat.f_bavail), total: bytes(used_blocks.saturating_add(stat.f_bavail)) }
 }
 
 fn sync_dir(path: &Path) -> io::Result<()> {
@@ -147,9 +161,7 @@ impl Disk for RealDisk {
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        let stat = rustix::fs::statvfs(path)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-        Ok(DiskSpace { available: bytes(stat.f_bavail), total: bytes(stat.f_blocks) })
+        space_of(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
@@ -331,6 +343,13 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn reserved_blocks_do_not_make_a_disk_look_full() {
+        let any = rustix::fs::statvfs(".").unwrap();
+        let stat = StatVfs { f_frsize: 4096, f_blocks: 100, f_bfree: 98, f_bavail: 10, ..any };
+        assert_eq!(usable_space(&stat), DiskSpace { available: 10 * 4096, total: 12 * 4096 });
+    }
 
     #[test]
     fn only_the_owner_can_open_new_folders_and_existing_ones_stay_as_they_are() {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::FileId;
-use super::real::id_of;
+use super::real::{id_of, space_of};
 use super::threads::DiskThreads;
 
 /// Bytes that are freed in one step. Smaller files are removed at once.
@@ -119,7 +119,7 @@ impl FileRemover {
 
 /// Returns whether the file system needs the space of removed files at once: less than a twentieth is available.
 fn is_short_of_space(path: &Path) -> bool {
-    rustix::fs::statvfs(path).is_ok_and(|stat| stat.f_bavail < stat.f_blocks / 20)
+    space_of(path).is_ok_and(|space| space.available < space.total / 20)
 }
 
 #[cfg(test)]
