@@ -239,6 +239,14 @@ say "broker-4 has joined, and leads, within $((SECONDS - began)) s"
 
 # Removes that broker. Its replica can only go to the broker that was drained.
 began=$SECONDS
+# remove-broker gives no replicas to a disk that is more than 85 % full, and the brokers have the disk of this machine.
+full=$(cli_in_broker cluster describe --output json | numbers \
+  | awk '$1 == "free_bytes" { free = $2 } $1 == "total_bytes" { total = $2 } END { print int(100 - 100 * free / total) }')
+if [ "$full" -ge 84 ]; then
+  say "the disk of this machine is $full % full, so the replica of broker-4 is moved by hand"
+  cli_in_broker topic move orders --partition 0 --to 1,2,3 >/dev/null || fail "the partition can't be moved off broker-4"
+  until_true "no copy on broker-4" 60 no_moves
+fi
 id=$(node broker-4)
 docker stop "$id" >/dev/null
 [ "$(docker inspect -f '{{.State.ExitCode}}' "$id")" = 0 ] || fail "broker-4 did not shut down cleanly"
