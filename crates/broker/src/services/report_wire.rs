@@ -299,6 +299,7 @@ mod tests {
             produce_p99: Some(Duration::from_millis(5)),
             connections: 20,
             uncreated_topics: vec![(TopicName::new("__consumer_offsets").unwrap(), "too few brokers".to_owned())],
+            changed_settings: [("broker.rack".to_owned(), "north".to_owned())].into(),
         };
         assert_eq!(broker_report_from_wire(broker_report(report.clone())), report);
     }
