@@ -2,8 +2,9 @@
 //! and must pass the same seeds without the bug. If a bug is not caught, then a fault, a workload or a checker is
 //! missing.
 //!
-//! The tests of the metadata's rules must catch bugs of moves too, also one that needs a topic which the simulated
-//! cluster does not have. They run here once without a bug, and once in a process of its own for each bug.
+//! The tests of the metadata's rules must catch the bugs of moves too. One of these bugs needs a kind of topic that the
+//! simulated cluster does not have. These tests run here once without a bug, and in a process of their own for each
+//! bug.
 //!
 //! Run it with `cargo test -p highwater-tests --profile sim --features mutations --test mutations`.
 //! `HIGHWATER_MUTATION=<name>` chooses a single bug.

@@ -24,7 +24,7 @@ use crate::world::World;
 pub const CONTROLLERS: u64 = 3;
 /// The brokers that a new cluster starts with.
 pub const BROKERS: u32 = 3;
-/// The brokers with the spare ones, which only runs that change the brokers have.
+/// The number of brokers including the spare ones. Only runs that add and remove brokers have spare ones.
 pub const ALL_BROKERS: u32 = 5;
 pub const PORT: u16 = 9092;
 /// The data dirs of each broker. Most runs use only the first one.
@@ -51,8 +51,8 @@ pub fn controllers() -> Vec<String> {
     (1..=CONTROLLERS + 1).map(controller_host).collect()
 }
 
-/// Whether the cluster of this seed balances itself. Replicas that move by themselves are one more cause of changes, so
-/// not every run has that.
+/// Returns whether the cluster of this seed balances itself. Automatic moves are one more cause of changes, so only
+/// some runs have them.
 pub fn balances_itself(seed: u64) -> bool {
     seed.is_multiple_of(4)
 }

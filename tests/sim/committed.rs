@@ -13,7 +13,7 @@ use highwater_types::{BrokerId, TopicPartition};
 use tokio::sync::watch;
 
 /// Follows the images of all controllers. It starts no task and sends no message, so it does not change a run. Clones
-/// are the same one.
+/// share their state.
 #[derive(Clone, Default)]
 pub struct CommittedMetadata(Rc<RefCell<Inner>>);
 
@@ -22,7 +22,7 @@ struct Inner {
     /// The image of each controller's latest process, by host.
     controllers: BTreeMap<String, watch::Receiver<Arc<ClusterImage>>>,
     newest: Arc<ClusterImage>,
-    /// What the history says last about each partition.
+    /// The state of each partition that was last added to the history.
     recorded: BTreeMap<TopicPartition, ReplicaRoles>,
 }
 

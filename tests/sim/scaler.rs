@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// The most moves that one request begins.
 const MOVES_MAX: usize = 20;
 
-/// What the administrator wants, and knows besides the metadata.
+/// The state that the administrator wants, and the facts that the metadata does not have.
 #[derive(Clone, Default)]
 struct Wishes {
     /// The brokers that belong to the cluster. All others are to be removed.
@@ -76,7 +76,7 @@ impl Wishes {
     }
 }
 
-/// Adds, drains and removes brokers. Clones are the same one.
+/// Adds, drains and removes brokers. Clones share their state.
 #[derive(Clone)]
 pub struct Scaler {
     wishes: Rc<RefCell<Wishes>>,
@@ -136,7 +136,7 @@ impl Scaler {
         })
     }
 
-    /// Carries out the wishes for as long as the run lasts.
+    /// Sends the requests that bring the cluster to the wanted state, for as long as the run lasts.
     pub async fn run(self, admin: Admin) {
         loop {
             if let Err(error) = self.take_next_steps(&admin).await {
@@ -175,7 +175,7 @@ impl Scaler {
     }
 
     async fn remove(&self, admin: &Admin, leaving: &[BrokerId], image: &ClusterImage) -> Result<(), AdminError> {
-        // The administrator is hasty, and also asks for brokers that still have replicas. The cluster must refuse that.
+        // The administrator also tries to unregister brokers that still have replicas. The cluster must refuse that.
         for id in leaving.iter().filter(|id| image.broker(**id).is_some_and(|it| it.fenced)) {
             if admin.unregister_broker(*id).await.is_ok() {
                 self.story.tell(format!("done: broker {id} is removed"));

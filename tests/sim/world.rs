@@ -1,4 +1,4 @@
-//! What all hosts of a simulation share: the seed, the connections, the clocks, and a view of the metadata.
+//! The state that all hosts of a simulation share: the seed, the connections, the clocks, and a view of the metadata.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -29,9 +29,9 @@ use crate::address_turns::AddressTurns;
 
 /// The number of passwords that are checked at the same time. Each check takes some milliseconds of a processor.
 const CHECKS_MAX: usize = 2;
-/// The failed logins from one address have one line in the log in this time.
+/// Failed logins are logged at most once in this interval for each client address.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of addresses that have such lines of their own. All further ones share one line.
+/// The number of addresses whose failed logins are rate-limited separately. All further addresses share one limit.
 const FAILING_ADDRESSES_MAX: usize = 1_024;
 /// The time for which a password that was right is remembered.
 const REMEMBERED: Duration = Duration::from_secs(60);
@@ -235,10 +235,10 @@ impl Authentication {
         self.fail(user, address, why, "the user or the password is wrong".to_owned()).await
     }
 
-    /// Logs that a client at `address` has asked for a SASL mechanism that it can't use. Returns after the same pause as
-    /// for a wrong password, because librdkafka tries again at once.
+    /// Logs that a client at `address` has asked for a SASL mechanism that it can't use. Returns after the same pause
+    /// as for a wrong password, because librdkafka tries again at once.
     pub async fn refuse_mechanism(&self, mechanism: &str, address: Option<IpAddr>) {
-        // Names of mechanisms have at most 20 characters (RFC 4422). A stranger can send longer ones.
+        // Names of mechanisms have at most 20 characters (RFC 4422), but a hostile client can send longer ones.
         let mechanism: String = mechanism.chars().take(20).collect();
         let why = format!("the client can't use the SASL mechanism {mechanism:?} on this connection");
         self.fail("", address, &why, why.clone()).await;

@@ -340,12 +340,12 @@ impl GuardedIo {
         self.io.peer()
     }
 
-    /// Returns the account for the answers that wait for this connection.
+    /// Returns the counters of the memory that this connection occupies.
     pub fn memory(&self) -> &Arc<ConnectionMemory> {
         &self.watchdog.memory
     }
 
-    /// Fails if the connection has to close. Otherwise wakes the task when that may have changed.
+    /// Fails if the connection has to close. Otherwise arranges for the task to be woken for the next check.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.is_aborted = self.is_aborted
             || match &mut self.place {

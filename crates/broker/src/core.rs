@@ -167,7 +167,7 @@ pub struct Growth {
 #[derive(Debug)]
 pub enum BudgetGrant {
     Growth(Option<Growth>),
-    /// The request may exceed the budget up to its end: see [`Budget::overdraft`].
+    /// The request may exceed the budget until all of it has arrived: see [`Budget::overdraft`].
     Overdraft(Option<OwnedSemaphorePermit>),
 }
 

@@ -180,7 +180,7 @@ impl Partitions {
         memory: &Arc<ConnectionMemory>,
     ) -> FetchAnswer {
         loop {
-            // The order matters. Attempts that only wait for their turn must not fill the budget for answers.
+            // The read budget comes first, so that attempts that wait for it hold no share of the budget for answers.
             let turn = self.wait_for_read_turn(&attempt, read_budget).await;
             if let Some(share) = memory.try_reserve(attempt.answer_bytes_max()) {
                 return self.read(attempt, turn, share).await;

@@ -80,8 +80,8 @@ pub struct Partitions {
     to_reopen: Mutex<BTreeSet<TopicPartition>>,
     /// Partitions whose missing files were restored, and which need their role (leader or follower) again.
     awaiting_assignment: Mutex<BTreeSet<TopicPartition>>,
-    /// Held while a batch is checked that decompresses to a large size. Only one is checked at a time, whatever
-    /// clients send (T47). The addresses of clients take turns.
+    /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever
+    /// clients send (T47). Each client address has at most one batch in the queue.
     large_batches: AddressTurns,
     /// Work on the folders of partitions, such as deletions. It ends before the logs are closed.
     folder_work: TaskTracker,

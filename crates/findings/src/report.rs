@@ -64,7 +64,7 @@ pub struct BrokerReport {
     pub connections: u64,
     /// Internal topics that clients need now, and that this broker can't create, with the reason.
     pub uncreated_topics: Vec<(TopicName, String)>,
-    /// The settings of the broker's process that differ from their defaults: the values by the names.
+    /// The settings of the broker's process that differ from their defaults, as a map from name to value.
     pub changed_settings: BTreeMap<String, String>,
 }
 

@@ -14,8 +14,8 @@ use tonic::Extensions;
 
 use crate::error::invalid;
 
-/// The longest time that a single call waits for its client's quota. All clients share the room for calls, so calls
-/// that wait longer would keep other clients out.
+/// The longest time that a unary call waits for its client's quota. All clients share one limit on concurrent calls, so
+/// calls that wait longer would keep other clients out.
 const CALL_QUOTA_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The client that has sent a call.
@@ -76,7 +76,7 @@ impl ThinClient {
         }
     }
 
-    /// Charges the client for the request of a single call. Fails if its quota stays used up for too long.
+    /// Charges the client for the request of a unary call. Fails if its quota stays used up for too long.
     pub async fn charge_call(&self, key: QuotaKey, request: &impl prost::Message) -> Result<(), v1::Error> {
         timeout(CALL_QUOTA_WAIT_MAX, self.wait_and_charge(key, request)).await.map_err(|_| {
             let wait_ms = self.quota_wait(key).as_millis();
@@ -96,7 +96,7 @@ impl ThinClient {
     }
 }
 
-/// An [`Authorizer`] and a [`UsageMeter`] for tests of other things.
+/// An [`Authorizer`] and a [`UsageMeter`] for tests that are not about rights or quotas.
 #[cfg(test)]
 pub(crate) struct EverythingIsAllowed;
 

@@ -1,4 +1,4 @@
-//! Writes the responses of one connection, and accounts for the memory of those that the client has not taken.
+//! Writes the responses of one connection, and accounts for the memory of those that the client has not read.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -28,10 +28,10 @@ pub(crate) struct ResponseWriter<W> {
     /// The bytes that all chunks have in memory.
     held_bytes: usize,
     share: AnswerShare,
-    /// Written bytes may still be in a buffer of the connection. TLS keeps there what a full socket does not take.
+    /// Whether written bytes may still be in a buffer of the connection. TLS buffers what a full socket does not
+    /// accept.
     needs_flush: bool,
-    /// The time at which the client last took bytes. If there were none to take, the time at which there are some
-    /// again.
+    /// The time at which the client last accepted bytes, or at which a response was added to an empty queue.
     pub last_progress: Instant,
 }
 

@@ -419,8 +419,8 @@ impl<'a> Planner<'a> {
         None
     }
 
-    /// Chooses the partition whose replica moves from one broker to another: the smallest one of the topics that are
-    /// spread least evenly over the two. Returns `None` if no replica may move.
+    /// Chooses the partition whose replica moves from one broker to another. Takes the topics that are spread least
+    /// evenly over the two brokers, and their smallest partition. Returns `None` if no replica may move.
     fn choose_partition(&self, from: BrokerId, to: BrokerId, stay: &BTreeSet<TopicPartition>) -> Option<usize> {
         let moves_leader = self.leaders.get(from) >= self.leaders.get(to) + 2;
         let surplus = |topic: &TopicCounts| (topic.replicas.get(from) + 1).saturating_sub(topic.replicas.get(to));

@@ -17,7 +17,7 @@ pub struct PartitionState {
     /// `adding` if a move brought it, and another move has replaced that one. Empty unless replicas are being moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removing: Vec<BrokerId>,
-    /// Why replicas are being moved. Unknown unless they are.
+    /// The reason for the current move. Unknown if there is no move.
     #[serde(default, skip_serializing_if = "MoveReason::is_unknown")]
     pub move_reason: MoveReason,
     /// Replicas that have joined no ISR since a move has brought them.

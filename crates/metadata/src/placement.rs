@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use highwater_types::BrokerId;
 
-/// How full the fullest disk of a broker is.
+/// The state of a broker's fullest disk, as far as it matters for placing replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskFill {
     /// The disks have room, or the broker has not reported them.

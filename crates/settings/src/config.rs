@@ -51,7 +51,7 @@ impl BrokerSettings {
 }
 
 impl Config {
-    /// Returns the settings that differ from their defaults: the values as text, by the names of the settings.
+    /// Returns the settings that differ from their defaults, as a map from name to value as text.
     pub fn changed_settings(&self) -> BTreeMap<String, String> {
         let default = Self::default();
         let changed = SETTINGS.iter().filter(|setting| setting.get(self) != setting.get(&default));

@@ -1,4 +1,4 @@
-//! Checks the tokens with which clients log in (JWT, RFC 7519), by the public keys of their issuer.
+//! Checks the tokens with which clients log in (JWT, RFC 7519) against the public keys of their issuer.
 //!
 //! **Invariants**
 //! - A token is valid only if one of these keys has signed it, and if it names the issuer and the audience of the
@@ -10,7 +10,7 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, JwkSet, KeyAlgo
 use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
 use serde_json::{Map, Value};
 
-/// The difference between the clocks of the issuer and of this machine that does not make a new token invalid.
+/// The tolerance for a token's start time (`nbf`), because the issuer's clock may be ahead of this machine's.
 const CLOCK_SKEW_MS: i64 = 30_000;
 
 type Claims = Map<String, Value>;
@@ -158,7 +158,7 @@ fn time_ms(claims: &Claims, claim: &str) -> Result<Option<i64>, String> {
     Ok(Some((seconds * 1000.0) as i64))
 }
 
-/// Returns why a token with a right signature is not valid.
+/// Returns why a correctly signed token is not valid.
 fn describe(error: &ErrorKind) -> String {
     match error {
         ErrorKind::MissingRequiredClaim(claim) => format!("it has no valid claim {claim:?}"),

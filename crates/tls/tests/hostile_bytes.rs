@@ -11,7 +11,7 @@ use proptest::sample::select;
 
 const CLAIMS: &str = r#"{"iss": "issuer", "aud": "audience", "sub": "admin", "exp": 1}"#;
 
-/// Generates tokens that are often right in all but their signature.
+/// Generates tokens, many of which are valid except for their signature.
 fn forged_token() -> impl Strategy<Value = String> {
     let algorithm = select(&["ES256", "ES384", "RS256", "HS256", "EdDSA", "none", ""][..]);
     let header = prop_oneof![4 => algorithm.prop_map(|it| format!(r#"{{"alg": "{it}"}}"#)), 1 => ".*"];

@@ -25,7 +25,7 @@ pub enum MoveReason {
     Traffic,
     /// An operator or a tool has chosen the replicas, and not a plan of the cluster.
     Requested,
-    /// An earlier version of the program has stored no reason, or a later one has stored a reason that is new.
+    /// No reason was stored, as by earlier versions, or the stored reason is one that only later versions know.
     #[default]
     #[serde(other)]
     Unknown,

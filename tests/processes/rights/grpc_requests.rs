@@ -75,7 +75,7 @@ fn init_producer(id: &str) -> InitProducerIdRequest {
     message!(InitProducerIdRequest { transactional_id: id.into(), transaction_timeout_ms: 60_000, producer_id: -1 })
 }
 
-/// Has the super user start a producer with the transactional id.
+/// Starts a producer with the transactional id, as the super user.
 pub(super) async fn new_producer(target: &Target) -> InitProducerIdResponse {
     let client = || CoordinatorClient::new(target.admin_channel.clone());
     call_until_ready(|| async { client().init_producer_id(init_producer(TRANSACTIONAL_ID)).await }).await

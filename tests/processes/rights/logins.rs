@@ -1,4 +1,5 @@
-//! Logins with a password: what a Kafka client can do before, how they end, and that they survive `kill -9`.
+//! Logins with a password: what a Kafka client can do before its login, how a login ends, and that users survive `kill
+//! -9`.
 
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ async fn a_kafka_client_can_only_log_in_and_has_one_guess_of_a_password_on_each_
     kafka.send(12, &all_topics()).await;
     assert!(kafka.read_frame().await.is_err(), "Metadata is answered before the login");
 
-    // ApiVersions needs no login, so only its size speaks against this request.
+    // ApiVersions needs no login, so its size is the only reason to refuse this request.
     let mut kafka = connect(&guarded).await;
     let large = kafka.encode(3, &ApiVersionsRequest::default().with_client_software_name(text(&"x".repeat(600 << 10))));
     // The broker may close the connection before all of the frame is written.
@@ -117,7 +118,7 @@ async fn users_acls_and_quotas_survive_kill_9_and_a_login_ends_after_max_reauth_
     assert!((1..=LOGIN_MS_MAX).contains(&accepted.session_lifetime_ms), "{accepted:?}");
 
     let ended = async {
-        // This client does not log in again, as a deleted user could not.
+        // This client does not log in again, like a client whose user was deleted.
         loop {
             kafka.send(12, &all_topics()).await;
             let Ok(answer) = kafka.read_frame().await else { break };

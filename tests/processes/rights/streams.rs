@@ -1,4 +1,4 @@
-//! ACLs and quotas hold for what is open already, and for thin clients.
+//! ACLs and quotas also apply to sessions and streams that are already open, and to thin clients.
 
 use highwater_client::Operation::{Describe, Read, Write};
 use highwater_client::{ErrorCode, Permission, QuotaKey};
@@ -22,7 +22,7 @@ async fn next<T>(answers: &mut Streaming<T>) -> Result<T, Status> {
     Ok(timeout(SOON, answers.message()).await.expect("an answer")?.expect("the stream goes on"))
 }
 
-/// Has the super user append a record.
+/// Appends a record as the super user.
 async fn append(target: &Target) {
     let published = RecordsClient::new(target.admin_channel.clone()).publish(publish(target, 1)).await;
     published.expect("the super user may write");

@@ -36,7 +36,7 @@ pub(super) struct Request {
 pub(super) enum Row {
     /// The request is refused without these rights. The error is that of the first one that the client lacks.
     Needs(Vec<Right>, Request),
-    /// This right is enough for the request, in place of those of its other row.
+    /// This right alone allows the request, as an alternative to the rights in the request's `Needs` row.
     AllowedBy(Right, Request),
     /// With the rights in the list, the request is not refused. Its answer has the text only with the further right.
     Shows(Vec<Right>, Right, &'static str, Request),
@@ -62,7 +62,7 @@ impl Request {
 
 /// Returns the errors for missing rights that an answer has, at any depth.
 pub(super) fn refusals(answer: &str) -> Vec<ErrorCode> {
-    // The first field does not say that the request was refused. Afterwards each number ends with a comma.
+    // Removes `topic_config_error_code`, which is no refusal of the request, and ends each number with a comma.
     let answer = answer.replace("topic_config_error_code", "").replace(" }", ",");
     let has = |(code, number): &(ErrorCode, i16)| {
         answer.contains(&format!("code: {code:?}")) || answer.contains(&format!("error_code: {number},"))

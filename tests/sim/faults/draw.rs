@@ -66,7 +66,7 @@ impl Plan {
         Schedule(episodes)
     }
 
-    /// Whether the plan has all kinds that are no scenarios, as with `--faults all`.
+    /// Returns whether the plan has every kind of fault except the scenarios, as with `--faults all`.
     pub(super) fn is_every_kind_asked(&self) -> bool {
         Kind::value_variants().iter().all(|kind| kind.is_directed() || self.kinds.contains(kind))
     }

@@ -265,7 +265,7 @@ pub enum Fault {
     MoveLogs {
         draw: u64,
     },
-    /// The administrator gives each partition up to three replicas on these brokers, by the number `draw`.
+    /// The administrator gives each partition up to three replicas on these brokers. `draw` determines the choice.
     MoveAmong {
         brokers: Vec<u32>,
         draw: u64,
@@ -372,7 +372,7 @@ pub type Episode = Vec<(Duration, Fault)>;
 pub struct Schedule(pub Vec<Episode>);
 
 impl Schedule {
-    /// Whether the brokers of the cluster change. Only such runs have spare brokers.
+    /// Returns whether brokers are added or removed. Only such runs have spare brokers.
     pub fn changes_brokers(&self) -> bool {
         self.0.iter().flatten().any(|(_, fault)| matches!(fault, Fault::Broker { .. } | Fault::Balance))
     }

@@ -11,7 +11,7 @@ use crate::cluster::{ALL_BROKERS, BROKERS, balances_itself};
 const PAUSE_MS: (u64, u64) = (300, 3_200);
 /// The pause between the steps of one change, in the same form.
 const STEP_MS: (u64, u64) = (1, 1_500);
-/// No change begins later than this before the end.
+/// No change begins within this time before the end of the faults.
 const LAST_BEGINS: Duration = Duration::from_secs(3);
 
 /// Draws all changes of a run as one episode, because each depends on those before it. The episode is empty if the run
@@ -20,7 +20,7 @@ const LAST_BEGINS: Duration = Duration::from_secs(3);
 /// The random numbers are not those of the other faults. So a seed without these changes is the same run as if
 /// [`Kind::Scaling`] had not been asked for.
 ///
-/// Only the broker `damaged` may die for good. Its bits may flip, so the copies of all others are needed.
+/// Only the broker `damaged` may die for good. Its disk may flip bits, so the copies on all other brokers are needed.
 pub fn draw(plan: &Plan, damaged: u32) -> Episode {
     let random = SeededEntropy::new(plan.seed.rotate_left(37) ^ 0x0073_6361_6c65);
     if !plan.kinds.contains(&Kind::Scaling) || (random.below(2) == 0 && plan.is_every_kind_asked()) {

@@ -1,10 +1,10 @@
-//! Bounds the memory that clients occupy by being slow: answers that they have not taken, and gRPC requests that have
-//! not fully arrived.
+//! Bounds the memory that slow clients occupy: answers that they have not read, and gRPC requests that have not fully
+//! arrived.
 //!
 //! **Invariants**
 //! - The unsent answers to all clients fit into `limits.unsent_bytes_max`. Beyond that, each connection can have one
 //!   small answer. So a consumer never waits for another connection to read.
-//! - Nodes have no part in these budgets, so clients can't hold up followers (T57).
+//! - Connections of other nodes do not count against these budgets, so clients can't hold up followers (T57).
 //!
 //! Example: the budget is 256 MiB, and a client asks for 56 MiB on each of ten connections, and reads nothing.
 //! 1. Four connections get their 56 MiB. The other six get [`SMALL_ANSWER_BYTES`].
@@ -22,9 +22,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::core::Budget;
 
-/// The size of the records in an answer for which the budget has no room. Its first batch may be larger.
+/// The most bytes of records in an answer for which the budget has no room. The first batch may be larger.
 pub(crate) const SMALL_ANSWER_BYTES: usize = 256 << 10;
-/// An answer that waits for an earlier small answer of its connection looks at the budget again after this time.
+/// The longest wait for the connection's previous small answer to be sent, before the budget is tried again.
 const SMALL_ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// The budgets that the connections of all clients share.
@@ -77,7 +77,7 @@ pub(crate) struct RequestCounts {
     pub streams_in_budget: AtomicUsize,
     /// The number of streams that wait for the budget.
     pub streams_waiting: AtomicUsize,
-    /// The number of such waits so far.
+    /// The number of times that a stream has waited for the budget.
     pub waits: AtomicU64,
 }
 
@@ -98,7 +98,7 @@ impl ConnectionMemory {
         })
     }
 
-    /// Makes the memory of a node's connection, which always has room for its answers.
+    /// Makes the counters for a connection of another node, whose answers are not limited.
     pub fn unlimited() -> Arc<Self> {
         Self::new(ClientBudgets::new(&Limits { unsent_bytes_max: usize::MAX, ..Limits::default() }))
     }
@@ -121,7 +121,7 @@ impl ConnectionMemory {
     }
 
     /// Waits until the connection may have an answer of [`SMALL_ANSWER_BYTES`] beyond the budget. Returns `None` if the
-    /// client has not taken the previous one in time. The caller then tries the budget again.
+    /// client has not read the previous one in time. The caller then tries the budget again.
     pub(crate) async fn wait_for_small_answer(self: &Arc<Self>) -> Option<AnswerShare> {
         let permit = Arc::clone(&self.small_answer).acquire_owned();
         let permit = tokio::time::timeout(SMALL_ANSWER_WAIT, permit).await.ok()?.ok()?;

@@ -19,8 +19,8 @@ use super::memory::ConnectionMemory;
 
 /// The time between two samples of a connection's progress.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-/// A client has to read fast enough to take its answers within so many intervals: 40 s. Most clients give up on a
-/// request after 30 s.
+/// A client has to read fast enough to get its unsent answers within this many intervals, which is 40 s. Most clients
+/// give up on a request after 30 s.
 const READ_INTERVALS_MAX: u64 = 8;
 /// The bytes that a client has to send in an interval: 64 KiB a second.
 const SEND_BYTES_MIN: u64 = (64 << 10) * SAMPLE_INTERVAL.as_secs();
@@ -44,15 +44,15 @@ struct Sample {
     made_bytes: u64,
     freed_bytes: u64,
     answer_shortages: u64,
-    /// A request has a share of the budget, and does not wait for more of it.
+    /// Whether a request of this connection has a share of the budget, and does not wait for more of it.
     holds_request: bool,
     request_waits: u64,
-    /// Requests of any connection wait for the budget.
+    /// Whether requests of any connection wait for the budget.
     requests_wait: bool,
 }
 
 impl Sample {
-    /// Judges the interval between `before` and this sample.
+    /// Returns a reason to close the connection, if the peer was too slow between `before` and this sample.
     fn offence_since(&self, before: &Self) -> Option<Offence> {
         let unsent_before = before.made_bytes.saturating_sub(before.freed_bytes);
         let has_old_answers = self.freed_bytes < before.made_bytes;
@@ -81,7 +81,7 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    /// `caller_within` is the time limit for the first call of a known caller, if the connection needs one.
+    /// `caller_within` is the time limit for the first call of a node or a logged-in client. `None`: there is no limit.
     pub(super) fn new(memory: Arc<ConnectionMemory>, caller_within: Option<Duration>) -> Self {
         Self {
             memory,
@@ -100,7 +100,8 @@ impl Watchdog {
         bytes
     }
 
-    /// Returns why the connection from `peer` has to close now. Otherwise wakes the task when it has to ask again.
+    /// Returns why the connection from `peer` has to close now. Otherwise arranges for the task to be woken for the
+    /// next check.
     pub(super) fn poll_offence(&mut self, cx: &mut Context<'_>, peer: Option<IpAddr>) -> Option<Offence> {
         if let Some(timer) = &mut self.caller_timer {
             if self.has_caller.load(Relaxed) {

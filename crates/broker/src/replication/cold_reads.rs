@@ -96,9 +96,9 @@ impl ColdReads {
     }
 }
 
-/// Returns whether the present move of a partition has brought the follower's replica.
+/// Returns whether the follower's replica is being added by a move of the partition.
 fn is_added_by_move(core: &Core, tp: TopicPartition, follower: BrokerId) -> bool {
-    // Partitions apply a new image before it is published. So the newest replica may be missing in this one.
+    // Partitions apply a new image before it is published, so this image may not list the added replica yet.
     core.partitions.image().partition(tp).is_some_and(|state| !state.original_replicas().contains(&follower))
 }
 

@@ -94,7 +94,7 @@ impl CopyRate {
         }
     }
 
-    /// Returns a rate that only its bounds limit, as long as nobody calls [`observe`](Self::observe).
+    /// Returns a rate that is limited only by its bounds, as long as nobody calls [`observe`](Self::observe).
     pub(super) fn unlimited(now: Duration) -> Self {
         Self { adaptive: RATE_MAX, ..Self::new(now) }
     }

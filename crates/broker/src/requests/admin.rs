@@ -248,7 +248,7 @@ impl AdminRequests {
 
     pub async fn alter_topic(&self, caller: &Caller, change: AlterTopic) -> Result<TopicState, RequestError> {
         let adds_partitions = change.partitions != 0 || !change.new_partitions.is_empty();
-        // A request that changes nothing may have set a config to the only value that it can have.
+        // A request without any change needs `AlterConfigs` too: it may have set a config to its only allowed value.
         if change.changes_configs() || !adds_partitions {
             self.access.check_topic(caller, Operation::AlterConfigs, &change.name)?;
         }

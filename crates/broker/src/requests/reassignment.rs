@@ -13,8 +13,8 @@ use highwater_types::{BrokerId, ErrorCode, MoveReason, RequestError, TopicName, 
 use super::{AdminRequests, BrokerLogDirs, Caller, LogDir, unexpected_answer};
 use crate::audit::partition_name;
 
-/// The most partitions of a cluster whose plans are made without another thread. The simulated cluster is that small,
-/// and a thread would make its runs differ from each other.
+/// Up to this number of partitions in the cluster, moves are planned on the calling thread. The simulated cluster is
+/// that small, and another thread would make its runs non-deterministic.
 const PLANNED_IN_PLACE_MAX: usize = 128;
 
 /// The replicas that partitions should have, the preferred leader first. `None` cancels the present move.

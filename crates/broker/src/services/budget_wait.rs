@@ -1,7 +1,7 @@
 //! Lets a gRPC stream wait for a budget.
 //!
-//! HTTP/2 does not poll a stream whose client does not read its answers. If such a stream stood in the queue of a
-//! budget itself, it would be given its share, and keep it for ever.
+//! HTTP/2 does not poll a stream whose client does not read its answers. If such a stream waited in a budget's queue
+//! itself, it would be granted its share and never release it.
 
 use std::sync::Arc;
 use std::time::Duration;

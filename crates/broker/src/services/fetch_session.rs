@@ -4,8 +4,8 @@
 //! One task reads the requests and sends the answers. It makes an answer only after the transport has taken the
 //! previous one. So a slow consumer keeps the records of one answer in memory, not of many.
 //!
-//! Each read from files is a task of its own. So it ends and gives back its share of the read budget, also if the
-//! client takes no answers. Followers need the same budget.
+//! Each read from files runs in its own task, so it ends and releases its share of the read budget even if the client
+//! reads no answers. Followers need the same budget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

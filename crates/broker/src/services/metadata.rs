@@ -34,7 +34,7 @@ const FIRST_IMAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_CONTROLLER_MAX: Duration = Duration::from_secs(2);
 /// The number of topic names that a request can state.
 const TOPICS_MAX: usize = 10_000;
-/// The configs of a topic that producers need. Everybody who may describe the topic is told them.
+/// The topic configs that producers need. Every client that may describe the topic gets them.
 const CONFIGS_FOR_PRODUCERS: [&str; 2] = ["cleanup.policy", "max.message.bytes"];
 
 /// The Metadata service.

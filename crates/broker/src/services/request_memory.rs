@@ -10,7 +10,7 @@
 //!
 //! **No deadlock**
 //! - One message at a time may exceed the budget, so half-received messages do not wait for each other.
-//! - The budget is not that of produce requests, for which a complete message may have to wait next.
+//! - Produce requests have a separate budget, because a complete message may have to wait for that one next.
 //! - The unread bytes of waiting streams fill their connection's HTTP/2 window, which would stop its other streams. So
 //!   only [`WAITING_STREAMS_MAX`] of them wait, and further ones are refused.
 
@@ -36,17 +36,18 @@ use crate::grpc_server::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 /// The bytes of requests that a connection may be receiving without a share of the budget.
 const ALLOWANCE_BYTES: usize = 4 << 20;
-/// The number of streams of a connection that may wait for the budget. They leave the window of one stream free.
+/// The number of streams of a connection that may wait for the budget. Their unread bytes leave room for one more
+/// stream in the connection's HTTP/2 window.
 const WAITING_STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize - 1;
 
-/// Has the body of `request` charged to its connection.
+/// Wraps the body of `request`, so that its bytes are charged to its connection.
 pub(crate) fn charge_request(request: http::Request<Body>) -> http::Request<Body> {
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return request };
     let memory = Arc::clone(&connection.memory);
     request.map(|body| Body::new(ChargedBody::new(body, memory)))
 }
 
-/// Follows where the messages of a stream end.
+/// Tracks the boundaries between the gRPC messages of a stream.
 #[derive(Default)]
 struct MessageBounds {
     prefix: [u8; PREFIX_BYTES],
@@ -201,7 +202,7 @@ struct ChargedBody {
     charge: StreamCharge,
     /// The piece that is passed on once it is charged.
     next_piece: Option<Bytes>,
-    /// A message has ended in the piece that was passed on last.
+    /// Whether a message ended in the piece that was passed on last.
     has_message_ended: bool,
 }
 

@@ -85,10 +85,10 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
     };
     let (user, stranger) = (connect(), connect());
     log_in(user.clone()).await;
-    // The stranger answers pings, asks for the health, and makes a call without a login.
+    // The client that never logs in answers pings, calls the health check, and makes a call without a login.
     let _ = soon(HealthClient::new(stranger.clone()).check(HealthCheckRequest::default())).await;
     soon(DataClient::new(stranger.clone()).list_offsets(ListOffsetsRequest::default())).await.unwrap_err();
-    // This one sends pings and does not read the answers, until the broker can't write.
+    // Another client sends pings and does not read the answers, until the broker can't write.
     let mut flood = RawClient::connect(&test).await;
     let pings = RawClient::frame(PING, 0, &[0; 8]).repeat(1_000);
     soon(async { while flood.0.write_all(&pings).await.is_ok() {} }).await;
@@ -105,7 +105,7 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
 async fn readers_that_do_not_read_hold_bounded_memory_delay_nobody_and_are_closed() {
     let mut test = TestBroker::start_with(SimDisk::new(1), |config| {
         config.limits.unsent_bytes_max = 3 * MIB;
-        // Without this, the reader would be closed because it does not answer pings.
+        // The reader does not answer pings. A long keepalive time keeps the broker from closing it for that reason.
         config.limits.keepalive_ms = 3_600_000;
     })
     .await;

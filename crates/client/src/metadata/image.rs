@@ -65,11 +65,11 @@ pub struct PartitionMetadata {
     pub isr: Vec<BrokerId>,
     /// The eligible leader replicas (ELR): not in sync, but known to hold all committed records (KIP-966).
     pub elr: Vec<BrokerId>,
-    /// The members of `replicas` that the present move has brought. Empty unless replicas are being moved.
+    /// The members of `replicas` that the current move adds. Empty unless replicas are being moved.
     pub adding: Vec<BrokerId>,
-    /// The members of `replicas` that lose their replica at the end of the present move.
+    /// The members of `replicas` that lose their replica at the end of the current move.
     pub removing: Vec<BrokerId>,
-    /// Why replicas are being moved. [`MoveReason::Unknown`] unless they are.
+    /// The reason for the current move. [`MoveReason::Unknown`] if there is no move.
     pub move_reason: MoveReason,
 }
 
@@ -79,13 +79,13 @@ impl PartitionMetadata {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Returns the replicas that the partition has once no move goes on, the preferred leader first.
+    /// Returns the replicas that the partition has after its current move, if any. The preferred leader is first.
     pub fn target_replicas(&self) -> Vec<BrokerId> {
         self.replicas.iter().copied().filter(|broker| !self.removing.contains(broker)).collect()
     }
 
-    /// Returns whether fewer replicas are in sync than the partition should have. During a move, that is the number of
-    /// replicas from before it.
+    /// Returns whether fewer replicas are in sync than the partition should have. Replicas that a move adds do not
+    /// raise the required number.
     pub fn is_under_replicated(&self) -> bool {
         self.isr.len() + self.adding.len() < self.replicas.len()
     }
@@ -194,7 +194,7 @@ impl TopicMetadata {
         self.partitions.get(id.get() as usize)
     }
 
-    /// Returns the largest number of replicas that a partition has once no move goes on.
+    /// Returns the largest number of replicas that a partition has once all moves have ended.
     pub fn replication_factor(&self) -> usize {
         self.partitions.iter().map(|it| it.target_replicas().len()).max().unwrap_or(0)
     }

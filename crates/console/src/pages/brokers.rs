@@ -83,8 +83,8 @@ fn slow_followers<'a>(report: &BrokerReport, image: &'a ClusterImage) -> Vec<Slo
     named.take(ROWS).collect()
 }
 
-/// Returns all settings, of which `changed` differ from their defaults. They contain no secrets: keys and passwords are in files, and the settings have only the
-/// paths.
+/// Returns a row for each setting. `changed` has the values that differ from their defaults. Settings contain no
+/// secrets: keys and passwords are in files, and the settings have only the paths.
 fn setting_rows(changed: &BTreeMap<String, String>) -> Vec<SettingRow> {
     let default = Config::default();
     let row = |setting: &highwater_settings::Setting| {

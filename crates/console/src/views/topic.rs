@@ -35,7 +35,7 @@ pub struct TopicView<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lane {
     pub partition: u32,
-    /// Why replicas are being moved. `None`: they are not.
+    /// The reason for the current move. `None` if there is no move.
     pub move_reason: Option<MoveReason>,
     /// `Err`: the reason for which the offsets are not known.
     pub offsets: Result<LaneOffsets, String>,

@@ -32,7 +32,7 @@ impl Handler for ElectLeaders {
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[int8().since(1), array(&[text(), int32s()]), int32()] };
 
     async fn handle(call: &Call, request: ElectLeadersRequest) -> Result<ElectLeadersResponse, CloseConnection> {
-        // This comes first, so that the answer does not show which topics exist.
+        // The right is checked first, so that the answer does not show which topics exist.
         if let Err(error) = call.access().check_cluster(&call.caller(), Operation::Alter) {
             return Ok(refuse_all(request, &error.into(), call.version));
         }

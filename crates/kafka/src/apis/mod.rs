@@ -257,7 +257,8 @@ impl Call {
         }
     }
 
-    /// Fails if the client may not use this transactional id. This error goes before those of topics, as in Kafka.
+    /// Fails if the client may not use this transactional id. As in Kafka, this error takes precedence over errors of
+    /// topics.
     pub(crate) fn check_transactional_id(&self, id: &str) -> Result<(), RequestError> {
         self.access().check(&self.caller(), Operation::Write, ResourceType::TransactionalId, id)
     }

@@ -175,7 +175,8 @@ fn not_authorized(call: &Call, error: RequestError) -> Refusal {
     (error::from_code(Responder::Leader, error.code), Some(error.message))
 }
 
-/// Finds a topic of a request. The answer to a name that the client may not write to does not show whether it exists.
+/// Finds a topic of a request. For a name that the client may not write to, the error is the same whether the topic
+/// exists or not.
 fn find_topic(call: &Call, image: &ClusterImage, topic: &TopicProduceData) -> Result<TopicId, Refusal> {
     let by_id = call.version >= BY_ID;
     let found = if by_id {

@@ -132,7 +132,7 @@ pub async fn run_on<T: Send + 'static>(disk: &dyn Disk, work: impl FnOnce() -> T
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
     pub available: u64,
-    /// The used and the available bytes together. Space that is reserved for other users is no part of it.
+    /// The sum of the used and the available bytes. Excludes space that the file system reserves for other users.
     pub total: u64,
 }
 

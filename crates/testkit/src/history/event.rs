@@ -114,15 +114,14 @@ impl std::fmt::Display for Sign {
     }
 }
 
-/// What the committed metadata says about the replicas of a partition, and about their brokers.
+/// The roles of a partition's replicas and the states of their brokers, according to the committed metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaRoles {
     pub replicas: Vec<BrokerId>,
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
-    /// The replicas outside the ISR that may have committed records which few others have: the ELR and the last known
-    /// ELR.
+    /// The replicas outside the ISR that may have all committed records: the ELR and the last known ELR.
     pub eligible: Vec<BrokerId>,
     /// `min.insync.replicas`, bounded by the replication factor.
     pub min_insync: usize,

@@ -1,4 +1,4 @@
-//! The rules of the committed metadata. Clients may notice a broken rule only if a further fault follows.
+//! Checks the invariants of the committed metadata. Clients may notice a violation only after a further fault.
 //!
 //! **Example**: a partition moves from brokers 1 and 2 to 3 and 4, and its ISR is 1 and 3. If the move is cancelled
 //! now, broker 1 is alone with the last committed records. Nothing is lost unless its disk fails before broker 2 has

@@ -165,7 +165,7 @@ enum RemovalProgress {
     Unregistered,
 }
 
-/// Fails if the broker is not drained any more, because somebody wants to keep it then.
+/// Fails if the broker is not drained any more, because that means that somebody wants to keep it.
 async fn find_progress(admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgress> {
     let Some(found) = find_broker(admin, broker).await? else { return Ok(RemovalProgress::Unregistered) };
     if !found.is_drained {

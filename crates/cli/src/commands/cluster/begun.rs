@@ -10,7 +10,7 @@ use crate::failure::{Failure, Outcome};
 /// A move that has begun.
 struct BegunMove {
     topic: String,
-    /// The replicas to which a cancel goes back.
+    /// The replicas that the partition returns to if the move is cancelled.
     original: BTreeSet<BrokerId>,
     target: BTreeSet<BrokerId>,
 }
@@ -81,7 +81,7 @@ impl BegunMoves {
     /// Notes how a move has ended. `topic` is `None` if it was deleted, or if this user may not describe it.
     fn note_end(&mut self, partition: TopicPartition, topic: Option<&TopicMetadata>) {
         let state = topic.filter(|it| it.id == partition.topic).and_then(|it| it.partition(partition.partition));
-        // The topic was described by a broker that does not know of the end yet.
+        // The broker that described the topic does not know yet that the move has ended. The next update asks again.
         if state.is_some_and(|it| it.is_moving()) {
             return;
         }

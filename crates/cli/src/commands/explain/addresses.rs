@@ -15,7 +15,7 @@ pub async fn add_unreachable(explanation: &mut Explanation, client: &Client, sub
     let metadata = client.metadata();
     let brokers = metadata.brokers().filter(|broker| !broker.fenced && matters(broker.id, subject, &metadata));
     let failures = join_all(brokers.map(|broker| async move { Some((broker, connect(broker).await.err()?)) })).await;
-    // A broker that has died in the meantime has no wrong address.
+    // Skips brokers that were fenced in the meantime: their failure does not mean that the address is wrong.
     let metadata = client.metadata();
     let is_in_service = |id| metadata.broker(id).is_some_and(|broker| !broker.fenced);
     for (broker, error) in failures.into_iter().flatten().filter(|(broker, _)| is_in_service(broker.id)) {
@@ -42,7 +42,8 @@ async fn connect(broker: &BrokerMetadata) -> Result<(), String> {
     }
 }
 
-/// Inserts a risk behind the outages and the other risks. If it becomes the first finding, it is the summary.
+/// Inserts a finding of severity `Risk` after the outages and the other risks. If it is the first finding, it also
+/// becomes the summary.
 fn insert(explanation: &mut Explanation, found: highwater_findings::Finding) {
     let position = explanation.findings.iter().take_while(|finding| finding.severity != Severity::Notice).count();
     if position == 0 {

@@ -137,7 +137,7 @@ async fn alter<C>(
     run_concurrently(resources.into_iter().map(alter_one).collect()).await
 }
 
-/// Fails if the client may not change the configs of a resource. Nothing else about the resource is looked at before.
+/// Fails if the client may not change the configs of a resource. This check precedes all others on the resource.
 fn check_right(call: &Call, resource_type: i8, name: &str) -> Result<(), ItemError> {
     match resource_type {
         TOPIC => Ok(call.check_topic(Operation::AlterConfigs, name)?),

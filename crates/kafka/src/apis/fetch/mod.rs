@@ -155,8 +155,8 @@ impl FetchLimits {
     }
 }
 
-/// Looks up the partitions of `context`. The answer to a name that the client may not read does not show whether the
-/// topic exists. Partitions of the same topic cost one look-up if they follow each other.
+/// Looks up the partitions of `context`. For a topic name that the client may not read, the error is the same whether
+/// the topic exists or not. Consecutive partitions of the same topic cost one look-up.
 fn find_partitions(
     call: &Call,
     image: &ClusterImage,

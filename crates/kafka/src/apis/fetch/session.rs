@@ -9,8 +9,9 @@
 //! **Invariants**
 //! - The number of sessions and the number of partitions in all sessions are bounded. A new session replaces the one
 //!   that was unused for the longest time, if that time is at least [`UNUSED_MIN`].
-//! - Otherwise it replaces a session of the address that has the most, if that address still has no fewer afterwards.
-//!   So one address can't keep all sessions from others. A client without a session lists all its partitions each time.
+//! - Otherwise it replaces a session of the client address that has the most, unless that address would then have fewer
+//!   than the new session's address. So one address can't occupy all sessions. A client without a session lists all its
+//!   partitions in each request.
 //! - Only the principal that has opened a session can use or close it.
 
 use parking_lot::Mutex;
@@ -249,8 +250,8 @@ impl SessionCache {
         true
     }
 
-    /// Returns the session that gives way to a new one of `address`: the least recently used one of the address that
-    /// has the most. Counts sessions if these are short, and partitions otherwise.
+    /// Returns the session to evict for a new one of `address`: the least recently used one of the address that holds
+    /// the most. Compares numbers of sessions if their limit is reached, and numbers of partitions otherwise.
     ///
     /// Example: 10.0.0.9 has all 1,000 sessions. 10.0.0.1 gets new ones until both have 500.
     fn session_beyond_share(&self, address: Option<IpAddr>, partitions: usize) -> Option<i32> {

@@ -184,7 +184,7 @@ impl Handler for OffsetCommit {
 }
 
 /// Returns the error code of one partition: the partition does not exist, the coordinator has refused the whole
-/// request, or it has refused this partition. A missing right on the group or the transactional id goes first.
+/// request, or it has refused this partition. A missing right on the group or the transactional id takes precedence.
 pub(crate) fn partition_error_code(
     partition: Result<TopicPartition, ResponseError>,
     result: &Result<RefusedPartitions, ResponseError>,

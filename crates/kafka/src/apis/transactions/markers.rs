@@ -50,7 +50,7 @@ impl Handler for WriteTxnMarkers {
 /// Aborts the transaction in one partition. Only the coordinator knows whether a transaction can be committed, so that is
 /// refused.
 async fn abort(call: &Call, marker: &WritableTxnMarker, topic: &TopicName, index: i32) -> Result<(), ResponseError> {
-    // This comes first, so that the answer does not show whether the topic exists.
+    // The right is checked first, so that the answer does not show whether the topic exists.
     let allowed = call.access().check_cluster(&call.caller(), Operation::Alter);
     allowed.map_err(|error| error::from_code(Responder::Leader, error.code))?;
     if marker.transaction_result {
