@@ -73,11 +73,11 @@ pub struct ConnectionMemory {
 pub(crate) struct RequestCounts {
     /// The bytes of requests that have no share of [`ClientBudgets::requests`].
     pub bytes_without_budget: AtomicUsize,
-    /// The number of streams that have a share of the budget, or wait for one.
+    /// The number of streams whose incomplete message has a share of the budget, or waits for one.
     pub streams_in_budget: AtomicUsize,
     /// The number of streams that wait for the budget.
     pub streams_waiting: AtomicUsize,
-    /// The number of times that a stream has waited for the budget.
+    /// The number of times that a stream has had to wait for this broker: for the budget, or behind a whole message.
     pub waits: AtomicU64,
 }
 

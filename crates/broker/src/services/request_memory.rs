@@ -93,6 +93,8 @@ struct StreamShare {
     growth: Option<Growth>,
     overdraft: Option<OwnedSemaphorePermit>,
     wait: Option<BoxFuture<'static, Option<BudgetGrant>>>,
+    /// The whole message has arrived, so the stream no longer counts in `streams_in_budget`.
+    is_complete: bool,
 }
 
 /// The memory that one stream is charged for.
@@ -130,10 +132,20 @@ impl StreamCharge {
         Poll::Ready(Ok(()))
     }
 
+    /// Notes that a message has arrived completely. Its service may now leave the stream unread for a long time, for
+    /// example because of a quota. The watchdog must not take that for a slow client.
+    fn complete_message(&mut self) {
+        if let Some(share) = &mut self.share {
+            share.is_complete = true;
+            self.memory.requests.streams_in_budget.fetch_sub(1, Relaxed);
+            self.memory.requests.waits.fetch_add(1, Relaxed);
+        }
+    }
+
     fn release(&mut self) {
         let counts = &self.memory.requests;
         counts.bytes_without_budget.fetch_sub(std::mem::take(&mut self.allowance_bytes), Relaxed);
-        if self.share.take().is_some() {
+        if self.share.take().is_some_and(|share| !share.is_complete) {
             counts.streams_in_budget.fetch_sub(1, Relaxed);
         }
     }
@@ -228,6 +240,9 @@ impl http_body::Body for ChargedBody {
             ready!(this.charge.poll_grow(cx, bytes))?;
             if let Some(piece) = this.next_piece.take() {
                 this.has_message_ended = this.bounds.advance(&piece);
+                if this.has_message_ended {
+                    this.charge.complete_message();
+                }
                 return Poll::Ready(Some(Ok(Frame::data(piece))));
             }
             match ready!(Pin::new(&mut this.body).poll_frame(cx)?).map(Frame::into_data) {
@@ -332,6 +347,21 @@ mod tests {
             }
         }
         assert_eq!((received, budgets.requests.used()), (vec![20; 4], 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_complete_message_whose_service_does_not_read_on_is_no_slow_request() {
+        let connection = ConnectionMemory::new(budgets(16));
+        let mut stream = TestStream::begin(&connection, 6);
+        assert_eq!(stream.send(5).await.unwrap(), 5);
+        let receiving = || connection.requests.streams_in_budget.load(Relaxed);
+        assert_eq!(receiving(), 1);
+        stream.to_broker.send(vec![0; MIB].into()).unwrap();
+        std::future::poll_fn(|cx| Pin::new(&mut stream.body).poll_frame(cx)).await.unwrap().unwrap();
+        assert_eq!(receiving(), 0);
+        assert!(connection.budgets.requests.used() > 0, "the message is still in memory");
+        drop(stream);
+        assert_eq!((receiving(), connection.budgets.requests.used()), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
