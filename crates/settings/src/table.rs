@@ -345,7 +345,7 @@ settings! {
         /// Produce requests received and not yet answered, on one stream; beyond it the stream waits.
         produce_stream_bytes_max: usize = 32 << 20, allowed 1..;
 
-        /// The same, but over all streams of the broker. gRPC requests that are arriving can take as much again.
+        /// Bytes of all produce requests in progress. Large gRPC requests that are still arriving can take as many more.
         produce_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Fetch requests open at a time on one stream; beyond it the stream waits.
@@ -354,7 +354,7 @@ settings! {
         /// The largest fetch answer, whatever is asked for.
         fetch_bytes_max: usize = 56 << 20, allowed 1..;
 
-        /// Answers that clients have not taken. Beyond it, fetch answers are small, and slow readers are closed.
+        /// Bytes of answers that clients have not read. Beyond it, fetch answers are small, and slow readers are closed.
         unsent_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Partitions in one request.
@@ -369,7 +369,7 @@ settings! {
         /// A peer that does not answer a ping for so long is gone.
         keepalive_ms: u64 = 10_000, allowed 1..;
 
-        /// A connection is closed if it has not begun to speak by then, or has not logged in where that is needed.
+        /// Time within which a new connection has to send its first request and, where that is needed, to log in.
         handshake_ms: u64 = 10_000, allowed 1..;
     }
 

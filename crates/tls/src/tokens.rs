@@ -61,10 +61,10 @@ impl TokenRules {
 
     /// Returns the claims of a token that a known key has signed, and that is for this cluster. It may have expired.
     fn signed_claims(&self, keys: &TokenKeySet, token: &str) -> Result<Claims, String> {
-        let header = decode_header(token).map_err(|_| "it is no JWT with a signature by RSA or ECDSA")?;
+        let header = decode_header(token).map_err(|_| "the token is not a JWT that is signed with RSA or ECDSA")?;
         let mut validation = self.validation.clone();
         validation.algorithms = vec![header.alg];
-        let mut why = "no key in security.oauth_jwks has its id and fits its algorithm";
+        let mut why = "no key in security.oauth_jwks matches the token's key id and algorithm";
         for key in keys.keys.iter().filter(|key| key.fits(&header)) {
             match decode::<Claims>(token, &key.key, &validation) {
                 Ok(token) => return Ok(token.claims),

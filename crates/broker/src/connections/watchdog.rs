@@ -28,9 +28,9 @@ const SEND_BYTES_MIN: u64 = (64 << 10) * SAMPLE_INTERVAL.as_secs();
 /// Why a connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Offence {
-    #[error("no call of a known caller has come within limits.handshake_ms")]
+    #[error("no client has logged in, and no node has made a call, within limits.handshake_ms")]
     NoCaller,
-    #[error("the client took its answers too slowly while others lacked their memory (limits.unsent_bytes_max)")]
+    #[error("the client read its answers too slowly while other clients needed the memory (limits.unsent_bytes_max)")]
     SlowReader,
     #[error("a request arrived too slowly while others waited for the memory that it takes (limits.produce_bytes_max)")]
     SlowSender,

@@ -51,9 +51,9 @@ pub struct Consume {
     /// Only records with exactly this key.
     #[arg(long, conflicts_with = "group", allow_hyphen_values = true)]
     key: Option<String>,
-    /// Only records that have all of these words in their value, key or headers, in upper or lower case. A text in double
-    /// quotes is one word. `order.total=12` is a field of a JSON value, or a header. --tail and --max count the records
-    /// that are found.
+    /// Only records that have all of these words in their value, key or headers, in upper or lower case. A text in
+    /// double quotes is one word. `order.total=12` is a field of a JSON value, or a header. --tail and --max count the
+    /// records that are found.
     #[arg(long, conflicts_with = "group", allow_hyphen_values = true, value_name = "WORDS")]
     search: Option<String>,
     /// Read as a member of this group, which divides the partitions among its members and continues at its committed

@@ -27,7 +27,7 @@ pub struct Balance {
     /// Only show the plan.
     #[arg(long)]
     dry_run: bool,
-    /// Carry the plan out. This is the default.
+    /// Move the replicas now, without waiting for the cluster to balance itself. The command does this by default.
     #[arg(long, conflicts_with = "dry_run")]
     now: bool,
     #[command(flatten)]
