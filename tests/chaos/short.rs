@@ -1,9 +1,11 @@
-//! A short run with all kinds of faults at once.
+//! Short runs with many kinds of faults at once.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_testkit::chaos::{self, ClusterUnderTest, FaultKind, Report, RoundConfig};
-use highwater_testkit::{LocalCluster, LocalClusterConfig};
+use highwater_testkit::local_cluster::SmallDisk;
+use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use tokio::sync::watch;
 
 use crate::common::{BINARY, one_at_a_time};
@@ -14,16 +16,35 @@ fn from_env(name: &str, default: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_short_run_with_all_kinds_of_faults_breaks_no_guarantee_and_everything_recovers() {
+    let report = run(LocalClusterConfig::new(BINARY), FaultKind::ALL.iter().copied().collect(), 25).await;
+    let injected = report.kinds.iter().map(|it| it.faults).sum::<usize>();
+    assert!(injected >= 5 && report.counts.acknowledged > 1_000, "nothing was proved: {report}");
+    assert!(report.counts.transactions[0] > 10, "nothing was proved of transactions: {report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_leaves_and_joins_while_nodes_are_killed_and_no_guarantee_breaks() {
+    let mut config = LocalClusterConfig { brokers: 4, ..LocalClusterConfig::new(BINARY) };
+    // No replica moves to a disk that is too full, which this machine's may be.
+    if SmallDisk::is_possible() {
+        config.small_disks.extend((1..=4).map(|id| (NodeId::broker(id), 2 << 30)));
+    }
+    let report = run(config, [FaultKind::Kill, FaultKind::Remove].into(), 15).await;
+    let injected = report.kinds.iter().filter(|it| it.faults > 0).count();
+    assert!(injected == 2 && report.counts.acknowledged > 100, "nothing was proved: {report}");
+}
+
+/// Runs one round of `seconds` on a new cluster. Fails if the round finds an anomaly.
+async fn run(config: LocalClusterConfig, mut kinds: BTreeSet<FaultKind>, seconds: u64) -> Report {
     let _turn = one_at_a_time().await;
-    let mut kinds = FaultKind::ALL.iter().copied().collect();
-    let (config, left_out) = chaos::cluster_config(LocalClusterConfig::new(BINARY), &mut kinds, 256 << 20);
+    let (config, left_out) = chaos::cluster_config(config, &mut kinds, 256 << 20);
     left_out.iter().for_each(|text| println!("skipped: {text}"));
     let cluster = LocalCluster::start(config).await.unwrap_or_else(|error| panic!("{error}"));
     let mut subject = ClusterUnderTest::Own(Box::new(cluster));
     let seed = from_env("HIGHWATER_CHAOS_SEED", 20);
     let config = RoundConfig {
         seed,
-        length: Duration::from_secs(from_env("HIGHWATER_CHAOS_SECONDS", 25)),
+        length: Duration::from_secs(from_env("HIGHWATER_CHAOS_SECONDS", seconds)),
         kinds,
         partitions: 6,
         heals_within: Duration::from_secs(60),
@@ -40,8 +61,6 @@ async fn a_short_run_with_all_kinds_of_faults_breaks_no_guarantee_and_everything
         println!("the nodes' logs are in {}", cluster.dir().display());
     }
     assert_eq!(report.anomalies, 0, "seed {seed}: see above");
-    let injected = report.kinds.iter().map(|it| it.faults).sum::<usize>();
-    assert!(injected >= 5 && report.counts.acknowledged > 1_000, "nothing was proved: {report}");
-    assert!(report.counts.transactions[0] > 10, "nothing was proved of transactions: {report}");
     subject.end().await.unwrap_or_else(|error| panic!("{error}"));
+    report
 }

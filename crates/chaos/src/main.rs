@@ -15,8 +15,8 @@ use highwater_testkit::{ClusterError, Folder, LocalCluster, LocalClusterConfig};
 use tokio::sync::watch;
 
 /// Break a local cluster under load: kill, hang and restart its nodes, cut them off from each other, fill their disks,
-/// move replicas and drain brokers; then hold what clients did and saw against the guarantees, and show how long they
-/// had to wait.
+/// move replicas, drain and remove brokers; then hold what clients did and saw against the guarantees, and show how
+/// long they had to wait.
 ///
 /// What happens when is drawn from the seed. Without --running, a cluster is started for this alone; faults of the
 /// network and of disks are for such a cluster only. It runs in rounds, each with a seed of its own: a round that fails
@@ -46,8 +46,8 @@ struct Chaos {
     #[arg(long, default_value = "60", value_parser = clap::value_parser!(u64).range(5..), value_name = "SECONDS")]
     round: u64,
     /// The kinds of faults, separated by commas: kill, hang, restart, kill-brokers, kill-controllers, kill-all, cut,
-    /// one-way, isolate, flap, delay, throttle, reset, disk-full, move, drain; all; none; with a minus sign before it,
-    /// one is left out.
+    /// one-way, isolate, flap, delay, throttle, reset, disk-full, move, drain, remove (needs 4 brokers); all; none; with
+    /// a minus sign before it, one is left out.
     #[arg(
         long,
         default_value = "all",

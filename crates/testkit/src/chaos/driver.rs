@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster_change::{ClusterChange, REQUEST_MAX};
 use super::cluster_under_test::ClusterUnderTest;
 use super::fault::{Fault, Target};
+use super::removal::Removal;
 use super::schedule::Schedule;
 use super::{ChaosError, ChaosFinding};
 use crate::History;
@@ -24,6 +25,8 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(40);
 /// The longest time from the start of a move or a drain until the cluster accepts the request that undoes it. Other
 /// faults may keep all controllers from working for a part of this time.
 const UNDO_MAX: Duration = Duration::from_secs(60);
+/// The longest time that a broker may take to leave the cluster and to join it again, beside the other faults.
+const REMOVAL_MAX: Duration = Duration::from_secs(180);
 /// The longest time that the cluster may take to say which controller is active.
 const DESCRIBE_MAX: Duration = Duration::from_secs(1);
 
@@ -71,6 +74,18 @@ enum ActiveFault {
         undo: ClusterChange,
         since: Instant,
     },
+    Removing(Removal),
+}
+
+impl ActiveFault {
+    /// Returns whether this fault has killed, stopped or paused the process of the node.
+    fn holds_process(&self, node: NodeId) -> bool {
+        match self {
+            Self::Dead(nodes) => nodes.contains(&node),
+            Self::Ending(hit, _) | Self::Paused(hit) => *hit == node,
+            Self::Impaired(..) | Self::Full(_) | Self::Changed { .. } | Self::Removing(_) => false,
+        }
+    }
 }
 
 pub struct Driver<'a> {
@@ -188,6 +203,11 @@ impl<'a> Driver<'a> {
 
     /// Finds the nodes that the fault hits at this moment. An error says why there are none.
     async fn resolve(&self, fault: &Fault) -> Result<Vec<NodeId>, String> {
+        if matches!(fault, Fault::Remove { .. })
+            && self.active.values().any(|it| matches!(it, ActiveFault::Removing(_)))
+        {
+            return Err("another broker was still being removed".to_owned());
+        }
         let all = || self.subject.nodes();
         let mut nodes: Vec<NodeId> = match fault {
             Fault::KillAll => all(),
@@ -287,8 +307,24 @@ impl<'a> Driver<'a> {
                 let set = |drained| ClusterChange::SetDrained { broker: *broker, drained };
                 Some(self.change_cluster(&set(true), set(false)).await)
             }
+            (Fault::Remove { .. }, [NodeId::Broker(broker)]) => Some(ActiveFault::Removing(Removal::new(*broker))),
             _ => None,
         })
+    }
+
+    /// Takes the next step of a removal. Returns whether the removal has ended, or was given up.
+    async fn advance_removal(&mut self, removal: &mut Removal) -> Result<bool, ChaosError> {
+        let node = NodeId::Broker(removal.broker);
+        if self.active.values().any(|fault| fault.holds_process(node)) {
+            return Ok(false);
+        }
+        let Some(why) = removal.advance(self.client, self.subject).await? else { return Ok(true) };
+        let is_late = removal.since.elapsed() >= REMOVAL_MAX;
+        if is_late {
+            let what = format!("{node} was not removed and added again within {REMOVAL_MAX:?}: {why}");
+            self.findings.push(ChaosFinding::liveness(self.history.now(), what));
+        }
+        Ok(is_late)
     }
 
     /// Changes the cluster. If the change fails, it is undone later all the same, because its outcome may be unknown.
@@ -356,6 +392,14 @@ impl<'a> Driver<'a> {
                     }
                     let what = format!("the cluster did not accept {undo:?} within {UNDO_MAX:?}: {why}");
                     self.findings.push(ChaosFinding::liveness(self.history.now(), what));
+                }
+            }
+            Some(ActiveFault::Removing(mut removal)) => {
+                let has_ended = self.advance_removal(&mut removal).await?;
+                if !has_ended {
+                    self.active.insert(number, ActiveFault::Removing(removal));
+                    self.steps.insert((now + REQUEST_MAX, Step::End(number)), ());
+                    return Ok(());
                 }
             }
             Some(ActiveFault::Ending(node, since)) => {

@@ -44,6 +44,7 @@ kinds! {
     DiskFull = "disk-full", "no space left on the disk of a broker";
     Move = "move", "a partition moves off its leader, and back";
     Drain = "drain", "a broker is drained, and undrained";
+    Remove = "remove", "a broker is emptied, killed and unregistered, and joins again as a new one";
 }
 
 impl FaultKind {
@@ -141,6 +142,10 @@ pub enum Fault {
     Drain {
         broker: NodeId,
     },
+    /// Removes the broker from the cluster, and adds it again. The fault lasts until both are done.
+    Remove {
+        broker: NodeId,
+    },
 }
 
 impl Fault {
@@ -162,6 +167,7 @@ impl Fault {
             Self::DiskFull { .. } => FaultKind::DiskFull,
             Self::Move { .. } => FaultKind::Move,
             Self::Drain { .. } => FaultKind::Drain,
+            Self::Remove { .. } => FaultKind::Remove,
         }
     }
 
@@ -172,7 +178,9 @@ impl Fault {
             Self::Isolate { node, .. } | Self::Delay { node, .. } | Self::Throttle { node, .. } => vec![*node],
             Self::Cut { between, .. } | Self::Flap { between, .. } => between.to_vec(),
             Self::OneWay { from, to, .. } => vec![*from, *to],
-            Self::DiskFull { broker, .. } | Self::Drain { broker } => vec![Target::Node(*broker)],
+            Self::DiskFull { broker, .. } | Self::Drain { broker } | Self::Remove { broker } => {
+                vec![Target::Node(*broker)]
+            }
             Self::Move { partition } => vec![Target::Leader(*partition)],
             Self::KillBrokers | Self::KillControllers | Self::KillAll => Vec::new(),
         }
@@ -196,7 +204,7 @@ impl fmt::Display for Fault {
             Self::Throttle { node, bytes_per_second } => write!(f, " {node} to {} KiB/s", bytes_per_second >> 10),
             Self::DiskFull { broker, left } => write!(f, " {broker}, {} KiB left", left >> 10),
             Self::Move { partition } => write!(f, " partition {partition} off its leader"),
-            Self::Drain { broker } => write!(f, " {broker}"),
+            Self::Drain { broker } | Self::Remove { broker } => write!(f, " {broker}"),
         }
     }
 }

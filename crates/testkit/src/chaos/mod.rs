@@ -11,6 +11,7 @@ mod cluster_under_test;
 mod driver;
 mod fault;
 mod load;
+mod removal;
 mod report;
 mod schedule;
 mod verdict;
@@ -36,7 +37,7 @@ pub use verdict::ChaosFinding;
 use crate::history::{Event, History};
 use crate::local_cluster::{ClusterError, LocalClusterConfig, NodeId, SmallDisk};
 use driver::Driver;
-use load::{Load, Topics, until};
+use load::{Load, REPLICAS_MAX, Topics, until};
 use watcher::Watcher;
 
 /// The free space that brokers keep on their disks, in a cluster with the settings of [`cluster_config`].
@@ -78,7 +79,8 @@ pub enum ChaosError {
 /// For full disks, the last broker gets a small disk of `disk_bytes`, which must be enough for the run.
 ///
 /// Some machines can't provide this: a process may lack the right to mount a disk, or there is no way to tell who
-/// opened a connection. Then the kinds are removed from `kinds`, and the second value says so.
+/// opened a connection. Then the kinds are removed from `kinds`, and the second value says so. The same holds for
+/// removals in a cluster with too few brokers.
 pub fn cluster_config(
     config: LocalClusterConfig,
     kinds: &mut BTreeSet<FaultKind>,
@@ -86,6 +88,9 @@ pub fn cluster_config(
 ) -> (LocalClusterConfig, Vec<String>) {
     let mut config = config.setting("broker.disk_reserve_bytes", DISK_RESERVE_BYTES);
     let mut without = Vec::new();
+    if config.brokers <= REPLICAS_MAX && kinds.remove(&FaultKind::Remove) {
+        without.push(format!("remove is left out: it needs more than {REPLICAS_MAX} brokers"));
+    }
     if kinds.iter().any(|kind| kind.is_of_disk()) {
         if SmallDisk::is_possible() {
             config.small_disks.insert(NodeId::broker(config.brokers), disk_bytes);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use highwater_env::{Entropy as _, SeededEntropy};
 
 use super::fault::{Fault, FaultKind, Target};
+use super::load::REPLICAS_MAX;
 use crate::local_cluster::NodeId;
 
 /// The parts of the cluster that faults can hit.
@@ -45,9 +46,9 @@ impl fmt::Display for Schedule {
     }
 }
 
-/// Groups of faults: of processes, of the network, of disks, and operations of an administrator. Faults of one track
-/// never overlap. Those of different tracks do.
-const TRACKS: [&[FaultKind]; 4] = [
+/// Groups of faults: of processes, of the network, of disks, moves of replicas, and removals of brokers. Faults of one
+/// track never overlap. Those of different tracks do.
+const TRACKS: [&[FaultKind]; 5] = [
     &[
         FaultKind::Kill,
         FaultKind::Hang,
@@ -67,6 +68,7 @@ const TRACKS: [&[FaultKind]; 4] = [
     ],
     &[FaultKind::DiskFull],
     &[FaultKind::Move, FaultKind::Drain],
+    &[FaultKind::Remove],
 ];
 
 impl Schedule {
@@ -143,6 +145,10 @@ impl Draw<'_> {
         (0..10).find_map(|_| self.target().filter(|second| *second != first)).map(|second| [first, second])
     }
 
+    fn brokers(&self) -> Vec<NodeId> {
+        self.shape.nodes.iter().copied().filter(|node| node.is_broker()).collect()
+    }
+
     fn one_of(&self, nodes: &[NodeId]) -> Option<NodeId> {
         nodes.get(self.random.below(nodes.len() as u64) as usize).copied()
     }
@@ -175,10 +181,10 @@ impl Draw<'_> {
                 Fault::DiskFull { broker, left }
             }
             FaultKind::Move => Fault::Move { partition: self.random.below(self.shape.partitions.into()) as u32 },
-            FaultKind::Drain => {
-                let brokers: Vec<NodeId> = self.shape.nodes.iter().copied().filter(|node| node.is_broker()).collect();
-                Fault::Drain { broker: self.one_of(&brokers)? }
-            }
+            FaultKind::Drain => Fault::Drain { broker: self.one_of(&self.brokers())? },
+            // The other brokers must be enough for all replicas of a partition.
+            FaultKind::Remove if self.brokers().len() <= REPLICAS_MAX as usize => return None,
+            FaultKind::Remove => Fault::Remove { broker: self.one_of(&self.brokers())? },
         })
     }
 }
@@ -190,7 +196,7 @@ mod tests {
     fn shape() -> ClusterShape {
         let controllers = (1..=3).map(NodeId::controller);
         ClusterShape {
-            nodes: controllers.chain((1..=3).map(NodeId::broker)).collect(),
+            nodes: controllers.chain((1..=4).map(NodeId::broker)).collect(),
             partitions: 3,
             small_disks: vec![NodeId::broker(3)],
             disk_reserve_bytes: 1 << 20,
