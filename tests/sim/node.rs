@@ -85,7 +85,7 @@ struct Inner {
     joins: Cell<bool>,
     /// Whether the controller is told at its next start that most disks are lost (`rebuild_from_survivors`).
     rebuilds: Cell<bool>,
-    /// Whether no broker runs on the host, because it was not added yet, or was removed.
+    /// True if no broker runs on the host, because it was not added yet, or was removed.
     is_unused: watch::Sender<bool>,
 }
 

@@ -35,9 +35,9 @@ struct Wishes {
     drained: BTreeSet<BrokerId>,
     /// The brokers that have died for good.
     lost: BTreeSet<BrokerId>,
-    /// Whether all brokers are to have about the same number of replicas.
+    /// True if all brokers are to have about the same number of replicas.
     is_balanced: bool,
-    /// Whether balancing is left to the cluster. That ends once a move may have gone back to its old replicas, because
+    /// True if balancing is left to the cluster. That ends once a move may have gone back to its old replicas, because
     /// the cluster then pauses for an hour.
     trusts_auto_balance: bool,
     are_faults_over: bool,
@@ -60,14 +60,14 @@ impl Wishes {
         self.staying.iter().copied().filter(|id| !image.broker(*id).is_some_and(|it| it.is_active())).collect()
     }
 
-    /// Whether a broker lacks its share: it has at least two replicas less than another one, and over a tenth less.
+    /// Returns whether a broker lacks its share: it has at least two replicas, and over a tenth, less than another one.
     fn lacks_balance(&self, image: &ClusterImage) -> bool {
         let counts = || self.staying.iter().map(|id| image.partitions_of(*id).count());
         let most = counts().max().unwrap_or(0);
         self.is_balanced && counts().any(|count| most - count >= 2 && (most - count) * 10 > most)
     }
 
-    /// Whether the partition has no leader, and waits for a broker that never returns.
+    /// Returns whether the partition has no leader, and waits for a broker that never returns.
     fn waits_in_vain(&self, state: &PartitionState) -> bool {
         let is_lost = |id: &BrokerId| self.lost.contains(id);
         state.is_offline()

@@ -28,7 +28,7 @@ pub(crate) struct ResponseWriter<W> {
     /// The bytes that all chunks have in memory.
     held_bytes: usize,
     share: AnswerShare,
-    /// Whether written bytes may still be in a buffer of the connection. TLS buffers what a full socket does not
+    /// True if written bytes may still be in a buffer of the connection. TLS buffers what a full socket does not
     /// accept.
     needs_flush: bool,
     /// The time at which the client last accepted bytes, or at which a response was added to an empty queue.

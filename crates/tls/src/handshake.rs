@@ -35,7 +35,7 @@ pub(crate) struct Acceptor {
     pub listener: Arc<str>,
     /// Connections without TLS are accepted, too.
     pub allows_plaintext: bool,
-    /// Whether the peer's certificate has to name a node. The CA of the nodes may also sign certificates of users.
+    /// True if the peer's certificate has to name a node. The CA of the nodes may also sign certificates of users.
     pub is_for_nodes: bool,
     pub refusals: Arc<LogLimiter>,
 }

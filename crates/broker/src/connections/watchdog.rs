@@ -44,10 +44,10 @@ struct Sample {
     made_bytes: u64,
     freed_bytes: u64,
     answer_shortages: u64,
-    /// Whether a request of this connection has a share of the budget, and does not wait for more of it.
+    /// True if a request of this connection has a share of the budget, and does not wait for more of it.
     holds_request: bool,
     request_waits: u64,
-    /// Whether requests of any connection wait for the budget.
+    /// True if requests of any connection wait for the budget.
     requests_wait: bool,
 }
 

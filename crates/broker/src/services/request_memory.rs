@@ -214,7 +214,7 @@ struct ChargedBody {
     charge: StreamCharge,
     /// The piece that is passed on once it is charged.
     next_piece: Option<Bytes>,
-    /// Whether a message ended in the piece that was passed on last.
+    /// True if a message ended in the piece that was passed on last.
     has_message_ended: bool,
 }
 
