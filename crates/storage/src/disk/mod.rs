@@ -5,17 +5,20 @@
 //! disk's own threads. The simulated disk runs it inline, after simulated time, so that a simulation stays
 //! deterministic.
 
+mod read_ahead;
 mod real;
 mod removal;
 pub mod sim;
 mod threads;
 
+pub(crate) use read_ahead::READ_AHEAD_BYTES;
 pub use real::RealDisk;
 
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_types::TimestampMs;
 
@@ -94,6 +97,10 @@ pub trait DiskFile: Send + Sync {
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>>;
     /// Announces that this range will be read soon, so that the disk can begin. It may do nothing.
     fn prefetch(&self, _offset: u64, _len: u64) {}
+    /// Reads as [`read_at`](Self::read_at) does, and takes what [`prefetch`](Self::prefetch) has read ahead.
+    fn read_prefetched(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+        self.read_at(offset, len).map(Bytes::from)
+    }
     fn len(&self) -> io::Result<u64>;
     /// Identifies the file. The identity stays the same if the file loses its name.
     fn file_id(&self) -> io::Result<FileId>;

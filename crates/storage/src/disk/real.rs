@@ -8,11 +8,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use highwater_types::TimestampMs;
 use rustix::fs::{FallocateFlags, FlockOperation, StatVfs, Timespec, Timestamps};
 
+use super::read_ahead::ReadAhead;
 use super::removal::FileRemover;
 use super::threads::DiskThreads;
 use super::{DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode};
@@ -29,6 +31,7 @@ struct ThreadPools {
     sync: DiskThreads,
     read: DiskThreads,
     remover: FileRemover,
+    read_ahead: ReadAhead,
 }
 
 impl RealDisk {
@@ -39,6 +42,7 @@ impl RealDisk {
             sync: DiskThreads::new("disk-sync", 16),
             read: DiskThreads::new("disk-read", 8),
             remover: FileRemover::new(),
+            read_ahead: ReadAhead::default(),
         };
         Self { threads: Arc::new(threads) }
     }
@@ -229,8 +233,8 @@ impl Drop for RealFile {
     }
 }
 
-impl DiskFile for RealFile {
-    fn write_at(&self, mut offset: u64, bufs: &[IoSlice<'_>]) -> io::Result<()> {
+impl RealFile {
+    fn write_all_at(&self, mut offset: u64, bufs: &[IoSlice<'_>]) -> io::Result<()> {
         for bufs in bufs.chunks(BUFFERS_MAX) {
             let mut bufs = bufs.to_vec();
             let mut left = bufs.as_mut_slice();
@@ -248,6 +252,14 @@ impl DiskFile for RealFile {
             }
         }
         Ok(())
+    }
+}
+
+impl DiskFile for RealFile {
+    fn write_at(&self, offset: u64, bufs: &[IoSlice<'_>]) -> io::Result<()> {
+        let written = self.write_all_at(offset, bufs);
+        self.threads.read_ahead.forget_from(self.id, offset);
+        written
     }
 
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
@@ -274,8 +286,27 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn prefetch(&self, offset: u64, len: u64) {
-        // If this fails, the consumer waits for the disk as if nothing had been announced.
-        let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(len), rustix::fs::Advice::WillNeed);
+        use super::read_ahead::{Announced, READ_AHEAD_BYTES, open_direct_if_uncached};
+
+        let is_chunk = len == READ_AHEAD_BYTES && offset.is_multiple_of(READ_AHEAD_BYTES);
+        let open_direct = || is_chunk.then(|| open_direct_if_uncached(&self.file, offset)).flatten();
+        match self.threads.read_ahead.announce(self.id, offset, open_direct) {
+            Announced::New(chunk) => self.threads.read.submit(Box::new(move || _ = chunk.load())),
+            Announced::Known => {}
+            // If this fails, the consumer waits for the disk as if nothing had been announced.
+            Announced::Declined => {
+                _ = rustix::fs::fadvise(
+                    &self.file,
+                    offset,
+                    std::num::NonZeroU64::new(len),
+                    rustix::fs::Advice::WillNeed,
+                );
+            }
+        }
+    }
+
+    fn read_prefetched(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+        self.threads.read_ahead.read(self.id, offset, len, |offset, len| self.read_at(offset, len))
     }
 
     fn file_id(&self) -> io::Result<FileId> {
@@ -287,7 +318,9 @@ impl DiskFile for RealFile {
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        let truncated = self.file.set_len(len);
+        self.threads.read_ahead.forget_from(self.id, len);
+        truncated
     }
 
     fn modified(&self) -> io::Result<Option<TimestampMs>> {

@@ -10,7 +10,7 @@ use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
-use crate::disk::{self, Disk, DiskFile};
+use crate::disk::{self, Disk, DiskFile, READ_AHEAD_BYTES};
 use crate::error::{DamagedRange, ReadError};
 use crate::index::{self, OffsetIndex};
 use crate::scan::{Scanned, Scanner};
@@ -19,9 +19,6 @@ use crate::time_index::{self, TimeIndex};
 
 /// The most bytes to which a batch is decompressed in a search by timestamp.
 pub(super) const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
-
-/// The number of bytes that the disk is asked to read ahead of a consumer at a time.
-const PREFETCH_BYTES: u64 = 4 << 20;
 
 /// The way in which a read is served.
 pub enum ReadPlan {
@@ -106,12 +103,12 @@ impl FileRead {
         let left = self.len - position;
         let wanted = left.min(self.max_bytes.max(HEADER_LEN) as u64);
         self.prefetch(file, position, wanted);
-        let mut bytes = Bytes::from(file.read_at(position, wanted as usize)?);
+        let mut bytes = file.read_prefetched(position, wanted as usize)?;
         if let (true, Ok(header)) = (self.at_least_one, BatchHeader::parse(&bytes))
             && bytes.len() < header.total_len()
             && header.total_len() as u64 <= left
         {
-            bytes = Bytes::from(file.read_at(position, header.total_len())?);
+            bytes = file.read_prefetched(position, header.total_len())?;
         }
         let mut expected = offset;
         let mut taken = 0;
@@ -143,9 +140,9 @@ impl FileRead {
     ///
     /// Example: a consumer reads 1 MiB at a time. When it reads from 4 to 5 MiB, the disk begins to read 8 to 12 MiB.
     fn prefetch(&self, file: &dyn DiskFile, position: u64, wanted: u64) {
-        let next = (position + wanted).next_multiple_of(PREFETCH_BYTES);
-        if position.next_multiple_of(PREFETCH_BYTES) < next && next < self.len {
-            file.prefetch(next, PREFETCH_BYTES.min(self.len - next));
+        let next = (position + wanted).next_multiple_of(READ_AHEAD_BYTES);
+        if position.next_multiple_of(READ_AHEAD_BYTES) < next && next < self.len {
+            file.prefetch(next, READ_AHEAD_BYTES.min(self.len - next));
         }
     }
 

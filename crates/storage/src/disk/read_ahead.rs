@@ -1,0 +1,313 @@
+//! Reads old records ahead of their first reader, past the page cache.
+//!
+//! A consumer that replays a topic, and a replica that is copied, read each byte once. In the page cache these bytes
+//! would push out the newest records, which everybody reads. Filling new pages also takes the kernel several times as
+//! long as a read with `O_DIRECT` into a buffer that is used again.
+//!
+//! Example, with chunks of 4 MiB and a file that is not in the page cache:
+//! 1. A consumer reads from 4 MiB on, and announces the chunk at 8 MiB. A probe of one byte shows that the chunk is not
+//!    cached, so a disk thread reads it into a buffer.
+//! 2. The consumer reads from 8 MiB on, and gets slices of that buffer. Its first read from 12 MiB on frees the buffer.
+//! 3. A second consumer announces the same chunk. The first probe has brought its byte into the page cache, so this
+//!    probe finds it, and the chunk is read through the page cache. A third consumer needs no disk.
+//!
+//! Whenever there is no buffer, or a direct read fails, the read goes through the page cache.
+
+use std::fs::File;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::FileId;
+
+/// The size of a chunk. Each chunk begins at a multiple of it.
+pub(crate) const READ_AHEAD_BYTES: u64 = 4 << 20;
+const CHUNK_LEN: usize = READ_AHEAD_BYTES as usize;
+/// The alignment in memory that `O_DIRECT` needs on all common disks.
+const ALIGNMENT: usize = 4096;
+/// The most buffers of one disk, including those that unsent answers still refer to. A reader needs two.
+const BUFFERS_MAX: usize = 16;
+/// The most buffers that are kept for later chunks.
+const SPARE_BUFFERS_MAX: usize = 2;
+/// A chunk that nobody has read for this long is dropped, because its reader has probably ended.
+const UNUSED_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The chunks that one disk has read ahead.
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    chunks: Mutex<Vec<KeptChunk>>,
+    buffers: Arc<Mutex<Buffers>>,
+}
+
+struct KeptChunk {
+    file: FileId,
+    offset: u64,
+    used_at: Instant,
+    chunk: Arc<Chunk>,
+}
+
+/// A part of a file that is read once, by the first thread that calls [`Chunk::load`].
+pub(super) struct Chunk {
+    offset: u64,
+    /// The file, opened for direct reads, and the buffer. Both are taken out when the read begins.
+    source: Mutex<Option<(File, Buffer)>>,
+    /// `None` if the read has failed.
+    bytes: OnceLock<Option<Bytes>>,
+}
+
+impl Chunk {
+    /// Returns the bytes, and reads them first if no other thread has begun to. So a reader never waits for a job that
+    /// is queued behind it.
+    pub(super) fn load(&self) -> Option<&Bytes> {
+        let read = || {
+            let (file, mut buffer) = self.source.lock().take()?;
+            let len = rustix::io::pread(&file, buffer.as_mut(), self.offset).ok()?;
+            (len == CHUNK_LEN).then(|| Bytes::from_owner(buffer))
+        };
+        self.bytes.get_or_init(read).as_ref()
+    }
+}
+
+/// The result of [`ReadAhead::announce`].
+pub(super) enum Announced {
+    /// The caller has to load this chunk in the background.
+    New(Arc<Chunk>),
+    /// The chunk was announced before.
+    Known,
+    /// The page cache has to read ahead.
+    Declined,
+}
+
+impl ReadAhead {
+    /// Notes that the chunk at `offset` will be read soon. `open_direct` returns the file for direct reads, or `None`
+    /// if the page cache should be used.
+    pub(super) fn announce(&self, file: FileId, offset: u64, open_direct: impl FnOnce() -> Option<File>) -> Announced {
+        if self.find(file, offset).is_some() {
+            return Announced::Known;
+        }
+        if self.buffers.lock().lent == BUFFERS_MAX {
+            return Announced::Declined;
+        }
+        let Some(source) = open_direct().and_then(|direct| Some((direct, Buffer::borrow(&self.buffers)?))) else {
+            return Announced::Declined;
+        };
+        let chunk = Arc::new(Chunk { offset, source: Mutex::new(Some(source)), bytes: OnceLock::new() });
+        self.chunks.lock().push(KeptChunk { file, offset, used_at: Instant::now(), chunk: Arc::clone(&chunk) });
+        Announced::New(chunk)
+    }
+
+    /// Reads `len` bytes from `offset` on, or fewer at the end of the file. `read_file` reads what no chunk has. A read
+    /// within one chunk copies nothing.
+    pub(super) fn read(
+        &self,
+        file: FileId,
+        offset: u64,
+        len: usize,
+        read_file: impl Fn(u64, usize) -> io::Result<Vec<u8>>,
+    ) -> io::Result<Bytes> {
+        let end = offset + len as u64;
+        let first = offset - offset % READ_AHEAD_BYTES;
+        self.chunks.lock().retain(|it| it.file != file || it.offset + READ_AHEAD_BYTES != first);
+        let chunks: Vec<_> = (first..end).step_by(CHUNK_LEN).map(|start| (start, self.find(file, start))).collect();
+        if chunks.iter().all(|(_, chunk)| chunk.is_none()) {
+            return read_file(offset, len).map(Bytes::from);
+        }
+        let mut pieces = Vec::new();
+        for (start, chunk) in chunks {
+            let (from, to) = (offset.max(start), end.min(start + READ_AHEAD_BYTES));
+            let piece = match chunk.as_deref().and_then(Chunk::load) {
+                Some(bytes) => bytes.slice((from - start) as usize..(to - start) as usize),
+                None => read_file(from, (to - from) as usize)?.into(),
+            };
+            let is_last = (piece.len() as u64) < to - from;
+            pieces.push(piece);
+            if is_last {
+                break;
+            }
+        }
+        Ok(if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() })
+    }
+
+    /// Drops the chunks of `file` that have bytes from `offset` on. Must be called after each change of a file.
+    pub(super) fn forget_from(&self, file: FileId, offset: u64) {
+        self.chunks.lock().retain(|it| !it.is_unused() && (it.file != file || it.offset + READ_AHEAD_BYTES <= offset));
+    }
+
+    fn find(&self, file: FileId, offset: u64) -> Option<Arc<Chunk>> {
+        let mut chunks = self.chunks.lock();
+        chunks.retain(|it| !it.is_unused());
+        let kept = chunks.iter_mut().find(|it| (it.file, it.offset) == (file, offset))?;
+        kept.used_at = Instant::now();
+        Some(Arc::clone(&kept.chunk))
+    }
+}
+
+impl KeptChunk {
+    fn is_unused(&self) -> bool {
+        self.used_at.elapsed() > UNUSED_TIME_MAX
+    }
+}
+
+/// Opens `file` once more, for direct reads, if the page cache lacks the chunk at `offset`.
+#[cfg(target_os = "linux")]
+pub(super) fn open_direct_if_uncached(file: &File, offset: u64) -> Option<File> {
+    use std::os::fd::AsRawFd as _;
+
+    use rustix::fs::{Mode, OFlags};
+    use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+    // The probe is in the middle, because the kernel's own read-ahead may have cached the beginning.
+    let middle = offset + READ_AHEAD_BYTES / 2;
+    if preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], middle, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN) {
+        return None;
+    }
+    // The file's own name may belong to another file by now.
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok().map(File::from)
+}
+
+#[derive(Default)]
+struct Buffers {
+    lent: usize,
+    spare: Vec<Vec<u8>>,
+}
+
+/// Aligned memory for one chunk. It counts as lent until it is dropped.
+struct Buffer {
+    memory: Vec<u8>,
+    owner: Arc<Mutex<Buffers>>,
+}
+
+impl Buffer {
+    fn borrow(owner: &Arc<Mutex<Buffers>>) -> Option<Self> {
+        let spare = {
+            let mut buffers = owner.lock();
+            if buffers.lent == BUFFERS_MAX {
+                return None;
+            }
+            buffers.lent += 1;
+            buffers.spare.pop()
+        };
+        Some(Self { memory: spare.unwrap_or_else(|| vec![0; CHUNK_LEN + ALIGNMENT]), owner: Arc::clone(owner) })
+    }
+
+    fn aligned(&self) -> std::ops::Range<usize> {
+        let address = self.memory.as_ptr().addr();
+        let start = address.next_multiple_of(ALIGNMENT) - address;
+        start..start + CHUNK_LEN
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.memory[self.aligned()]
+    }
+}
+
+impl AsMut<[u8]> for Buffer {
+    fn as_mut(&mut self) -> &mut [u8] {
+        let aligned = self.aligned();
+        &mut self.memory[aligned]
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        let mut buffers = self.owner.lock();
+        buffers.lent -= 1;
+        if buffers.spare.len() < SPARE_BUFFERS_MAX {
+            buffers.spare.push(std::mem::take(&mut self.memory));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{IoSlice, Write as _};
+
+    use super::super::{Disk as _, OpenMode, RealDisk};
+    use super::*;
+
+    const FILE: FileId = FileId { device: 1, inode: 1 };
+    const CHUNK: u64 = READ_AHEAD_BYTES;
+
+    /// Returns bytes for two and a half chunks. No two chunks are the same.
+    fn content() -> Vec<u8> {
+        (0..=250).collect::<Vec<u8>>().repeat(5 * CHUNK_LEN / 2 / 251)
+    }
+
+    fn file_with(content: &[u8]) -> File {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(content).unwrap();
+        file
+    }
+
+    fn part(content: &[u8], offset: u64, len: usize) -> Vec<u8> {
+        content[(offset as usize).min(content.len())..(offset as usize + len).min(content.len())].to_vec()
+    }
+
+    #[test]
+    fn a_read_gives_the_bytes_of_the_file_whichever_chunks_were_read_ahead() {
+        let content = content();
+        let file = file_with(&content);
+        // The third chunk is not whole, so its read fails.
+        for announced in [&[][..], &[0], &[1], &[0, 1], &[1, 2]] {
+            for (offset, len) in [(5, 0), (5, 10), (CHUNK - 3, 6), (CHUNK, CHUNK_LEN), (7, 4 * CHUNK_LEN)] {
+                let ahead = ReadAhead::default();
+                announced.iter().for_each(|n| drop(ahead.announce(FILE, n * CHUNK, || file.try_clone().ok())));
+                let read = ahead.read(FILE, offset, len, |offset, len| Ok(part(&content, offset, len))).unwrap();
+                assert!(read == part(&content, offset, len), "{len} bytes at {offset} with the chunks {announced:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_chunk_is_served_from_memory_until_its_reader_has_gone_on() {
+        let (ahead, file) = (ReadAhead::default(), file_with(&content()));
+        let is_from_memory =
+            |file, offset| ahead.read(file, offset, 1, |_, _| Err(io::ErrorKind::Other.into())).is_ok();
+        assert!(matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::New(_)));
+        assert!(matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::Known));
+        assert!(is_from_memory(FILE, 100) && is_from_memory(FILE, CHUNK - 1));
+        assert!(!is_from_memory(FileId { inode: 2, ..FILE }, 100));
+        assert!(!is_from_memory(FILE, CHUNK));
+        assert!(!is_from_memory(FILE, 100));
+    }
+
+    #[test]
+    fn a_buffer_counts_against_the_bound_while_an_answer_refers_to_it() {
+        let (ahead, file) = (ReadAhead::default(), file_with(&content()));
+        let announce = || matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::New(_));
+        let mut answers = Vec::new();
+        for _ in 0..BUFFERS_MAX {
+            assert!(announce());
+            answers.push(ahead.read(FILE, 0, 1, |_, _| Err(io::ErrorKind::Other.into())).unwrap());
+            ahead.forget_from(FILE, 0);
+        }
+        assert!(!announce());
+        answers.pop();
+        assert!(announce());
+    }
+
+    #[test]
+    fn what_is_overwritten_or_cut_off_after_it_was_read_ahead_is_not_served() {
+        let (disk, dir, content) = (RealDisk::new(), tempfile::tempdir().unwrap(), content());
+        let read_ahead = |name: &str| {
+            let file = disk.open(&dir.path().join(name), OpenMode::Create).unwrap();
+            file.write_at(0, &[IoSlice::new(&content)]).unwrap();
+            futures::executor::block_on(Arc::clone(&file).sync_and_evict()).unwrap();
+            file.prefetch(CHUNK, CHUNK);
+            assert_eq!(file.read_prefetched(CHUNK, 4).unwrap(), part(&content, CHUNK, 4));
+            file
+        };
+        let overwritten = read_ahead("overwritten");
+        overwritten.write_at(CHUNK, &[IoSlice::new(b"new!")]).unwrap();
+        assert_eq!(overwritten.read_prefetched(CHUNK, 4).unwrap(), b"new!"[..]);
+        let cut = read_ahead("cut");
+        cut.truncate(CHUNK + 2).unwrap();
+        assert_eq!(cut.read_prefetched(CHUNK, 4).unwrap(), part(&content, CHUNK, 2));
+    }
+}
