@@ -93,6 +93,7 @@ pub(crate) fn lag_period(progress_time: Duration) -> Duration {
 pub(crate) async fn sample(core: &Core) {
     let replicas = survey_replicas(core).await;
     let topics = read_topics(core);
+    let image = core.partitions.image();
     let now = core.clock.now();
     let mut samples = core.measurements.0.lock();
     samples.count += 1;
@@ -105,7 +106,9 @@ pub(crate) async fn sample(core: &Core) {
         let at_the_start = || Window::new(LATENCY_SPAN, Duration::ZERO, HistogramCounts::default());
         samples.sync_took.entry(dir.path().to_owned()).or_insert_with(at_the_start).push(now, took.counts());
     }
-    samples.followers.sample(now, replicas.lagging.iter().map(|(tp, it)| ((*tp, it.broker), it.missing_records)));
+    // The gap of a broker that is down grows. Such samples would hide how fast the broker copies once it is back.
+    let copying = replicas.lagging.iter().filter(|(_, follower)| image.is_active(follower.broker));
+    samples.followers.sample(now, copying.map(|(tp, it)| ((*tp, it.broker), it.missing_records)));
     let transactions = replicas.transactions.iter();
     samples.transactions.sample(now, transactions.map(|(tp, it)| ((*tp, it.first_offset), it.held_records)));
 }

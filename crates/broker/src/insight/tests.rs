@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use highwater_metadata::{BrokerState, Record};
 use highwater_protocol::v1::{self, Acks};
 use highwater_types::{GROUPS_TOPIC, RequestError, TopicName};
 use tokio::time::Instant;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::core::FailedCreation;
 use crate::partition::{Verification, Verifier};
-use crate::tests::harness::{ME, TestBroker, batch, broker, partition_of, produce_request};
+use crate::tests::harness::{ME, TestBroker, batch, broker, broker_state, partition_of, produce_request};
 use crate::tests::producers::producer_batch;
 
 /// Confirms every transaction.
@@ -66,6 +67,29 @@ async fn a_broker_reports_its_traffic_and_what_holds_its_partitions_up() {
     tokio::time::advance(Duration::from_secs(16 * 60)).await;
     let report = own_report::report(&test.core).await;
     assert!(report.open_transactions.iter().any(|open| open.is_abandoned), "{report:?}");
+}
+
+#[tokio::test]
+async fn the_time_that_a_follower_was_down_does_not_count_for_its_rate() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
+    let registered = |fenced| Record::BrokerRegistered { broker: BrokerState { fenced, ..broker_state(2, 12) } };
+    test.acknowledge(tp, 2, 0);
+    // The follower lacks 1 record while it is down, 4 when it comes back, and then 2.
+    for (records, is_back) in [(&["a"][..], false), (&["b", "c", "d"], true)] {
+        assert_eq!(test.produce_to(tp, Acks::Leader, batch(records)).await.error, None);
+        test.replay(registered(!is_back));
+        test.apply().await;
+        tokio::time::pause();
+        tokio::time::advance(SAMPLE_PERIOD).await;
+        sample(&test.core).await;
+        tokio::time::resume();
+    }
+    tokio::time::pause();
+    test.acknowledge(tp, 2, 2);
+    tokio::time::advance(SAMPLE_PERIOD).await;
+    let follower = own_report::report(&test.core).await.lagging.remove(0);
+    assert!(follower.closing_per_second.is_some_and(|rate| rate > 0.0), "{follower:?}");
 }
 
 #[tokio::test]
