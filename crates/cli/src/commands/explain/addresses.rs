@@ -9,17 +9,29 @@ use highwater_env::{Net as _, TcpNet};
 
 /// The time within which a name must be resolved, and a connection accepted.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time within which clients hear that a broker whose process has ended is fenced.
+const FENCING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Adds a finding for each broker in service that matters to `subject`, and that this machine can't connect to.
 pub async fn add_unreachable(explanation: &mut Explanation, client: &Client, subject: &Subject) {
     let metadata = client.metadata();
     let brokers = metadata.brokers().filter(|broker| !broker.fenced && matters(broker.id, subject, &metadata));
-    let failures = join_all(brokers.map(|broker| async move { Some((broker, connect(broker).await.err()?)) })).await;
-    // Skips brokers that were fenced in the meantime: their failure does not mean that the address is wrong.
-    let metadata = client.metadata();
-    let is_in_service = |id| metadata.broker(id).is_some_and(|broker| !broker.fenced);
-    for (broker, error) in failures.into_iter().flatten().filter(|(broker, _)| is_in_service(broker.id)) {
+    let failures = brokers.map(|broker| async move { Some((broker, find_failure(client, broker).await?)) });
+    for (broker, error) in join_all(failures).await.into_iter().flatten() {
         insert(explanation, highwater_findings::unreachable_address(broker.id, &broker.address, &error));
+    }
+}
+
+/// Returns why this machine can't connect to the broker, unless the reason is that its process has just ended.
+///
+/// Example: a broker is killed at 0 ms, a connection fails at 50 ms, and the broker is fenced at 100 ms. Its address is
+/// not wrong. The second attempt is for a broker that has started again so fast that the client has missed its fencing.
+async fn find_failure(client: &Client, broker: &BrokerMetadata) -> Option<String> {
+    connect(broker).await.err()?;
+    let changed = client.metadata_when(|metadata| metadata.broker(broker.id) != Some(broker));
+    match tokio::time::timeout(FENCING_TIME_MAX, changed).await {
+        Ok(_) => None,
+        Err(_) => connect(broker).await.err(),
     }
 }
 
