@@ -110,7 +110,7 @@ class Server:
 
 
 def fill(server):
-    server.run("topic create orders salaries --partitions 1")
+    server.run("topic create orders salaries --partitions 1 --timeout 30")
     server.run("produce orders", RECORD + "\n")
     server.run("consume orders --group billing --max 1")
     for user, rights in [
@@ -131,7 +131,7 @@ def check_strangers(server):
 
 def check_viewer(server):
     """The right to describe a topic shows neither its records nor other topics."""
-    server.wait_for_text("viewer", "/groups", "billing")
+    server.wait_for_text("viewer", "/groups", GROUP_PAGE)
     assert "salaries" not in server.wait_for_text("viewer", "/topics", "orders")
     assert "salaries" not in server.request("viewer", "/")[1]
     server.expect(200, "viewer", ["/topics/orders", GROUP_PAGE])

@@ -14,6 +14,8 @@ from loads import LOADS
 # The first port for clusters. Each worker of pytest-xdist has a range of its own. The consoles of `cluster up` listen
 # 1000 below their brokers, and must not take the ports of another worker's brokers.
 PORT = 24092 + 2000 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+# Tests move replicas and leaders themselves, and rely on these to stay where they are otherwise.
+NOTHING_MOVES_BY_ITSELF = ["controller.auto_balance=false", "controller.preferred_leader_interval_ms=0"]
 
 
 def pytest_addoption(parser):
@@ -27,8 +29,7 @@ def binary(request):
 
 @pytest.fixture(scope="session")
 def cluster(binary, tmp_path_factory):
-    # Tests choose replicas themselves, and check that these stay as they are.
-    running = Cluster(binary, tmp_path_factory.mktemp("cluster"), PORT, settings=["controller.auto_balance=false"])
+    running = Cluster(binary, tmp_path_factory.mktemp("cluster"), PORT, settings=NOTHING_MOVES_BY_ITSELF)
     for broker in running.brokers.values():
         broker.configure("node", metrics_listen=f"127.0.0.1:{int(broker.kafka.split(':')[1]) + 40}")
     try:

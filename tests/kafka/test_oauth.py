@@ -199,7 +199,8 @@ def test_java_logs_in_with_a_token_and_again_on_the_same_connections(secured, to
         for line in java.stdout:
             said.append(line)
             if line == "token?\n":
-                ends = int(time.time()) + 8
+                # Java logs in again after 85 to 95 % of this time. The rest must suffice on a machine that stalls.
+                ends = int(time.time()) + 24
                 print(ends, make_token(exp=ends), file=java.stdin, flush=True)
     assert java.returncode == 0, "".join(said)
 

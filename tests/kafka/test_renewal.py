@@ -9,7 +9,7 @@ import pytest
 
 from clients import Confluent, Record
 from cluster import Cluster, until
-from conftest import PORT
+from conftest import NOTHING_MOVES_BY_ITSELF, PORT
 from loads import LOADS, Reader, all_in_sync, check_log
 from test_security import python_settings
 
@@ -20,7 +20,7 @@ class Renewed(Cluster):
     """A cluster with TLS everywhere. Each node has its certificate, its key and the authorities in its own folder."""
 
     def __init__(self, binary, folder):
-        super().__init__(binary, folder, PORT + 540, settings=["controller.auto_balance=false"])
+        super().__init__(binary, folder, PORT + 540, settings=NOTHING_MOVES_BY_ITSELF)
         self.nodes = {"controller-1": self.controller} | {f"broker-{number}": it for number, it in self.brokers.items()}
         self.first = self.make_certificates("first")
         # Clients trust both authorities from the start, because Kafka clients read this file only once.
@@ -68,7 +68,7 @@ class Renewed(Cluster):
     def controller_accepts(self, folder):
         """Whether the controller lets in a node with a certificate in `folder`."""
         command = [self.binary, "health", self.controller.config["controller"]["listen"], "--tls-ca", self.folder / "both.pem"]
-        command += ["--tls-certificate", folder / "broker-1.pem", "--tls-key", folder / "broker-1.key"]
+        command += ["--tls-certificate", folder / "broker-1.pem", "--tls-key", folder / "broker-1.key", "--timeout", "60"]
         return subprocess.run(command, capture_output=True).returncode == 0
 
 
@@ -161,6 +161,6 @@ def test_no_client_notices_new_certificates_a_broken_file_or_a_new_authority(ren
     client = Confluent(renewed.kafka)
     client.config |= renewed.settings | {"ssl.ca.location": str(renewed.second_authority / "cluster-ca.pem")}
     client.produce("afterwards", [Record(b"value", partition=it) for it in range(3)])
-    assert all_in_sync(renewed, "afterwards"), "each broker has copied a record from each other one"
+    until("each broker has copied a record from each other one", lambda: all_in_sync(renewed, "afterwards"))
     for it in loads:
         check_log(client, it)

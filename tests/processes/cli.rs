@@ -276,14 +276,12 @@ fn a_configuration_is_checked_together_with_its_certificates_if_they_are_there()
 
 #[test]
 fn a_port_in_use_is_named_before_anything_is_written() {
-    let bind = || std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let port = |listener: &std::net::TcpListener| listener.local_addr().expect("it has an address").port();
-    let listener = bind();
-    let taken = port(&listener);
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let taken = listener.local_addr().expect("it has an address").port();
     let dir = tempfile::tempdir().expect("a temporary folder");
     let data = dir.path().display();
     for (role, other) in [("controller", "broker"), ("broker", "controller")] {
-        let free = port(&bind());
+        let free = highwater_testkit::local_cluster::free_port(&[taken].into()).expect("a free port");
         let ports = format!("--{role}-listen 127.0.0.1:{taken} --{other}-listen 127.0.0.1:{free}");
         let args = format!("server {ports} --controller-data-dir {data}/c --broker-data-dirs {data}/b");
         let output = highwater("", &args, "");

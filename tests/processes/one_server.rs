@@ -1,8 +1,11 @@
 //! A single `highwater server` without any configuration, as a new user starts it.
 
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
+
+use highwater_testkit::local_cluster::free_port;
 
 use crate::cli::{fails, highwater, succeeds};
 use crate::common::BINARY;
@@ -20,8 +23,7 @@ impl Drop for Server {
 #[test]
 fn a_server_without_configuration_serves_all_clients_at_one_port_and_explains_errors() {
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let [at, controller] = free.map(|it| it.local_addr().expect("it has an address").to_string());
+    let [at, controller] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port(&BTreeSet::new()).expect("a free port")));
     let server = Command::new(BINARY)
         .args(["server", "--broker-listen", &at, "--controller-listen", &controller])
         .current_dir(&dir)

@@ -17,6 +17,11 @@ fn list(brokers: &[BrokerId]) -> String {
     brokers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
+/// Waits until every broker in service has the newest metadata. The command changes nothing, and is answered only then.
+fn wait_until_all_brokers_know(bootstrap: &str) {
+    succeeds(bootstrap, "cluster undrain 4", "");
+}
+
 /// A command that runs beside the test.
 struct RunningCommand {
     process: Mutex<Child>,
@@ -159,9 +164,11 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
     // No move can end while broker 3 is down, because each partition keeps its replica there.
     scene.kill(NodeId::broker(3));
     scene.wait_partitions("broker 3 out of sync", |all| all.iter().all(|it| it.isr.len() == 2)).await;
+    wait_until_all_brokers_know(&at);
     for (command, reason) in [("balance", "uneven numbers of replicas"), ("remove-broker 1", "is being removed")] {
         let running = RunningCommand::start(&at, &format!("cluster {command} --at-once 1"));
         scene.wait_partitions("a move", |all| all.iter().any(PartitionMetadata::is_moving)).await;
+        wait_until_all_brokers_know(&at);
         assert!(succeeds(&at, "cluster moves", "").contains(reason));
         assert!(succeeds(&at, "cluster moves --cancel", "").contains("1 move(s) cancelled"));
         assert!(running.ends_with(1).await.contains("were cancelled"));

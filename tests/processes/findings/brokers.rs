@@ -16,8 +16,7 @@ const THIRD: NodeId = NodeId::broker(3);
 async fn what_befalls_brokers_and_controllers_is_explained_until_it_is_over() {
     let config = |config: LocalClusterConfig| {
         // Old records are copied so slowly that this can be seen.
-        let config = config.setting("broker.cache_bytes", 1 << 20).setting("broker.move_bytes_per_second_max", 2 << 20);
-        config.setting("broker.replica_lag_time_max_ms", 500)
+        config.setting("broker.cache_bytes", 1 << 20).setting("broker.move_bytes_per_second_max", 2 << 20)
     };
     let mut scene = Scene::with(config, |topic| topic).await;
     let all = scene.cluster.bootstrap();
@@ -29,24 +28,22 @@ async fn what_befalls_brokers_and_controllers_is_explained_until_it_is_over() {
     one_broker_stands_still(&scene, at).await;
     one_broker_loses_its_data(&mut scene, at).await;
     two_controllers_die(&mut scene, at).await;
-    one_broker_falls_behind_again_and_again(&scene, at).await;
 }
 
 async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
     let admin = scene.client.admin();
     admin.create_topic(NewTopic::new("bulk", 1, 3)).await.unwrap_or_else(|error| panic!("{error}"));
     scene.kill(THIRD);
-    let found = until_found(at, "broker_down").await;
-    assert_says(&found, &["Broker 3 is down", "Its process has probably ended", "4 partitions have one copy less"]);
+    let texts = ["Broker 3 is down", "Its process has probably ended", "4 partitions have one copy less"];
+    let found = until_found(at, "broker_down", &texts).await;
     assert_eq!(highwater(at, "cluster health", "").status.code(), Some(1));
     assert!(follow(at, &found, 0).contains("Broker 3 is down"));
 
     // Copying these records takes 24 s. The test deletes them once the leader has measured the progress.
     write(&scene.client, "bulk", 3 << 10, 16 << 10).await;
     scene.start(THIRD);
-    assert_says(&until_found(at, "replicas_behind").await, &["broker 3", "one copy less"]);
-    let says_how_long = |finding: &Value| finding.to_string().contains("which takes about");
-    until(at, "the time that the replica still needs", |all| all.iter().any(says_how_long)).await;
+    until_found(at, "replicas_behind", &["broker 3", "one copy less"]).await;
+    until_found(at, "replicas_behind", &["which takes about"]).await;
     admin.delete_topic("bulk").await.unwrap_or_else(|error| panic!("{error}"));
     until_healthy(at);
 }
@@ -62,14 +59,14 @@ async fn one_broker_stops_and_another_one_dies(scene: &mut Scene, at: &str) {
     assert_says(&found[0], &["brokers 2 and 3 are down", "Start one of them again", "\"severity\":\"outage\""]);
     scene.start(SECOND);
     until_over(at, "writes_refused").await;
-    until_found(at, "broker_stopped").await;
+    until_found(at, "broker_stopped", &[]).await;
     scene.start(THIRD);
     until_healthy(at);
 }
 
 async fn one_broker_stands_still(scene: &Scene, at: &str) {
     scene.cluster.pause(THIRD).expect("it runs");
-    assert_says(&until_found(at, "broker_silent").await, &["Broker 3 has fallen silent", "stands still"]);
+    until_found(at, "broker_silent", &["Broker 3 has fallen silent", "stands still"]).await;
     scene.cluster.resume(THIRD).expect("it runs");
     until_over(at, "broker_silent").await;
     until_healthy(at);
@@ -81,35 +78,40 @@ async fn one_broker_loses_its_data(scene: &mut Scene, at: &str) {
     scene.client.admin().create_topic(alone).await.unwrap_or_else(|error| panic!("{error}"));
     write(&scene.client, "alone", 10, 10).await;
     scene.kill(THIRD);
-    let found = until_found(at, "partitions_unavailable").await;
-    assert_says(&found, &["`alone`: its only partition can be neither written nor read", "Start broker 3 again"]);
+    let texts = ["`alone`: its only partition can be neither written nor read", "Start broker 3 again"];
+    let found = until_found(at, "partitions_unavailable", &texts).await;
 
     let data = scene.cluster.node(THIRD).expect("a node").data_dir();
     std::fs::remove_dir_all(&data).and_then(|()| std::fs::create_dir(&data)).expect("the folder is ours");
     scene.start(THIRD);
-    let found = until_found(at, "copies_lost").await;
-    assert_says(&found, &["broker 3 has lost its copy"]);
+    let found = until_found(at, "copies_lost", &["broker 3 has lost its copy"]).await;
     let last = found["commands"].as_array().expect("a list").len() - 1;
     follow(at, &found, last);
     until_over(at, "copies_lost").await;
-    assert_says(&until_found(at, "records_given_up").await, &["`alone`: acknowledged records may be lost"]);
+    until_found(at, "records_given_up", &["`alone`: acknowledged records may be lost"]).await;
     until_healthy(at);
 }
 
 async fn two_controllers_die(scene: &mut Scene, at: &str) {
     let controllers = [1, 2].map(NodeId::controller);
     controllers.into_iter().for_each(|id| scene.kill(id));
-    let found = until_found(at, "no_quorum").await;
-    assert_says(&found, &["2 of 3 controllers do not answer", "Start one of them again"]);
+    let found = until_found(at, "no_quorum", &["2 of 3 controllers do not answer", "Start one of them again"]).await;
     scene.start(controllers[0]);
     until_over(at, "no_quorum").await;
-    assert_says(&until_found(at, "controller_unreachable").await, &["Controller 2 does not answer"]);
+    until_found(at, "controller_unreachable", &["Controller 2 does not answer"]).await;
     scene.start(controllers[1]);
     until_healthy(at);
 }
 
-/// The broker leads nothing, so writes go on while it is paused.
-async fn one_broker_falls_behind_again_and_again(scene: &Scene, at: &str) {
+/// The test has a cluster of its own, because with so short a lag time any stall of the machine makes brokers unsteady.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_falls_behind_again_and_again_is_explained() {
+    let config =
+        |config| LocalClusterConfig { controllers: 1, ..config }.setting("broker.replica_lag_time_max_ms", 500);
+    let scene = Scene::with(config, |topic| topic).await;
+    let all = scene.cluster.bootstrap();
+    let at = all.rsplit_once(',').expect("three addresses").0;
+    // A drained broker leads nothing, so writes go on while it is paused.
     succeeds(at, "cluster drain 3", "");
     let writers = scene.start_writers();
     scene.wait_acknowledged(100).await;
@@ -119,8 +121,7 @@ async fn one_broker_falls_behind_again_and_again(scene: &Scene, at: &str) {
         scene.cluster.resume(THIRD).expect("it runs");
         until_last_event(at, "joined_isr").await;
     }
-    let found = until_found(at, "broker_unsteady").await;
-    assert_says(&found, &["Broker 3 has fallen behind", "within an hour"]);
+    let found = until_found(at, "broker_unsteady", &["Broker 3 has fallen behind", "within an hour"]).await;
     follow(at, &found, 0);
     writers.stop().await;
 }

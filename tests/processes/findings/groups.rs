@@ -40,11 +40,8 @@ async fn groups_and_transactions_that_do_not_get_on_are_explained_with_commands_
     groups_read_slowly(&scene.client, &at).await;
     a_member_hangs_at_a_record(&scene.client, &at).await;
 
-    let found = until_found(&at, "transaction_open").await;
-    assert_says(
-        &found,
-        &["`ledger`: consumers that read only committed records wait", "2 records from its first one on"],
-    );
+    let texts = ["`ledger`: consumers that read only committed records wait", "2 records from its first one on"];
+    let found = until_found(&at, "transaction_open", &texts).await;
     assert!(follow(&at, &found, 0).contains("ledger-writer"));
     transaction.commit().await.unwrap_or_else(|error| panic!("{error}"));
     until_over(&at, "transaction_open").await;
@@ -118,9 +115,8 @@ async fn a_member_hangs_at_a_record(client: &Client, at: &str) {
     assert_eq!(next(&mut member).await, "poison");
 
     // From here on, the member only sends heartbeats.
-    let found = until_found(at, "member_stands_still").await;
     let place = "is alive, but does not get past offset 2 in partition 0 of `payments`";
-    assert_says(&found, &["while 2 records wait", "The client app-1 at ", place]);
+    let found = until_found(at, "member_stands_still", &["while 2 records wait", "The client app-1 at ", place]).await;
     assert_eq!(follow(at, &found, 0), "poison\n");
     member.close().await.unwrap_or_else(|error| panic!("{error}"));
     follow(at, &found, 1);

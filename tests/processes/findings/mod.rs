@@ -38,10 +38,12 @@ async fn until(at: &str, what: &str, is_so: impl Fn(&[Value]) -> bool) -> Vec<Va
     }
 }
 
-/// Waits for a finding with this code, and returns it.
-async fn until_found(at: &str, code: &str) -> Value {
-    let findings = until(at, code, |all| all.iter().any(|finding| finding["code"] == code)).await;
-    findings.into_iter().find(|finding| finding["code"] == code).expect("it is there")
+/// Waits for a finding that has this code and contains each of the texts, and returns it. A cluster passes through
+/// several states after a fault, so the first finding with the code may describe an earlier one.
+async fn until_found(at: &str, code: &str, texts: &[&str]) -> Value {
+    let is_it = |it: &Value| it["code"] == code && texts.iter().all(|text| it.to_string().contains(text));
+    let findings = until(at, &format!("{code} with {texts:?}"), |all| all.iter().any(is_it)).await;
+    findings.into_iter().find(is_it).expect("it is there")
 }
 
 /// Waits until there is no finding with this code.

@@ -5,7 +5,7 @@ use highwater_testkit::local_cluster::SmallDisk;
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use serde_json::Value;
 
-use super::{assert_says, follow, until, until_found, until_healthy, write};
+use super::{follow, until, until_found, until_healthy, write};
 use crate::cli::succeeds;
 use crate::common::{BINARY, SOON, Scene, TOPIC, one_at_a_time};
 
@@ -52,14 +52,14 @@ async fn wrong_settings_a_quota_and_a_full_disk_are_explained_with_what_helps() 
     let mut scene = start().await;
     let at = scene.cluster.bootstrap();
     let shared = ["Brokers 1 and 2 tell clients the same address, proxy.example:9192", "(listener WAN)"];
-    assert_says(&until_found(&at, "address_shared").await, &shared);
+    until_found(&at, "address_shared", &shared).await;
     let local = ["Broker 2 tells clients the address 127.0.0.1:9192", "(listener LAN)"];
-    assert_says(&until_found(&at, "address_local").await, &local);
+    until_found(&at, "address_local", &local).await;
 
     let mut member = scene.client.group_consumer(GroupConfig::new("billing")).expect("valid settings");
     member.subscribe(TOPIC);
     let refused = ["Replication factor 4 needs as many brokers", "lower `broker.internal_topics_replication_factor`"];
-    assert_says(&until_found(&at, "groups_unavailable").await, &refused);
+    until_found(&at, "groups_unavailable", &refused).await;
 
     a_client_uses_up_its_quota(&at).await;
     a_disk_is_full(&scene, &at).await;
@@ -87,7 +87,7 @@ async fn a_host_name_is_unknown(scene: &mut Scene, at: &str) {
     scene.cluster.stop(BROKERS[2], SOON).await.unwrap_or_else(|error| panic!("{error}"));
     scene.start(BROKERS[2]);
     let unknown = ["Broker 3 tells clients the address hw-3.invalid:9092, which this machine can't reach"];
-    assert_says(&until_found(at, "address_unreachable").await, &unknown);
+    until_found(at, "address_unreachable", &unknown).await;
     assert!(succeeds(at, &format!("explain {TOPIC}"), "").contains(unknown[0]));
     assert!(!succeeds(at, "explain broker 1", "").contains(unknown[0]));
 }
@@ -101,8 +101,7 @@ fn is_complete(findings: &[Value]) -> bool {
 async fn a_client_uses_up_its_quota(at: &str) {
     succeeds(at, "quota set --for-user * producer_byte_rate=100", "");
     succeeds(at, &format!("produce {TOPIC}"), &format!("{}\n", "x".repeat(1000)));
-    let found = until_found(at, "client_throttled").await;
-    assert_says(&found, &["at 127.0.0.1 had to wait"]);
+    let found = until_found(at, "client_throttled", &["at 127.0.0.1 had to wait"]).await;
     assert!(follow(at, &found, 0).contains("producer_byte_rate"));
     succeeds(at, "quota delete --for-user *", "");
 }
@@ -117,7 +116,7 @@ async fn a_disk_is_full(scene: &Scene, at: &str) {
     scene.client.admin().create_topic(big).await.unwrap_or_else(|error| panic!("{error}"));
     write(&scene.client, "big", 1024, 16 << 10).await;
     disk.fill(RESERVE - (2 << 20)).expect("root may");
-    let found = until_found(at, "disk_full").await;
-    assert_says(&found, &["The disk of broker 3", "The largest topics on this broker: `big` (16.", "is free again"]);
+    let texts = ["The disk of broker 3", "The largest topics on this broker: `big` (16.", "is free again"];
+    let found = until_found(at, "disk_full", &texts).await;
     follow(at, &found, 0);
 }

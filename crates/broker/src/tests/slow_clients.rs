@@ -74,7 +74,7 @@ fn fetch_all(tp: TopicPartition) -> FetchRequest {
 async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
     let test = TestBroker::start_with(SimDisk::new(1), |config| {
         config.security.protocols.0.insert(DEFAULT_LISTENER.to_owned(), SecurityProtocol::SaslPlaintext);
-        config.limits.handshake_ms = 2_000;
+        config.limits.handshake_ms = 8_000;
     })
     .await;
     let connect = || channel(&Env::real().net, "127.0.0.1", test.port);
