@@ -5,6 +5,7 @@
 //! disk's own threads. The simulated disk runs it inline, after simulated time, so that a simulation stays
 //! deterministic.
 
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 mod read_ahead;
 mod real;
 mod removal;
@@ -97,7 +98,12 @@ pub trait DiskFile: Send + Sync {
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>>;
     /// Announces that this range will be read soon, so that the disk can begin. It may do nothing.
     fn prefetch(&self, _offset: u64, _len: u64) {}
-    /// Reads as [`read_at`](Self::read_at) does, and takes what [`prefetch`](Self::prefetch) has read ahead.
+    /// Announces the 4 MiB at `offset`, which is a multiple of that size. The disk may read them past the page cache.
+    /// Writes to the file then wait for the device, so this is only for files to which nobody appends.
+    fn prefetch_chunk(&self, offset: u64) {
+        self.prefetch(offset, READ_AHEAD_BYTES);
+    }
+    /// Reads as [`read_at`](Self::read_at) does, and uses what [`prefetch_chunk`](Self::prefetch_chunk) has read.
     fn read_prefetched(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         self.read_at(offset, len).map(Bytes::from)
     }

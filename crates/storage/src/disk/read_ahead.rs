@@ -7,9 +7,9 @@
 //! Example, with chunks of 4 MiB and a file that is not in the page cache:
 //! 1. A consumer reads from 4 MiB on, and announces the chunk at 8 MiB. A probe of one byte shows that the chunk is not
 //!    cached, so a disk thread reads it into a buffer.
-//! 2. The consumer reads from 8 MiB on, and gets slices of that buffer. Its first read from 12 MiB on frees the buffer.
-//! 3. A second consumer announces the same chunk. The first probe has brought its byte into the page cache, so this
-//!    probe finds it, and the chunk is read through the page cache. A third consumer needs no disk.
+//! 2. The consumer reads from 8 MiB on, and gets slices of that buffer. A read from 12 MiB on frees the buffer.
+//! 3. Later, a second consumer announces the same chunk. The first probe has brought its byte into the page cache, so
+//!    this probe finds it, and the chunk is read through the page cache. A third consumer needs no disk.
 //!
 //! Whenever there is no buffer, or a direct read fails, the read goes through the page cache.
 
@@ -29,9 +29,9 @@ const CHUNK_LEN: usize = READ_AHEAD_BYTES as usize;
 /// The alignment in memory that `O_DIRECT` needs on all common disks.
 const ALIGNMENT: usize = 4096;
 /// The most buffers of one disk, including those that unsent answers still refer to. A reader needs two.
-const BUFFERS_MAX: usize = 16;
+const LENT_MAX: usize = 16;
 /// The most buffers that are kept for later chunks.
-const SPARE_BUFFERS_MAX: usize = 2;
+const SPARE_MAX: usize = 2;
 /// A chunk that nobody has read for this long is dropped, because its reader has probably ended.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -45,6 +45,8 @@ pub(super) struct ReadAhead {
 struct KeptChunk {
     file: FileId,
     offset: u64,
+    /// A read in the chunk that begins here drops this one.
+    dropped_at: u64,
     used_at: Instant,
     chunk: Arc<Chunk>,
 }
@@ -59,8 +61,8 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
-    /// Returns the bytes, and reads them first if no other thread has begun to. So a reader never waits for a job that
-    /// is queued behind it.
+    /// Returns the bytes, and reads them first if no other thread has begun to. A reader must not wait for the
+    /// background job to start, because both use the same threads.
     pub(super) fn load(&self) -> Option<&Bytes> {
         let read = || {
             let (file, mut buffer) = self.source.lock().take()?;
@@ -77,7 +79,7 @@ pub(super) enum Announced {
     New(Arc<Chunk>),
     /// The chunk was announced before.
     Known,
-    /// The page cache has to read ahead.
+    /// No buffer is used: the caller asks the kernel to read ahead.
     Declined,
 }
 
@@ -85,17 +87,27 @@ impl ReadAhead {
     /// Notes that the chunk at `offset` will be read soon. `open_direct` returns the file for direct reads, or `None`
     /// if the page cache should be used.
     pub(super) fn announce(&self, file: FileId, offset: u64, open_direct: impl FnOnce() -> Option<File>) -> Announced {
-        if self.find(file, offset).is_some() {
+        self.drop_unused();
+        if let Some(kept) = self.chunks.lock().iter_mut().find(|it| (it.file, it.offset) == (file, offset)) {
+            // The second reader may be two chunks behind the first one.
+            kept.dropped_at = offset + 3 * READ_AHEAD_BYTES;
             return Announced::Known;
         }
-        if self.buffers.lock().lent == BUFFERS_MAX {
+        if self.buffers.lock().lent == LENT_MAX {
             return Announced::Declined;
         }
         let Some(source) = open_direct().and_then(|direct| Some((direct, Buffer::borrow(&self.buffers)?))) else {
             return Announced::Declined;
         };
         let chunk = Arc::new(Chunk { offset, source: Mutex::new(Some(source)), bytes: OnceLock::new() });
-        self.chunks.lock().push(KeptChunk { file, offset, used_at: Instant::now(), chunk: Arc::clone(&chunk) });
+        let dropped_at = offset + READ_AHEAD_BYTES;
+        self.chunks.lock().push(KeptChunk {
+            file,
+            offset,
+            dropped_at,
+            used_at: Instant::now(),
+            chunk: Arc::clone(&chunk),
+        });
         Announced::New(chunk)
     }
 
@@ -110,7 +122,7 @@ impl ReadAhead {
     ) -> io::Result<Bytes> {
         let end = offset + len as u64;
         let first = offset - offset % READ_AHEAD_BYTES;
-        self.chunks.lock().retain(|it| it.file != file || it.offset + READ_AHEAD_BYTES != first);
+        self.note_read_in(file, first);
         let chunks: Vec<_> = (first..end).step_by(CHUNK_LEN).map(|start| (start, self.find(file, start))).collect();
         if chunks.iter().all(|(_, chunk)| chunk.is_none()) {
             return read_file(offset, len).map(Bytes::from);
@@ -133,21 +145,28 @@ impl ReadAhead {
 
     /// Drops the chunks of `file` that have bytes from `offset` on. Must be called after each change of a file.
     pub(super) fn forget_from(&self, file: FileId, offset: u64) {
-        self.chunks.lock().retain(|it| !it.is_unused() && (it.file != file || it.offset + READ_AHEAD_BYTES <= offset));
+        self.chunks.lock().retain(|it| it.file != file || it.offset + READ_AHEAD_BYTES <= offset);
+        self.drop_unused();
+    }
+
+    /// Notes a read in the chunk at `offset`. Drops the chunks that the reader has left behind, and keeps this chunk and
+    /// the next one from expiring.
+    fn note_read_in(&self, file: FileId, offset: u64) {
+        self.chunks.lock().retain_mut(|it| {
+            if it.file == file && [offset, offset + READ_AHEAD_BYTES].contains(&it.offset) {
+                it.used_at = Instant::now();
+            }
+            (it.file, it.dropped_at) != (file, offset)
+        });
+        self.drop_unused();
+    }
+
+    fn drop_unused(&self) {
+        self.chunks.lock().retain(|it| it.used_at.elapsed() < UNUSED_TIME_MAX);
     }
 
     fn find(&self, file: FileId, offset: u64) -> Option<Arc<Chunk>> {
-        let mut chunks = self.chunks.lock();
-        chunks.retain(|it| !it.is_unused());
-        let kept = chunks.iter_mut().find(|it| (it.file, it.offset) == (file, offset))?;
-        kept.used_at = Instant::now();
-        Some(Arc::clone(&kept.chunk))
-    }
-}
-
-impl KeptChunk {
-    fn is_unused(&self) -> bool {
-        self.used_at.elapsed() > UNUSED_TIME_MAX
+        self.chunks.lock().iter().find(|it| (it.file, it.offset) == (file, offset)).map(|it| Arc::clone(&it.chunk))
     }
 }
 
@@ -185,7 +204,7 @@ impl Buffer {
     fn borrow(owner: &Arc<Mutex<Buffers>>) -> Option<Self> {
         let spare = {
             let mut buffers = owner.lock();
-            if buffers.lent == BUFFERS_MAX {
+            if buffers.lent == LENT_MAX {
                 return None;
             }
             buffers.lent += 1;
@@ -218,7 +237,7 @@ impl Drop for Buffer {
     fn drop(&mut self) {
         let mut buffers = self.owner.lock();
         buffers.lent -= 1;
-        if buffers.spare.len() < SPARE_BUFFERS_MAX {
+        if buffers.spare.len() < SPARE_MAX {
             buffers.spare.push(std::mem::take(&mut self.memory));
         }
     }
@@ -265,16 +284,22 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_served_from_memory_until_its_reader_has_gone_on() {
+    fn a_chunk_is_served_from_memory_until_its_readers_have_gone_on() {
         let (ahead, file) = (ReadAhead::default(), file_with(&content()));
+        let announce = || ahead.announce(FILE, 0, || file.try_clone().ok());
         let is_from_memory =
             |file, offset| ahead.read(file, offset, 1, |_, _| Err(io::ErrorKind::Other.into())).is_ok();
-        assert!(matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::New(_)));
-        assert!(matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::Known));
+        assert!(matches!(announce(), Announced::New(_)));
         assert!(is_from_memory(FILE, 100) && is_from_memory(FILE, CHUNK - 1));
         assert!(!is_from_memory(FileId { inode: 2, ..FILE }, 100));
         assert!(!is_from_memory(FILE, CHUNK));
         assert!(!is_from_memory(FILE, 100));
+
+        assert!(matches!([announce(), announce()], [Announced::New(_), Announced::Known]));
+        for (first_reader_at, is_kept) in [(CHUNK, true), (2 * CHUNK, true), (3 * CHUNK, false)] {
+            assert!(!is_from_memory(FILE, first_reader_at));
+            assert_eq!(is_from_memory(FILE, 100), is_kept);
+        }
     }
 
     #[test]
@@ -282,7 +307,7 @@ mod tests {
         let (ahead, file) = (ReadAhead::default(), file_with(&content()));
         let announce = || matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::New(_));
         let mut answers = Vec::new();
-        for _ in 0..BUFFERS_MAX {
+        for _ in 0..LENT_MAX {
             assert!(announce());
             answers.push(ahead.read(FILE, 0, 1, |_, _| Err(io::ErrorKind::Other.into())).unwrap());
             ahead.forget_from(FILE, 0);
@@ -299,7 +324,7 @@ mod tests {
             let file = disk.open(&dir.path().join(name), OpenMode::Create).unwrap();
             file.write_at(0, &[IoSlice::new(&content)]).unwrap();
             futures::executor::block_on(Arc::clone(&file).sync_and_evict()).unwrap();
-            file.prefetch(CHUNK, CHUNK);
+            file.prefetch_chunk(CHUNK);
             assert_eq!(file.read_prefetched(CHUNK, 4).unwrap(), part(&content, CHUNK, 4));
             file
         };

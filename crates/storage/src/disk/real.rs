@@ -286,22 +286,18 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn prefetch(&self, offset: u64, len: u64) {
+        // If this fails, the consumer waits for the disk as if nothing had been announced.
+        let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(len), rustix::fs::Advice::WillNeed);
+    }
+
+    #[cfg(target_os = "linux")]
+    fn prefetch_chunk(&self, offset: u64) {
         use super::read_ahead::{Announced, READ_AHEAD_BYTES, open_direct_if_uncached};
 
-        let is_chunk = len == READ_AHEAD_BYTES && offset.is_multiple_of(READ_AHEAD_BYTES);
-        let open_direct = || is_chunk.then(|| open_direct_if_uncached(&self.file, offset)).flatten();
-        match self.threads.read_ahead.announce(self.id, offset, open_direct) {
+        match self.threads.read_ahead.announce(self.id, offset, || open_direct_if_uncached(&self.file, offset)) {
             Announced::New(chunk) => self.threads.read.submit(Box::new(move || _ = chunk.load())),
             Announced::Known => {}
-            // If this fails, the consumer waits for the disk as if nothing had been announced.
-            Announced::Declined => {
-                _ = rustix::fs::fadvise(
-                    &self.file,
-                    offset,
-                    std::num::NonZeroU64::new(len),
-                    rustix::fs::Advice::WillNeed,
-                );
-            }
+            Announced::Declined => self.prefetch(offset, READ_AHEAD_BYTES),
         }
     }
 

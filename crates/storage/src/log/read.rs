@@ -55,6 +55,8 @@ impl ReadPlan {
 pub struct FileRead {
     disk: Arc<dyn Disk>,
     segment: Arc<Segment>,
+    /// False for the active segment, to which records are appended.
+    is_sealed: bool,
     len: u64,
     end: Offset,
     /// The base offset and the position of a batch at or before `from`, if the log knows one.
@@ -141,8 +143,15 @@ impl FileRead {
     /// Example: a consumer reads 1 MiB at a time. When it reads from 4 to 5 MiB, the disk begins to read 8 to 12 MiB.
     fn prefetch(&self, file: &dyn DiskFile, position: u64, wanted: u64) {
         let next = (position + wanted).next_multiple_of(READ_AHEAD_BYTES);
-        if position.next_multiple_of(READ_AHEAD_BYTES) < next && next < self.len {
-            file.prefetch(next, READ_AHEAD_BYTES.min(self.len - next));
+        if position.next_multiple_of(READ_AHEAD_BYTES) == next || next >= self.len {
+            return;
+        }
+        let len = READ_AHEAD_BYTES.min(self.len - next);
+        // A larger read would skip chunks, whose buffers would then stay occupied.
+        if self.is_sealed && len == READ_AHEAD_BYTES && wanted <= READ_AHEAD_BYTES {
+            file.prefetch_chunk(next);
+        } else {
+            file.prefetch(next, len);
         }
     }
 
@@ -347,6 +356,7 @@ impl Log {
         Ok(ReadPlan::File(FileRead {
             disk: self.disk.clone(),
             start: self.active_index_floor(&sealed, from),
+            is_sealed: sealed.base() != self.active.base(),
             len: sealed.len,
             end: sealed.end,
             segment: sealed.segment,

@@ -24,8 +24,8 @@ pub async fn add_unreachable(explanation: &mut Explanation, client: &Client, sub
 
 /// Returns why this machine can't connect to the broker, unless the reason is that its process has just ended.
 ///
-/// Example: a broker is killed at 0 ms, a connection fails at 50 ms, and the broker is fenced at 100 ms. Its address is
-/// not wrong. The second attempt is for a broker that has started again so fast that the client has missed its fencing.
+/// Example: a broker is killed at 0 ms, a connection fails at 50 ms, and the broker is fenced at 100 ms. The address is
+/// not to blame. If the metadata does not change, a second connection is tried, because the broker may have restarted.
 async fn find_failure(client: &Client, broker: &BrokerMetadata) -> Option<String> {
     connect(broker).await.err()?;
     let changed = client.metadata_when(|metadata| metadata.broker(broker.id) != Some(broker));
