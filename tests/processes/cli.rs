@@ -272,6 +272,7 @@ fn a_configuration_is_checked_together_with_its_certificates_if_they_are_there()
     let output = highwater("", &check, "");
     assert_eq!(output.status.code(), Some(0));
     assert!(String::from_utf8_lossy(&output.stderr).contains("elsewhere.key"));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("no server starts without that file"));
 }
 
 #[test]

@@ -83,8 +83,10 @@ async fn a_node_that_dies_is_started_again_and_one_that_was_ended_on_purpose_onl
 
     let (done, said) = cluster("kill", "broker-1", &data);
     assert!(done && said.contains("broker-1 killed"), "{said}");
-    let (done, said) = cluster("start", "broker-1", &data);
-    assert!(done, "{said}");
+    for (action, expected) in [("kill", "is off already"), ("start", "started"), ("start", "runs already")] {
+        let (done, said) = cluster(action, "broker-1", &data);
+        assert!(done && said.contains(&format!("broker-1 {expected}")), "{said}");
+    }
     let (done, said) = cluster("kill", "broker-7", &data);
     assert!(!done && said.contains("has no broker-7, only controller-1, broker-1, broker-2"), "{said}");
 }

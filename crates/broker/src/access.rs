@@ -296,7 +296,7 @@ impl AccessControl {
             }
             _ => Refusal {
                 reason: refused,
-                remedy: Some(("this grants it", allowing_command(principal, operation, resource, name))),
+                remedy: Some(("an administrator can grant it", allowing_command(principal, operation, resource, name))),
             },
         };
         self.note_refusal(caller, operation, resource, name, &refusal)

@@ -84,9 +84,12 @@ impl TlsArgs {
         }
     }
 
-    /// Returns what to try if a node can't be reached: it may expect TLS, and the command uses none.
+    /// Returns what to try if a node can't be reached: only one of the two sides may use TLS.
     pub fn advice(&self) -> &'static str {
-        if self.is_used() { "" } else { "; if the node uses TLS, --tls-ca names the authority of its certificate" }
+        match self.is_used() {
+            true => "; TLS is on because of a --tls flag, a HIGHWATER_TLS variable or the context",
+            false => "; if the node uses TLS, --tls-ca names the authority of its certificate",
+        }
     }
 
     /// Returns whether the command connects by TLS.
@@ -171,6 +174,9 @@ impl ConnectArgs {
             ConnectError::Unreachable { .. } => {
                 Failure::unreachable(format!("{error} (--bootstrap names them{})", TlsArgs::of(&cluster).advice()))
             }
+            ConnectError::Tls { .. } if cluster.tls_ca.is_none() => Failure::unreachable(format!(
+                "{error} (without --tls-ca or HIGHWATER_TLS_CA, only the authorities of this system are trusted)"
+            )),
             ConnectError::Tls { .. } => Failure::unreachable(error),
             ConnectError::BadAddress { .. }
             | ConnectError::NoAddress

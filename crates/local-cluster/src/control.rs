@@ -49,6 +49,9 @@ struct ControlResponse {
     bootstrap: String,
     #[serde(default)]
     nodes: Vec<String>,
+    /// Names of the nodes that have a process.
+    #[serde(default)]
+    running: Vec<String>,
     /// Names of nodes that have ended, each with its exit status in words.
     #[serde(default)]
     ended: Vec<(String, String)>,
@@ -156,7 +159,9 @@ fn handle_request(cluster: &mut LocalCluster, supervisor: &mut Supervisor, reque
     match request {
         ControlRequest::Describe => {
             let nodes = cluster.nodes().map(|(id, _)| id.folder_name()).collect();
-            ControlResponse { bootstrap: cluster.bootstrap(), nodes, ..ControlResponse::default() }
+            let running = cluster.nodes().filter(|(_, node)| node.pid().is_some());
+            let running = running.map(|(id, _)| id.folder_name()).collect();
+            ControlResponse { bootstrap: cluster.bootstrap(), nodes, running, ..ControlResponse::default() }
         }
         ControlRequest::Ended => {
             let ended =
@@ -189,14 +194,22 @@ pub struct RemoteCluster {
     connection: Option<BufReader<UnixStream>>,
     bootstrap: String,
     nodes: Vec<NodeId>,
+    running: Vec<String>,
 }
 
 impl RemoteCluster {
     /// Connects to the cluster that runs in `dir`.
     pub async fn connect(dir: &Path) -> Result<Self, ClusterError> {
-        let mut cluster = Self { dir: dir.to_owned(), connection: None, bootstrap: String::new(), nodes: Vec::new() };
+        let mut cluster = Self {
+            dir: dir.to_owned(),
+            connection: None,
+            bootstrap: String::new(),
+            nodes: Vec::new(),
+            running: Vec::new(),
+        };
         let found = cluster.send_request(&ControlRequest::Describe).await?;
         cluster.bootstrap = found.bootstrap;
+        cluster.running = found.running;
         cluster.nodes = found.nodes.iter().filter_map(|name| name.parse().ok()).collect();
         Ok(cluster)
     }
@@ -209,6 +222,10 @@ impl RemoteCluster {
     }
     pub fn nodes(&self) -> &[NodeId] {
         &self.nodes
+    }
+    /// Returns whether the node had a process when this connection was made.
+    pub fn was_running(&self, node: NodeId) -> bool {
+        self.running.contains(&node.folder_name())
     }
 
     pub async fn act(&mut self, node: NodeId, action: Action) -> Result<(), ClusterError> {

@@ -83,12 +83,14 @@ pub struct NodeProcess {
     /// The child process, which ends when its standard input closes. This value holds the other end of that pipe. So
     /// the child also ends if this process is killed.
     child: Option<Child>,
+    /// The position in the log at which the newest process began to write.
+    log_start: usize,
 }
 
 impl NodeProcess {
     pub(super) fn new(id: NodeId, port: u16, advertised: u16, cluster_dir: &Path) -> Self {
         let dir = cluster_dir.join(id.folder_name());
-        Self { id, port, advertised, internal: None, dir, has_small_disk: false, child: None }
+        Self { id, port, advertised, internal: None, dir, has_small_disk: false, child: None, log_start: 0 }
     }
 
     /// Returns the port on which the node listens.
@@ -122,6 +124,7 @@ impl NodeProcess {
 
     pub(super) fn start(&mut self, binary: &Path) -> io::Result<()> {
         let log: File = OpenOptions::new().create(true).append(true).open(self.log_path())?;
+        self.log_start = log.metadata()?.len() as usize;
         let child = Command::new(binary)
             .args(["server", "--end-with-stdin", "--config"])
             .arg(self.config_path())
@@ -177,10 +180,10 @@ impl NodeProcess {
         }
     }
 
-    /// Returns the last `lines` lines of the node's log, for messages about a node that failed.
+    /// Returns the last `lines` lines that the node's newest process has logged, for messages about a node that failed.
     pub fn log_tail(&self, lines: usize) -> String {
         let text = std::fs::read(self.log_path()).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
+        let text = String::from_utf8_lossy(text.get(self.log_start..).unwrap_or_default());
         let all: Vec<&str> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }

@@ -51,11 +51,20 @@ impl Config {
                     print_message(format!("note: ignored {problem}"));
                 }
                 let config = load(Some(&check.config), &check.settings).map_err(Failure::usage)?;
-                if let Some(note) = check_certificates(&config)? {
-                    print_message(format!("note: {note}; a server needs this file to start"));
+                if config.security.protocols.0.values().any(|it| it.needs_login())
+                    && config.security.super_users.is_empty()
+                {
+                    print_message("note: security.super_users is empty, so everybody who logs in may do everything");
                 }
+                let verdict = match check_certificates(&config)? {
+                    Some(note) => {
+                        print_message(format!("note: {note}"));
+                        "the settings are valid, but no server starts without that file"
+                    }
+                    None => "good",
+                };
                 let roles = config.node.roles.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
-                print_line(format!("{}: good, for a {roles}", check.config.display()))
+                print_line(format!("{}, for a {roles}: {verdict}", check.config.display()))
             }
             ConfigCommand::PrintDefault(_) => print_line(print_default().trim_end()),
         }

@@ -1,7 +1,7 @@
 //! `highwater server`: a controller, a broker, or both in one process.
 
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -69,6 +69,7 @@ impl Server {
         }
         let logging =
             logging::start(&config.log).map_err(|error| Failure::failed(format!("can't start the log: {error}")))?;
+        log_configuration_file(self.config.as_deref());
         let shares = descriptors::share_out(config.limits.connections_max);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(worker_threads(config.node.worker_threads))
@@ -84,6 +85,17 @@ impl Server {
             exit_if_stderr_blocks(failure.kind as i32);
         }
         outcome
+    }
+}
+
+/// Warns a user who has probably forgotten `--config`, and would get an empty server without protection.
+fn log_configuration_file(file: Option<&Path>) {
+    match file {
+        Some(file) => info!(file = %file.display(), "read the configuration"),
+        None if Path::new("highwater.toml").exists() => {
+            warn!("highwater.toml in this folder is not read; `--config highwater.toml` reads it");
+        }
+        None => info!("no configuration file is given, so settings without a flag or a variable have their defaults"),
     }
 }
 

@@ -46,10 +46,10 @@ pub struct Start {
 
 impl Kill {
     pub async fn run(self) -> Outcome {
-        self.node.act(Action::Kill).await?;
+        let done = if self.node.act(Action::Kill).await? { "killed" } else { "is off already" };
         let node = self.node.node.folder_name();
         print_line(format!(
-            "{node} killed; `highwater cluster start {node} -d {}` starts it",
+            "{node} {done}; `highwater cluster start {node} -d {}` starts it",
             self.node.data_dir.display()
         ))
     }
@@ -57,16 +57,17 @@ impl Kill {
 
 impl Start {
     pub async fn run(self) -> Outcome {
-        self.node.act(Action::Start).await?;
+        let done = if self.node.act(Action::Start).await? { "runs already" } else { "started" };
         print_line(format!(
-            "{} started; `highwater cluster describe` shows when it is in service",
+            "{} {done}; `highwater cluster describe` shows when it is in service",
             self.node.node.folder_name()
         ))
     }
 }
 
 impl LocalNode {
-    async fn act(&self, action: Action) -> Outcome {
+    /// Returns whether the node was running before the action.
+    async fn act(&self, action: Action) -> Outcome<bool> {
         let told = async {
             let mut cluster = RemoteCluster::connect(&self.data_dir).await?;
             if !cluster.nodes().contains(&self.node) {
@@ -75,7 +76,8 @@ impl LocalNode {
                 let dir = self.data_dir.display();
                 return Err(Failure::usage(format!("the cluster in {dir} has no {node}, only {}", nodes.join(", "))));
             }
-            Ok(cluster.act(self.node, action).await?)
+            cluster.act(self.node, action).await?;
+            Ok(cluster.was_running(self.node))
         };
         tokio::time::timeout(ANSWER_MAX, told).await.unwrap_or_else(|_| {
             let dir = self.data_dir.display();
