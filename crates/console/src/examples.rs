@@ -107,6 +107,7 @@ fn broker(id: BrokerId) -> BrokerState {
         internal_endpoint: HostPort::new("10.0.0.1", 9091),
         listeners: Vec::new(),
         partitions_max: None,
+        feature_level: highwater_types::FeatureLevel::SUPPORTED,
         rack: None,
         fenced: false,
         shutting_down: false,

@@ -128,6 +128,7 @@ impl Controller {
             config: Arc::clone(&node.config),
             raft: node.raft.clone(),
             applied: node.applied.clone(),
+            peers: Arc::clone(&node.peers),
             entropy: Arc::clone(&node.env.entropy),
             net: Arc::clone(&node.env.net),
             clocks,

@@ -73,6 +73,7 @@ impl Membership {
                     );
                     return Err(error(ErrorCode::InvalidRequest, message));
                 }
+                self.peers.check_feature_level(id)?;
                 if learner.is_some_and(|(at, _)| *at != node) {
                     self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
                 }

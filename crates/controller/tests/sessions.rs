@@ -380,7 +380,7 @@ async fn invalid_messages_are_refused_with_a_reason_and_do_not_disturb_the_clust
         envelope(&hole),
         envelope("null").replace("\"to\":", "\"to\":7"),
     ] {
-        let message = || RaftMessage { payload: payload.clone().into() };
+        let message = || RaftMessage { payload: payload.clone().into(), feature_level: 0 };
         assert_eq!(
             code(raft.append_entries(message()).await.unwrap_err()),
             invalid,
@@ -394,7 +394,10 @@ async fn invalid_messages_are_refused_with_a_reason_and_do_not_disturb_the_clust
     }
     let strange_cluster =
         envelope(r#"{"term":1,"last_log_id":null}"#).replace("\"cluster\":\"\"", "\"cluster\":\"other\"");
-    assert_eq!(code(raft.pre_vote(RaftMessage { payload: strange_cluster.into() }).await.unwrap_err()), invalid);
+    assert_eq!(
+        code(raft.pre_vote(RaftMessage { payload: strange_cluster.into(), feature_level: 0 }).await.unwrap_err()),
+        invalid
+    );
 
     let mut client = client_at(port);
     for command in ["", "{}", "{\"type\":\"fence_broker\",\"broker\":1,\"broker_epoch\":1}", "{\"type\":\"no_such\"}"] {

@@ -30,6 +30,7 @@ fn cluster() -> ClusterImage {
             internal_endpoint: HostPort::new("broker", 9092),
             listeners: Vec::new(),
             partitions_max: None,
+            feature_level: highwater_types::FeatureLevel::SUPPORTED,
             rack: Some(format!("rack-{}", id % 3)),
             clean_shutdown: false,
             previous_broker_epoch: BrokerEpoch::NONE,

@@ -38,8 +38,11 @@ impl Changes {
             | Record::TopicConfigured { topic, .. }
             | Record::PartitionsAdded { topic, .. } => _ = self.topics.insert(*topic),
             Record::PartitionChanged { partition, .. } => _ = self.topics.insert(partition.topic),
-            // Only controllers use counters and terms.
-            Record::ProducerIdsAllocated { .. } | Record::TermBegan { .. } | Record::MetadataRestored { .. } => {}
+            // Only controllers use counters, terms and the feature level.
+            Record::FeatureRaised { .. }
+            | Record::ProducerIdsAllocated { .. }
+            | Record::TermBegan { .. }
+            | Record::MetadataRestored { .. } => {}
             Record::ControllerChanged { .. } | Record::ControllerRemoved { .. } => self.controllers = true,
             // Code that depends on these records compares the `Arc` of the two images.
             Record::AclsCreated { .. }

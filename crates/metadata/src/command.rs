@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism};
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, HostPort, IncarnationId, LeaderEpoch, MoveReason, Offset, PartitionEpoch,
-    ProducerId, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MoveReason, Offset,
+    PartitionEpoch, ProducerId, TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,9 @@ pub struct Registration {
     /// The number of partitions for which the process has file descriptors; `None` if no limit is known.
     #[serde(default)]
     pub partitions_max: Option<u32>,
+    /// The highest level that the broker's build supports.
+    #[serde(default)]
+    pub feature_level: FeatureLevel,
     pub rack: Option<String>,
     /// The process before this one shut down cleanly, with all its data on disk. This counts only if
     /// `previous_broker_epoch` proves it.

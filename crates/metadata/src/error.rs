@@ -1,8 +1,8 @@
 //! Errors of commands. A command that fails has changed nothing.
 
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, ErrorCode, LeaderEpoch, MetadataVersion, PartitionEpoch, TopicId,
-    TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, ErrorCode, FeatureLevel, LeaderEpoch, MetadataVersion, PartitionEpoch,
+    TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,16 @@ pub enum CommandError {
          gone, registering succeeds soon, and otherwise each broker needs its own id"
     )]
     DuplicateRegistration { broker: BrokerId, broker_epoch: BrokerEpoch },
+    #[error(
+        "the cluster has feature level {level}, and the build of broker {broker} supports only level {supported}: \
+         start the broker with a newer build"
+    )]
+    BrokerTooOld { broker: BrokerId, supported: FeatureLevel, level: FeatureLevel },
+    #[error(
+        "this change needs feature level {level} on all nodes; upgrade these nodes, start them, and try again: {}",
+        nodes.join(", ")
+    )]
+    UpgradeNeeded { level: FeatureLevel, nodes: Vec<String> },
     #[error("broker {broker} is not registered")]
     UnknownBroker { broker: BrokerId },
     #[error("broker {broker} has broker epoch {current} now, and the request comes from broker epoch {asked}")]
@@ -116,7 +126,10 @@ impl CommandError {
         match self {
             Self::ClusterExists { .. } | Self::DrainedSince { .. } => ErrorCode::Conflict,
             Self::NoCluster => ErrorCode::ControllerNotAvailable,
+            // A broker of any build ends if its registration is refused with this code.
             Self::WrongCluster { .. }
+            | Self::BrokerTooOld { .. }
+            | Self::UpgradeNeeded { .. }
             | Self::InvalidIsr { .. }
             | Self::InvalidRequest { .. }
             | Self::BrokerInUse { .. } => ErrorCode::InvalidRequest,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, HostPort, IncarnationId, MetadataVersion, PartitionId, ProducerId,
-    TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, MetadataVersion, PartitionId,
+    ProducerId, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,9 @@ pub struct BrokerState {
     /// The number of partitions for which the process has file descriptors; `None` if no limit is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions_max: Option<u32>,
+    /// The highest level that the broker's build supports.
+    #[serde(default)]
+    pub feature_level: FeatureLevel,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
     /// A fenced broker leads nothing and is in no ISR. It is down, or has yet to catch up with the metadata.
@@ -200,6 +203,10 @@ pub struct ClusterImage {
     pub throttles: MoveThrottles,
     /// The newest events, oldest first; at most [`EVENTS_MAX`](crate::EVENTS_MAX).
     pub events: Arc<VecDeque<Event>>,
+    /// The level of the last [`crate::Record::FeatureRaised`]; see [`Self::feature_level`]. A snapshot has it
+    /// outside of the image.
+    #[serde(skip)]
+    pub(crate) raised_level: FeatureLevel,
     #[serde(skip)]
     pub(crate) names: BTreeMap<TopicName, TopicId>,
 }
@@ -279,6 +286,7 @@ impl From<StoredImage> for ClusterImage {
             quotas: content.quotas,
             throttles: content.throttles,
             events: content.events,
+            raised_level: FeatureLevel::BASE,
         }
     }
 }
@@ -292,16 +300,6 @@ pub struct JsonError {
 }
 
 impl ClusterImage {
-    /// Returns a snapshot of the image.
-    pub fn to_json(&self) -> Vec<u8> {
-        // Serializing maps with simple keys and plain structs into memory can't fail.
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    pub fn from_json(bytes: &[u8]) -> Result<Self, JsonError> {
-        serde_json::from_slice(bytes).map_err(|source| JsonError { what: "a metadata snapshot", source })
-    }
-
     pub fn broker(&self, id: BrokerId) -> Option<&BrokerState> {
         self.brokers.get(&id)
     }

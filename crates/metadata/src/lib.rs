@@ -37,12 +37,14 @@ mod disks;
 mod election;
 mod error;
 mod event;
+mod features;
 mod history;
 mod image;
 mod partition_state;
 mod placement;
 mod quotas;
 mod record;
+mod snapshot;
 mod throttles;
 mod traffic;
 
@@ -57,12 +59,13 @@ pub use command::{
 };
 pub use copies_found::{CopyFound, CopyVerdict, DataDirsFound};
 pub use decide::{
-    Decision, PARTITIONS_PER_TOPIC_MAX, PreferredReturns, REPLICATION_FACTOR_MAX, Unreachable, cut_off_partitions,
-    decide, decide_with_disks, next_preferred_returns,
+    Decision, DecisionInputs, PARTITIONS_PER_TOPIC_MAX, PreferredReturns, REPLICATION_FACTOR_MAX, Unreachable,
+    cut_off_partitions, decide, decide_with, next_preferred_returns,
 };
 pub use disks::{BrokerDisks, ClusterDisks, DISK_USE_GOAL, DISK_USE_MAX, DataDirSpace};
 pub use error::{CommandError, Ineligible};
 pub use event::{EVENTS_MAX, Event, EventKind, EventPartitions, FenceCause, FenceReason, IsrCause, LeaderCause};
+pub use features::UnsupportedLevel;
 pub use history::{MetadataHistory, MetadataTerm};
 pub use image::{
     BrokerEpochCounter, BrokerStanding, BrokerState, ClusterImage, ControllerState, DEFAULT_LISTENER, JsonError,
@@ -72,5 +75,6 @@ pub use partition_state::{LostStorage, Newcomer, PartitionState, ReplicaLogEnd, 
 pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};
 pub use record::{Record, ReplayError};
+pub use snapshot::SnapshotError;
 pub use throttles::{MoveThrottle, MoveThrottles};
 pub use traffic::{BrokerTraffic, ClusterTraffic};

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use highwater_security::Acl;
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, MetadataVersion, ProducerId, TimestampMs, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, MetadataVersion, ProducerId, TimestampMs, TopicId,
+    TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::command::{CredentialChange, QuotaChange, ThrottleChange};
 use crate::event::{FenceReason, derive_events};
+use crate::features::{UnsupportedLevel, check_supported};
 use crate::image::{
     BrokerEpochCounter, BrokerState, ClusterImage, ControllerState, JsonError, ProducerIdCounter, TopicState,
 };
@@ -47,6 +49,9 @@ pub enum Record {
         /// Why the broker is fenced, if that is new and known.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<FenceReason>,
+        /// The level that the broker supports, if the image has another one. The record then changes nothing else.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        feature_level: Option<FeatureLevel>,
     },
     /// An operator has drained the broker, or has ended that.
     BrokerDrained {
@@ -128,9 +133,14 @@ pub enum Record {
     },
     QuotaChanged(QuotaChange),
     MoveThrottleChanged(ThrottleChange),
+    /// From here on, the metadata is only for nodes that support this level.
+    FeatureRaised {
+        level: FeatureLevel,
+    },
 }
 
-/// A record does not fit the image. They belong to different histories. The image is unchanged.
+/// A record does not fit the image, because they belong to different histories, or it is too new for this build. The
+/// image is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     #[error("a record at version {version} changes the unknown topic {topic}")]
@@ -141,6 +151,8 @@ pub enum ReplayError {
     UnknownBroker { version: MetadataVersion, broker: BrokerId, broker_epoch: BrokerEpoch },
     #[error("a record at version {version} creates the topic {topic} a second time")]
     TopicExists { version: MetadataVersion, topic: TopicId },
+    #[error(transparent)]
+    Unsupported(#[from] UnsupportedLevel),
 }
 
 impl Record {
@@ -165,13 +177,14 @@ impl ClusterImage {
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(broker.broker_epoch.next()));
                 self.brokers.insert(broker.id, broker.clone());
             }
-            Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, .. } => {
+            Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, feature_level, .. } => {
                 let state = self.brokers.get_mut(broker).filter(|b| b.broker_epoch == *broker_epoch);
                 let unknown = || ReplayError::UnknownBroker { version, broker: *broker, broker_epoch: *broker_epoch };
                 let state = state.ok_or_else(unknown)?;
                 state.fenced = *fenced;
                 state.shutting_down = *shutting_down;
                 state.changed_at = *at;
+                state.feature_level = feature_level.unwrap_or(state.feature_level);
                 if !fenced {
                     state.served_epoch = *broker_epoch;
                 }
@@ -242,6 +255,7 @@ impl ClusterImage {
             }
             Record::QuotaChanged(change) => Arc::make_mut(&mut self.quotas).apply(change),
             Record::MoveThrottleChanged(change) => self.throttles.apply(change),
+            Record::FeatureRaised { level } => self.raised_level = check_supported(*level).map(|()| *level)?,
         }
         self.note_events(events);
         self.version = version.plus(1);

@@ -6,6 +6,7 @@
 mod config;
 mod epoch;
 mod error;
+mod feature_level;
 mod group;
 mod host_port;
 mod id;
@@ -35,6 +36,7 @@ pub use epoch::{
     Sequence,
 };
 pub use error::{ErrorCode, Outcome};
+pub use feature_level::FeatureLevel;
 pub use group::{
     GroupId, InstanceId, IsolationLevel, MemberId, PUBLISHER_PREFIX, TEXT_ID_BYTES_MAX, TextIdError, TransactionalId,
 };

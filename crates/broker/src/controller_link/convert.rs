@@ -5,7 +5,9 @@ use highwater_metadata::{
 };
 use highwater_protocol::internal::{self, AlterPartitionResult, RegisterBroker};
 use highwater_protocol::v1;
-use highwater_types::{BrokerEpoch, BrokerId, HostPort, LeaderEpoch, MetadataVersion, PartitionEpoch, RequestError};
+use highwater_types::{
+    BrokerEpoch, BrokerId, FeatureLevel, HostPort, LeaderEpoch, MetadataVersion, PartitionEpoch, RequestError,
+};
 
 use super::LinkContext;
 
@@ -35,6 +37,7 @@ pub(super) fn registration(shared: &LinkContext, from_snapshot: bool) -> Registe
         internal_endpoint: Some(v1::Endpoint::from(&config.internal_endpoint)),
         listeners: config.listeners.iter().map(listener_to_wire).collect(),
         partitions_max: config.partitions_max.unwrap_or(0),
+        feature_level: FeatureLevel::SUPPORTED.get(),
         rack: config.rack.clone().unwrap_or_default(),
         clean_shutdown: config.clean_shutdown.is_some(),
         previous_broker_epoch: config.clean_shutdown.unwrap_or(BrokerEpoch::NONE).get(),

@@ -294,6 +294,7 @@ pub(crate) fn broker_state(id: u32, epoch: i64) -> BrokerState {
         internal_endpoint: endpoint,
         listeners: Vec::new(),
         partitions_max: None,
+        feature_level: highwater_types::FeatureLevel::SUPPORTED,
         rack: None,
         fenced: false,
         shutting_down: false,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Command, Election, decide_with_disks, next_preferred_returns};
+use highwater_metadata::{ClusterImage, Command, DecisionInputs, Election, decide_with, next_preferred_returns};
 use highwater_protocol::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, TimestampMs};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
@@ -327,11 +327,13 @@ impl ActiveTerm {
         let now = TimestampMs::new(controller.clocks.cluster_time_ms());
         let began_at = self.time_of_begin(now);
         let mut term_has_begun = self.term_has_begun;
+        let inputs =
+            DecisionInputs { disks: &self.balancing.disks, controller_levels: &controller.peers.feature_levels() };
         let mut next = 0;
         loop {
             for proposal in waiting.drain(..) {
                 let seed = controller.entropy.next_u64();
-                let result = decide_with_disks(&image, &self.balancing.disks, &proposal.command, seed)
+                let result = decide_with(&image, inputs, &proposal.command, seed)
                     .map_err(|error| v1::Error::new(error.code(), error.to_string()));
                 let result = result.and_then(|decision| {
                     // The record that begins this term goes into the same entry as the first other records.

@@ -117,6 +117,7 @@ mod tests {
                 data_dir_lock: None,
                 changed_at: None,
                 partitions_max: None,
+                feature_level: highwater_types::FeatureLevel::SUPPORTED,
             };
             image.brokers.insert(b(id), broker);
         }

@@ -31,6 +31,7 @@ pub(crate) use queue::{AppliedCommand, Heartbeat, Proposal, Proposals, SessionEv
 pub(crate) use sessions::ConnectionId;
 
 use crate::config::ControllerConfig;
+use crate::raft::network::Peers;
 use crate::raft::{AppliedState, MetadataChange, Metrics, Raft};
 use crate::services::Clocks;
 use active_term::ActiveTerm;
@@ -51,6 +52,7 @@ pub(crate) struct ActiveLoop {
     pub config: Arc<ControllerConfig>,
     pub raft: Raft,
     pub applied: AppliedState,
+    pub peers: Arc<Peers>,
     pub entropy: Arc<dyn Entropy>,
     pub net: Arc<dyn Net>,
     pub clocks: Clocks,

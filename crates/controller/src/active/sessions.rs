@@ -213,6 +213,7 @@ mod tests {
             internal_endpoint: endpoint,
             listeners: Vec::new(),
             partitions_max: None,
+            feature_level: highwater_types::FeatureLevel::SUPPORTED,
             rack: None,
             fenced: false,
             shutting_down: false,

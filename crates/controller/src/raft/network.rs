@@ -1,6 +1,6 @@
 //! Raft's calls to other controllers: JSON in gRPC messages, each call with a deadline.
 
-use highwater_types::HostPort;
+use highwater_types::{ControllerId, ErrorCode, FeatureLevel, HostPort};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use highwater_env::Net;
 use highwater_protocol::internal::RaftMessage;
 use highwater_protocol::internal::raft_client::RaftClient;
-use highwater_protocol::{MESSAGE_SIZE_MAX, error_from_status};
+use highwater_protocol::{MESSAGE_SIZE_MAX, error_from_status, v1};
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -49,7 +49,12 @@ pub(crate) struct Envelope<T> {
     pub body: T,
 }
 
-/// The connections to the other controllers, and what is known of their addresses.
+/// Returns a request or an answer of this controller.
+pub(super) fn raft_message(payload: Vec<u8>) -> RaftMessage {
+    RaftMessage { payload: payload.into(), feature_level: FeatureLevel::SUPPORTED.get() }
+}
+
+/// The connections to the other controllers, and what is known of their addresses and feature levels.
 pub(crate) struct Peers {
     me: u64,
     /// This controller's own address.
@@ -59,6 +64,8 @@ pub(crate) struct Peers {
     connections: Mutex<BTreeMap<(String, u16), PeerConnection>>,
     addresses: Mutex<Addresses>,
     reach: Mutex<Reachability>,
+    /// The level in the last request or answer of each controller, since this process has started.
+    feature_levels: Mutex<BTreeMap<ControllerId, FeatureLevel>>,
     /// The initial voters. They count as the quorum until the metadata lists the controllers.
     configured: BTreeSet<u64>,
     /// Signals that a controller has stated a new address.
@@ -110,6 +117,7 @@ impl Peers {
             configured: configured.keys().copied().collect(),
             addresses: Mutex::new(Addresses::new(configured)),
             reach: Mutex::default(),
+            feature_levels: Mutex::default(),
             new_address: Notify::new(),
         }
     }
@@ -122,6 +130,29 @@ impl Peers {
             self.new_address.notify_one();
         }
         self.log_end_of_silence(controller);
+    }
+
+    /// Notes the feature level that `controller` states in a request or an answer.
+    pub(super) fn note_feature_level(&self, controller: u64, message: &RaftMessage) {
+        lock(&self.feature_levels).insert(ControllerId::new(controller), FeatureLevel::new(message.feature_level));
+    }
+
+    /// Returns the feature level of each controller that this one has heard from.
+    pub(crate) fn feature_levels(&self) -> BTreeMap<ControllerId, FeatureLevel> {
+        lock(&self.feature_levels).clone()
+    }
+
+    /// Fails if `controller` has stated a lower feature level than the cluster has. Such a controller would
+    /// misunderstand the metadata, so it must neither join the quorum nor lead it.
+    pub(crate) fn check_feature_level(&self, controller: u64) -> Result<(), v1::Error> {
+        let level = self.applied.image().feature_level();
+        let stated = lock(&self.feature_levels).get(&ControllerId::new(controller)).copied();
+        let Some(supported) = stated.filter(|stated| *stated < level) else { return Ok(()) };
+        let message = format!(
+            "the cluster has feature level {level}, and the build of controller {controller} supports only level \
+             {supported}: start the controller with a newer build"
+        );
+        Err(v1::Error::new(ErrorCode::InvalidRequest, message))
     }
 
     /// Waits until a controller states a new address. Only one caller at a time may wait.
@@ -272,7 +303,7 @@ impl Peers {
         let cluster = self.applied.image().cluster_id.clone();
         let request = Envelope { from: self.me, to, cluster, at: Some(self.at.clone()), body };
         let payload = serde_json::to_vec(&request).map_err(|error| CallError::InvalidMessage(error.to_string()))?;
-        let request = RaftMessage { payload: payload.into() };
+        let request = raft_message(payload);
         let mut client = RaftClient::new(self.channel(node))
             .max_decoding_message_size(MESSAGE_SIZE_MAX)
             .max_encoding_message_size(MESSAGE_SIZE_MAX);
@@ -291,6 +322,7 @@ impl Peers {
         let answer =
             answer.map_err(|status| CallError::Unreachable { to, message: error_from_status(&status).message })?;
         self.note_answer(node);
+        self.note_feature_level(to, answer.get_ref());
         serde_json::from_slice(&answer.into_inner().payload)
             .map_err(|error| CallError::InvalidMessage(error.to_string()))
     }

@@ -21,7 +21,7 @@ use super::election::{
     HandOverRequest, HandOverResponse, LeaderContact, PreVoteRequest, PreVoteResponse, hand_over_vote, last_log_id,
 };
 use super::leadership::{ConfirmedLeadership, Leadership, LeadershipRequest};
-use super::network::{Envelope, Peers};
+use super::network::{Envelope, Peers, raft_message};
 use super::{AppliedState, LogId, LogStore, Raft, TypeConfig};
 use crate::founding::{Knowledge, KnowledgeRequest};
 use crate::standing::Standing;
@@ -59,7 +59,7 @@ fn stopped(error: &dyn std::error::Error) -> Status {
 
 fn answer<A: Serialize>(body: &A) -> Result<Response<RaftMessage>, Status> {
     let payload = serde_json::to_vec(body).map_err(|error| refuse(ErrorCode::Internal, error.to_string()))?;
-    Ok(Response::new(RaftMessage { payload: payload.into() }))
+    Ok(Response::new(raft_message(payload)))
 }
 
 impl RaftCalls {
@@ -67,7 +67,7 @@ impl RaftCalls {
     /// the content.
     fn open_envelope<Q: DeserializeOwned>(&self, request: Request<RaftMessage>) -> Result<(u64, Q), Status> {
         let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
-        let envelope: Envelope<Q> = serde_json::from_slice(&request.into_inner().payload)
+        let envelope: Envelope<Q> = serde_json::from_slice(&request.get_ref().payload)
             .map_err(|error| invalid(format!("not a message between controllers: {error}")))?;
         let sender = NodeName::Controller(ControllerId::new(envelope.from));
         peer.check_is(sender).map_err(status_from_error)?;
@@ -89,6 +89,7 @@ impl RaftCalls {
             )));
         }
         self.peers.heard_from(envelope.from, envelope.at);
+        self.peers.note_feature_level(envelope.from, request.get_ref());
         Ok((envelope.from, envelope.body))
     }
 
@@ -157,6 +158,7 @@ impl RaftService for RaftCalls {
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let (from, request) = self.open_envelope::<VoteRequest<u64>>(request)?;
         check_vote(from, &request.vote)?;
+        self.peers.check_feature_level(from).map_err(status_from_error)?;
         if request.vote.committed {
             return Err(invalid("a vote is asked for by a controller that claims to be elected"));
         }
@@ -200,6 +202,7 @@ impl RaftService for RaftCalls {
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let (from, request) = self.open_envelope::<PreVoteRequest>(request)?;
+        self.peers.check_feature_level(from).map_err(status_from_error)?;
         let (leads, term) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();

@@ -9,7 +9,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use highwater_metadata::{ClusterImage, Record};
+use highwater_metadata::{ClusterImage, Record, ReplayError, SnapshotError};
 use highwater_types::MetadataVersion;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -141,9 +141,10 @@ impl StateMachine {
     pub(super) fn open(store: Arc<dyn MetaStore>, snapshot: Option<&Bytes>) -> Result<Self, StoreError> {
         let snapshot = snapshot.map(StoredSnapshot::from_bytes).transpose()?;
         let image = match &snapshot {
-            Some(snapshot) => {
-                ClusterImage::from_json(&snapshot.image).map_err(|error| StoreError::Damaged(error.to_string()))?
-            }
+            Some(snapshot) => ClusterImage::from_json(&snapshot.image).map_err(|error| match error {
+                SnapshotError::Malformed(error) => StoreError::Damaged(error.to_string()),
+                SnapshotError::Unsupported(error) => StoreError::Unsupported(error),
+            })?,
             None => ClusterImage::default(),
         };
         let image = Arc::new(image);
@@ -185,8 +186,8 @@ impl StateMachine {
         )))
     }
 
-    /// Applies a change, if it was decided on the current version.
-    fn apply_change(&mut self, change: &MetadataChange) -> ChangeResult {
+    /// Applies a change, if it was decided on the current version. Fails if this build is too old for it.
+    fn apply_change(&mut self, change: &MetadataChange) -> Result<ChangeResult, AnyError> {
         let accepted = change.records.is_empty() || change.expected == self.image.version;
         if accepted && !change.records.is_empty() {
             // The records are applied to a copy, so that a record which does not fit leaves no half-changed
@@ -198,15 +199,17 @@ impl StateMachine {
                     change.records.iter().for_each(|record| history.push(record));
                     self.image = Arc::new(image);
                 }
+                // Newer controllers apply these records, so this one must not go on without them.
+                Err(ReplayError::Unsupported(error)) => return Err(AnyError::error(error)),
                 // All controllers get the same error here and ignore the same records, so their images stay
                 // equal.
                 Err(error) => {
                     tracing::error!(%error, "committed metadata records do not fit the image; ignoring them");
-                    return ChangeResult { accepted: false, version: self.image.version };
+                    return Ok(ChangeResult { accepted: false, version: self.image.version });
                 }
             }
         }
-        ChangeResult { accepted, version: self.image.version }
+        Ok(ChangeResult { accepted, version: self.image.version })
     }
 }
 
@@ -229,7 +232,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             self.position = Some(entry.log_id);
             outcomes.push(match entry.payload {
-                EntryPayload::Normal(change) => self.apply_change(&change),
+                EntryPayload::Normal(change) => {
+                    self.apply_change(&change).map_err(|error| StorageIOError::apply(entry.log_id, error))?
+                }
                 EntryPayload::Blank => ChangeResult { accepted: true, version: self.image.version },
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);

@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use highwater_metadata::Record;
-use highwater_types::MetadataVersion;
+use highwater_types::{FeatureLevel, MetadataVersion};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader, RaftSnapshotBuilder};
@@ -88,6 +88,22 @@ async fn t53_a_controller_with_another_history_of_the_metadata_stops_instead_of_
         assert!(error.to_string().contains("another history"), "{error}");
     }
     assert_eq!(machine.applied().image().version, MetadataVersion::new(2));
+}
+
+#[tokio::test]
+async fn a_controller_neither_applies_nor_opens_metadata_of_a_higher_feature_level() {
+    let level = FeatureLevel::new(FeatureLevel::SUPPORTED.get() + 1);
+    let records = Arc::new(vec![Record::FeatureRaised { level }]);
+    let change = MetadataChange { expected: MetadataVersion::ZERO, expected_term: 0, records };
+    let store = Arc::new(MemStore::default());
+    let (_, mut machine) = open(store.clone()).await.unwrap();
+    let error = machine.apply([Entry { log_id: id(1, 1), payload: EntryPayload::Normal(change) }]).await.unwrap_err();
+    assert!(error.to_string().contains("newer build"), "{error}");
+
+    let position = serde_json::to_string(&SnapshotMeta::default()).unwrap();
+    let snapshot = format!("{position}\n{{\"feature_level\":{level},\"image\":{{\"version\":1}}}}");
+    store.write(vec![MetaOp::Put(MetaKey::Snapshot, snapshot.into())]).await.unwrap();
+    assert!(matches!(open(store).await, Err(StoreError::Unsupported(_))));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use highwater_metadata::{
 use highwater_protocol::internal::{self, AlterPartitionResult, BrokerHeartbeat, RegisterBroker, TopicIdPartition};
 use highwater_protocol::{PartitionKey, ProtocolError, v1};
 use highwater_types::{
-    BrokerEpoch, BrokerId, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, Offset, PartitionEpoch,
+    BrokerEpoch, BrokerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, Offset, PartitionEpoch,
     TopicPartition,
 };
 
@@ -38,6 +38,7 @@ pub(super) fn registration(message: RegisterBroker) -> Result<Registration> {
         internal_endpoint: endpoint(message.internal_endpoint, "internal_endpoint")?,
         listeners: listeners(message.listeners)?,
         partitions_max: Some(message.partitions_max).filter(|max| *max > 0),
+        feature_level: FeatureLevel::new(message.feature_level),
         rack: Some(message.rack).filter(|rack| !rack.is_empty()),
         clean_shutdown: message.clean_shutdown,
         previous_broker_epoch: BrokerEpoch::new(message.previous_broker_epoch),

@@ -16,6 +16,7 @@ use std::ops::Bound;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use highwater_metadata::UnsupportedLevel;
 
 pub use memory::MemStore;
 pub use sled::SledStore;
@@ -96,6 +97,8 @@ pub enum StoreError {
         "the metadata store holds damaged data: {0}; replace this controller (remove it, wipe its data dir, add it)"
     )]
     Damaged(String),
+    #[error(transparent)]
+    Unsupported(UnsupportedLevel),
     #[error("the metadata store failed and accepts nothing more until restarted: {0}")]
     Failed(String),
     #[error("the metadata store is closed")]

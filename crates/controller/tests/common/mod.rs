@@ -20,7 +20,7 @@ use highwater_protocol::internal::controller_message::Message as ToBroker;
 use highwater_protocol::internal::{BrokerHeartbeat, BrokerMessage, ControllerMessage, ExecuteRequest, RegisterBroker};
 use highwater_protocol::{error_from_status, v1};
 use highwater_settings::{ControllerSettings, Voters};
-use highwater_types::{BrokerId, ControllerId, HostPort};
+use highwater_types::{BrokerId, ControllerId, FeatureLevel, HostPort};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -237,6 +237,7 @@ pub fn registration(id: u32, incarnation: u8) -> RegisterBroker {
         internal_endpoint: Some(v1::Endpoint { host: "127.0.0.1".to_owned(), port: 9100 + id }),
         previous_broker_epoch: -1,
         data_dir_lock: String::new(),
+        feature_level: FeatureLevel::SUPPORTED.get(),
         ..RegisterBroker::default()
     }
 }

@@ -151,6 +151,7 @@ fn broker(id: u32) -> BrokerState {
         internal_endpoint: HostPort::new(format!("hw-{id}"), 9091),
         listeners: Vec::new(),
         partitions_max: None,
+        feature_level: highwater_types::FeatureLevel::SUPPORTED,
         rack: None,
         fenced: false,
         shutting_down: false,

@@ -1,7 +1,7 @@
 //! Decides what happens when brokers register, are fenced or unfenced, and shut down.
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId, Durability, ProducerId};
+use highwater_types::{BrokerEpoch, BrokerId, Durability, FeatureLevel, ProducerId};
 
 use super::{Brokers, Decision, check_broker_epoch, restored};
 use crate::command::{CommandResponse, Registration, ThrottleChange};
@@ -36,6 +36,8 @@ pub(super) fn allocate_producer_ids(
 ///   unless the new one proves that the other is gone.
 /// - The replicas of the broker stay eligible to lead only if they certainly still have what they acknowledged (T17).
 ///   With `durability=sync` the disk has it. With `replicated` only a clean shutdown proves it. New disks have nothing.
+/// - A new process has to support the cluster's feature level. A process that is registered already stays, because the
+///   level was not raised without it. So a build with access control and without levels can be upgraded node by node.
 pub(super) fn register_broker(image: &ClusterImage, registration: &Registration) -> Result<Decision, CommandError> {
     let broker = registration.broker;
     if image.cluster_id.is_empty() {
@@ -47,13 +49,16 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     let restored = restored::find_new_restores(image, registration)?;
     let response = |broker_epoch| CommandResponse::Registered { broker_epoch, cluster_id: image.cluster_id.clone() };
     let known = image.broker(broker);
-    if let Some(known) = known {
-        if known.incarnation == registration.incarnation {
-            return Ok(Decision::new(Vec::new(), response(known.broker_epoch)));
-        }
-        if !known.fenced && !holds_lock_of(known, registration) {
-            return Err(CommandError::DuplicateRegistration { broker, broker_epoch: known.broker_epoch });
-        }
+    if let Some(known) = known.filter(|known| known.incarnation == registration.incarnation) {
+        let records = correct_feature_level(known, registration.feature_level).into_iter().collect();
+        return Ok(Decision::new(records, response(known.broker_epoch)));
+    }
+    if registration.feature_level < image.feature_level() {
+        let (supported, level) = (registration.feature_level, image.feature_level());
+        return Err(CommandError::BrokerTooOld { broker, supported, level });
+    }
+    if let Some(known) = known.filter(|known| !known.fenced && !holds_lock_of(known, registration)) {
+        return Err(CommandError::DuplicateRegistration { broker, broker_epoch: known.broker_epoch });
     }
     let state = BrokerState {
         id: broker,
@@ -63,6 +68,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         internal_endpoint: registration.internal_endpoint.clone(),
         listeners: registration.listeners.clone(),
         partitions_max: registration.partitions_max,
+        feature_level: registration.feature_level,
         rack: registration.rack.clone(),
         fenced: true,
         shutting_down: false,
@@ -104,6 +110,22 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     }));
     let broker_epoch = state.broker_epoch;
     Ok(Decision::new(records, response(broker_epoch)))
+}
+
+/// Returns the record that notes the level of a running broker, if the image has another one. That happens if the
+/// broker was upgraded before the controllers, because an older controller ignores the level in a registration.
+///
+/// Older nodes can read this record, and it changes nothing for them.
+fn correct_feature_level(known: &BrokerState, stated: FeatureLevel) -> Option<Record> {
+    (known.feature_level != stated).then_some(Record::BrokerChanged {
+        broker: known.id,
+        broker_epoch: known.broker_epoch,
+        fenced: known.fenced,
+        shutting_down: known.shutting_down,
+        at: known.changed_at,
+        reason: None,
+        feature_level: Some(stated),
+    })
 }
 
 /// Returns whether the registering process holds the lock on the data dir that the registered process held. That proves
@@ -208,6 +230,7 @@ fn change_broker(image: &ClusterImage, state: BrokerState, reason: Option<FenceR
         shutting_down: state.shutting_down,
         at: None,
         reason,
+        feature_level: None,
     }];
     records.extend(decide_leadership_of_replicas(image, &state));
     Decision::new(records, CommandResponse::Done)

@@ -10,12 +10,15 @@ mod reassign;
 mod restored;
 mod topics;
 
-use highwater_types::{BrokerEpoch, BrokerId, ControllerId, TimestampMs, TopicPartition};
+use std::collections::BTreeMap;
+
+use highwater_types::{BrokerEpoch, BrokerId, ControllerId, FeatureLevel, TimestampMs, TopicPartition};
 
 use crate::command::{Command, CommandResponse};
 use crate::disks::ClusterDisks;
 use crate::election::{self, CopyChanges, ElectionRules};
 use crate::error::CommandError;
+use crate::features::raise_level_for;
 use crate::image::{BrokerState, ClusterImage, ControllerState, TopicState};
 use crate::partition_state::PartitionState;
 use crate::placement::mix;
@@ -52,7 +55,7 @@ impl Decision {
         for record in &mut self.records {
             match record {
                 Record::BrokerRegistered { broker } => broker.changed_at = Some(now),
-                Record::BrokerChanged { at, .. }
+                Record::BrokerChanged { at, feature_level: None, .. }
                 | Record::BrokerDrained { at, .. }
                 | Record::BrokerUnregistered { at, .. }
                 | Record::TopicDeleted { at, .. }
@@ -74,16 +77,46 @@ impl Decision {
     }
 }
 
-/// Decides a command as [`decide_with_disks`] does, in a cluster whose brokers have not reported their disks.
-pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Decision, CommandError> {
-    decide_with_disks(image, &ClusterDisks::default(), command, seed)
+/// The facts beside the image on which decisions depend. Only the active controller knows them.
+#[derive(Debug, Clone, Copy)]
+pub struct DecisionInputs<'a> {
+    /// The disks that brokers have reported. New partitions avoid the brokers whose disks are too full.
+    pub disks: &'a ClusterDisks,
+    /// The feature level that each controller has stated last. Controllers that were never heard from are missing.
+    pub controller_levels: &'a BTreeMap<ControllerId, FeatureLevel>,
 }
 
-/// Decides a command on the present image. New partitions avoid the brokers whose `disks` are too full.
+/// Decides a command as [`decide_with`] does, in a cluster of which only the image is known.
+pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Decision, CommandError> {
+    let inputs = DecisionInputs { disks: &ClusterDisks::default(), controller_levels: &BTreeMap::new() };
+    decide_with(image, inputs, command, seed)
+}
+
+/// Decides a command on the present image.
 ///
 /// The same arguments always give the same decision. The records fit only the image that they were decided on. `seed`
 /// is used for topic ids, and to place replicas where brokers are equal.
-pub fn decide_with_disks(
+pub fn decide_with(
+    image: &ClusterImage,
+    inputs: DecisionInputs<'_>,
+    command: &Command,
+    seed: u64,
+) -> Result<Decision, CommandError> {
+    let mut decision = decide_command(image, inputs.disks, command, seed)?;
+    if let Some(raised) = raise_level_for(&decision.records, image, inputs.controller_levels)? {
+        decision.records.insert(0, raised);
+    }
+    if let Command::CreateTopic { validate_only: true, .. }
+    | Command::AlterTopic { validate_only: true, .. }
+    | Command::AlterQuotas { validate_only: true, .. } = command
+    {
+        decision.records.clear();
+    }
+    Ok(decision)
+}
+
+/// Decides a command by the rules of its own kind. [`decide_with`] adds the rules for all commands.
+fn decide_command(
     image: &ClusterImage,
     disks: &ClusterDisks,
     command: &Command,
@@ -139,10 +172,10 @@ pub fn decide_with_disks(
         Command::ReportLaterEpochs { broker, broker_epoch, epochs } => {
             restored::report_later_epochs(image, *broker, *broker_epoch, epochs)
         }
-        Command::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only } => {
+        Command::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only: _ } => {
             let size =
                 topics::TopicSize { partitions: *partitions, replication_factor: *replication_factor, assignments };
-            topics::create_topic(image, disks, name, &size, configs, *validate_only, seed)
+            topics::create_topic(image, disks, name, &size, configs, seed)
         }
         Command::DeleteTopic { name } => topics::delete_topic(image, name),
         Command::DeleteTopicById { topic } => topics::delete_topic_by_id(image, *topic),
@@ -154,12 +187,11 @@ pub fn decide_with_disks(
             partitions,
             must_grow,
             assignments,
-            validate_only,
+            validate_only: _,
         } => {
             let changes = topics::ConfigChanges { set: set_configs, unset: unset_configs, lists: list_changes };
             let growth = topics::Growth { partitions: *partitions, must_grow: *must_grow, assignments };
-            let decided = topics::alter_topic(image, disks, name, &changes, &growth, seed)?;
-            Ok(if *validate_only { Decision { records: Vec::new(), ..decided } } else { decided })
+            topics::alter_topic(image, disks, name, &changes, &growth, seed)
         }
         Command::AllocateProducerIds { broker, broker_epoch } => {
             brokers::allocate_producer_ids(image, *broker, *broker_epoch)
@@ -181,10 +213,7 @@ pub fn decide_with_disks(
         Command::CreateAcls { acls } => access::create_acls(image, acls),
         Command::DeleteAcls { filters } => Ok(access::delete_acls(image, filters)),
         Command::AlterCredentials { changes } => access::alter_credentials(image, changes, seed),
-        Command::AlterQuotas { changes, validate_only } => {
-            let decided = quotas::alter_quotas(image, changes)?;
-            Ok(if *validate_only { Decision { records: Vec::new(), ..decided } } else { decided })
-        }
+        Command::AlterQuotas { changes, validate_only: _ } => quotas::alter_quotas(image, changes),
         Command::AlterMoveThrottles { changes } => brokers::alter_move_throttles(image, changes),
     }
 }

@@ -108,7 +108,6 @@ pub(super) fn create_topic(
     name: &str,
     size: &TopicSize<'_>,
     configs: &BTreeMap<String, String>,
-    validate_only: bool,
     seed: u64,
 ) -> Result<Decision, CommandError> {
     let name = TopicName::new(name).map_err(|e| CommandError::InvalidTopicName { message: e.to_string() })?;
@@ -128,8 +127,7 @@ pub(super) fn create_topic(
     check_file_descriptors(image, &replicas)?;
     let partitions = replicas.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect();
     let topic = TopicState { id: new_topic_id(image, &name, seed), name, partitions, configs: configs.clone() };
-    let records = if validate_only { Vec::new() } else { vec![Record::TopicCreated { topic: topic.clone() }] };
-    Ok(Decision::new(records, CommandResponse::Topic { topic }))
+    Ok(Decision::new(vec![Record::TopicCreated { topic: topic.clone() }], CommandResponse::Topic { topic }))
 }
 
 pub(super) fn delete_topic(image: &ClusterImage, name: &str) -> Result<Decision, CommandError> {

@@ -8,7 +8,7 @@ use highwater_security::{
 
 use crate::cluster::Cluster;
 
-fn acl(user: &str, operation: Operation, topic: &str) -> Acl {
+pub fn acl(user: &str, operation: Operation, topic: &str) -> Acl {
     Acl {
         resource_type: ResourceType::Topic,
         name: topic.to_owned(),
@@ -20,7 +20,7 @@ fn acl(user: &str, operation: Operation, topic: &str) -> Acl {
     }
 }
 
-fn create(acls: &[Acl]) -> Command {
+pub fn create(acls: &[Acl]) -> Command {
     Command::CreateAcls { acls: acls.to_vec() }
 }
 
@@ -29,7 +29,7 @@ fn acls(cluster: &Cluster) -> Vec<Acl> {
 }
 
 /// Sets (`true`) or removes credentials.
-fn alter_users(changes: &[(&str, ScramMechanism, bool)]) -> Command {
+pub fn alter_users(changes: &[(&str, ScramMechanism, bool)]) -> Command {
     let change = |&(user, mechanism, is_set): &(&str, ScramMechanism, bool)| {
         let credential = is_set.then(|| ScramCredential::from_password(mechanism, "password", b"salt", 1));
         CredentialChange { user: user.to_owned(), mechanism, credential }

@@ -350,7 +350,7 @@ fn new_partitions_avoid_disks_that_are_too_full_and_a_full_broker_leads_none() {
     cluster.disks =
         ids(&[1, 2, 3, 4]).into_iter().zip([disk(1000, 500), disk(1000, 150), disk(1000, 149), full]).collect();
     let counts_after = |create: &dyn Fn(&mut Cluster)| {
-        let mut cluster = Cluster { image: cluster.image.clone(), disks: cluster.disks.clone(), ..cluster };
+        let mut cluster = cluster.clone();
         create(&mut cluster);
         counts(&cluster.image).into_values().collect::<Vec<_>>()
     };

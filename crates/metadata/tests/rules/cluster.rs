@@ -13,10 +13,13 @@ pub fn ids(ids: &[u32]) -> Vec<BrokerId> {
     ids.iter().copied().map(b).collect()
 }
 
+#[derive(Clone)]
 pub struct Cluster {
     pub image: ClusterImage,
     /// The disks that the brokers have reported.
     pub disks: ClusterDisks,
+    /// The feature levels that controllers have stated.
+    pub controller_levels: BTreeMap<ControllerId, FeatureLevel>,
     pub incarnations: u128,
     pub seed: u64,
     /// The time of the next commands. `None`: their records have no time, so there are no events.
@@ -33,6 +36,7 @@ impl Cluster {
         let mut cluster = Self {
             image: ClusterImage::default(),
             disks: ClusterDisks::default(),
+            controller_levels: BTreeMap::new(),
             incarnations: 0,
             seed: 7,
             now: None,
@@ -54,7 +58,8 @@ impl Cluster {
 
     pub fn run(&mut self, command: &Command) -> Result<CommandResponse, CommandError> {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let mut decision = decide_with_disks(&self.image, &self.disks, command, self.seed)?;
+        let inputs = DecisionInputs { disks: &self.disks, controller_levels: &self.controller_levels };
+        let mut decision = decide_with(&self.image, inputs, command, self.seed)?;
         if let Some(now) = self.now {
             decision = decision.decided_at(&self.image, now);
         }
@@ -99,6 +104,7 @@ impl Cluster {
             internal_endpoint: HostPort::new("host", 9092),
             listeners: Vec::new(),
             partitions_max: None,
+            feature_level: FeatureLevel::SUPPORTED,
             rack: None,
             clean_shutdown: clean.is_some(),
             previous_broker_epoch: clean.unwrap_or(BrokerEpoch::NONE),

@@ -152,6 +152,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             internal_endpoint: HostPort::new("h", 2),
             listeners: Vec::new(),
             partitions_max: None,
+            feature_level: FeatureLevel::SUPPORTED,
             rack: Some((broker % 2).to_string()),
             clean_shutdown: clean,
             previous_broker_epoch: if clean { epoch(broker) } else { BrokerEpoch::NONE },

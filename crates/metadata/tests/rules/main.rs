@@ -8,6 +8,7 @@ mod cluster;
 mod descriptors;
 mod doubt;
 mod events;
+mod features;
 mod history;
 mod invariants;
 mod partitions;

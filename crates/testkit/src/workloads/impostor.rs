@@ -10,7 +10,7 @@ use highwater_protocol::internal::controller_client::ControllerClient;
 use highwater_protocol::internal::raft_client::RaftClient;
 use highwater_protocol::internal::{BrokerMessage, RaftMessage, RegisterBroker};
 use highwater_protocol::v1;
-use highwater_types::HostPort;
+use highwater_types::{FeatureLevel, HostPort};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -57,7 +57,7 @@ impl Impostor {
     async fn ask_for_vote(&self, from: u64, to: u64, at: &HostPort) -> bool {
         let vote = serde_json::json!({ "leader_id": { "term": 0, "node_id": from }, "committed": false });
         let message = serde_json::json!({ "from": from, "to": to, "body": { "vote": vote, "last_log_id": null } });
-        let message = RaftMessage { payload: message.to_string().into() };
+        let message = RaftMessage { payload: message.to_string().into(), feature_level: FeatureLevel::SUPPORTED.get() };
         let mut controller = RaftClient::new(channel(&self.net, &at.host, at.port));
         matches!(timeout(ANSWER_MAX, controller.vote(message)).await, Ok(Ok(_)))
     }
@@ -71,6 +71,7 @@ impl Impostor {
             client_endpoint: endpoint.clone(),
             internal_endpoint: endpoint,
             previous_broker_epoch: -1,
+            feature_level: FeatureLevel::SUPPORTED.get(),
             ..RegisterBroker::default()
         };
         let register = BrokerMessage { message: Some(Message::Register(register)) };

@@ -148,6 +148,7 @@ impl Cluster {
             internal_endpoint: HostPort::new("127.0.0.1", internal_port),
             listeners: Vec::new(),
             partitions_max: None,
+            feature_level: highwater_types::FeatureLevel::SUPPORTED,
             rack: None,
             fenced: false,
             shutting_down: false,

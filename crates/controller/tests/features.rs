@@ -1,0 +1,114 @@
+//! Tests how controllers treat nodes of older builds, which state no feature level.
+
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
+use std::convert::Infallible;
+
+use common::{FakeBroker, Quorum, eventually, registration};
+use highwater_controller::ControllerHandle;
+use highwater_env::{Env, ListenerRole};
+use highwater_metadata::{ClusterImage, Command};
+use highwater_protocol::internal::raft_client::RaftClient;
+use highwater_protocol::internal::raft_server::{Raft, RaftServer};
+use highwater_protocol::internal::{RaftMessage, RegisterBroker};
+use highwater_protocol::{error_from_status, v1};
+use highwater_types::FeatureLevel;
+use serde_json::json;
+use tonic::{Request, Response, Status};
+
+type Answer = Result<Response<RaftMessage>, Status>;
+
+/// A controller of an older build that waits to be added. It answers only the question which metadata it has.
+struct OlderController;
+
+macro_rules! answer_only_knowledge {
+    ($($other:ident),*) => {
+        #[tonic::async_trait]
+        impl Raft for OlderController {
+            async fn knowledge(&self, _: Request<RaftMessage>) -> Answer {
+                let payload = json!({ "last_log_id": null, "cluster_id": "" }).to_string().into();
+                Ok(Response::new(RaftMessage { payload, feature_level: 0 }))
+            }
+            $(async fn $other(&self, _: Request<RaftMessage>) -> Answer {
+                Err(Status::unimplemented(stringify!($other)))
+            })*
+        }
+    };
+}
+answer_only_knowledge!(append_entries, vote, install_snapshot, pre_vote, hand_over, confirm_leadership);
+
+/// Starts an [`OlderController`], and returns its address.
+async fn start_older_controller() -> v1::Endpoint {
+    let listener = Env::real().net.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
+    let port = listener.port().into();
+    let connections = futures::stream::unfold(listener, |mut listener| async {
+        Some((Ok::<_, Infallible>(listener.accept().await.unwrap()), listener))
+    });
+    tokio::spawn(
+        tonic::transport::Server::builder().serve_with_incoming(RaftServer::new(OlderController), connections),
+    );
+    v1::Endpoint { host: "127.0.0.1".to_owned(), port }
+}
+
+/// Asks the controller `to` for a pre-vote and a vote, as controller 3 of a build with this level. The term is over, so
+/// the requests change nothing. Returns the errors.
+async fn ask_for_votes(quorum: &Quorum, to: u64, level: FeatureLevel) -> Vec<v1::Error> {
+    let vote = json!({ "leader_id": { "term": 0, "node_id": 3 }, "committed": false });
+    let envelope = json!({ "from": 3, "to": to, "body": { "term": 0, "vote": vote, "last_log_id": null } });
+    let message = RaftMessage { payload: envelope.to_string().into(), feature_level: level.get() };
+    let mut raft = RaftClient::new(highwater_env::channel(&Env::real().net, "127.0.0.1", quorum.ports[&to]));
+    let answers = [raft.pre_vote(message.clone()).await, raft.vote(message).await];
+    answers.iter().filter_map(|answer| answer.as_ref().err()).map(error_from_status).collect()
+}
+
+/// Repeats `request` at controllers 1 and 2, until the active one refuses it for good with `reason`.
+async fn wait_for_refusal<T>(reason: &str, request: impl AsyncFn(u64) -> Result<T, v1::Error>) {
+    let refused = eventually(reason, || async {
+        let errors = [request(1).await.err(), request(2).await.err()];
+        errors.into_iter().flatten().find(|error| error.message.contains(reason))
+    });
+    assert_eq!(refused.await.code(), v1::ErrorCode::InvalidRequest);
+}
+
+fn set_quota(validate_only: bool) -> Command {
+    let change = json!({ "entity": { "user": "alice" }, "key": "producer_byte_rate", "value": 5.0 });
+    Command::AlterQuotas { changes: vec![serde_json::from_value(change).unwrap()], validate_only }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_controller_holds_up_the_first_quota_and_after_it_older_nodes_are_refused() {
+    let mut quorum = Quorum::start(3).await;
+    let is_member = |it: &ControllerHandle| !it.is_incomplete() && it.image().controllers.len() == 3;
+    let is_founded = || async { quorum.running.values().all(is_member).then_some(()) };
+    eventually("three controllers that vote", is_founded).await;
+    quorum.kill(3).await;
+
+    // Controller 3 comes back with an older build.
+    let check_quota = async |id| {
+        assert_eq!(ask_for_votes(&quorum, id, FeatureLevel::BASE).await, []);
+        quorum.execute(id, &set_quota(true)).await
+    };
+    wait_for_refusal("try again: controller 3", check_quota).await;
+
+    for id in [1, 2] {
+        assert_eq!(ask_for_votes(&quorum, id, FeatureLevel::SUPPORTED).await, []);
+    }
+    quorum.execute_somewhere(&set_quota(false)).await;
+    for (id, handle) in &quorum.running {
+        let is_raised = || async { (handle.image().feature_level() == FeatureLevel::ACCESS_CONTROL).then_some(()) };
+        eventually("the raised level", is_raised).await;
+        let refused = ask_for_votes(&quorum, *id, FeatureLevel::BASE).await;
+        assert_eq!(refused.iter().filter(|error| error.message.contains("newer build")).count(), 2, "{refused:?}");
+        assert_eq!(ask_for_votes(&quorum, *id, FeatureLevel::SUPPORTED).await, []);
+    }
+
+    let older = v1::AddControllerRequest { controller_id: 4, endpoint: Some(start_older_controller().await) };
+    let add = async |id| quorum.client(id).add_controller(older.clone()).await.map_err(|it| error_from_status(&it));
+    wait_for_refusal("controller 4 supports only level 0", add).await;
+
+    let older = RegisterBroker { feature_level: 0, ..registration(1, 1) };
+    let register = async |id| FakeBroker::register_as(quorum.ports[&id], older.clone(), ClusterImage::default()).await;
+    wait_for_refusal("broker 1 supports only level 0", register).await;
+}
