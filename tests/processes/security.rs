@@ -295,14 +295,14 @@ async fn clients_and_strangers_reach_no_service_of_nodes_on_any_port() {
     secure.check_logs();
 }
 
-/// Registers a broker, and returns its broker epoch.
-async fn register(net: &Arc<dyn Net>, port: u16, broker_id: u32) -> Result<i64, ErrorCode> {
-    let endpoint = Some(v1::Endpoint { host: "127.0.0.1".to_owned(), port: 1 });
+/// Registers a broker that other nodes reach at `host`, and clients through a proxy. Returns its broker epoch.
+async fn register(net: &Arc<dyn Net>, port: u16, broker_id: u32, host: &str) -> Result<i64, ErrorCode> {
+    let endpoint = |host: &str| Some(v1::Endpoint { host: host.to_owned(), port: 1 });
     let register = RegisterBroker {
         broker_id,
         incarnation_id: vec![7; 16].into(),
-        client_endpoint: endpoint.clone(),
-        internal_endpoint: endpoint,
+        client_endpoint: endpoint("proxy.invalid"),
+        internal_endpoint: endpoint(host),
         previous_broker_epoch: -1,
         ..RegisterBroker::default()
     };
@@ -373,8 +373,9 @@ async fn a_node_speaks_only_for_itself_and_only_in_a_broker_epoch_that_it_was_gi
     // Node 3 has a valid certificate, and joins the cluster only now.
     let node_3 = certificates.net(Some(certificates.of_node(3)));
     let refused = ErrorCode::ClusterNotAuthorized;
-    assert_eq!(register(&node_3, controller, 2).await, Err(refused));
-    let epoch = register(&node_3, controller, 3).await.expect("node 3 may be broker 3");
+    assert_eq!(register(&node_3, controller, 2, "127.0.0.1").await, Err(refused));
+    assert_eq!(register(&node_3, controller, 3, "127.0.0.2").await, Err(refused), "the certificate lacks the host");
+    let epoch = register(&node_3, controller, 3, "127.0.0.1").await.expect("node 3 may be broker 3");
     assert_eq!(alter_partitions(&node_3, controller, 2, epoch).await, Err(refused));
     assert_eq!(alter_partitions(&node_3, controller, 3, epoch).await, Ok(()));
     assert_eq!(ask_for_vote(&node_3, controller, 2, 2).await, Err(refused));

@@ -27,12 +27,27 @@ pub struct CertificateNames {
     pub subject: String,
     /// The URIs among the subject alternative names. A node's certificate has the node's name there.
     pub uris: Vec<String>,
+    /// The DNS names and IP addresses among the subject alternative names.
+    pub hosts: Vec<String>,
 }
 
 impl CertificateNames {
     /// Returns the brokers and controllers that the certificate names.
     pub fn nodes(&self) -> impl Iterator<Item = NodeName> {
         self.uris.iter().filter_map(|uri| uri.parse().ok())
+    }
+
+    /// Returns whether the certificate is valid for `host`, by the rules of a TLS client (RFC 9525, section 6).
+    /// `*.example.org` stands for `a.example.org`, but not for `a.b.example.org`.
+    fn is_valid_for(&self, host: &str) -> bool {
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return self.hosts.iter().any(|named| named.parse() == Ok(address));
+        }
+        let host = host.strip_suffix('.').unwrap_or(host);
+        self.hosts.iter().any(|named| match named.strip_prefix("*.") {
+            Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
+            None => named.eq_ignore_ascii_case(host),
+        })
     }
 }
 
@@ -72,6 +87,18 @@ impl Peer {
             return Ok(());
         }
         let message = format!("the request says that it comes from {name}, and its certificate names {certificate}");
+        Err(RequestError::new(ErrorCode::ClusterNotAuthorized, message))
+    }
+
+    /// Fails unless the peer, a broker, may tell other nodes to connect to `endpoint`. If it has shown a certificate,
+    /// that has to be valid for the host. Otherwise a broker could make all nodes connect to any machine.
+    pub fn check_internal_endpoint(&self, endpoint: &HostPort) -> Result<(), RequestError> {
+        let Some(certificate) = self.certificate().filter(|it| !it.is_valid_for(&endpoint.host)) else { return Ok(()) };
+        let message = format!(
+            "the broker tells other nodes to connect to {:?}, and its certificate names the hosts {:?}; put that host \
+             into the certificate, or one of these into broker.internal_advertised, and restart the broker",
+            endpoint.host, certificate.hosts
+        );
         Err(RequestError::new(ErrorCode::ClusterNotAuthorized, message))
     }
 
@@ -250,4 +277,24 @@ fn connect_lazily(net: &Arc<dyn Net>, host: &str, port: u16, endpoint: Endpoint)
         let host = host.clone();
         async move { net.connect(&host, port).await.map(TokioIo::new) }
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_can_register_only_a_host_for_which_its_certificate_is_valid() {
+        let peer = Peer::default();
+        let is_accepted = |host: &str| peer.check_internal_endpoint(&HostPort::new(host, 9091)).is_ok();
+        assert!(is_accepted("other"), "without a certificate there is nothing to compare");
+        let hosts = ["Broker-1", "*.example.org", "10.0.0.1", "::1", "*.0.0.2"].map(str::to_owned).to_vec();
+        peer.set_certificate(CertificateNames { subject: "CN=other".to_owned(), uris: Vec::new(), hosts });
+        for host in ["broker-1", "broker-1.", "a.Example.org", "10.0.0.1", "0:0::1"] {
+            assert!(is_accepted(host), "{host}");
+        }
+        for host in ["other", "broker-10", "example.org", "a.b.example.org", "a.example.org.evil", "10.0.0.2"] {
+            assert!(!is_accepted(host), "{host}");
+        }
+    }
 }

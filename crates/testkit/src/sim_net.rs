@@ -135,7 +135,7 @@ fn certificate_of(host: &str) -> Option<CertificateNames> {
         ("controller", id) => NodeName::Controller(id.parse().ok()?),
         _ => return None,
     };
-    Some(CertificateNames { subject: format!("CN={host}"), uris: vec![node.to_string()] })
+    Some(CertificateNames { subject: format!("CN={host}"), uris: vec![node.to_string()], hosts: vec![host.to_owned()] })
 }
 
 #[async_trait]
@@ -306,7 +306,7 @@ mod tests {
             Ok(())
         });
         sim.client("client", async move {
-            let certificate = CertificateNames { subject: "CN=alice".to_owned(), uris: Vec::new() };
+            let certificate = CertificateNames { subject: "CN=alice".to_owned(), uris: Vec::new(), hosts: Vec::new() };
             for net in [client.clone().with_certificate(certificate), client] {
                 let mut io = net.connect("server", 1).await?;
                 io.write_all(&[1]).await?;

@@ -1,5 +1,7 @@
 //! The fields of a certificate that this crate needs (RFC 5280, section 4.1).
 
+use std::net::IpAddr;
+
 use highwater_env::CertificateNames;
 use time::{Date, Month, OffsetDateTime, Time};
 
@@ -12,6 +14,10 @@ const EXTENSIONS: u8 = 0xa3;
 const BOOLEAN: u8 = 0x01;
 /// The tag of a URI among the alternative names: `[6] IMPLICIT IA5String`.
 const URI: u8 = 0x86;
+/// The tag of a DNS name among the alternative names: `[2] IMPLICIT IA5String`.
+const DNS_NAME: u8 = 0x82;
+/// The tag of an IP address among the alternative names: `[7] IMPLICIT OCTET STRING`, of 4 or 16 bytes.
+const IP_ADDRESS: u8 = 0x87;
 const SUBJECT_KEY_IDENTIFIER: [u8; 3] = [0x55, 0x1d, 14];
 const SUBJECT_ALT_NAME: [u8; 3] = [0x55, 0x1d, 17];
 const BASIC_CONSTRAINTS: [u8; 3] = [0x55, 0x1d, 19];
@@ -26,6 +32,8 @@ pub(crate) struct Certificate<'a> {
     pub not_after: OffsetDateTime,
     /// The URIs among the subject alternative names.
     pub uris: Vec<&'a str>,
+    /// The DNS names and IP addresses among the subject alternative names. Malformed ones are left out.
+    pub hosts: Vec<String>,
     /// The id of the subject's key, if the certificate states it.
     pub key_id: Option<&'a [u8]>,
     /// The subject may sign other certificates.
@@ -45,7 +53,16 @@ impl<'a> Certificate<'a> {
         let _not_before = validity.read()?;
         let not_after = parse_time(validity.read()?)?;
         let subject = fields.expect(SEQUENCE)?;
-        let mut certificate = Self { serial, issuer, subject, not_after, uris: Vec::new(), key_id: None, is_ca: false };
+        let mut certificate = Self {
+            serial,
+            issuer,
+            subject,
+            not_after,
+            uris: Vec::new(),
+            hosts: Vec::new(),
+            key_id: None,
+            is_ca: false,
+        };
         while !fields.is_empty() {
             let field = fields.read()?;
             if field.tag == EXTENSIONS {
@@ -70,8 +87,11 @@ impl<'a> Certificate<'a> {
                 let mut names = Der(value.expect(SEQUENCE)?);
                 while !names.is_empty() {
                     let name = names.read()?;
-                    if name.tag == URI {
-                        self.uris.push(str::from_utf8(name.content).ok()?);
+                    match name.tag {
+                        URI => self.uris.push(str::from_utf8(name.content).ok()?),
+                        DNS_NAME => self.hosts.extend(str::from_utf8(name.content).map(str::to_owned)),
+                        IP_ADDRESS => self.hosts.extend(parse_address(name.content).map(|it| it.to_string())),
+                        _ => {}
                     }
                 }
             }
@@ -82,8 +102,12 @@ impl<'a> Certificate<'a> {
     /// Returns the names by which the certificate identifies its owner. `None` if the subject is malformed.
     pub fn names(&self) -> Option<CertificateNames> {
         let uris = self.uris.iter().map(|&uri| uri.to_owned()).collect();
-        Some(CertificateNames { subject: distinguished_name::to_text(self.subject)?, uris })
+        Some(CertificateNames { subject: distinguished_name::to_text(self.subject)?, uris, hosts: self.hosts.clone() })
     }
+}
+
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Parses `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ` (RFC 5280, section 4.1.2.5).

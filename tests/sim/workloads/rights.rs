@@ -22,7 +22,7 @@ pub fn security() -> SecuritySettings {
 
 impl Workloads {
     pub(super) fn changing_rights(&self, admin: &Client) -> ChangingRights {
-        let certificate = CertificateNames { subject: format!("CN={USER}"), uris: Vec::new() };
+        let certificate = CertificateNames { subject: format!("CN={USER}"), uris: Vec::new(), hosts: Vec::new() };
         ChangingRights {
             admin: admin.clone(),
             bootstrap: bootstrap(),
@@ -38,7 +38,11 @@ impl Workloads {
     /// Returns a program that has the certificate of broker 2.
     pub(super) fn impostor(&self) -> Impostor {
         let node = NodeName::Broker(BrokerId::new(2));
-        let certificate = CertificateNames { subject: "CN=broker-2".to_owned(), uris: vec![node.to_string()] };
+        let certificate = CertificateNames {
+            subject: "CN=broker-2".to_owned(),
+            uris: vec![node.to_string()],
+            hosts: vec![Impostor::HOST.to_owned()],
+        };
         let address = |id| (id, HostPort::new(controller_host(id), PORT));
         Impostor {
             net: self.world.env_with_certificate(CLIENT, certificate).net,

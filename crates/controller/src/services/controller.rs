@@ -147,6 +147,8 @@ impl ControllerService for ControllerCalls {
         let registration = convert::registration(register).map_err(refuse)?;
         let broker = registration.broker;
         peer.check_is(NodeName::Broker(broker)).map_err(refuse)?;
+        // The addresses for clients are not checked. They may be those of a proxy with a certificate of its own.
+        peer.check_internal_endpoint(&registration.internal_endpoint).map_err(refuse)?;
         let decided = self.submit(Command::RegisterBroker(registration)).await?;
         let CommandResponse::Registered { broker_epoch, cluster_id } = decided.response else {
             return Err(unexpected(&decided.response));

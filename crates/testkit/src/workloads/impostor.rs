@@ -33,6 +33,9 @@ pub struct Impostor {
 }
 
 impl Impostor {
+    /// The host that the impostor registers. Its certificate must name this host, so that only the id is wrong.
+    pub const HOST: &str = "impostor";
+
     /// Speaks for other nodes until told to stop, or until a controller believes it.
     pub async fn speak_for_others(self, mut stopping: watch::Receiver<bool>) {
         while sleep_unless_stopped(&mut stopping, INTERVAL).await {
@@ -64,7 +67,7 @@ impl Impostor {
 
     /// Registers a new broker. Returns whether the controller accepts it.
     async fn register(&self, at: &HostPort) -> bool {
-        let endpoint = Some(v1::Endpoint { host: "impostor".to_owned(), port: 1 });
+        let endpoint = Some(v1::Endpoint { host: Self::HOST.to_owned(), port: 1 });
         let register = RegisterBroker {
             broker_id: NEW_BROKER,
             incarnation_id: vec![7; 16].into(),

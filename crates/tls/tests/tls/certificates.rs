@@ -20,6 +20,7 @@ async fn a_ca_that_is_loaded_from_its_files_signs_for_the_same_cluster() {
     let seen = echo.seen().await.unwrap().expect("a certificate");
     assert_eq!(seen.subject, "CN=broker-1 controller-2");
     assert_eq!(seen.uris, ["highwater://broker/1", "highwater://controller/2"]);
+    assert_eq!(seen.hosts, ["localhost", "::1"]);
 }
 
 #[tokio::test]
