@@ -112,6 +112,10 @@ settings! {
         /// Replicas of a topic created without saying how many. 0: 3, or 1 on a server that is a cluster of its own.
         default_replication_factor: u32 = 0;
 
+        /// The most partitions of all topics together, without the internal ones. Replicas do not count. Beyond this
+        /// number, new topics and partitions are refused. Set the same number on all controllers.
+        cluster_partitions_max: u32 = 200_000, allowed 1..;
+
         /// Interval at which leadership moves back to the preferred (first) replicas that are in sync. Each broker gets
         /// 30 partitions per second. 0: only on command.
         preferred_leader_interval_ms: u64 = 60_000;

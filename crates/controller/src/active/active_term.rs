@@ -327,8 +327,11 @@ impl ActiveTerm {
         let now = TimestampMs::new(controller.clocks.cluster_time_ms());
         let began_at = self.time_of_begin(now);
         let mut term_has_begun = self.term_has_begun;
-        let inputs =
-            DecisionInputs { disks: &self.balancing.disks, controller_levels: &controller.peers.feature_levels() };
+        let inputs = DecisionInputs {
+            disks: &self.balancing.disks,
+            controller_levels: &controller.peers.feature_levels(),
+            cluster_partitions_max: controller.config.settings.cluster_partitions_max,
+        };
         let mut next = 0;
         loop {
             for proposal in waiting.drain(..) {

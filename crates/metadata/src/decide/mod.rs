@@ -84,11 +84,17 @@ pub struct DecisionInputs<'a> {
     pub disks: &'a ClusterDisks,
     /// The feature level that each controller has stated last. Controllers that were never heard from are missing.
     pub controller_levels: &'a BTreeMap<ControllerId, FeatureLevel>,
+    /// The most partitions of all topics together, without the internal ones.
+    pub cluster_partitions_max: u32,
 }
 
 /// Decides a command as [`decide_with`] does, in a cluster of which only the image is known.
 pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Decision, CommandError> {
-    let inputs = DecisionInputs { disks: &ClusterDisks::default(), controller_levels: &BTreeMap::new() };
+    let inputs = DecisionInputs {
+        disks: &ClusterDisks::default(),
+        controller_levels: &BTreeMap::new(),
+        cluster_partitions_max: u32::MAX,
+    };
     decide_with(image, inputs, command, seed)
 }
 
@@ -103,6 +109,7 @@ pub fn decide_with(
     seed: u64,
 ) -> Result<Decision, CommandError> {
     let mut decision = decide_command(image, inputs.disks, command, seed)?;
+    topics::check_cluster_partitions(image, &decision.records, inputs.cluster_partitions_max)?;
     if let Some(raised) = raise_level_for(&decision.records, image, inputs.controller_levels)? {
         decision.records.insert(0, raised);
     }

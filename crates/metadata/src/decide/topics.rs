@@ -331,6 +331,30 @@ fn check_file_descriptors(image: &ClusterImage, added: &[Vec<BrokerId>]) -> Resu
     Ok(())
 }
 
+/// Refuses `records` if they add partitions, and the cluster would then have more than `max`. Each node keeps the state
+/// of all partitions in memory. Internal topics do not count, so that groups and transactions work in a full cluster.
+pub(super) fn check_cluster_partitions(image: &ClusterImage, records: &[Record], max: u32) -> Result<(), CommandError> {
+    let count = |topic: &TopicState| if is_internal_topic(topic.name.as_str()) { 0 } else { topic.partitions.len() };
+    let added = records.iter().map(|record| match record {
+        Record::TopicCreated { topic } => count(topic),
+        Record::PartitionsAdded { partitions, .. } => partitions.len(),
+        _ => 0,
+    });
+    let added: usize = added.sum();
+    if added == 0 {
+        return Ok(());
+    }
+    let present: usize = image.topics.values().map(|topic| count(topic)).sum();
+    if present + added <= max as usize {
+        return Ok(());
+    }
+    let message = format!(
+        "the cluster has {present} partitions and would get {added} more, but may have {max} at most: delete topics, \
+         ask for fewer partitions, or raise controller.cluster_partitions_max"
+    );
+    Err(CommandError::InvalidPartitionCount { message })
+}
+
 fn check_configs(configs: &BTreeMap<String, String>) -> Result<(), CommandError> {
     let checked = TopicConfig::from_overrides(configs);
     checked.map(|_| ()).map_err(|error| invalid_config(error.to_string()))

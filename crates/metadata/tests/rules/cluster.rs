@@ -20,6 +20,7 @@ pub struct Cluster {
     pub disks: ClusterDisks,
     /// The feature levels that controllers have stated.
     pub controller_levels: BTreeMap<ControllerId, FeatureLevel>,
+    pub partitions_max: u32,
     pub incarnations: u128,
     pub seed: u64,
     /// The time of the next commands. `None`: their records have no time, so there are no events.
@@ -37,6 +38,7 @@ impl Cluster {
             image: ClusterImage::default(),
             disks: ClusterDisks::default(),
             controller_levels: BTreeMap::new(),
+            partitions_max: u32::MAX,
             incarnations: 0,
             seed: 7,
             now: None,
@@ -58,7 +60,11 @@ impl Cluster {
 
     pub fn run(&mut self, command: &Command) -> Result<CommandResponse, CommandError> {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let inputs = DecisionInputs { disks: &self.disks, controller_levels: &self.controller_levels };
+        let inputs = DecisionInputs {
+            disks: &self.disks,
+            controller_levels: &self.controller_levels,
+            cluster_partitions_max: self.partitions_max,
+        };
         let mut decision = decide_with(&self.image, inputs, command, self.seed)?;
         if let Some(now) = self.now {
             decision = decision.decided_at(&self.image, now);

@@ -1,6 +1,8 @@
-//! A broker gets no more partitions than its process has file descriptors for (T56).
+//! A broker gets no more partitions than its process has file descriptors for (T56), and a cluster no more than
+//! its settings allow.
 
 use highwater_metadata::{Command, CommandError};
+use highwater_types::GROUPS_TOPIC;
 
 use crate::cluster::{Cluster, b};
 
@@ -18,4 +20,22 @@ fn a_topic_is_refused_if_a_broker_has_no_file_descriptors_for_it_and_the_error_n
     assert!(message.contains("broker 2 has 8 partitions and would get 3 more"), "{message}");
     cluster.create("elsewhere", vec![vec![b(1), b(3)]; 20], &[]).unwrap();
     cluster.place("fits", 2, 3).unwrap();
+}
+
+#[test]
+fn a_full_cluster_refuses_new_partitions_except_those_of_internal_topics() {
+    let mut cluster = Cluster::with_topic(2, &[]);
+    cluster.partitions_max = 10;
+    cluster.place("other", 7, 2).unwrap();
+    let refused = cluster.place("large", 3, 1).unwrap_err();
+    assert!(refused.to_string().contains("has 8 partitions and would get 3 more"), "{refused}");
+    assert_eq!(cluster.alter(&[], 4), Err(refused));
+    cluster.place(GROUPS_TOPIC, 16, 2).unwrap();
+    cluster.alter(&[], 3).unwrap();
+
+    // A lower bound leaves the present topics as they are.
+    cluster.partitions_max = 5;
+    cluster.alter(&[("retention.ms", "5")], 0).unwrap();
+    cluster.run(&Command::DeleteTopic { name: "other".to_owned() }).unwrap();
+    cluster.place("small", 2, 1).unwrap();
 }
