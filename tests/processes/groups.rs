@@ -54,7 +54,7 @@ fn unread(scene: &Scene) -> BTreeSet<RecordId> {
     acknowledged.filter(|id| !read.contains(id)).collect()
 }
 
-async fn all_read(scene: &Scene) {
+pub async fn all_read(scene: &Scene) {
     crate::common::wait_until("every acknowledged record read by a member", || unread(scene).is_empty()).await;
 }
 

@@ -31,6 +31,7 @@ mod recovery;
 mod restart;
 mod rights;
 mod security;
+mod security_rollout;
 mod strangers;
 mod thin;
 mod transactions;

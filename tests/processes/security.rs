@@ -1,4 +1,4 @@
-//! Strangers and clients can't act as nodes, no node can act as another one, and a running cluster moves to TLS.
+//! Strangers and clients can't act as nodes, and no node can act as another one.
 
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -8,9 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use highwater_client::{
-    BrokerId, Client, ControllerId, ErrorCode, NewTopic, OffsetAt, PartitionMetadata, ProducerConfig, ProducerRecord,
-};
+use highwater_client::{BrokerId, Client, ControllerId, ErrorCode, NewTopic, OffsetAt, ProducerConfig, ProducerRecord};
 use highwater_env::{Env, Net, TcpNet, channel};
 use highwater_protocol::internal::broker_message::Message as FromBroker;
 use highwater_protocol::internal::controller_client::ControllerClient;
@@ -24,8 +22,6 @@ use highwater_protocol::internal::{
 };
 use highwater_protocol::{error_from_status, topic_id_bytes, v1};
 use highwater_testkit::local_cluster::free_port;
-use highwater_testkit::oracle::Expectations;
-use highwater_testkit::workloads::appends::{Writers, WritersConfig};
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use highwater_tls::{Authority, CertificateFiles, ClientTls, IssueError, IssuedCertificate, TlsNet};
 use highwater_types::NodeName;
@@ -35,7 +31,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use crate::common::{BINARY, PARTITIONS, SOON, Scene, TOPIC, one_at_a_time, wait_until};
+use crate::common::{BINARY, SOON, TOPIC, one_at_a_time, wait_until};
 
 /// The days for which certificates are valid.
 const DAYS: u32 = 2;
@@ -248,7 +244,7 @@ async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str
 }
 
 /// Fails if one of the services answers on a port for nodes.
-async fn assert_refused(who: &str, net: &Arc<dyn Net>, port: u16) {
+pub async fn assert_refused(who: &str, net: &Arc<dyn Net>, port: u16) {
     for (service, answer) in call_services_of_nodes(net, port).await {
         let Err(status) = answer else { panic!("{service} serves a caller {who}") };
         // A server that has let the caller in says so: it has no such service, or puts its error into the details.
@@ -529,38 +525,4 @@ fn a_node_warns_at_its_start_that_others_can_read_its_private_key() {
     let output = server.args(["--controller-listen", &listen]).current_dir(&certificates.dir).output();
     let said = String::from_utf8_lossy(&output.expect("the binary runs").stderr).into_owned();
     assert!(said.contains("can read the private key") && said.contains("mode=0604"), "{said}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_cluster_moves_to_tls_node_by_node_and_no_write_fails() {
-    let one_controller = |config: LocalClusterConfig| LocalClusterConfig { controllers: 1, ..config };
-    let mut scene = Scene::with(one_controller, |topic| topic).await;
-    let certificates = Certificates::new();
-    let config = WritersConfig { writers: 1, burst: 1, ..WritersConfig::new(TOPIC, PARTITIONS) };
-    let writers = Writers::start(&scene.client, &scene.history, &config);
-    let nodes: Vec<NodeId> = scene.cluster.nodes().map(|(id, _)| id).collect();
-    for cluster_tls in ["accept", "prefer", "require"] {
-        for node in nodes.iter().copied() {
-            certificates.configure(&scene.cluster, node, cluster_tls, "");
-            scene.history.fault(format!("restart of {node} with cluster_tls = {cluster_tls}"));
-            let status = scene.cluster.stop(node, SOON).await.unwrap_or_else(|error| panic!("{error}"));
-            assert_eq!(status.code(), Some(0), "{node}: {}", scene.cluster.node(node).unwrap().log_tail(20));
-            if let NodeId::Broker(stopped) = node {
-                // Otherwise the client might still have the metadata from before the restart when it looks below.
-                let is_out = |it: &PartitionMetadata| !it.isr.contains(&stopped);
-                scene.wait_partitions("the end of the replicas", |partitions| partitions.iter().all(is_out)).await;
-            }
-            scene.start(node);
-            scene.cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
-            scene.cluster.active_controller(None, SOON).await.unwrap_or_else(|error| panic!("{error}"));
-            scene.wait_all_in_sync().await;
-            scene.wait_acknowledged(10).await;
-        }
-    }
-    let controller = scene.cluster.node(NodeId::controller(1)).expect("it is in the cluster").port();
-    let plaintext: Arc<dyn Net> = Arc::new(TcpNet);
-    assert_refused("without TLS", &plaintext, controller).await;
-    writers.stop().await;
-    let report = scene.check(&Expectations::default()).await;
-    assert_eq!((report.refused, report.unknown), (0, 0), "{report}");
 }
