@@ -141,6 +141,8 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
         E::SecurityDisabled => K::SecurityDisabled,
         E::UnknownUser => K::ResourceNotFound,
         E::NoReassignmentInProgress => K::NoReassignmentInProgress,
+        // Kafka has no bound on groups or transactional ids, and so no error of its own for them.
+        E::CoordinatorFull => K::PolicyViolation,
     }
 }
 

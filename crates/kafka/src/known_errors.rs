@@ -141,6 +141,7 @@ const API_ERRORS: &[ApiErrors] = {
                 InvalidGroupId,
                 OffsetMetadataTooLarge,
                 InvalidCommitOffsetSize,
+                PolicyViolation,
             ],
         ),
         // Java consumers before 3.9 throw at COORDINATOR_NOT_AVAILABLE here. After NOT_COORDINATOR, librdkafka (2.16)
@@ -180,6 +181,7 @@ const API_ERRORS: &[ApiErrors] = {
                 InvalidSessionTimeout,
                 InvalidGroupId,
                 GroupMaxSizeReached,
+                PolicyViolation,
                 UnsupportedVersion,
             ],
         ),
@@ -230,6 +232,7 @@ const API_ERRORS: &[ApiErrors] = {
                 ProducerFenced,
                 InvalidProducerIdMapping,
                 InvalidTransactionTimeout,
+                PolicyViolation,
                 InvalidRequest,
                 TransactionAbortable,
             ],
@@ -314,6 +317,7 @@ const API_ERRORS: &[ApiErrors] = {
                 InvalidGroupId,
                 OffsetMetadataTooLarge,
                 InvalidCommitOffsetSize,
+                PolicyViolation,
                 TransactionAbortable,
             ],
         ),
@@ -355,6 +359,7 @@ const API_ERRORS: &[ApiErrors] = {
                 FencedInstanceId,
                 GroupIdNotFound,
                 GroupMaxSizeReached,
+                PolicyViolation,
                 UnsupportedAssignor,
                 InvalidRegularExpression,
                 InvalidRequest,
@@ -444,6 +449,15 @@ mod tests {
                     );
                 }
             }
+        }
+    }
+
+    #[test]
+    fn each_request_that_can_create_a_group_or_a_transactional_id_reports_a_full_coordinator() {
+        use ApiKey::*;
+        let error = from_code(Responder::Coordinator, ErrorCode::CoordinatorFull);
+        for api in [JoinGroup, ConsumerGroupHeartbeat, OffsetCommit, TxnOffsetCommit, InitProducerId] {
+            assert_eq!(to_known_error(api, error), ResponseError::PolicyViolation, "{api:?}");
         }
     }
 

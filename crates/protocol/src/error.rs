@@ -218,7 +218,7 @@ fn grpc_code(code: ErrorCode) -> Code {
         | E::CoordinatorLoadInProgress
         | E::Unavailable => Code::Unavailable,
         E::RequestTimedOut => Code::DeadlineExceeded,
-        E::DiskFull | E::Throttled | E::GroupMaxSizeReached => Code::ResourceExhausted,
+        E::DiskFull | E::Throttled | E::GroupMaxSizeReached | E::CoordinatorFull => Code::ResourceExhausted,
         E::Conflict | E::ConcurrentTransactions | E::UnstableOffsetCommit => Code::Aborted,
         E::UnsupportedCompression | E::Unsupported => Code::Unimplemented,
         E::Internal => Code::Internal,

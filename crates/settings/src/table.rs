@@ -364,6 +364,16 @@ settings! {
         /// Partitions in one request.
         partitions_per_request_max: usize = 10_000, allowed 1..;
 
+        /// Consumer groups in one partition of __consumer_offsets, so a cluster can have this number times
+        /// broker.offsets_topic_partitions. Groups without members count until they expire or are deleted. Beyond it,
+        /// new groups are refused, and existing ones go on working.
+        groups_per_coordinator_max: usize = 50_000, allowed 1..;
+
+        /// Transactional ids in one partition of __transaction_state, so a cluster can have this number times
+        /// broker.transaction_topic_partitions. Idle ids count until they expire. Beyond it, new ids are refused, and
+        /// existing ones go on working.
+        transactional_ids_per_coordinator_max: usize = 200_000, allowed 1..;
+
         /// The longest time that a request may ask to wait.
         wait_ms_max: u32 = 5 * 60 * 1000, allowed 1..;
 

@@ -212,6 +212,8 @@ error_codes! {
     UnknownUser = 84, false, NotApplied;
     /// The request cancels a move of replicas, and the partition has none.
     NoReassignmentInProgress = 85, false, NotApplied;
+    /// The request would create a group or a transactional id, and its coordinator has as many as `[limits]` allows.
+    CoordinatorFull = 86, false, NotApplied;
 }
 
 impl std::fmt::Display for ErrorCode {

@@ -62,6 +62,7 @@ impl Coordinators {
         let transaction_config = TransactionConfig {
             timeout_ms_max: settings.transaction_timeout_max_ms,
             id_expiration: Duration::from_millis(settings.transactional_id_expiration_ms),
+            ids_max: core.config.limits.transactional_ids_per_coordinator_max,
         };
         let make = move || TransactionShard::new(transaction_config.clone());
         let clock = core.clock.clone();
@@ -73,6 +74,7 @@ impl Coordinators {
             heartbeat_interval: Duration::from_millis(settings.group_heartbeat_interval_ms),
             classic_initial_delay: Duration::from_millis(settings.group_initial_rebalance_delay_ms),
             members_max: settings.group_members_max,
+            groups_max: core.config.limits.groups_per_coordinator_max,
             offsets_retention: Duration::from_millis(settings.offsets_retention_ms),
             ..GroupConfig::default()
         };

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_coordination::{group, transaction};
-use highwater_env::{Entropy, KeyedLogLimiter};
+use highwater_env::{Entropy, KeyedLogLimiter, LogLimiter};
 pub use highwater_storage::ProducerDescription;
 use highwater_types::{BrokerId, ErrorCode, RequestError};
 
@@ -63,6 +63,8 @@ pub struct CoordinatorRequests {
     entropy: Arc<dyn Entropy>,
     /// Limits the lines of the audit log about commits of clients that are not members of the group.
     outside_commits: KeyedLogLimiter,
+    /// Limits the warnings about new groups and transactional ids that are refused.
+    full_warnings: LogLimiter,
 }
 
 impl CoordinatorRequests {
@@ -73,7 +75,7 @@ impl CoordinatorRequests {
         entropy: Arc<dyn Entropy>,
     ) -> Self {
         let outside_commits = KeyedLogLimiter::new(OUTSIDE_COMMITS_LOG_INTERVAL, OUTSIDE_COMMITS_MAX);
-        Self { core, coordinators, verifier, entropy, outside_commits }
+        Self { core, coordinators, verifier, entropy, outside_commits, full_warnings: LogLimiter::default() }
     }
 
     /// Returns the id of this broker.
@@ -95,11 +97,21 @@ impl CoordinatorRequests {
     }
 
     fn group_error(&self, error: CallError<group::Error>) -> RequestError {
-        call_error(error, &self.core.partitions.image(), group::Error::code)
+        self.warn_if_full(call_error(error, &self.core.partitions.image(), group::Error::code))
     }
 
     fn transaction_error(&self, error: CallError<transaction::Error>) -> RequestError {
-        call_error(error, &self.core.partitions.image(), transaction::Error::code)
+        self.warn_if_full(call_error(error, &self.core.partitions.image(), transaction::Error::code))
+    }
+
+    /// Logs that a coordinator is full, because most responses of Kafka's protocol have no field for the message.
+    fn warn_if_full(&self, error: RequestError) -> RequestError {
+        if error.code == ErrorCode::CoordinatorFull
+            && let Some(held_back) = self.full_warnings.admit()
+        {
+            tracing::warn!(held_back, "{}", error.message);
+        }
+        error
     }
 }
 

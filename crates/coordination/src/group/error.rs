@@ -31,6 +31,11 @@ pub enum Error {
     UnsupportedAssignor(String),
     #[error("group {group:?} already has the maximum of {max} members")]
     GroupFull { group: GroupId, max: usize },
+    #[error(
+        "the group {group:?} can't be created: its coordinator has {found} groups, and \
+         limits.groups_per_coordinator_max allows {max}; delete groups that are not used, or raise that setting"
+    )]
+    TooManyGroups { group: GroupId, found: usize, max: usize },
     #[error("the topic pattern {pattern:?} is not valid: {problem}")]
     InvalidPattern { pattern: String, problem: String },
     #[error("a new member must state its subscription")]
@@ -84,6 +89,7 @@ impl Error {
             Self::UnreleasedInstance { .. } => ErrorCode::UnreleasedInstanceId,
             Self::UnsupportedAssignor(_) => ErrorCode::UnsupportedAssignor,
             Self::GroupFull { .. } => ErrorCode::GroupMaxSizeReached,
+            Self::TooManyGroups { .. } => ErrorCode::CoordinatorFull,
             Self::InvalidPattern { .. } => ErrorCode::InvalidRegularExpression,
             Self::MissingSubscription | Self::InvalidEpoch(_) => ErrorCode::InvalidRequest,
             Self::UnknownTopic(_) => ErrorCode::UnknownTopicId,

@@ -23,6 +23,8 @@
 //! - Offsets that are committed within a transaction take effect only when the transaction commits (T37).
 //! - A classic group has only classic members. The epoch of a group only grows; in a classic group it is the
 //!   generation.
+//! - No request creates a group beyond [`GroupConfig::groups_max`]. Requests to existing groups and the replay of a log
+//!   are never refused for that bound.
 
 mod admin;
 mod classic;

@@ -24,6 +24,8 @@ pub struct GroupConfig {
     pub heartbeat_interval: Duration,
     /// The most members that one group may have.
     pub members_max: usize,
+    /// The most groups that requests may create in one shard. A log may have more.
+    pub groups_max: usize,
     /// The most metadata that may be committed with one offset, in bytes.
     pub metadata_bytes_max: usize,
     /// Time for which offsets are kept after the group's last member has left.
@@ -46,6 +48,7 @@ impl Default for GroupConfig {
             session_timeout: Duration::from_secs(10),
             heartbeat_interval: Duration::from_secs(1),
             members_max: 10_000,
+            groups_max: 50_000,
             metadata_bytes_max: 4096,
             offsets_retention: Duration::from_secs(7 * 24 * 3600),
             classic_session_timeout_min: Duration::from_secs(6),

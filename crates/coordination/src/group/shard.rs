@@ -1,12 +1,12 @@
 //! All groups of one partition of `__consumer_offsets`. The shard passes requests, timers and changes of topics on to
 //! the code of the group's protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{GroupId, LeaderEpoch, MemberId, Offset};
+use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset};
 
 use super::classic::{ClassicEffects, ClassicGroup, ClassicOperation};
 use super::record::{self, Change};
@@ -31,6 +31,8 @@ pub struct GroupShard {
     pub(super) groups: BTreeMap<GroupId, ReplayedGroup>,
     /// Classic groups that have members or promised member ids, with the state that a failover loses.
     pub(super) classic: BTreeMap<GroupId, ClassicGroup>,
+    /// The groups in `classic` that are not in `groups`. A classic group has no record before its first generation.
+    unrecorded_groups: BTreeSet<GroupId>,
     pub(super) topics: Topics,
     pub(super) patterns: CompiledPatterns,
     pub(super) timers: GroupTimers,
@@ -59,6 +61,7 @@ impl GroupShard {
             config,
             groups: BTreeMap::new(),
             classic: BTreeMap::new(),
+            unrecorded_groups: BTreeSet::new(),
             topics: Topics::default(),
             patterns: CompiledPatterns::default(),
             timers: GroupTimers::default(),
@@ -100,6 +103,36 @@ impl GroupShard {
         if entry.is_blank() {
             self.groups.remove(&id);
         }
+        self.update_unrecorded(&id);
+    }
+
+    /// Updates `unrecorded_groups` after the group may have entered or left `groups` or `classic`.
+    fn update_unrecorded(&mut self, id: &GroupId) {
+        if self.classic.contains_key(id) && !self.groups.contains_key(id) {
+            self.unrecorded_groups.insert(id.clone());
+        } else {
+            self.unrecorded_groups.remove(id);
+        }
+    }
+
+    /// Returns the number of groups of both protocols, with or without members.
+    pub(super) fn group_count(&self) -> usize {
+        self.groups.len() + self.unrecorded_groups.len()
+    }
+
+    /// Refuses a request that would create a group while this shard has as many as it may.
+    fn check_group_count(&self, request: &Request) -> Result<(), Error> {
+        let group = match request {
+            Request::Join(join) => &join.group,
+            Request::Heartbeat(heartbeat) if heartbeat.epoch == MemberEpoch::FIRST => &heartbeat.group,
+            Request::CommitOffsets { group, offsets, .. } if !offsets.is_empty() => group,
+            _ => return Ok(()),
+        };
+        let (found, max) = (self.group_count(), self.config.groups_max);
+        if found < max || self.groups.contains_key(group) || self.classic.contains_key(group) {
+            return Ok(());
+        }
+        Err(Error::TooManyGroups { group: group.clone(), found, max })
     }
 
     /// Runs an operation on a classic group. Begins a new one if there is none in memory. Returns the operation's
@@ -121,6 +154,7 @@ impl GroupShard {
         if !group.is_idle() {
             self.classic.insert(id.clone(), group);
         }
+        self.update_unrecorded(id);
         (result, out)
     }
 
@@ -237,13 +271,15 @@ impl Shard for GroupShard {
         for entry in self.groups.values_mut() {
             entry.end_transaction(marker.producer.id, marker.commit);
         }
-        self.groups.retain(|_, entry| !entry.is_blank());
+        let removed: Vec<_> = self.groups.extract_if(.., |_, entry| entry.is_blank()).collect();
+        removed.iter().for_each(|(id, _)| self.update_unrecorded(id));
     }
 
     fn loaded(&mut self, now: Now, _: LeaderEpoch, topics: &Topics) -> GroupEffects {
         self.topics = topics.clone();
         self.timers = GroupTimers::default();
         self.classic = BTreeMap::new();
+        self.unrecorded_groups = BTreeSet::new();
         self.heartbeat_numbers = BTreeMap::new();
         self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
         // Members need time to find the new coordinator, so each of them gets a whole session.
@@ -266,6 +302,9 @@ impl Shard for GroupShard {
     }
 
     fn handle(&mut self, now: Now, request_id: RequestId, request: Request) -> GroupEffects {
+        if let Err(error) = self.check_group_count(&request) {
+            return Effects { replies: vec![(request_id, Err(error))], ..Effects::default() };
+        }
         let is_translated = self.is_translated(&request);
         match request {
             request if is_translated => self.handle_translated(now, request_id, request),

@@ -14,6 +14,12 @@ pub enum Error {
     #[error("the transactional id {id:?} is unknown: it was never used, or it has expired")]
     UnknownId { id: TransactionalId },
     #[error(
+        "the transactional id {id:?} can't be created: its coordinator has {found} ids, and \
+         limits.transactional_ids_per_coordinator_max allows {max}; use existing ids again, raise that setting, or \
+         lower broker.transactional_id_expiration_ms"
+    )]
+    TooManyIds { id: TransactionalId, found: usize, max: usize },
+    #[error(
         "producer id {found} does not belong to the transactional id {id:?}, which has producer id {current}: \
          get a new producer id with InitProducerId"
     )]
@@ -50,6 +56,7 @@ impl Error {
         match self {
             Self::InvalidTimeout { .. } => ErrorCode::InvalidTransactionTimeout,
             Self::UnknownId { .. } => ErrorCode::TransactionalIdNotFound,
+            Self::TooManyIds { .. } => ErrorCode::CoordinatorFull,
             Self::NotCurrentProducer { .. } | Self::Expired { .. } => ErrorCode::InvalidProducerIdMapping,
             Self::Fenced { .. } => ErrorCode::ProducerFenced,
             Self::EpochOver { .. } | Self::TimedOut { .. } => ErrorCode::InvalidProducerEpoch,

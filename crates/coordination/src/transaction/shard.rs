@@ -19,11 +19,13 @@ pub struct TransactionConfig {
     pub timeout_ms_max: u32,
     /// Time after which an idle transactional id is forgotten (`transactional.id.expiration.ms`).
     pub id_expiration: Duration,
+    /// The most transactional ids that requests may create in one shard. A log may have more.
+    pub ids_max: usize,
 }
 
 impl Default for TransactionConfig {
     fn default() -> Self {
-        Self { timeout_ms_max: 15 * 60 * 1000, id_expiration: Duration::from_secs(7 * 24 * 3600) }
+        Self { timeout_ms_max: 15 * 60 * 1000, id_expiration: Duration::from_secs(7 * 24 * 3600), ids_max: 200_000 }
     }
 }
 
@@ -176,6 +178,10 @@ impl TransactionShard {
             return Err(Error::InvalidTimeout { timeout_ms, max_ms });
         }
         let Some(transaction) = self.transactions.get(&id) else {
+            let (found, max) = (self.transactions.len(), self.config.ids_max);
+            if found >= max {
+                return Err(Error::TooManyIds { id, found, max });
+            }
             // The producer may state an epoch although the id is unknown. The id has expired, and with it everything
             // that could have fenced this producer. So it gets a new identity like any other.
             let producer = ProducerIdentity { id: fresh, epoch: highwater_types::ProducerEpoch::FIRST };

@@ -27,7 +27,8 @@ pub struct Coordinator {
     /// Effects, with the log end offset that must be committed before they are released.
     held_effects: VecDeque<(usize, Outgoing)>,
     pub now: Now,
-    config: TransactionConfig,
+    /// The settings of the next coordinator: see [`Self::crash`].
+    pub config: TransactionConfig,
     requests_sent: u64,
     fresh: i64,
     /// Answers that clients have received. They survive a crash; a request that a crash left unanswered has none.

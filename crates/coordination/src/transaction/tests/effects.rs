@@ -405,3 +405,26 @@ fn records_of_unknown_kinds_are_ignored_and_corrupt_ones_are_reported() {
     assert!(shard.replay(Offset::ZERO, None, &bad).is_err());
     shard.replay(Offset::ZERO, None, &good).unwrap();
 }
+
+#[test]
+fn a_full_coordinator_refuses_new_ids_and_serves_those_of_its_log() {
+    let mut c = Coordinator::new();
+    let [one, two, new] = ["one", "two", "new"].map(id);
+    c.producer(&one, None);
+    c.producer(&two, None);
+    for ids_max in [2, 1] {
+        c.config.ids_max = ids_max;
+        c.crash(0);
+        let records = c.log.len();
+        let error = c.init(&new, None).unwrap_err();
+        assert_eq!((error.code(), c.log.len()), (ErrorCode::CoordinatorFull, records));
+        assert!(error.to_string().contains("limits.transactional_ids_per_coordinator_max"), "{error}");
+        for known in [&one, &two] {
+            let producer = open(&mut c, known);
+            c.ended(known, producer, Commit);
+            c.complete();
+        }
+    }
+    c.advance(c.config.id_expiration * 2);
+    c.producer(&new, None);
+}

@@ -2,6 +2,7 @@
 
 mod both_kinds;
 mod effects;
+mod group_count;
 mod migration;
 mod model;
 
@@ -140,6 +141,7 @@ impl World {
         if is_written {
             assert_eq!(self.replayed().groups(), self.shard.groups(), "the live state differs from the replayed state");
         }
+        assert_eq!(self.shard.group_count(), self.shard.list().len(), "the count of groups differs from their list");
         for (id, live) in &self.shard.classic {
             let entry = self.shard.groups().get(id);
             assert!(!live.is_idle());
