@@ -13,7 +13,7 @@
 #   in the network   broker-1:9092, broker-2:9092, broker-3:9092, as `cli` does. Join it as an external network (`docker network ls`
 #                    shows its name, the project's with _default).
 #   other machines   not at all.
-# Metrics are at port 9644 of each node, without TLS, in the network only: Prometheus has them all.
+# Metrics are at port 9644 of each node, in the network only, with TLS and the token /certificates/metrics.token: Prometheus has them all.
 
 # What holds for every container: no root, no privileges, nothing writable but /tmp and its volume, bounded logs.
 x-contained: &contained
@@ -78,6 +78,8 @@ x-admin: &admin
 x-controller-settings: &controller-settings
   HIGHWATER_NODE_ROLES: controller
   HIGHWATER_NODE_METRICS_LISTEN: 0.0.0.0:9644
+  HIGHWATER_NODE_METRICS_TLS: "true"
+  HIGHWATER_NODE_METRICS_TOKEN_FILE: /certificates/metrics.token
   HIGHWATER_CONTROLLER_LISTEN: 0.0.0.0:9093
   HIGHWATER_CONTROLLER_VOTERS: 1@controller-1:9093,2@controller-2:9093,3@controller-3:9093
   HIGHWATER_SECURITY_CLUSTER_CA: /certificates/cluster-ca.pem
@@ -87,6 +89,8 @@ x-broker-settings: &broker-settings
   <<: *admin
   HIGHWATER_NODE_ROLES: broker
   HIGHWATER_NODE_METRICS_LISTEN: 0.0.0.0:9644
+  HIGHWATER_NODE_METRICS_TLS: "true"
+  HIGHWATER_NODE_METRICS_TOKEN_FILE: /certificates/metrics.token
   HIGHWATER_BROKER_LISTEN: 0.0.0.0:9092
   HIGHWATER_KAFKA_LISTENERS: HOST://0.0.0.0:19092
   HIGHWATER_BROKER_CONTROLLERS: controller-1:9093,controller-2:9093,controller-3:9093
@@ -96,11 +100,11 @@ x-broker-settings: &broker-settings
   HIGHWATER_SECURITY_SUPER_USERS: User:admin
 
 services:
-  # Makes the certificates at the first start. Later starts change nothing.
+  # Makes the certificates and the token for metrics at the first start. Later starts change nothing.
   certificates:
     <<: *node
     command: >-
-      certificates --keep-existing --dir /data --days 3650 --user admin
+      certificates --keep-existing --dir /data --days 3650 --user admin --metrics-token
       --controller 1@controller-1 --controller 2@controller-2 --controller 3@controller-3
       --broker 1@broker-1 --broker 2@broker-2 --broker 3@broker-3
     restart: "no"
@@ -195,6 +199,10 @@ services:
     profiles: [observability]
     command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=7d"]
     user: "65534:65534"
+    # The group of the nodes can read the token for metrics, and none of the private keys.
+    group_add: ["65532"]
+    depends_on:
+      certificates: {condition: service_completed_successfully}
     stop_grace_period: 30s
     mem_limit: 512m
     cpus: 1.0
@@ -205,7 +213,7 @@ services:
       retries: 12
       start_period: 60s
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
-    volumes: ["./deploy/prometheus:/etc/prometheus:ro", "prometheus:/prometheus"]
+    volumes: ["./deploy/prometheus:/etc/prometheus:ro", "prometheus:/prometheus", "certificates:/certificates:ro"]
   grafana:
     <<: *contained
     image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}

@@ -5,6 +5,10 @@ metadata:
   name: highwater-broker
 spec:
   template:
+    metadata:
+      annotations:
+        # A Prometheus that finds pods by this annotation has no token, and asks addresses that are in no certificate.
+        prometheus.io/scrape: "false"
     spec:
       containers:
         - name: highwater
@@ -13,6 +17,8 @@ spec:
             - {name: HIGHWATER_SECURITY_CERTIFICATE, value: /certificates/tls.crt}
             - {name: HIGHWATER_SECURITY_CERTIFICATE_KEY, value: /certificates/tls.key}
             - {name: HIGHWATER_SECURITY_CLUSTER_CA, value: /certificates/ca.crt}
+            - {name: HIGHWATER_NODE_METRICS_TLS, value: "true"}
+            - {name: HIGHWATER_NODE_METRICS_TOKEN_FILE, value: /metrics/token}
             - {name: HIGHWATER_SECURITY_PROTOCOLS, value: "DEFAULT:SASL_SSL"}
             - {name: HIGHWATER_SECURITY_SUPER_USERS, value: "User:admin"}
             # For commands in this pod. They connect with the node's certificate to the port for nodes, where a caller may do
@@ -21,6 +27,9 @@ spec:
             - {name: HIGHWATER_TLS_CA, value: /certificates/ca.crt}
             - {name: HIGHWATER_TLS_CERTIFICATE, value: /certificates/tls.crt}
             - {name: HIGHWATER_TLS_KEY, value: /certificates/tls.key}
+          # /healthz needs no token, and Kubernetes does not verify the certificate.
+          startupProbe: {httpGet: {scheme: HTTPS}}
+          livenessProbe: {httpGet: {scheme: HTTPS}}
           # Kubernetes' own gRPC probe does not speak TLS.
           readinessProbe:
             grpc: null
@@ -31,7 +40,14 @@ spec:
             - {name: certificates, mountPath: /certificates/tls.crt, subPathExpr: $(POD_NAME)/tls.crt, readOnly: true}
             - {name: certificates, mountPath: /certificates/tls.key, subPathExpr: $(POD_NAME)/tls.key, readOnly: true}
             - {name: certificates, mountPath: /certificates/ca.crt, subPathExpr: $(POD_NAME)/ca.crt, readOnly: true}
+            # The token is mounted as a folder, so a new one is used without a restart.
+            - {name: metrics-token, mountPath: /metrics, readOnly: true}
       volumes:
+        - name: metrics-token
+          secret:
+            secretName: highwater-metrics
+            defaultMode: 0440
+            items: [{key: token, path: token}]
         - name: certificates
           projected:
             defaultMode: 0440

@@ -134,6 +134,16 @@ refuses "a Kafka client without TLS" kcat -b "$at" -L -m 3
 refuses "a Kafka client that has not logged in" kcat -b "$at" -L -m 3 -X security.protocol=SSL -X ssl.ca.location="$work/cluster-ca.pem"
 say "clients on this machine need TLS and a password"
 
+# Prints the number of nodes whose metrics are in a debug bundle.
+nodes_with_metrics() { # further options...
+  cli debug bundle --output /data/bundle "$@" | awk '$1 ~ /^metrics\// && $2 ~ /^[0-9]/ { found++ } END { print found + 0 }'
+}
+all_metrics=(--metrics "$(printf '%s:9644\n' $nodes | paste -sd, -)")
+has_all_metrics() { [ "$(nodes_with_metrics "${all_metrics[@]}" --metrics-token-file /certificates/metrics.token)" = 6 ]; }
+until_true "the metrics of all nodes, with the token" 60 has_all_metrics
+[ "$(nodes_with_metrics "${all_metrics[@]}")" = 0 ] || fail "a node serves its metrics without the token"
+say "metrics need TLS and the token"
+
 cli topic create orders --partitions 3 >/dev/null
 # Writes records with keys, so that their order can be checked: key n % 10, value n. Stops once the file `enough`
 # exists.

@@ -43,7 +43,11 @@ if [ -z "$promtool" ]; then
   dpkg-deb --fsys-tarfile "$work"/prometheus_*.deb | tar -x -C "$work" ./usr/bin/promtool
   promtool=$work/usr/bin/promtool
 fi
-"$promtool" check config deploy/prometheus/prometheus.yml
+# promtool fails if a file that the configuration names is missing. So it gets a copy that names files which exist here.
+"$binary" certificates --dir "$work/certificates" --node 1@localhost --metrics-token >/dev/null
+cp deploy/prometheus/alerts.yml "$work/"
+sed "s| /certificates/| $work/certificates/|" deploy/prometheus/prometheus.yml >"$work/prometheus.yml"
+"$promtool" check config "$work/prometheus.yml"
 "$promtool" check rules deploy/prometheus/alerts.yml >/dev/null
 
 command -v systemd-analyze >/dev/null && command -v systemd-sysusers >/dev/null || from_apt install -y --no-install-recommends systemd >/dev/null

@@ -194,6 +194,21 @@ class Observability(Case):
         nodes = [name for name, it in self.compose.items() if "HIGHWATER_NODE_METRICS_LISTEN" in (it.get("environment") or {})]
         self.assertEqual(sorted(targets), sorted(f"{name}:{METRICS_PORT}" for name in nodes))
 
+    def test_prometheus_has_the_authority_and_the_token_of_the_nodes(self):
+        config = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text())
+        for job in config["scrape_configs"]:
+            for target in job["static_configs"][0]["targets"]:
+                node = self.compose[target.split(":")[0]]
+                env = node["environment"]
+                self.assertEqual((job["scheme"], env["HIGHWATER_NODE_METRICS_TLS"]), ("https", "true"))
+                self.assertEqual(job["tls_config"], {"ca_file": env["HIGHWATER_SECURITY_CLUSTER_CA"]})
+                self.assertEqual(job["authorization"], {"credentials_file": env["HIGHWATER_NODE_METRICS_TOKEN_FILE"]})
+        prometheus = self.compose["prometheus"]
+        self.assertIn("certificates:/certificates:ro", prometheus["volumes"])
+        # The owner of the files could read the private keys. Their group can read the token only.
+        self.assertNotEqual(prometheus["user"].split(":")[0], NOBODY)
+        self.assertEqual(prometheus["group_add"], [NOBODY])
+
     def test_mounted_files_exist_and_images_have_a_fixed_version(self):
         for name in ("prometheus", "grafana"):
             it = self.compose[name]
@@ -423,14 +438,15 @@ class KubernetesWithTls(Case):
     def test_each_pod_has_a_secret_of_its_own_and_sees_no_other(self):
         for patch in self.patches:
             pod = patch["spec"]["template"]["spec"]
-            (volume,) = pod["volumes"]
+            (volume,) = [it for it in pod["volumes"] if it["name"] == "certificates"]
             name = patch["metadata"]["name"]
             sources = [source["secret"] for source in volume["projected"]["sources"]]
             self.assertEqual([source["name"] for source in sources], [f"{name}-{n}" for n in (1, 2, 3)])
             files = {item["key"] for item in sources[0]["items"]}
             for source in sources:
                 self.assertEqual({item["path"] for item in source["items"]}, {f"{source['name']}/{file}" for file in files})
-            mounts = {mount["mountPath"]: mount["subPathExpr"] for mount in pod["containers"][0]["volumeMounts"]}
+            mounts = [it for it in pod["containers"][0]["volumeMounts"] if it["name"] == "certificates"]
+            mounts = {mount["mountPath"]: mount["subPathExpr"] for mount in mounts}
             self.assertEqual(mounts, {f"/certificates/{file}": f"$(POD_NAME)/{file}" for file in files})
 
     def test_the_server_accepts_the_settings_and_finds_its_files(self):
@@ -441,9 +457,15 @@ class KubernetesWithTls(Case):
             with self.subTest(name):
                 (container,) = patch["spec"]["template"]["spec"]["containers"]
                 added = {entry["name"]: entry["value"] for entry in container["env"]}
-                mounted = {mount["mountPath"] for mount in container["volumeMounts"]}
+                # A Secret is mounted as a folder, with one file for each of its items.
+                volumes = patch["spec"]["template"]["spec"]["volumes"]
+                files = {it["name"]: [f"/{item['path']}" for item in it["secret"]["items"]] for it in volumes if "secret" in it}
+                mounted = {it["mountPath"] + file for it in container["volumeMounts"] for file in files.get(it["name"], [""])}
                 self.assertEqual({value for value in added.values() if value.startswith("/")}, mounted)
                 self.assertEqual(added["HIGHWATER_SECURITY_INSECURE"], "false")
+                # These probes ask the port for metrics, which has TLS here.
+                for probe in ("startupProbe", "livenessProbe"):
+                    self.assertEqual(container[probe], {"httpGet": {"scheme": "HTTPS"}})
                 self.assert_server_takes({**Kubernetes().environment(sets[name], 1), **added}, name)
 
     def test_cert_manager_makes_a_certificate_for_each_pod(self):

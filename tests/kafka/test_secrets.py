@@ -4,6 +4,7 @@ import base64
 import os
 import subprocess
 import tarfile
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -16,11 +17,14 @@ from test_security import PASSWORD, copy_by_confluent, kcat_command
 
 WRONG_PASSWORD, NEW_PASSWORD = "incorrect-donkey", "battery-staple"
 TOKEN, REFUSED_TOKEN = make_token(lasts_s=7200), make_token(aud="billing")
+METRICS_TOKEN, WRONG_METRICS_TOKEN = "the-token-of-the-scraper", "the-token-of-a-stranger"
 
 
 @pytest.fixture
 def secured(binary, tmp_path):
     running = accepting_tokens(binary, tmp_path)
+    Path(running.path("metrics.token")).write_text(METRICS_TOKEN)
+    running.node.configure("node", metrics_token_file=running.path("metrics.token"))
     running.node.configure("log", level="trace")
     with running.serving():
         running.allow(ResourceType.TOPIC, running.create_topic("orders"), AclOperation.READ, AclOperation.WRITE)
@@ -30,7 +34,7 @@ def secured(binary, tmp_path):
 
 def secrets(secured):
     """Each secret in the forms in which it is sent or stored."""
-    found = [PASSWORD, WRONG_PASSWORD, NEW_PASSWORD]
+    found = [PASSWORD, WRONG_PASSWORD, NEW_PASSWORD, METRICS_TOKEN, WRONG_METRICS_TOKEN]
     found += [base64.b64encode(f"alice:{it}".encode()).decode().rstrip("=") for it in (PASSWORD, WRONG_PASSWORD)]
     # Only the signature of a token is secret.
     found += [it.split(".")[2][:40] for it in (TOKEN, REFUSED_TOKEN)]
@@ -85,9 +89,11 @@ def use_by_command_line(secured, folder):
         (folder / "token").write_text(token)
         cli.run({}, "topic", "list", "--token-file", folder / "token", fails=token is REFUSED_TOKEN)
     cli.run({}, "config", "check", "--config", secured.folder / "highwater.toml")
-    cli.run(admin, "debug", "bundle", "--output", folder / "bundle", "--metrics", secured.node.config["node"]["metrics_listen"])
+    metrics = ["--metrics", secured.node.config["node"]["metrics_listen"], "--metrics-token-file", secured.path("metrics.token")]
+    cli.run(admin, "debug", "bundle", "--output", folder / "bundle", *metrics)
     with tarfile.open(folder / "bundle") as bundle:
         bundled = b"".join(bundle.extractfile(it).read() for it in bundle if it.isfile())
+    assert b"highwater_build_info" in bundled
     with cli.start(alice, "consume", "orders") as consumer:
         try:
             cli.printed += consumer.stdout.readline()
@@ -103,12 +109,19 @@ def described_configs(secured):
     return "\n".join(f"{it.name}={it.value}" for it in entries).encode()
 
 
+def scrape(secured, token):
+    url = f"http://{secured.node.config['node']['metrics_listen']}/metrics"
+    with urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"}), timeout=SOON_S) as page:
+        return page.read()
+
+
 def test_no_secret_is_shown_anywhere(secured, tmp_path_factory):
     shown = {"errors of Kafka clients": use_by_kafka_protocol(secured)}
     shown |= use_by_command_line(secured, tmp_path_factory.mktemp("client"))
     shown |= {"DescribeConfigs": described_configs(secured), "the arguments of the server": command_line_of(secured.process)}
-    with urllib.request.urlopen(f"http://{secured.node.config['node']['metrics_listen']}/metrics", timeout=SOON_S) as page:
-        shown["the metrics"] = page.read()
+    with pytest.raises(urllib.error.HTTPError, match="401") as refusal:
+        scrape(secured, WRONG_METRICS_TOKEN)
+    shown |= {"the refusal of a scraper": refusal.value.read(), "the metrics": scrape(secured, METRICS_TOKEN)}
     assert all(shown.values()), "each place has something to search"
     # The server writes the rest of its log when it ends.
     secured.end()

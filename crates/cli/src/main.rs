@@ -13,6 +13,7 @@ mod key_source;
 mod live_screen;
 mod logging;
 mod metrics_endpoint;
+mod metrics_token;
 mod output;
 mod process_stats;
 mod prompt;

@@ -2,6 +2,8 @@
 //! from it.
 //!
 //! **Invariants**
+//! - If the settings name a token, a request without it collects no metrics. `GET /healthz` never needs the token,
+//!   because probes can't keep a secret.
 //! - The number of connections is bounded, and so is the time of each. A new connection takes the place of the oldest
 //!   one. So clients that send nothing, or do not read their answer, do not keep a scraper waiting.
 //! - However many clients ask, the metrics are collected once at a time. Collecting them locks each partition for a
@@ -18,7 +20,7 @@ use highwater_env::{BoxedIo, Listener, serve_newest};
 use highwater_metrics::{Page, families};
 use highwater_tls::TlsNet;
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, CONTENT_TYPE};
+use hyper::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -27,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::debug;
 
+use crate::metrics_token::MetricsToken;
 use crate::process_stats;
 
 /// Connections that are open at a time.
@@ -87,11 +90,11 @@ impl SharedText {
 }
 
 /// Serves connections until this future is dropped. Each answer uses the newest value of `scrapes`, which changes when
-/// the broker of this process is replaced.
-pub async fn serve(listener: Box<dyn Listener>, scrapes: watch::Receiver<Scrape>) {
+/// the broker of this process is replaced. Without a `token`, everybody gets the metrics.
+pub async fn serve(listener: Box<dyn Listener>, scrapes: watch::Receiver<Scrape>, token: Option<Arc<MetricsToken>>) {
     let text = Arc::new(SharedText::default());
     serve_newest(listener, CONNECTIONS_MAX, |io| {
-        let served = serve_connection(io, scrapes.clone(), Arc::clone(&text));
+        let served = serve_connection(io, scrapes.clone(), Arc::clone(&text), token.clone());
         async move {
             if tokio::time::timeout(CONNECTION_TIME_MAX, served).await.is_err() {
                 debug!("closed a scraper's connection: it did not take its answer in time");
@@ -102,11 +105,18 @@ pub async fn serve(listener: Box<dyn Listener>, scrapes: watch::Receiver<Scrape>
 }
 
 /// Answers one request. A connection for several could be held open by a client that asks again and again.
-async fn serve_connection(io: BoxedIo, scrapes: watch::Receiver<Scrape>, text: Arc<SharedText>) {
-    let service = service_fn(move |request| {
+async fn serve_connection(
+    io: BoxedIo,
+    scrapes: watch::Receiver<Scrape>,
+    text: Arc<SharedText>,
+    token: Option<Arc<MetricsToken>>,
+) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let shown = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes).unwrap_or_default();
+        let may_read = token.as_ref().is_none_or(|token| token.is_in(shown));
         let scrape = scrapes.borrow().clone();
         let text = Arc::clone(&text);
-        async move { Ok::<_, std::convert::Infallible>(respond(&request, scrape, &text).await) }
+        async move { Ok::<_, std::convert::Infallible>(respond(&request, may_read, scrape, &text).await) }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).keep_alive(false);
@@ -115,8 +125,12 @@ async fn serve_connection(io: BoxedIo, scrapes: watch::Receiver<Scrape>, text: A
     }
 }
 
-async fn respond(request: &Request<Incoming>, scrape: Scrape, text: &SharedText) -> Response<String> {
+async fn respond(request: &Request<Incoming>, may_read: bool, scrape: Scrape, text: &SharedText) -> Response<String> {
     let (status, kind, body) = match (request.method(), request.uri().path()) {
+        (&Method::GET, "/metrics") if !may_read => {
+            let why = "send the token of node.metrics_token_file in the header Authorization: Bearer TOKEN\n";
+            (StatusCode::UNAUTHORIZED, "text/plain", why.to_owned())
+        }
         (&Method::GET, "/metrics") => {
             let collect = async move { scrape.render().await.to_string() };
             (StatusCode::OK, Page::CONTENT_TYPE, text.get(collect).await)
@@ -128,9 +142,12 @@ async fn respond(request: &Request<Incoming>, scrape: Scrape, text: &SharedText)
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     if status == StatusCode::METHOD_NOT_ALLOWED {
-        headers.insert(ALLOW, hyper::header::HeaderValue::from_static("GET"));
+        headers.insert(ALLOW, HeaderValue::from_static("GET"));
+    }
+    if status == StatusCode::UNAUTHORIZED {
+        headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
     response
 }
@@ -153,11 +170,38 @@ mod tests {
         client
     }
 
+    /// Serves the metrics of a process without roles, until the test ends.
+    fn start(token: Option<MetricsToken>) -> mpsc::UnboundedSender<BoxedIo> {
+        let (connections, accepted) = mpsc::unbounded_channel();
+        let (_, scrape) = watch::channel(Scrape { broker: None, controller: None, tls: None });
+        tokio::spawn(serve(Box::new(QueuedListener(accepted)), scrape, token.map(Arc::new)));
+        connections
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn metrics_need_the_token_and_health_checks_do_not() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "0123456789abcdef\n").unwrap();
+        let connections = start(Some(MetricsToken::open(file.path()).unwrap()));
+        for (path, header, status) in [
+            ("/metrics", "authorization: Bearer 0123456789abcdef", 200),
+            ("/metrics", "authorization: Bearer 0123456789abcdeF", 401),
+            ("/metrics", "authorization: Bearer 0123456789abcde", 401),
+            ("/metrics", "authorization: Digest 0123456789abcdef", 401),
+            ("/metrics", "host: x", 401),
+            ("/healthz", "host: x", 200),
+        ] {
+            let mut client = connect(&connections, &format!("GET {path} HTTP/1.1\r\n{header}\r\n\r\n")).await;
+            let mut answer = String::new();
+            client.read_to_string(&mut answer).await.unwrap();
+            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}, {header}: {answer}");
+            assert_eq!(answer.contains("highwater_build_info"), (path, status) == ("/metrics", 200), "{answer}");
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn clients_that_hold_their_connections_do_not_keep_a_scraper_from_its_answer() {
-        let (connections, accepted) = mpsc::unbounded_channel();
-        let (_scrapes, scrape) = watch::channel(Scrape { broker: None, controller: None, tls: None });
-        let served = tokio::spawn(serve(Box::new(QueuedListener(accepted)), scrape));
+        let connections = start(None);
         const GET: &str = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n";
         let mut held = Vec::new();
         for _ in 0..CONNECTIONS_MAX {
@@ -170,7 +214,6 @@ mod tests {
         let read = tokio::time::timeout(Duration::from_secs(1), scraper.read_to_string(&mut answer)).await;
         read.expect("others had to go").unwrap();
         assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.contains("highwater_build_info"), "{answer}");
-        served.abort();
     }
 
     #[tokio::test]

@@ -39,12 +39,17 @@ settings! {
         /// Threads that run the server's tasks; 0: one for each processor.
         worker_threads: usize = 0, allowed ..=1024;
 
-        /// The address for Prometheus (GET /metrics) and for health checks (GET /healthz). Anybody who reaches it can
-        /// read it. Empty: no such address.
+        /// The address for Prometheus (GET /metrics) and for health checks (GET /healthz). An address that other
+        /// machines can reach needs metrics_tls and metrics_token_file, or security.insecure. Empty: no such address.
         metrics_listen: Option<HostPort> = None;
 
         /// true: metrics_listen speaks HTTPS, with the certificate of security.certificate. false: plain HTTP.
         metrics_tls: bool = false;
+
+        /// A file with the token that GET /metrics needs, in the header `Authorization: Bearer TOKEN`. GET /healthz
+        /// needs none. `highwater certificates --metrics-token` makes such a file. It is read again when it changes.
+        /// Empty: anybody who reaches metrics_listen can read the metrics.
+        metrics_token_file: Option<PathBuf> = None;
 
         /// The address of the web console. It is encrypted, and asks for logins, in the same way as broker.listen. auto:
         /// port 8092 of this machine if the server is a whole cluster, and no console otherwise. off: no console. If a

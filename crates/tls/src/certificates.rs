@@ -86,6 +86,16 @@ impl IssuedCertificate {
     }
 }
 
+/// Writes a random token of 256 bits to a new file, as hexadecimal digits. The owner and the file's group can read it,
+/// because the program that shows the token runs as another user than the node that checks it.
+pub fn write_new_token(path: &Path) -> Result<(), WriteError> {
+    let mut bytes = [0; 32];
+    let no_random =
+        |_| WriteError::Io { path: path.to_owned(), source: io::Error::other("the system gives no random numbers") };
+    provider().secure_random.fill(&mut bytes).map_err(no_random)?;
+    write_new(path, &(bytes.map(|byte| format!("{byte:02x}")).concat() + "\n"), 0o640)
+}
+
 fn write_new(path: &Path, content: &str, mode: u32) -> Result<(), WriteError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     opened.and_then(|mut file| file.write_all(content.as_bytes())).map_err(|source| match source.kind() {

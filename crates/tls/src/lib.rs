@@ -25,7 +25,7 @@ mod net;
 mod tokens;
 mod wire;
 
-pub use certificates::{Authority, IssueError, IssuedCertificate, WriteError};
+pub use certificates::{Authority, IssueError, IssuedCertificate, WriteError, write_new_token};
 pub use config::{
     CertificateFiles, ClientAuth, ClientListener, ClientTls, ClusterTls, ClusterTlsMode, ListenerTls, ServerTls,
 };

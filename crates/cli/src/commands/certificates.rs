@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::Args;
-use highwater_tls::{Authority, CertificateFiles, IssuedCertificate};
+use highwater_tls::{Authority, CertificateFiles, IssuedCertificate, write_new_token};
 use highwater_types::{BrokerId, ControllerId, NodeName};
 
 use crate::args::parse_user_name;
@@ -15,6 +15,8 @@ use crate::output::print_line;
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// The days for which the two authorities are valid.
 const AUTHORITY_DAYS: u32 = 3650;
+/// The file of the token for metrics.
+const METRICS_TOKEN_FILE: &str = "metrics.token";
 
 /// Make certificates for TLS: an authority for the nodes, one for clients, and what they sign.
 ///
@@ -41,6 +43,9 @@ pub struct Certificates {
     /// A user that logs in with a certificate. Can be repeated.
     #[arg(long = "user", value_parser = parse_user_name, value_name = "NAME")]
     users: Vec<String>,
+    /// Make metrics.token, with which Prometheus reads the metrics of nodes (node.metrics_token_file).
+    #[arg(long)]
+    metrics_token: bool,
     /// The folder for the files.
     #[arg(long, default_value = "certificates", value_name = "DIR")]
     dir: PathBuf,
@@ -74,8 +79,8 @@ impl FromStr for NodeToSign {
 impl Certificates {
     pub fn run(self) -> Outcome {
         let nodes = self.nodes_to_sign();
-        if nodes.is_empty() && self.users.is_empty() {
-            return Err(Failure::usage("name a node (--node 1@HOST) or a user (--user NAME)"));
+        if nodes.is_empty() && self.users.is_empty() && !self.metrics_token {
+            return Err(Failure::usage("name a node (--node 1@HOST), a user (--user NAME), or --metrics-token"));
         }
         std::fs::create_dir_all(&self.dir)
             .map_err(|error| Failure::failed(format!("can't make the folder {}: {error}", self.dir.display())))?;
@@ -97,6 +102,11 @@ impl Certificates {
                 let issued = authority.client_certificate(user, self.days).map_err(Failure::failed)?;
                 self.write(&file, &issued)?;
             }
+        }
+        let token = self.dir.join(METRICS_TOKEN_FILE);
+        if self.metrics_token && !(self.keep_existing && token.exists()) {
+            write_new_token(&token).map_err(Failure::failed)?;
+            print_line(token.display())?;
         }
         Ok(())
     }
@@ -165,13 +175,17 @@ mod tests {
                 brokers: Vec::new(),
                 controllers: Vec::new(),
                 users,
+                metrics_token: true,
                 dir,
                 keep_existing,
                 days: 1,
             };
             command.run().is_ok()
         };
-        let read = || ["node-1.pem", "user-alice.pem"].map(|file| std::fs::read(folder.path().join(file)).unwrap());
+        let read = || {
+            ["node-1.pem", "user-alice.pem", METRICS_TOKEN_FILE]
+                .map(|file| std::fs::read(folder.path().join(file)).unwrap())
+        };
         assert!(make(false, &["alice"]));
         let first = read();
         assert!(!make(false, &["alice"]));

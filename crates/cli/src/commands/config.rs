@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::config::{SettingFlags, find_unknown_variables, load, print_default, variable_names};
 use crate::failure::{Failure, Outcome};
+use crate::metrics_token::check_token_file;
 use crate::output::{print_line, print_message};
 use crate::server_tls::check_certificates;
 
@@ -56,13 +57,11 @@ impl Config {
                 {
                     print_message("note: security.super_users is empty, so everybody who logs in may do everything");
                 }
-                let verdict = match check_certificates(&config)? {
-                    Some(note) => {
-                        print_message(format!("note: {note}"));
-                        "the settings are valid, but no server starts without that file"
-                    }
-                    None => "good",
-                };
+                let mut verdict = "good";
+                for note in [check_certificates(&config)?, check_token_file(&config.node)?].into_iter().flatten() {
+                    print_message(format!("note: {note}"));
+                    verdict = "the settings are valid, but no server starts without that file";
+                }
                 let roles = config.node.roles.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
                 print_line(format!("{}, for a {roles}: {verdict}", check.config.display()))
             }

@@ -23,6 +23,7 @@ use super::top::ActivityOut;
 use super::topic::TopicOut;
 use crate::args::{ConnectArgs, block_on};
 use crate::failure::{Failure, Outcome};
+use crate::metrics_token::read_token;
 use crate::output::{format_bytes, format_table, print_line, to_json};
 
 /// The folder in the archive.
@@ -56,6 +57,9 @@ struct Bundle {
     /// The addresses at which nodes serve their metrics (node.metrics_listen). The default is port 9644 of each node.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
     metrics: Vec<HostPort>,
+    /// The file with the token that the nodes need for their metrics (node.metrics_token_file).
+    #[arg(long, value_name = "FILE")]
+    metrics_token_file: Option<PathBuf>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -87,6 +91,8 @@ impl DebugCommands {
 
 impl Bundle {
     async fn run(self) -> Outcome {
+        let token = self.metrics_token_file.as_deref().map(read_token).transpose();
+        let token = token.map_err(|error| Failure::usage(format!("--metrics-token-file: {error}")))?;
         let client = self.connect.connect().await?;
         let started_at = utc::format(now().get());
         let path = self.output.clone().unwrap_or_else(|| default_name(&started_at));
@@ -95,7 +101,7 @@ impl Bundle {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
         let mut collected = Collected::default();
         collected.ask_cluster(&client).await;
-        collected.ask_nodes(&self, &client.admin()).await;
+        collected.ask_nodes(&self, &client.admin(), token.as_deref()).await;
         collected.add_contents(&started_at);
         write_archive(file, &collected.files).map_err(failed)?;
         print_line(collected.to_text())?;
@@ -137,7 +143,7 @@ impl Collected {
     }
 
     /// Adds the metrics of each node that can be reached.
-    async fn ask_nodes(&mut self, bundle: &Bundle, admin: &Admin) {
+    async fn ask_nodes(&mut self, bundle: &Bundle, admin: &Admin, token: Option<&str>) {
         let addresses = match bundle.metrics.as_slice() {
             [] => metrics::find_addresses(admin).await,
             named => Ok(named.to_vec()),
@@ -147,7 +153,7 @@ impl Collected {
             Ok(found) => found,
             Err(failure) => return self.missing.push(format!("metrics: {failure}")),
         };
-        for (address, page) in metrics::fetch_all(&nets, addresses).await {
+        for (address, page) in metrics::fetch_all(&nets, addresses, token).await {
             let name = format!("metrics/{}.txt", address.to_string().replace([':', '[', ']'], "_"));
             self.add(name, "metrics, with the node's version", page);
         }

@@ -25,6 +25,7 @@ use crate::descriptors::{self, DescriptorShares};
 use crate::failure::{Failure, Outcome};
 use crate::logging;
 use crate::metrics_endpoint::{self, Scrape};
+use crate::metrics_token::watch_token_file;
 use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
 use crate::web_console::{BoundConsole, RunningConsole};
@@ -121,6 +122,7 @@ async fn serve(config: Config, shares: DescriptorShares) -> Outcome {
         true => token_verifier(&config.security).await?,
         false => None,
     };
+    let metrics_token = watch_token_file(&config.node)?;
     // All ports come before any file is written. Otherwise a server whose broker can't listen would have founded a
     // cluster.
     let metrics_listener = match &config.node.metrics_listen {
@@ -150,7 +152,7 @@ async fn serve(config: Config, shares: DescriptorShares) -> Outcome {
     observers.set_broker(broker.as_ref(), &config);
     let metrics = metrics_listener.map(|(listener, at)| {
         info!(host = at.host, port = listener.port(), "metrics");
-        tokio::spawn(metrics_endpoint::serve(listener, observers.scrapes.subscribe()))
+        tokio::spawn(metrics_endpoint::serve(listener, observers.scrapes.subscribe(), metrics_token))
     });
     let why = run_until_end(&mut end, &starter, started, &mut broker, controller.as_ref(), &observers).await;
     info!("shutting down");

@@ -28,6 +28,7 @@ pub fn check(config: &Config) -> Vec<SettingMistake> {
     }
     check_further_ports(config, &mut mistakes);
     check_security(config, &mut mistakes);
+    check_metrics_access(config, &mut mistakes);
     if roles.controller() {
         check_controller(config, &mut mistakes);
     }
@@ -120,6 +121,25 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
             wrong("security.insecure", what);
         }
     }
+}
+
+/// Checks that other machines can read the metrics only by TLS and with a token, unless `security.insecure` is set.
+fn check_metrics_access(config: &Config, mistakes: &mut Vec<SettingMistake>) {
+    let node = &config.node;
+    let Some(at) = node.metrics_listen.as_ref().filter(|at| !at.is_loopback() && !config.security.insecure) else {
+        return;
+    };
+    let missing = match (node.metrics_tls, node.metrics_token_file.is_some()) {
+        (true, true) => return,
+        (true, false) => "node.metrics_token_file",
+        (false, true) => "node.metrics_tls = true",
+        (false, false) => "node.metrics_tls = true and node.metrics_token_file",
+    };
+    let what = format!(
+        "is {at}, where strangers could read the names and rates of topics and groups. Set {missing} (`highwater \
+         certificates --metrics-token` makes a token), or listen on 127.0.0.1, or set security.insecure = true"
+    );
+    mistakes.push(("node.metrics_listen", what));
 }
 
 /// Returns the addresses on which this node accepts connections without TLS. While a cluster moves to TLS, that
@@ -400,6 +420,22 @@ mod tests {
         assert_eq!(at("0.0.0.0:9093"), ["node.metrics_listen"]);
         assert!(at("0.0.0.0:9644").is_empty() && at("127.0.0.1:0").is_empty() && at("10.0.0.1:9092").is_empty());
         assert_eq!(mistakes(|c| c.node.metrics_tls = true), ["security.certificate"]);
+    }
+
+    #[test]
+    fn metrics_are_open_to_other_machines_only_with_tls_and_a_token() {
+        let is_refused = |host: &str, tls: bool, token: Option<&str>| {
+            mistakes(|c| {
+                c.security.insecure = false;
+                (c.security.certificate, c.security.certificate_key) = (Some("a.pem".into()), Some("a.key".into()));
+                c.node.metrics_listen = Some(HostPort::new(host, 9644));
+                (c.node.metrics_tls, c.node.metrics_token_file) = (tls, token.map(Into::into));
+            }) == ["node.metrics_listen"]
+        };
+        for (tls, token) in [(false, None), (true, None), (false, Some("token"))] {
+            assert!(is_refused("0.0.0.0", tls, token) && !is_refused("127.0.0.1", tls, token), "{tls} {token:?}");
+        }
+        assert!(!is_refused("0.0.0.0", true, Some("token")));
     }
 
     #[test]

@@ -41,16 +41,27 @@ pub fn networks(cluster: &Context) -> Outcome<Vec<Arc<dyn Net>>> {
     Ok(nets)
 }
 
-/// Asks all addresses at the same time.
-pub async fn fetch_all(nets: &[Arc<dyn Net>], addresses: Vec<HostPort>) -> Vec<(HostPort, Outcome<String>)> {
+/// Asks all addresses at the same time. If one of the [`networks`] has TLS, `token` leaves this machine only by that one.
+pub async fn fetch_all(
+    nets: &[Arc<dyn Net>],
+    addresses: Vec<HostPort>,
+    token: Option<&str>,
+) -> Vec<(HostPort, Outcome<String>)> {
     let one = |address: HostPort| async move {
         let mut last = Err(Failure::unreachable("there is no network"));
-        for net in nets {
-            let asked = tokio::time::timeout(ANSWER_TIME_MAX, fetch(net, &address)).await;
+        for (index, net) in nets.iter().enumerate() {
+            let token = token.filter(|_| index + 1 == nets.len() || address.is_loopback());
+            let asked = tokio::time::timeout(ANSWER_TIME_MAX, fetch(net, &address, token)).await;
             last = match asked {
-                Ok(answer) => answer.map_err(|error| {
-                    Failure::unreachable(format!("{error}. Nodes serve metrics only if node.metrics_listen is set"))
-                }),
+                Ok(Ok(None)) => {
+                    let why = "the node needs the token of its node.metrics_token_file; name it with \
+                               --metrics-token-file. If the cluster uses TLS, the node also needs node.metrics_tls";
+                    return (address, Err(Failure::failed(why)));
+                }
+                Ok(Ok(Some(page))) => Ok(page),
+                Ok(Err(error)) => Err(Failure::unreachable(format!(
+                    "{error}. Nodes serve metrics only if node.metrics_listen is set"
+                ))),
                 Err(_) => Err(Failure::unreachable(format!("no answer within {ANSWER_TIME_MAX:?}"))),
             };
             if last.is_ok() {
@@ -62,22 +73,28 @@ pub async fn fetch_all(nets: &[Arc<dyn Net>], addresses: Vec<HostPort>) -> Vec<(
     join_all(addresses.into_iter().map(one)).await
 }
 
-async fn fetch(net: &Arc<dyn Net>, address: &HostPort) -> io::Result<String> {
+/// Returns the metrics of one node. `None`: the node needs a token, or another one.
+async fn fetch(net: &Arc<dyn Net>, address: &HostPort, token: Option<&str>) -> io::Result<Option<String>> {
     let mut stream = net.connect(&address.host, address.port).await?;
+    let authorization = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
     // With this version of HTTP, the page ends with the connection, and comes in one piece.
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n");
+    let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n{authorization}\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
     stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await?;
     let answer = String::from_utf8_lossy(&answer);
-    page_of(&answer).map(str::to_owned).ok_or_else(|| io::Error::other("this address does not serve metrics"))
+    match split_answer(&answer) {
+        Some(("200", page)) => Ok(Some(page.to_owned())),
+        Some(("401", _)) => Ok(None),
+        _ => Err(io::Error::other("this address does not serve metrics")),
+    }
 }
 
-/// Returns the body of a successful answer.
-fn page_of(answer: &str) -> Option<&str> {
+/// Returns the status and the body of an answer. `None`: the answer is not HTTP.
+fn split_answer(answer: &str) -> Option<(&str, &str)> {
     let (head, body) = answer.split_once("\r\n\r\n")?;
     let status = head.strip_prefix("HTTP/")?.split(' ').nth(1)?;
-    (status == "200").then_some(body)
+    Some((status, body))
 }
 
 #[cfg(test)]
@@ -85,10 +102,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_successful_answer_has_metrics() {
-        assert_eq!(page_of("HTTP/1.0 200 OK\r\ncontent-length: 4\r\n\r\na 1\n"), Some("a 1\n"));
-        for other in ["HTTP/1.1 404 Not Found\r\n\r\nno", "SSH-2.0-x\r\n\r\n", "\u{15}\u{3}\u{1}", ""] {
-            assert_eq!(page_of(other), None, "{other:?}");
+    fn only_an_answer_in_http_has_a_status_and_a_body() {
+        assert_eq!(split_answer("HTTP/1.0 200 OK\r\ncontent-length: 4\r\n\r\na 1\n"), Some(("200", "a 1\n")));
+        for other in ["SSH-2.0-x\r\n\r\n", "\u{15}\u{3}\u{1}", ""] {
+            assert_eq!(split_answer(other), None, "{other:?}");
         }
     }
 
@@ -104,7 +121,7 @@ mod tests {
             stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nup 1\n").await.unwrap();
         });
         let nets = networks(&Context::default()).unwrap();
-        let answers = fetch_all(&nets, vec![here.clone(), HostPort::new("127.0.0.1", 1)]).await;
+        let answers = fetch_all(&nets, vec![here.clone(), HostPort::new("127.0.0.1", 1)], None).await;
         assert_eq!((&answers[0].0, answers[0].1.as_deref().ok()), (&here, Some("up 1\n")));
         assert!(answers[1].1.is_err());
     }
