@@ -39,7 +39,7 @@ pub(crate) use self::memory::{ClientBudgets, SMALL_ANSWER_BYTES};
 use self::node_places::{Eviction, NodePlace, NodePlaces};
 use self::watchdog::Watchdog;
 use crate::core::Core;
-use crate::metrics::BrokerMetrics;
+use crate::metrics::{BrokerMetrics, TooSlow};
 use crate::quotas::QuotaMeter;
 
 /// The client's part of the HTTP/2 handshake: the preface and the head of its settings.
@@ -351,9 +351,18 @@ impl GuardedIo {
             || match &mut self.place {
                 Place::Node { eviction, .. } => eviction.poll(cx).is_ready(),
                 Place::Client { .. } => false,
-            }
-            || self.watchdog.poll_offence(cx, self.io.peer().address).is_some();
+            };
+        if !self.is_aborted
+            && let Some(offence) = self.watchdog.poll_offence(cx, self.io.peer().address)
+        {
+            self.abort_as_too_slow(offence.reason());
+        }
         if self.is_aborted { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+    }
+
+    fn abort_as_too_slow(&mut self, reason: TooSlow) {
+        self.is_aborted = true;
+        self.metrics.connections_too_slow(reason).inc();
     }
 
     /// Returns the result of a write. If the write has to wait, the connection may be closed instead. HTTP/2 stops
@@ -385,6 +394,7 @@ impl AsyncRead for GuardedIo {
             if *missing == 0 {
                 this.handshake = None;
             } else if read.is_pending() && timer.as_mut().poll(cx).is_ready() {
+                this.abort_as_too_slow(TooSlow::Handshake);
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
         }

@@ -58,6 +58,6 @@ pub use error::{Fatal, StartError};
 pub use extra::{ExtraServices, KafkaConnections, ServiceContext};
 pub use highwater_coordination::NamePattern;
 pub use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER};
-pub use metrics::{Api, BrokerMetrics, BrokerScrape, KafkaScrape};
+pub use metrics::{Api, BrokerMetrics, BrokerScrape, KafkaScrape, TooSlow};
 pub use partitions::{LastRun, Partitions};
 pub use server::{Broker, BrokerHandle};

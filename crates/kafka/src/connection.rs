@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use highwater_broker::GuardedIo;
+use highwater_broker::{GuardedIo, TooSlow};
 use kafka_protocol::messages::ApiKey;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, Sleep};
@@ -74,6 +74,15 @@ impl ConnectionError {
             Self::Request(CloseConnection::Encode(_) | CloseConnection::NotReady) => CloseReason::NotAnswered,
             Self::Silent(_) | Self::SlowRequest => CloseReason::Silent,
         })
+    }
+
+    /// Returns the step in which the client was too slow, if that is why the connection ends.
+    fn too_slow(&self) -> Option<TooSlow> {
+        match self {
+            Self::SlowLogin => Some(TooSlow::Handshake),
+            Self::SlowRequest => Some(TooSlow::Sending),
+            Self::Frame(_) | Self::Request(_) | Self::Write(_) | Self::Silent(_) => None,
+        }
     }
 
     /// Returns whether to log a warning. The client only sees that its connection ends, so an operator has to find the
@@ -177,6 +186,9 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
     if let Err(end) = connection.run().await {
         if let Some(reason) = end.reason() {
             connection.listener.metrics.count_closed(reason);
+        }
+        if let Some(reason) = end.too_slow() {
+            connection.listener.api.core.partitions.metrics().connections_too_slow(reason).inc();
         }
         let listener = &*connection.listener.name;
         let software = connection.client.software.get().map(|(name, _)| &**name);

@@ -72,6 +72,8 @@ families! {
     CONNECTIONS_ACCEPTED: Counter "highwater_connections_accepted_total" [] "Connections taken by the broker.";
     CONNECTIONS_REFUSED: Counter "highwater_connections_refused_total" []
         "Connections closed at once because limits.connections_max or connections_per_address_max was reached.";
+    CONNECTIONS_TOO_SLOW: Counter "highwater_connections_too_slow_total" ["reason"]
+        "Connections that the broker closed because the peer was too slow: handshake, reading or sending.";
     KAFKA_REQUESTS: Counter "highwater_kafka_requests_total" ["api"] "Requests of Kafka clients, by API.";
     KAFKA_ERRORS: Counter "highwater_kafka_errors_total" ["api", "error"]
         "Errors that Kafka clients were told of, by API: one for each part of an answer, as of a partition.";

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::memory::ConnectionMemory;
+use crate::metrics::TooSlow;
 
 /// The time between two samples of a connection's progress.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,6 +35,17 @@ pub(super) enum Offence {
     SlowReader,
     #[error("a request arrived too slowly while others waited for the memory that it takes (limits.produce_bytes_max)")]
     SlowSender,
+}
+
+impl Offence {
+    /// Returns the reason under which the metrics count the connection.
+    pub(super) const fn reason(self) -> TooSlow {
+        match self {
+            Self::NoCaller => TooSlow::Handshake,
+            Self::SlowReader => TooSlow::Reading,
+            Self::SlowSender => TooSlow::Sending,
+        }
+    }
 }
 
 /// The state of a connection and of the budgets at one time. Counts are totals since the start.

@@ -34,6 +34,29 @@ impl Api {
     }
 }
 
+/// The step in which a peer was too slow, so that its connection was closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TooSlow {
+    /// The first request or the login has not come within `limits.handshake_ms`.
+    Handshake,
+    /// The client has not read its answers while others needed their memory.
+    Reading,
+    /// The client has not sent the rest of a request while others waited for its memory.
+    Sending,
+}
+
+impl TooSlow {
+    const ALL: [Self; 3] = [Self::Handshake, Self::Reading, Self::Sending];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Handshake => "handshake",
+            Self::Reading => "reading",
+            Self::Sending => "sending",
+        }
+    }
+}
+
 /// Adds the metrics of the server for Kafka's protocol, which is in another crate, to a page.
 pub type KafkaScrape = Box<dyn Fn(&mut Page) + Send + Sync>;
 
@@ -49,6 +72,7 @@ pub struct BrokerMetrics {
     pub connections_accepted: Counter,
     pub connections_closed: Counter,
     pub connections_refused: Counter,
+    connections_too_slow: [Counter; TooSlow::ALL.len()],
     pub isr_shrinks: Counter,
     pub isr_expansions: Counter,
     pub leaderships: Counter,
@@ -87,6 +111,11 @@ impl BrokerMetrics {
         if let Some(counter) = self.refused.counter(api, code) {
             counter.inc();
         }
+    }
+
+    /// Returns the counter of the connections that were closed for this reason.
+    pub fn connections_too_slow(&self, reason: TooSlow) -> &Counter {
+        &self.connections_too_slow[reason as usize]
     }
 
     /// Counts a change of the ISR of a partition that this broker leads. One change can be both a shrink and an

@@ -10,7 +10,7 @@ use highwater_metrics::{Page, families as f};
 use highwater_types::{ErrorCode, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TopicId};
 
 use super::groups::{self, TopicProgress};
-use super::{Api, BrokerMetrics, Topics};
+use super::{Api, BrokerMetrics, TooSlow, Topics};
 use crate::controller_link::ClusterLink;
 use crate::coordinator::Coordinators;
 use crate::core::Core;
@@ -135,6 +135,9 @@ impl BrokerScrape {
         page.add(&f::CONNECTIONS, &[], accepted.saturating_sub(closed));
         page.add(&f::CONNECTIONS_ACCEPTED, &[], accepted);
         page.add(&f::CONNECTIONS_REFUSED, &[], metrics.connections_refused.get());
+        for reason in TooSlow::ALL {
+            page.add(&f::CONNECTIONS_TOO_SLOW, &[reason.name()], metrics.connections_too_slow(reason).get());
+        }
         page.add(&f::ISR_SHRINKS, &[], metrics.isr_shrinks.get());
         page.add(&f::ISR_EXPANSIONS, &[], metrics.isr_expansions.get());
         page.add(&f::LEADERSHIPS, &[], metrics.leaderships.get());

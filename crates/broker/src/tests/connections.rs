@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::harness::*;
+use crate::metrics::TooSlow;
 
 /// Checks that the broker still takes records.
 async fn still_serves(test: &mut TestBroker) {
@@ -59,6 +60,7 @@ async fn a_connection_that_sends_nothing_or_too_little_is_closed() {
     partial.write_all(b"PRI * HTTP/2").await.unwrap();
     wait_until_closed(silent).await;
     wait_until_closed(partial).await;
+    eventually(|| test.core.partitions.metrics().connections_too_slow(TooSlow::Handshake).get() >= 2).await;
     still_serves(&mut test).await;
 }
 

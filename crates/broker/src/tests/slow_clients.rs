@@ -17,6 +17,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::harness::*;
 use crate::connections::SMALL_ANSWER_BYTES;
+use crate::metrics::TooSlow;
 
 const MIB: usize = 1 << 20;
 /// The types of HTTP/2 frames.
@@ -66,6 +67,10 @@ impl RawClient {
     }
 }
 
+async fn wait_until_counted(test: &TestBroker, reason: TooSlow) {
+    eventually(|| test.core.partitions.metrics().connections_too_slow(reason).get() > 0).await;
+}
+
 fn fetch_all(tp: TopicPartition) -> FetchRequest {
     FetchRequest { max_bytes: 50 << 20, ..fetch_request(1, Duration::ZERO, &[(tp, 0)]) }
 }
@@ -95,6 +100,7 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
 
     let metrics = test.core.partitions.metrics();
     eventually(|| metrics.connections_closed.get() >= 2).await;
+    wait_until_counted(&test, TooSlow::Handshake).await;
     log_in(user).await;
     assert_eq!(metrics.connections_accepted.get(), 3, "the user still has its first connection");
     // A channel whose connection was closed opens another one for its next call.
@@ -138,6 +144,7 @@ async fn readers_that_do_not_read_hold_bounded_memory_delay_nobody_and_are_close
 
     eventually(|| budgets.unsent_bytes() == 0).await;
     assert_eq!(read().await, all_bytes);
+    wait_until_counted(&test, TooSlow::Reading).await;
 }
 
 #[tokio::test]
@@ -164,4 +171,5 @@ async fn a_large_request_that_does_not_arrive_is_closed_for_one_that_waits_for_i
     assert_eq!(test.produce_to(tp, Acks::All, large.into()).await.error, None);
     // An error means that the connection was reset, which closes it as well.
     let _ = soon(slow.0.read_to_end(&mut Vec::new())).await;
+    wait_until_counted(&test, TooSlow::Sending).await;
 }
