@@ -25,7 +25,8 @@ from test_oauth import ForAiokafka, ForKafkaPython
 from test_security import Secured, java_settings, kcat_command, python_settings, run_java
 
 TIMEOUT_S = 5
-# The broker answers a failed login after 100 ms. So a client that has one connection can't try more often than this.
+# The broker answers a failed login after 100 ms, and a handshake that follows a failed one. So a client that has one connection can't
+# try more often than this.
 LOGINS_PER_S_MAX = 10
 WRONG = "the user or the password is wrong"
 # What a client has to report for each mistake: one of these texts, in lower case and with spaces for underscores.
@@ -160,6 +161,6 @@ def test_each_wrong_login_is_told_as_what_it_is_and_no_client_hammers(secured, n
         assert is_told or (name, mistake) in HIDDEN, f"{mistake}: {report}"
     assert 1 <= mechanisms <= 1 + LOGINS_PER_S_MAX * seconds
     assert 3 <= passwords <= 3 * (1 + LOGINS_PER_S_MAX * seconds)
-    # The librdkafka of confluent-kafka does not back off while it has no metadata. After a failed TLS handshake it connects every 50 ms.
-    per_second_max = 20 if name == "confluent-kafka" else 2
+    # The librdkafka of confluent-kafka does not back off while it reaches no broker, so only the broker's delays slow it down.
+    per_second_max = LOGINS_PER_S_MAX if name == "confluent-kafka" else 2
     assert connections <= len(reports) * (2 + per_second_max * seconds)

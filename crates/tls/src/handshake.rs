@@ -8,13 +8,14 @@ use highwater_env::{BoxedIo, LogLimiter};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, ServerConfig};
 use tokio::io::{AsyncWriteExt as _, copy, sink};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::certificate::Certificate;
 use crate::connection::OpenConnection;
 use crate::credentials::RECORD_BYTES;
 use crate::errors::OtherSide;
+use crate::failed_addresses::{FailedAddresses, HANDSHAKE_DELAY};
 use crate::wire::Wire;
 
 /// The first byte of a TLS connection: a handshake record (RFC 8446, section 5.1).
@@ -38,6 +39,8 @@ pub(crate) struct Acceptor {
     /// True if the peer's certificate has to name a node. The CA of the nodes may also sign certificates of users.
     pub is_for_nodes: bool,
     pub refusals: Arc<LogLimiter>,
+    /// `None`: no handshake is delayed. Nodes back off by themselves, and a delay could cost an election.
+    pub failed_addresses: Option<Arc<FailedAddresses>>,
 }
 
 impl Acceptor {
@@ -45,7 +48,13 @@ impl Acceptor {
         let peer = io.peer().clone();
         let client = OtherSide::Client(peer.address);
         let mut wire = Wire::new(io);
-        match wire.wait_for_first_byte().await? {
+        let first_byte = wire.wait_for_first_byte().await?;
+        if let (Some(failed), Some(address), Some(_)) = (&self.failed_addresses, peer.address, first_byte)
+            && failed.has_failed_lately(address, Instant::now())
+        {
+            sleep(HANDSHAKE_DELAY).await;
+        }
+        match first_byte {
             Some(HANDSHAKE_RECORD) => {}
             // The client has connected only to see whether this port is open.
             None => return Ok(OpenConnection::Plaintext(wire)),
@@ -81,6 +90,9 @@ impl Acceptor {
     /// Closes a connection for the reason `why`, and returns it as an error. Writes it to the log, because those who
     /// accept connections expect that some of them fail, and say nothing.
     async fn refuse(&self, mut wire: Wire, why: String) -> io::Error {
+        if let (Some(failed), Some(address)) = (&self.failed_addresses, wire.peer_address()) {
+            failed.note_failure(address, Instant::now());
+        }
         if let Some(held_back) = self.refusals.admit() {
             tracing::warn!(listener = %self.listener, held_back, "closed a new connection: {why}");
         }

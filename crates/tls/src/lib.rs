@@ -19,6 +19,7 @@ mod credentials;
 mod der;
 mod distinguished_name;
 mod errors;
+mod failed_addresses;
 mod files;
 mod handshake;
 mod net;

@@ -183,6 +183,7 @@ impl Net for TlsNet {
             allows_plaintext: credentials.allow_plaintext(),
             is_for_nodes: role == ListenerRole::Nodes,
             refusals: Arc::new(LogLimiter::default()),
+            failed_addresses: matches!(role, ListenerRole::Clients(_)).then(Arc::default),
         };
         Ok(Box::new(TlsListener { listener, credentials, acceptor }))
     }

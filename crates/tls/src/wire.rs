@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
@@ -35,6 +36,10 @@ impl Wire {
     #[must_use]
     pub fn into_plaintext(self) -> Self {
         Self { reads_ahead: false, ..self }
+    }
+
+    pub fn peer_address(&self) -> Option<IpAddr> {
+        self.io.peer().address
     }
 
     /// Returns the first byte that the other side has sent so far.

@@ -1,6 +1,7 @@
 //! What both sides say when a connection is refused.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use highwater_env::{ListenerRole, Net, RefusalWatch, TcpNet};
 use highwater_tls::{ClientAuth, ClusterTls, ClusterTlsMode, ServerTls, TlsNet};
@@ -37,6 +38,20 @@ async fn a_server_of_an_unknown_ca_is_refused() {
             "the client at 127.0.0.1 does not know the CA of the certificate that it was shown",
         ]
     );
+}
+
+/// The test asserts only a least time, so a slow machine can't make it fail.
+#[tokio::test]
+async fn a_client_whose_handshakes_fail_is_slowed_down_and_others_at_its_address_still_connect() {
+    let (ca, foreign) = (Ca::new(), Ca::named("Other CA"));
+    let mut echo = Echo::start(&server(ca.node(1), ClientAuth::None), CLIENTS).await;
+    let (failing, began) = (client(&foreign, None), Instant::now());
+    for _ in 0..5 {
+        assert!(connect_and_ping(&failing, "127.0.0.1", echo.port).await.is_err());
+        echo.seen().await.unwrap_err();
+    }
+    assert!(began.elapsed() >= Duration::from_millis(400), "all handshakes but the first wait for 100 ms");
+    connect_and_ping(&client(&ca, None), "127.0.0.1", echo.port).await.unwrap();
 }
 
 #[tokio::test]
