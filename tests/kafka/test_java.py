@@ -5,6 +5,7 @@ import json
 import re
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -28,6 +29,12 @@ def test_java_client(cluster, java, check):
     command = java.command(cluster.kafka, "java", check)
     ran = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300)
     assert ran.returncode == 0, ran.stdout[-3000:]
+
+
+def test_kafka_makes_the_users_that_the_table_of_principal_rules_says(tmp_path):
+    table = Path(__file__).parents[2] / "crates/security/tests/principal_rules.txt"
+    said = subprocess.run(Java(tmp_path, "PrincipalRules").command(table), stdout=subprocess.PIPE, text=True, timeout=300, check=True)
+    assert re.fullmatch(r"[1-9]\d* checked\n", said.stdout), said.stdout
 
 
 @contextlib.contextmanager

@@ -285,34 +285,13 @@ fn group_number(text: &str, groups: usize) -> Option<(usize, usize)> {
     Some((group, length))
 }
 
+/// `tests/principal_rules.txt` has the cases that are compared with Kafka.
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn names(rules: &str, distinguished_name: &str) -> Option<String> {
         PrincipalRules::parse(rules).unwrap().apply(distinguished_name).map(|principal| principal.name().to_owned())
-    }
-
-    #[test]
-    fn the_first_rule_that_matches_the_whole_name_counts() {
-        let rules = "RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/L, \
-                     RULE:^CN=(.*?),OU=(.*?),O=(.*?),L=(.*?),ST=(.*?),C=(.*?)$/$1@$2/L, \
-                     RULE:^cn=(.*?),ou=(.*?),dc=(.*?),dc=(.*?)$/$1@$2/U, \
-                     RULE:^.*[Cc][Nn]=([a-zA-Z0-9.]*).*$/$1/U, DEFAULT";
-        for (distinguished_name, name) in [
-            ("CN=Duke,OU=ServiceUsers,O=Org,C=US", "duke"),
-            ("CN=Duke,OU=SME,O=mycp,L=Fulton,ST=MD,C=US", "duke@sme"),
-            ("cn=duke,ou=sme,dc=mycp,dc=com", "DUKE@SME"),
-            ("cN=duke,OU=JavaSoft,O=Sun Microsystems", "DUKE"),
-            ("OU=JavaSoft,O=Sun Microsystems,C=US", "OU=JavaSoft,O=Sun Microsystems,C=US"),
-        ] {
-            assert_eq!(names(rules, distinguished_name).as_deref(), Some(name));
-        }
-        assert_eq!(names("RULE:CN=(a+)/$1/", "CN=aab"), None);
-        assert_eq!(
-            names(r"RULE:^CN=((\\, *|\w)+)(,.*|$)/$1/,DEFAULT", r"CN=Tkac\, Adam,OU=ITZ"),
-            Some(r"Tkac\, Adam".into())
-        );
     }
 
     #[test]
@@ -340,24 +319,6 @@ mod tests {
         assert!(matches!(error("RULE:a)|(?:b/x/"), Pattern { .. }));
         let look_around = error("RULE:(?=a)a/b/").to_string();
         assert!(look_around.contains("look-around"), "{look_around}");
-    }
-
-    #[test]
-    fn replacements_follow_java() {
-        assert_eq!(names("RULE:(a)(b)(c)/$3$1$4$12/", "abc").as_deref(), Some("ca$4a2"));
-        assert_eq!(names(r"RULE:(a)(z)?/\$1-$0-$2/", "a").as_deref(), Some("$1-a-"));
-        assert_eq!(names("RULE:CN=(?<who>.)/${who}!/", "CN=a").as_deref(), Some("a!"));
-        // Each match is replaced, and not the name as a whole.
-        assert_eq!(names("RULE:.*/x/", "CN=a").as_deref(), Some("xx"));
-        assert_eq!(names("RULE:a|ab/x/", "ab").as_deref(), Some("xb"));
-        assert_eq!(names("RULE:é*/x/", "éé").as_deref(), Some("xx"));
-    }
-
-    #[test]
-    fn word_characters_are_ascii_as_in_java() {
-        assert_eq!(names(r"RULE:CN=(\w+)/$1/", "CN=Zoë"), None);
-        assert_eq!(names(r"RULE:CN=([\w.]+)/$1/", "CN=Zoe.1").as_deref(), Some("Zoe.1"));
-        assert_eq!(names(r"RULE:CN=(\\w+)/$1/", r"CN=\ww").as_deref(), Some(r"\ww"));
     }
 
     #[test]
