@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Measures what clients notice while one address holds many connections that are silent or slow.
 
-Usage: measure.py path/to/highwater [--count 10000] [--readers 150] [--seconds 10]
+Usage: measure.py path/to/highwater [--count 10000] [--readers 150] [--patterns 1000] [--seconds 10]
 
 Starts three brokers with a consumer group. Then it compares the latency of producers without such connections and with
-each kind of them. The last kind asks for all records and hardly reads them. Exit code 1: a member of the group was
-lost. Needs a limit of open files above the number of connections (`ulimit -n`).
+each kind of them. One kind asks for all records and hardly reads them, and the last one subscribes to large regular
+expressions. A number of 0 leaves its kinds out. Exit code 1: a member of the group was lost. Needs a limit of open
+files above the number of connections (`ulimit -n`).
 """
 
 import argparse
@@ -22,10 +23,12 @@ import sys
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parent.parent / "kafka"))
 from cluster import Cluster, until  # noqa: E402
+from patterns import PatternMembers  # noqa: E402
 
 PORT = 27092
 # Each broker also has a port with TLS.
@@ -164,11 +167,45 @@ def measure_slow_readers(cluster, count, seconds):
     print(f"{count} readers that hardly read: p99 {p99} ms, at most {peak >> 20} MiB in a broker", flush=True)
 
 
+def describe_ms(cluster):
+    """Returns the time for a command that asks the coordinator of the watched group."""
+    began = time.monotonic()
+    cluster.command("group", "describe", "watched")
+    return round((time.monotonic() - began) * 1000)
+
+
+def measure_patterns(cluster, count, seconds):
+    """Prints the latency of producers while members join with patterns, and while new topics are matched against these."""
+    brokers = list(cluster.brokers.values())
+    for broker in brokers:
+        broker.forget_peak()
+    usual_ms = describe_ms(cluster)
+    subscribers = PatternMembers([port_of(broker) for broker in brokers], ADDRESS, count)
+    subscribers.start()
+    print(f"{count} members join with patterns: p99 {p99_ms(cluster, seconds)} ms", flush=True)
+    until("the members with patterns", lambda: subscribers.joined() == count, within_s=300)
+    with ThreadPoolExecutor(1) as thread:
+        p99, slowest_ms = thread.submit(p99_ms, cluster, seconds), 0
+        for number in itertools.count():
+            cluster.command("topic", "create", f"matched-{number}", "--partitions", 1)
+            slowest_ms = max(slowest_ms, describe_ms(cluster))
+            if wait([p99], timeout=1).done:
+                break
+    held, peak = subscribers.joined(), max(broker.resident_bytes(most=True) for broker in brokers)
+    subscribers.end()
+    print(
+        f"{held} of {count} members with patterns, and a new topic each second: p99 {p99.result()} ms, at most {peak >> 20} MiB in a "
+        f"broker, `group describe` takes at most {slowest_ms} ms ({usual_ms} ms before)",
+        flush=True,
+    )
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=lambda it: Path(it).resolve())
     parser.add_argument("--count", type=int, default=10_000, help="connections to hold")
     parser.add_argument("--readers", type=int, default=150, help="connections that hardly read their answers")
+    parser.add_argument("--patterns", type=int, default=1000, help="members that subscribe to a regular expression each")
     parser.add_argument("--seconds", type=int, default=10, help="time of each measurement, at most 40")
     arguments = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -189,7 +226,7 @@ def main():
             # The first requests of a new cluster take longer than later ones.
             p99_ms(cluster, arguments.seconds)
             print(f"without other connections: p99 {p99_ms(cluster, arguments.seconds)} ms", flush=True)
-            for kind, (greeting, offset, goes_on) in KINDS.items():
+            for kind, (greeting, offset, goes_on) in KINDS.items() if arguments.count else ():
                 ports = [port_of(broker) + offset for broker in cluster.brokers.values()]
                 strangers = Strangers(ports, arguments.count, greeting, goes_on)
                 strangers.start()
@@ -200,10 +237,13 @@ def main():
                 print(f"{kind}: p99 {p99} ms, {held} of {arguments.count} connections held, {lost} members lost", flush=True)
                 if lost:
                     return 1
-            measure_slow_readers(cluster, arguments.readers, arguments.seconds)
-            if lost := len(before - members(cluster)):
-                print(f"{lost} members lost")
-                return 1
+            for measure, count in (measure_slow_readers, arguments.readers), (measure_patterns, arguments.patterns):
+                if count:
+                    measure(cluster, count, arguments.seconds)
+                    lost = len(before - members(cluster))
+                    print(f"{lost} members lost", flush=True)
+                    if lost:
+                        return 1
         finally:
             for consumer in consumers:
                 consumer.terminate()

@@ -1,0 +1,95 @@
+"""Members of consumer groups that subscribe to large regular expressions, by hand-made requests of Kafka's protocol."""
+
+import socket
+import struct
+import threading
+import time
+
+# The members are spread over so many groups that each coordinator has some, also that of the watched group.
+GROUPS = 100
+HEARTBEAT_S = 2
+# After these errors a member asks the next broker: the coordinator is loading, not available, or another one.
+NOT_HERE = {14, 15, 16}
+# After these errors a member joins again: it is unknown, or fenced.
+REMOVED = {25, 110}
+
+
+def pattern(number):
+    """Returns a pattern that no other member has. Its 6,000 repetitions make a large automaton, which brokers still allow."""
+    return f"matched-.*|other-{number}-" + "[a-z0-9]{1,1000}x" * 6
+
+
+def compact(text):
+    """Encodes a string of up to 16,382 bytes for a flexible version of the protocol."""
+    data = text.encode()
+    length = len(data) + 1
+    return bytes([length] if length < 128 else [length & 127 | 128, length >> 7]) + data
+
+
+class Member:
+    def __init__(self, number):
+        self.number, self.epoch = number, 0
+        # The index of the broker that the member takes for its coordinator.
+        self.broker = 0
+
+    def heartbeat(self):
+        """Returns ConsumerGroupHeartbeat in version 1, without a client id."""
+        request = struct.pack(">hhihb", 68, 1, 0, -1, 0) + compact(f"patterns-{self.number % GROUPS}")
+        request += compact(f"member-{self.number}") + struct.pack(">ibb", self.epoch, 0, 0)
+        if self.epoch == 0:
+            # The rebalance timeout, no names of topics, the pattern, no assignor, no partitions, and no tags.
+            request += struct.pack(">ib", 300_000, 1) + compact(pattern(self.number)) + b"\0\1\0"
+        else:
+            request += struct.pack(">i", -1) + bytes(5)
+        return struct.pack(">i", len(request)) + request
+
+    def take_response(self, response):
+        """Returns whether the member has to ask another broker."""
+        (error,) = struct.unpack_from(">h", response, 9)
+        if error == 0:
+            # The member id follows a message that is null.
+            (self.epoch,) = struct.unpack_from(">i", response, 12 + max(response[12], 1))
+        elif error in REMOVED:
+            self.epoch = 0
+        else:
+            assert error in NOT_HERE, f"member {self.number}: error {error}, {response[12:]}"
+        return error in NOT_HERE
+
+
+class PatternMembers:
+    """Lets members join at the same time, and keeps them in their groups until `end`. Each group has its own connections."""
+
+    def __init__(self, ports, address, count):
+        self.ports, self.address = ports, address
+        self.members = [Member(number) for number in range(count)]
+        self.stopping = threading.Event()
+        groups = [self.members[first::GROUPS] for first in range(min(GROUPS, count))]
+        self.threads = [threading.Thread(target=self.run_group, args=[it], daemon=True) for it in groups]
+
+    def start(self):
+        for thread in self.threads:
+            thread.start()
+
+    def run_group(self, members):
+        connect = lambda port: socket.create_connection(("127.0.0.1", port), source_address=(self.address, 0)).makefile("rwb")
+        connections = [connect(port) for port in self.ports]
+        while not self.stopping.is_set():
+            began = time.monotonic()
+            for member in members:
+                for _ in connections:
+                    connection = connections[member.broker]
+                    connection.write(member.heartbeat())
+                    connection.flush()
+                    if not member.take_response(connection.read(int.from_bytes(connection.read(4)))):
+                        break
+                    member.broker = (member.broker + 1) % len(connections)
+            self.stopping.wait(began + HEARTBEAT_S - time.monotonic())
+
+    def joined(self):
+        assert all(it.is_alive() for it in self.threads), "a member was refused"
+        return sum(it.epoch > 0 for it in self.members)
+
+    def end(self):
+        self.stopping.set()
+        for thread in self.threads:
+            thread.join()
