@@ -2,6 +2,7 @@
 
 import base64
 import os
+import ssl
 import subprocess
 import tarfile
 import urllib.error
@@ -24,7 +25,7 @@ METRICS_TOKEN, WRONG_METRICS_TOKEN = "the-token-of-the-scraper", "the-token-of-a
 def secured(binary, tmp_path):
     running = accepting_tokens(binary, tmp_path)
     Path(running.path("metrics.token")).write_text(METRICS_TOKEN)
-    running.node.configure("node", metrics_token_file=running.path("metrics.token"))
+    running.node.configure("node", metrics_tls=True, metrics_token_file=running.path("metrics.token"))
     running.node.configure("log", level="trace")
     with running.serving():
         running.allow(ResourceType.TOPIC, running.create_topic("orders"), AclOperation.READ, AclOperation.WRITE)
@@ -110,8 +111,9 @@ def described_configs(secured):
 
 
 def scrape(secured, token):
-    url = f"http://{secured.node.config['node']['metrics_listen']}/metrics"
-    with urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"}), timeout=SOON_S) as page:
+    url = f"https://{secured.node.config['node']['metrics_listen']}/metrics"
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
+    with urllib.request.urlopen(request, timeout=SOON_S, context=ssl.create_default_context(cafile=secured.path("cluster-ca.pem"))) as page:
         return page.read()
 
 

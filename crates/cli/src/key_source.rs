@@ -103,7 +103,7 @@ impl KeyUrl {
         if !self.is_encrypted {
             return TcpNet.connect(host, *port).await.map_err(|error| error.to_string());
         }
-        let tls = tokio::task::spawn_blocking(|| TlsNet::web_client(Arc::new(TcpNet)));
+        let tls = tokio::task::spawn_blocking(|| TlsNet::web_client(Arc::new(TcpNet), None));
         let tls = tls.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         tls.connect(host, *port).await.map_err(|error| error.to_string())
     }

@@ -225,10 +225,11 @@ fn own_paths(own: &CertificateFiles) -> impl Iterator<Item = &Path> {
     [own.certificate.as_path(), &own.key].into_iter()
 }
 
-/// Returns the configuration of a client of web servers, which have certificates of the CAs that the operating system
-/// trusts.
-pub(crate) fn web_client_config() -> Result<Arc<ClientConfig>, TlsFileError> {
-    client_config(None, system_cas()?, &RevocationLists::default(), HTTP1)
+/// Returns the configuration of a client of web servers, which have certificates of the CAs in the file `ca`. `None`:
+/// of the CAs that the operating system trusts.
+pub(crate) fn web_client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, TlsFileError> {
+    let cas = ca.map_or_else(system_cas, |ca| Contents::read([ca])?.cas(ca))?;
+    client_config(None, cas, &RevocationLists::default(), HTTP1)
 }
 
 fn system_cas() -> Result<Arc<RootCertStore>, TlsFileError> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -75,11 +76,11 @@ impl TlsNet {
         Ok(Self { net, process: Process::Client(Arc::clone(&loaded)), credentials: vec![loaded] })
     }
 
-    /// Returns a network for requests to web servers by HTTP/1.1. They need certificates of CAs that the operating system
-    /// trusts. The environment variable `SSL_CERT_FILE` names other CAs. Reads their certificates, so call it where a thread
-    /// may block.
-    pub fn web_client(net: Arc<dyn Net>) -> Result<Self, TlsFileError> {
-        Ok(Self { net, process: Process::Web(web_client_config()?), credentials: Vec::new() })
+    /// Returns a network for requests to web servers by HTTP/1.1. They need certificates of the CAs in the file `ca`.
+    /// `None`: of those that the operating system trusts, or that the environment variable `SSL_CERT_FILE` names. Reads
+    /// their certificates, so call it where a thread may block.
+    pub fn web_client(net: Arc<dyn Net>, ca: Option<&Path>) -> Result<Self, TlsFileError> {
+        Ok(Self { net, process: Process::Web(web_client_config(ca)?), credentials: Vec::new() })
     }
 
     /// Reads all files again. New connections use what has changed, and open ones go on as they are. Files that can't be

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use highwater_client::Admin;
 use highwater_env::{Net, TcpNet};
+use highwater_tls::TlsNet;
 use highwater_types::HostPort;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -36,12 +37,14 @@ pub fn networks(cluster: &Context) -> Outcome<Vec<Arc<dyn Net>>> {
     let tls = TlsArgs::of(cluster);
     let mut nets: Vec<Arc<dyn Net>> = vec![Arc::new(TcpNet)];
     if tls.is_used() {
-        nets.push(tls.net()?);
+        // The network for brokers offers only HTTP/2 in its handshake, which the port for metrics refuses.
+        nets.push(Arc::new(TlsNet::web_client(Arc::new(TcpNet), cluster.tls_ca.as_deref()).map_err(Failure::usage)?));
     }
     Ok(nets)
 }
 
-/// Asks all addresses at the same time. If one of the [`networks`] has TLS, `token` leaves this machine only by that one.
+/// Asks all addresses at the same time. If one of the [`networks`] has TLS, `token` leaves this machine only by that
+/// one.
 pub async fn fetch_all(
     nets: &[Arc<dyn Net>],
     addresses: Vec<HostPort>,
