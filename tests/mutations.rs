@@ -274,7 +274,7 @@ fn run_in_parallel<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync
         std::iter::from_fn(next).map(&work).collect::<Vec<R>>()
     };
     std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..JOBS).map(|_| scope.spawn(&process_items)).collect();
+        let workers: Vec<_> = (0..JOBS).map(|_| scope.spawn(process_items)).collect();
         workers.into_iter().flat_map(|worker| worker.join().expect("a worker")).collect()
     })
 }

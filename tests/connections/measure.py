@@ -183,7 +183,7 @@ def measure_patterns(cluster, count, seconds):
     subscribers = PatternMembers([port_of(broker) for broker in brokers], ADDRESS, count)
     subscribers.start()
     print(f"{count} members join with patterns: p99 {p99_ms(cluster, seconds)} ms", flush=True)
-    until("the members with patterns", lambda: subscribers.joined() == count, within_s=300)
+    until("the members with patterns", lambda: subscribers.joined() + subscribers.refused() == count, within_s=300)
     with ThreadPoolExecutor(1) as thread:
         p99, slowest_ms = thread.submit(p99_ms, cluster, seconds), 0
         for number in itertools.count():

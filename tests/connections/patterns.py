@@ -12,11 +12,14 @@ HEARTBEAT_S = 2
 NOT_HERE = {14, 15, 16}
 # After these errors a member joins again: it is unknown, or fenced.
 REMOVED = {25, 110}
+# After this error a member tries again with its next heartbeat.
+INVALID_REGULAR_EXPRESSION = 128
 
 
 def pattern(number):
-    """Returns a pattern that no other member has. Its 6,000 repetitions make a large automaton, which brokers still allow."""
-    return f"matched-.*|other-{number}-" + "[a-z0-9]{1,1000}x" * 6
+    """Returns a pattern that no other member has. Every other one is nearly the largest that brokers allow, and that only for a
+    few members. The rest are nearly the largest that they allow for any number of members."""
+    return f"matched-.*|other-{number}-" + ("[a-z0-9]{1,1000}x" * 6 if number // GROUPS % 2 else "[a-z0-9]{1,300}")
 
 
 def compact(text):
@@ -28,7 +31,7 @@ def compact(text):
 
 class Member:
     def __init__(self, number):
-        self.number, self.epoch = number, 0
+        self.number, self.epoch, self.was_refused = number, 0, False
         # The index of the broker that the member takes for its coordinator.
         self.broker = 0
 
@@ -51,6 +54,8 @@ class Member:
             (self.epoch,) = struct.unpack_from(">i", response, 12 + max(response[12], 1))
         elif error in REMOVED:
             self.epoch = 0
+        elif error == INVALID_REGULAR_EXPRESSION:
+            self.was_refused = True
         else:
             assert error in NOT_HERE, f"member {self.number}: error {error}, {response[12:]}"
         return error in NOT_HERE
@@ -88,6 +93,9 @@ class PatternMembers:
     def joined(self):
         assert all(it.is_alive() for it in self.threads), "a member was refused"
         return sum(it.epoch > 0 for it in self.members)
+
+    def refused(self):
+        return sum(it.was_refused and it.epoch == 0 for it in self.members)
 
     def end(self):
         self.stopping.set()

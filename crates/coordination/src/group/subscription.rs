@@ -119,30 +119,55 @@ pub(super) struct CompiledPatterns {
 impl CompiledPatterns {
     /// The number of patterns below which none is removed.
     const CLEANUP_MIN: usize = 16;
+    /// The most different large patterns with which members can join. Without this bound, 1,000 members could take a
+    /// GiB of memory, and seconds of the threads that serve producers.
+    const LARGE_MAX: usize = 8;
 
-    /// Compiles the pattern of a subscription, unless it is known. Fails if the pattern is broken or too large.
+    /// Compiles the pattern of a subscription, unless it is known. Fails if the pattern is broken or too large, or if it
+    /// is one large pattern too many.
     pub fn compile(&mut self, stated: Subscription) -> Result<CompiledSubscription, (Subscription, PatternError)> {
+        self.compile_bounded(stated, Self::LARGE_MAX)
+    }
+
+    fn compile_bounded(
+        &mut self,
+        stated: Subscription,
+        large_max: usize,
+    ) -> Result<CompiledSubscription, (Subscription, PatternError)> {
         if stated.pattern.is_empty() {
             return Ok(CompiledSubscription { stated, matcher: None, viewer: None });
         }
         if let Some(known) = self.by_text.get(&stated.pattern) {
             return Ok(CompiledSubscription { matcher: Some(Arc::clone(known)), stated, viewer: None });
         }
-        let matcher = match NamePattern::parse(&stated.pattern) {
+        let allows_large = || {
+            self.remove_unused();
+            self.by_text.values().filter(|pattern| pattern.is_large()).count() < large_max
+        };
+        let matcher = match NamePattern::parse_bounded(&stated.pattern, allows_large) {
             Ok(pattern) => Arc::new(pattern),
             Err(error) => return Err((stated, error)),
         };
         if self.by_text.len() >= self.cleanup_at {
-            self.by_text.retain(|_, pattern| Arc::strong_count(pattern) > 1);
+            self.remove_unused();
             self.cleanup_at = (self.by_text.len() * 2).max(Self::CLEANUP_MIN);
         }
         self.by_text.insert(stated.pattern.clone(), Arc::clone(&matcher));
         Ok(CompiledSubscription { stated, matcher: Some(matcher), viewer: None })
     }
 
-    /// Compiles a subscription from a record. A pattern that this version refuses matches nothing.
+    fn remove_unused(&mut self) {
+        self.by_text.retain(|_, pattern| Arc::strong_count(pattern) > 1);
+    }
+
+    /// Compiles a subscription from a record, however many large patterns there are. A pattern that this version
+    /// refuses matches nothing.
     pub fn compile_recorded(&mut self, stated: Subscription) -> CompiledSubscription {
-        self.compile(stated).unwrap_or_else(|(stated, _)| CompiledSubscription { stated, matcher: None, viewer: None })
+        self.compile_bounded(stated, usize::MAX).unwrap_or_else(|(stated, _)| CompiledSubscription {
+            stated,
+            matcher: None,
+            viewer: None,
+        })
     }
 }
 
@@ -164,6 +189,22 @@ mod tests {
         }
         assert!(patterns.by_text.len() <= CompiledPatterns::CLEANUP_MIN + 1, "{}", patterns.by_text.len());
         assert!(patterns.by_text.contains_key("a.*"), "members still have it");
+    }
+
+    #[test]
+    fn only_new_large_patterns_are_refused_and_only_while_members_have_too_many() {
+        let mut patterns = CompiledPatterns::default();
+        let large = |number: usize| by_pattern(&format!("{number}[a-z0-9]{{1,1000}}"));
+        let mut members: Vec<_> =
+            (0..CompiledPatterns::LARGE_MAX).map(|n| patterns.compile(large(n)).unwrap()).collect();
+        for refused in [large(100), by_pattern(&"a|".repeat(2_000))] {
+            assert_eq!(patterns.compile(refused).unwrap_err().1, PatternError::TooManyLarge);
+        }
+        patterns.compile(large(0)).unwrap();
+        patterns.compile(by_pattern(r"orders-.*|[a-z0-9]{1,249}")).unwrap();
+        assert!(patterns.compile_recorded(large(101)).matcher.is_some(), "the log has this member already");
+        members.pop();
+        patterns.compile(large(100)).unwrap();
     }
 
     #[test]

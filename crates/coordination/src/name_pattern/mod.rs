@@ -11,10 +11,17 @@ use translate::translate;
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 /// The longest pattern, in bytes. It is checked before any work is done for the pattern.
 const LENGTH_MAX: usize = 64 << 10;
+/// A pattern is large if its compiled form takes more bytes than this. `[a-z0-9]{1,249}` is not large yet.
+const SMALL_COMPILED_BYTES_MAX: usize = 32 << 10;
+/// A pattern is also large if its text is longer than this, in bytes.
+const SMALL_LENGTH_MAX: usize = 2 << 10;
 
 /// A pattern that is matched against whole names.
 #[derive(Debug, Clone)]
-pub struct NamePattern(Regex);
+pub struct NamePattern {
+    regex: Regex,
+    is_large: bool,
+}
 
 /// The reason why a pattern is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,23 +35,47 @@ pub enum PatternError {
          use fewer repetitions and groups"
     )]
     TooLarge,
+    #[error(
+        "the pattern is large, and the coordinator has as many large patterns as it allows: use fewer repetitions \
+         and at most {SMALL_LENGTH_MAX} bytes, or subscribe to topics by name"
+    )]
+    TooManyLarge,
 }
 
 impl NamePattern {
     /// Compiles a pattern in RE2/J's syntax. Fails if the syntax is wrong, or if the compiled pattern would be too
     /// large.
     pub fn parse(pattern: &str) -> Result<Self, PatternError> {
+        Self::parse_bounded(pattern, || true)
+    }
+
+    /// Compiles a pattern as [`Self::parse`] does. Refuses a large one unless `allows_large` returns true, and does so
+    /// before it has spent more time than a small one takes.
+    pub(crate) fn parse_bounded(pattern: &str, allows_large: impl FnOnce() -> bool) -> Result<Self, PatternError> {
         if pattern.len() > LENGTH_MAX {
             return Err(PatternError::TooLong { length: pattern.len() });
         }
         let whole = format!(r"\A(?:{})\z", translate(pattern)?);
-        let compiled = RegexBuilder::new(&whole).size_limit(COMPILED_BYTES_MAX).build();
-        compiled.map(Self).map_err(|_| PatternError::TooLarge)
+        let compile = |bytes_max| RegexBuilder::new(&whole).size_limit(bytes_max).build();
+        if pattern.len() <= SMALL_LENGTH_MAX
+            && let Ok(regex) = compile(SMALL_COMPILED_BYTES_MAX)
+        {
+            return Ok(Self { regex, is_large: false });
+        }
+        if !allows_large() {
+            return Err(PatternError::TooManyLarge);
+        }
+        compile(COMPILED_BYTES_MAX).map(|regex| Self { regex, is_large: true }).map_err(|_| PatternError::TooLarge)
+    }
+
+    /// Returns whether the pattern may have taken milliseconds to compile, and may take a MiB of memory.
+    pub(crate) fn is_large(&self) -> bool {
+        self.is_large
     }
 
     /// Returns whether the pattern matches the whole name, from its first character to its last.
     pub fn matches(&self, name: &str) -> bool {
-        self.0.is_match(name)
+        self.regex.is_match(name)
     }
 }
 
