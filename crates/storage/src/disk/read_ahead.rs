@@ -1,4 +1,4 @@
-//! Reads old records ahead of their first reader, past the page cache.
+//! Reads old records ahead of their readers, past the page cache, while the disk is fast.
 //!
 //! A consumer that replays a topic, and a replica that is copied, read each byte once. In the page cache these bytes
 //! would push out the newest records, which everybody reads. Filling new pages also takes the kernel several times as
@@ -8,10 +8,9 @@
 //! 1. A consumer reads from 4 MiB on, and announces the chunk at 8 MiB. A probe of one byte shows that the chunk is not
 //!    cached, so a disk thread reads it into a buffer.
 //! 2. The consumer reads from 8 MiB on, and gets slices of that buffer. A read from 12 MiB on frees the buffer.
-//! 3. Later, a second consumer announces the same chunk. The first probe has brought its byte into the page cache, so
-//!    this probe finds it, and the chunk is read through the page cache. A third consumer needs no disk.
 //!
-//! Whenever there is no buffer, or a direct read fails, the read goes through the page cache.
+//! A read goes through the page cache if there is no buffer, or if the direct read fails. All reads do so on a slow
+//! disk, because there it matters more that a second reader of the same records needs no disk.
 
 use std::fs::File;
 use std::io;
@@ -34,12 +33,44 @@ const LENT_MAX: usize = 16;
 const SPARE_MAX: usize = 2;
 /// A chunk that nobody has read for this long is dropped, because its reader has probably ended.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(10);
+/// A disk is slow if it needs longer than this for a chunk on average, which means less than about 500 MB/s.
+const CHUNK_TIME_MAX: Duration = Duration::from_millis(8);
+/// The time after which a slow disk gets direct reads again.
+const SLOW_DISK_PAUSE: Duration = Duration::from_secs(10);
 
 /// The chunks that one disk has read ahead.
 #[derive(Default)]
 pub(super) struct ReadAhead {
     chunks: Mutex<Vec<KeptChunk>>,
     buffers: Arc<Mutex<Buffers>>,
+    speed: Arc<Mutex<DiskSpeed>>,
+}
+
+/// Tells from the times of direct reads whether the disk is slow.
+#[derive(Default)]
+struct DiskSpeed {
+    running_reads: u32,
+    /// A moving average of the disk's time for a chunk.
+    chunk_time: Duration,
+    slow_until: Option<Instant>,
+}
+
+impl DiskSpeed {
+    /// Notes the end of a read. Reads that run at the same time share the disk, so each counts with a part of its time.
+    fn end_read(&mut self, took: Duration, now: Instant) {
+        // A single stall does not make a disk slow.
+        let share = (took / self.running_reads).min(2 * CHUNK_TIME_MAX);
+        self.running_reads -= 1;
+        self.chunk_time = (7 * self.chunk_time + share) / 8;
+        if self.chunk_time > CHUNK_TIME_MAX {
+            self.slow_until = Some(now + SLOW_DISK_PAUSE);
+            self.chunk_time = Duration::ZERO;
+        }
+    }
+
+    fn is_slow(&self, now: Instant) -> bool {
+        self.slow_until.is_some_and(|until| now < until)
+    }
 }
 
 struct KeptChunk {
@@ -58,6 +89,7 @@ pub(super) struct Chunk {
     source: Mutex<Option<(File, Buffer)>>,
     /// `None` if the read has failed.
     bytes: OnceLock<Option<Bytes>>,
+    speed: Arc<Mutex<DiskSpeed>>,
 }
 
 impl Chunk {
@@ -66,8 +98,15 @@ impl Chunk {
     pub(super) fn load(&self) -> Option<&Bytes> {
         let read = || {
             let (file, mut buffer) = self.source.lock().take()?;
-            let len = rustix::io::pread(&file, buffer.as_mut(), self.offset).ok()?;
-            (len == CHUNK_LEN).then(|| Bytes::from_owner(buffer))
+            self.speed.lock().running_reads += 1;
+            let began = Instant::now();
+            let read = rustix::io::pread(&file, buffer.as_mut(), self.offset);
+            self.speed.lock().end_read(began.elapsed(), Instant::now());
+            // The probe has brought a page into the page cache, which would mislead the next probe.
+            #[cfg(target_os = "linux")]
+            let _ =
+                rustix::fs::fadvise(&file, self.offset, READ_AHEAD_BYTES.try_into().ok(), rustix::fs::Advice::DontNeed);
+            (read == Ok(CHUNK_LEN)).then(|| Bytes::from_owner(buffer))
         };
         self.bytes.get_or_init(read).as_ref()
     }
@@ -93,13 +132,14 @@ impl ReadAhead {
             kept.dropped_at = offset + 3 * READ_AHEAD_BYTES;
             return Announced::Known;
         }
-        if self.buffers.lock().lent == LENT_MAX {
+        if self.speed.lock().is_slow(Instant::now()) || self.buffers.lock().lent == LENT_MAX {
             return Announced::Declined;
         }
         let Some(source) = open_direct().and_then(|direct| Some((direct, Buffer::borrow(&self.buffers)?))) else {
             return Announced::Declined;
         };
-        let chunk = Arc::new(Chunk { offset, source: Mutex::new(Some(source)), bytes: OnceLock::new() });
+        let speed = Arc::clone(&self.speed);
+        let chunk = Arc::new(Chunk { offset, source: Mutex::new(Some(source)), bytes: OnceLock::new(), speed });
         let dropped_at = offset + READ_AHEAD_BYTES;
         self.chunks.lock().push(KeptChunk {
             file,
@@ -305,7 +345,11 @@ mod tests {
     #[test]
     fn a_buffer_counts_against_the_bound_while_an_answer_refers_to_it() {
         let (ahead, file) = (ReadAhead::default(), file_with(&content()));
-        let announce = || matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::New(_));
+        let announce = || {
+            // The speed of this machine must not matter.
+            *ahead.speed.lock() = DiskSpeed::default();
+            matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::New(_))
+        };
         let mut answers = Vec::new();
         for _ in 0..LENT_MAX {
             assert!(announce());
@@ -315,6 +359,25 @@ mod tests {
         assert!(!announce());
         answers.pop();
         assert!(announce());
+    }
+
+    #[test]
+    fn a_slow_disk_gets_no_direct_reads_for_a_while() {
+        let now = Instant::now() + Duration::from_secs(3600);
+        let after = |reads_at_once: u32, times_ms: &[u64]| {
+            let mut speed = DiskSpeed::default();
+            for ms in times_ms {
+                speed.running_reads = reads_at_once;
+                speed.end_read(Duration::from_millis(*ms), now);
+            }
+            speed
+        };
+        assert!(!after(1, &[3, 3, 5_000, 3, 3]).is_slow(now), "one stall");
+        assert!(!after(8, &[33; 100]).is_slow(now), "eight readers get 1 GB/s together");
+        let slow = after(1, &[33; 6]);
+        assert!(slow.is_slow(now) && !slow.is_slow(now + SLOW_DISK_PAUSE));
+        let ahead = ReadAhead { speed: Arc::new(Mutex::new(slow)), ..ReadAhead::default() };
+        assert!(matches!(ahead.announce(FILE, 0, || tempfile::tempfile().ok()), Announced::Declined));
     }
 
     #[test]
