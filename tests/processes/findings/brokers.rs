@@ -79,7 +79,7 @@ async fn one_broker_loses_its_data(scene: &mut Scene, at: &str) {
     write(&scene.client, "alone", 10, 10).await;
     scene.kill(THIRD);
     let texts = ["`alone`: its only partition can be neither written nor read", "Start broker 3 again"];
-    let found = until_found(at, "partitions_unavailable", &texts).await;
+    until_found(at, "partitions_unavailable", &texts).await;
 
     let data = scene.cluster.node(THIRD).expect("a node").data_dir();
     std::fs::remove_dir_all(&data).and_then(|()| std::fs::create_dir(&data)).expect("the folder is ours");
@@ -95,7 +95,7 @@ async fn one_broker_loses_its_data(scene: &mut Scene, at: &str) {
 async fn two_controllers_die(scene: &mut Scene, at: &str) {
     let controllers = [1, 2].map(NodeId::controller);
     controllers.into_iter().for_each(|id| scene.kill(id));
-    let found = until_found(at, "no_quorum", &["2 of 3 controllers do not answer", "Start one of them again"]).await;
+    until_found(at, "no_quorum", &["2 of 3 controllers do not answer", "Start one of them again"]).await;
     scene.start(controllers[0]);
     until_over(at, "no_quorum").await;
     until_found(at, "controller_unreachable", &["Controller 2 does not answer"]).await;
