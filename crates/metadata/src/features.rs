@@ -51,7 +51,13 @@ impl Record {
 }
 
 impl ClusterImage {
-    /// Returns the level that a node must support to join the cluster.
+    /// Returns the level that a controller must support to get votes. Unlike [`Self::feature_level`], it is 0 while a
+    /// build with access control and without levels is upgraded, so that its controllers can still be elected.
+    pub fn raised_level(&self) -> FeatureLevel {
+        self.raised_level
+    }
+
+    /// Returns the level that a broker must support to join the cluster.
     ///
     /// Some builds had access control and no feature levels. Users, ACLs or quotas that they have written count as
     /// [`FeatureLevel::ACCESS_CONTROL`].

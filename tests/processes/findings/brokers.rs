@@ -106,8 +106,11 @@ async fn two_controllers_die(scene: &mut Scene, at: &str) {
 /// The test has a cluster of its own, because with so short a lag time any stall of the machine makes brokers unsteady.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_falls_behind_again_and_again_is_explained() {
-    let config =
-        |config| LocalClusterConfig { controllers: 1, ..config }.setting("broker.replica_lag_time_max_ms", 500);
+    let config = |config| {
+        // The paused broker has to leave the ISR because it is slow, and not because it is fenced.
+        let config = LocalClusterConfig { controllers: 1, ..config }.setting("controller.session_timeout_ms", 60_000);
+        config.setting("broker.replica_lag_time_max_ms", 500)
+    };
     let scene = Scene::with(config, |topic| topic).await;
     let all = scene.cluster.bootstrap();
     let at = all.rsplit_once(',').expect("three addresses").0;

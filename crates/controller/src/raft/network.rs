@@ -145,7 +145,7 @@ impl Peers {
     /// Fails if `controller` has stated a lower feature level than the cluster has. Such a controller would
     /// misunderstand the metadata, so it must neither join the quorum nor lead it.
     pub(crate) fn check_feature_level(&self, controller: u64) -> Result<(), v1::Error> {
-        let level = self.applied.image().feature_level();
+        let level = self.applied.image().raised_level();
         let stated = lock(&self.feature_levels).get(&ControllerId::new(controller)).copied();
         let Some(supported) = stated.filter(|stated| *stated < level) else { return Ok(()) };
         let message = format!(
