@@ -101,6 +101,7 @@ fn access_control_from_a_build_without_levels_keeps_out_only_new_processes_of_ol
         cluster.run(&running).unwrap();
         cluster.image.replay_all(&records[1..]).unwrap();
         assert_eq!(cluster.image.feature_level(), FeatureLevel::ACCESS_CONTROL);
+        assert_eq!(cluster.image.raised_level(), FeatureLevel::BASE, "controllers of that build still get votes");
 
         cluster.run(&running).unwrap();
         assert_eq!(cluster.epoch(1), BrokerEpoch::FIRST);
