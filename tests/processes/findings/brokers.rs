@@ -129,11 +129,11 @@ async fn a_broker_that_falls_behind_again_and_again_is_explained() {
     writers.stop().await;
 }
 
-/// Waits until the last event of broker 3 is of this kind.
+/// Waits until the last event of broker 3 is of this kind. A command that asks the paused broker takes 6 s.
 async fn until_last_event(at: &str, kind: &str) {
     let deadline = Instant::now() + SOON;
     loop {
-        let events = succeeds(at, "events --broker 3 --output json", "");
+        let events = succeeds(at, "events --broker 3 --output json --timeout 30", "");
         if events.lines().last().is_some_and(|event| json(event)["kind"] == kind) {
             return;
         }
