@@ -118,26 +118,31 @@ async fn a_broker_that_falls_behind_again_and_again_is_explained() {
     succeeds(at, "cluster drain 3", "");
     let writers = scene.start_writers();
     scene.wait_acknowledged(100).await;
-    for _ in 0..3 {
+    for round in 0..3 {
         scene.cluster.pause(THIRD).expect("it runs");
-        until_last_event(at, "left_isr").await;
+        until_isr_changes(at, 2 * round + 1).await;
         scene.cluster.resume(THIRD).expect("it runs");
-        until_last_event(at, "joined_isr").await;
+        until_isr_changes(at, 2 * round + 2).await;
     }
     let found = until_found(at, "broker_unsteady", &["Broker 3 has fallen behind", "within an hour"]).await;
     follow(at, &found, 0);
     writers.stop().await;
 }
 
-/// Waits until the last event of broker 3 is of this kind. A command that asks the paused broker takes 6 s.
-async fn until_last_event(at: &str, kind: &str) {
+/// Waits until broker 3 has left and joined ISRs in turn `count` times. That number only grows, so it does not matter
+/// that a command which asks the paused broker takes 6 s, or that this broker has old events once it goes on.
+async fn until_isr_changes(at: &str, count: usize) {
     let deadline = Instant::now() + SOON;
     loop {
         let events = succeeds(at, "events --broker 3 --output json --timeout 30", "");
-        if events.lines().last().is_some_and(|event| json(event)["kind"] == kind) {
+        let kinds = events.lines().map(|event| json(event)["kind"].clone());
+        let mut changes: Vec<Value> =
+            kinds.skip_while(|kind| kind != "left_isr").filter(|it| it == "left_isr" || it == "joined_isr").collect();
+        changes.dedup();
+        if changes.len() >= count {
             return;
         }
-        assert!(Instant::now() < deadline, "the last event is not {kind}: {events}");
+        assert!(Instant::now() < deadline, "the ISRs have not changed {count} times: {events}");
         sleep(PAUSE).await;
     }
 }
