@@ -9,6 +9,7 @@ use libfuzzer_sys::fuzz_target;
 static RULES: LazyLock<Vec<PrincipalRules>> = LazyLock::new(|| {
     let rules = [
         "DEFAULT",
+        "COMMON_NAME",
         "RULE:^CN=([^,]+).*$/$1/L",
         r"RULE:^CN=((\\, *|\w)+)(,.*|$)/$1/U,DEFAULT",
         "RULE:.*/x/",
@@ -20,6 +21,6 @@ static RULES: LazyLock<Vec<PrincipalRules>> = LazyLock::new(|| {
 fuzz_target!(|data: &[u8]| {
     let Ok(subject) = std::str::from_utf8(data) else { return };
     for rules in RULES.iter() {
-        assert!(rules.apply(subject).is_none_or(|principal| !principal.name().is_empty()));
+        assert!(rules.apply(subject, Some(subject)).is_none_or(|principal| !principal.name().is_empty()));
     }
 });

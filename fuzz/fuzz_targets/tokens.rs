@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|message: &[u8]| {
     let keys = TokenKeySet::parse(include_str!("token_keys.json").to_owned()).unwrap();
-    let rules = TokenRules::new("issuer", "audience", "sub");
+    let rules = TokenRules::new(&["issuer"], &["audience"], "sub");
     if let Some((_, token)) = decode_oauth_bearer(message) {
         assert!(rules.check(&keys, token, 0).is_err());
     }

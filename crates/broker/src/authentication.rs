@@ -142,7 +142,7 @@ impl Authentication {
     pub fn by_certificate(&self, peer: &Peer) -> Result<Principal, RequestError> {
         let Some(certificate) = peer.certificate() else { return Ok(Principal::anonymous()) };
         let subject = &certificate.subject;
-        self.rules.apply(subject).ok_or_else(|| {
+        self.rules.apply(subject, certificate.common_name.as_deref()).ok_or_else(|| {
             let message = format!("no rule in security.principal_rules makes a user of the certificate of {subject:?}");
             self.failed_login("", peer.address, message)
         })

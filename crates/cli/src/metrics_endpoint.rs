@@ -10,13 +10,13 @@
 //!   moment.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
 use highwater_broker::BrokerScrape;
 use highwater_controller::ControllerScrape;
-use highwater_env::{BoxedIo, Listener, serve_newest};
+use highwater_env::{BoxedIo, Listener, Net as _, serve_newest};
 use highwater_metrics::{Page, families};
 use highwater_tls::TlsNet;
 use hyper::body::Incoming;
@@ -54,9 +54,9 @@ impl Scrape {
         let mut page = Page::default();
         page.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1);
         process_stats::write(&mut page);
-        for (certificate, expires_at) in self.tls.iter().flat_map(|tls| tls.expires_at()) {
-            let seconds = expires_at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-            page.add(&families::CERTIFICATE_EXPIRY, &[&certificate], seconds);
+        for certificate in self.tls.iter().flat_map(|tls| tls.certificates()) {
+            let seconds = u64::try_from(certificate.not_after.get() / 1000).unwrap_or(0);
+            page.add(&families::CERTIFICATE_EXPIRY, &[&certificate.name], seconds);
         }
         if let Some(controller) = &self.controller {
             controller.write(&mut page);

@@ -12,7 +12,7 @@ use highwater_tls::{TokenKeySet, TokenRules, ValidToken};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::failure::{Failure, Outcome};
 use crate::key_source::KeySource;
@@ -54,6 +54,15 @@ struct TokenKeys {
     last_reading: Mutex<KeyReading>,
 }
 
+/// Parses a key set, and logs the keys in it that can't be used.
+fn parse_keys(text: String) -> Result<TokenKeySet, String> {
+    let keys = TokenKeySet::parse(text)?;
+    for reason in keys.skipped() {
+        warn!(reason, "skipped a key of security.oauth_jwks; tokens that it has signed are rejected");
+    }
+    Ok(keys)
+}
+
 /// The last attempt to read the keys.
 #[derive(Default)]
 struct KeyReading {
@@ -64,17 +73,14 @@ struct KeyReading {
 
 impl TokenKeys {
     async fn open(source: &str, security: &SecuritySettings) -> Result<Self, String> {
-        let (Some(issuer), Some(audience)) = (&security.oauth_issuer, &security.oauth_audience) else {
-            return Err("needs security.oauth_issuer and security.oauth_audience".to_owned());
-        };
         let source = KeySource::parse(source)?;
         let keys = match &source {
-            KeySource::File(_) => TokenKeySet::parse(source.read().await?)?,
+            KeySource::File(_) => parse_keys(source.read().await?)?,
             KeySource::Url(_) => TokenKeySet::default(),
         };
         Ok(Self {
             source,
-            rules: TokenRules::new(issuer, audience, &security.oauth_user_claim),
+            rules: TokenRules::new(&security.oauth_issuer, &security.oauth_audience, &security.oauth_user_claim),
             keys: RwLock::new(keys),
             last_reading: Mutex::default(),
         })
@@ -98,7 +104,7 @@ impl TokenKeys {
         if self.keys.read().text() == text {
             return Ok(false);
         }
-        let keys = TokenKeySet::parse(text)?;
+        let keys = parse_keys(text)?;
         *self.keys.write() = keys;
         Ok(true)
     }
@@ -190,8 +196,8 @@ mod tests {
     /// Reads the keys of a file or a URL.
     async fn open(source: &str) -> TokenKeys {
         let settings = SecuritySettings {
-            oauth_issuer: Some("https://id.example.org".to_owned()),
-            oauth_audience: Some("highwater".to_owned()),
+            oauth_issuer: vec!["https://id.example.org".to_owned(), "https://sts.example.org/".to_owned()],
+            oauth_audience: vec!["highwater".to_owned(), "api://highwater".to_owned()],
             ..SecuritySettings::default()
         };
         TokenKeys::open(source, &settings).await.unwrap()
@@ -263,6 +269,8 @@ mod tests {
         };
         let alice = || Ok("alice".to_owned());
         assert_eq!(with("aud", json!("highwater")), alice());
+        assert_eq!(with("aud", json!("api://highwater")), alice(), "the second audience");
+        assert_eq!(with("iss", json!("https://sts.example.org/")), alice(), "the second issuer");
         assert_eq!(with("nbf", json!(NOW_S + 20)), alice(), "the clocks differ a little");
         assert_eq!(with("exp", json!(1_800_000_000.5)), alice(), "times may have a fraction");
         assert_eq!(with("exp", json!(NOW_S)), Err("it has expired".to_owned()));
@@ -283,6 +291,37 @@ mod tests {
         for (claim, value) in refused {
             assert!(with(claim, value.clone()).is_err(), "{claim}: {value}");
         }
+    }
+
+    #[test]
+    fn a_token_needs_no_subject_if_another_claim_names_the_user() {
+        let key = EcKey::new();
+        let keys = TokenKeySet::parse(json!({"keys": [key.jwk("1")]}).to_string()).unwrap();
+        let token = key.token("1", &json!({"iss": "issuer", "aud": "audience", "azp": "shop", "exp": 1}));
+        let user = |claim| TokenRules::new(&["issuer"], &["audience"], claim).check(&keys, &token, 0);
+        assert_eq!(user("azp").unwrap().user, "shop");
+        assert!(user("sub").is_err());
+    }
+
+    #[tokio::test]
+    async fn padding_and_leading_zeros_are_tolerated_and_a_malformed_key_does_not_spoil_the_set() {
+        let (ec, rsa) = (EcKey::new(), RsaKeyPair::generate(KeySize::Rsa2048).unwrap());
+        let RsaPublicKeyComponents { n, e } = RsaPublicKeyComponents::<Vec<u8>>::from(rsa.public_key());
+        let signed = |number: &[u8]| base64::engine::general_purpose::STANDARD.encode([&[0], number].concat());
+        let rsa_jwk = json!({"kty": "RSA", "kid": "rsa", "n": signed(&n), "e": signed(&e)});
+        let mut ec_jwk = ec.jwk("ec");
+        ec_jwk["x"] = json!(signed(&ec.0.public_key().as_ref()[1..33]));
+        let malformed = json!({"kty": "RSA", "kid": "malformed", "n": "?", "e": "AQAB"});
+        let verifier = Verifier::new(&[malformed, json!(7), rsa_jwk, ec_jwk]).await;
+        let by_rsa = token(&json!({"alg": "RS256", "kid": "rsa"}), &claims(), |message| {
+            let mut signature = vec![0; rsa.public_modulus_len()];
+            rsa.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message, &mut signature).unwrap();
+            signature
+        });
+        assert_eq!(verifier.verify(&by_rsa), alice());
+        assert_eq!(verifier.verify(&ec.token("ec", &claims())), alice());
+        let skipped = verifier.keys.keys.read().skipped().to_vec();
+        assert_eq!(skipped[0], "the key with the id \"malformed\" is malformed: a number is not in base64url");
     }
 
     #[tokio::test]

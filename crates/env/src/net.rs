@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::Stream;
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{ErrorCode, HostPort, NodeName, RequestError};
+use highwater_types::{CertificateValidity, ErrorCode, HostPort, NodeName, RequestError};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
@@ -25,6 +25,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 pub struct CertificateNames {
     /// The subject's distinguished name, in the form of RFC 2253, such as `CN=orders,O=Example`.
     pub subject: String,
+    /// The value of the subject's common name, without escapes. `None` unless the subject has exactly one.
+    pub common_name: Option<String>,
     /// The URIs among the subject alternative names. A node's certificate has the node's name there.
     pub uris: Vec<String>,
     /// The DNS names and IP addresses among the subject alternative names.
@@ -39,7 +41,7 @@ impl CertificateNames {
 
     /// Returns whether the certificate is valid for `host`, by the rules of a TLS client (RFC 9525, section 6).
     /// `*.example.org` stands for `a.example.org`, but not for `a.b.example.org`.
-    fn is_valid_for(&self, host: &str) -> bool {
+    pub fn is_valid_for(&self, host: &str) -> bool {
         if let Ok(address) = host.parse::<IpAddr>() {
             return self.hosts.iter().any(|named| named.parse() == Ok(address));
         }
@@ -152,6 +154,11 @@ pub trait Listener: Send + 'static {
     /// Returns the port. If port 0 was asked for, this is the one that the system chose.
     fn port(&self) -> u16;
     async fn accept(&mut self) -> io::Result<BoxedIo>;
+
+    /// Returns the validity periods of the certificates and CAs that new connections use. Empty without TLS.
+    fn certificates(&self) -> Vec<CertificateValidity> {
+        Vec::new()
+    }
 }
 
 /// The callers that a listener is for. A network with TLS chooses certificates and checks by it.
@@ -289,7 +296,12 @@ mod tests {
         let is_accepted = |host: &str| peer.check_internal_endpoint(&HostPort::new(host, 9091)).is_ok();
         assert!(is_accepted("other"), "without a certificate there is nothing to compare");
         let hosts = ["Broker-1", "*.example.org", "10.0.0.1", "::1", "*.0.0.2"].map(str::to_owned).to_vec();
-        peer.set_certificate(CertificateNames { subject: "CN=other".to_owned(), uris: Vec::new(), hosts });
+        peer.set_certificate(CertificateNames {
+            subject: "CN=other".to_owned(),
+            common_name: None,
+            uris: Vec::new(),
+            hosts,
+        });
         for host in ["broker-1", "broker-1.", "a.Example.org", "10.0.0.1", "0:0::1"] {
             assert!(is_accepted(host), "{host}");
         }

@@ -169,7 +169,7 @@ families! {
     // The process.
     BUILD_INFO: Gauge "highwater_build_info" ["version"] "Always 1; the version is in the label.";
     CERTIFICATE_EXPIRY: Gauge "highwater_certificate_expiry_timestamp_seconds" ["certificate"]
-        "When a certificate of this node expires, in seconds since 1970.";
+        "When a certificate of this node, or a CA that it trusts, expires, in seconds since 1970.";
     PROCESS_CPU: Counter "process_cpu_seconds_total" [] "Processor time, user and system.";
     PROCESS_MEMORY: Gauge "process_resident_memory_bytes" [] "Resident memory.";
     PROCESS_FDS: Gauge "process_open_fds" [] "Open file descriptors.";

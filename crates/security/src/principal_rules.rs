@@ -11,6 +11,8 @@ use crate::Principal;
 /// Rules are separated by commas. The first rule that fits names the client:
 /// - `RULE:PATTERN/REPLACEMENT/` fits if the regular expression matches the whole distinguished name. `$1` stands for
 ///   its first group. An `L` or `U` at the end makes the name lower or upper case. A slash is written `\/`.
+/// - `COMMON_NAME` fits if the subject has exactly one common name, at any position, and takes its whole value. Kafka
+///   has no such rule.
 /// - `DEFAULT` fits always, and takes the whole distinguished name.
 ///
 /// If no rule fits, the client has no principal and must be refused.
@@ -19,8 +21,8 @@ use crate::Principal;
 /// use highwater_security::{Principal, PrincipalRules};
 ///
 /// let rules = PrincipalRules::parse("RULE:^CN=([^,]+),OU=Services.*$/$1/L, DEFAULT").unwrap();
-/// assert_eq!(rules.apply("CN=Billing,OU=Services,O=Acme"), Some(Principal::user("billing")));
-/// assert_eq!(rules.apply("CN=Alice,OU=Staff"), Some(Principal::user("CN=Alice,OU=Staff")));
+/// assert_eq!(rules.apply("CN=Billing,OU=Services,O=Acme", None), Some(Principal::user("billing")));
+/// assert_eq!(rules.apply("CN=Alice,OU=Staff", None), Some(Principal::user("CN=Alice,OU=Staff")));
 /// ```
 #[derive(Debug, Clone)]
 pub struct PrincipalRules(Vec<Rule>);
@@ -28,6 +30,7 @@ pub struct PrincipalRules(Vec<Rule>);
 #[derive(Debug, Clone)]
 enum Rule {
     Default,
+    CommonName,
     Replace(Replace),
 }
 
@@ -57,7 +60,9 @@ enum Case {
 /// The reason why a list of rules was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PrincipalRulesError {
-    #[error("{0:?} is not a rule; a rule is DEFAULT or RULE:PATTERN/REPLACEMENT/, which an L or U may follow")]
+    #[error(
+        "{0:?} is not a rule; a rule is COMMON_NAME, DEFAULT or RULE:PATTERN/REPLACEMENT/, which an L or U may follow"
+    )]
     NotARule(String),
     #[error("the rule with the pattern {pattern:?} is followed by {rest:?}; separate rules by commas")]
     Rest { pattern: String, rest: String },
@@ -80,10 +85,12 @@ impl PrincipalRules {
     }
 
     /// Returns the principal of a client, given its distinguished name in the form of RFC 2253, such as
-    /// `CN=alice,OU=Staff,O=Acme`. A rule that would make an empty name gives no principal.
-    pub fn apply(&self, distinguished_name: &str) -> Option<Principal> {
+    /// `CN=alice,OU=Staff,O=Acme`, and the unescaped value of its only common name. A rule that would make an empty name
+    /// gives no principal.
+    pub fn apply(&self, distinguished_name: &str, common_name: Option<&str>) -> Option<Principal> {
         let name = self.0.iter().find_map(|rule| match rule {
             Rule::Default => Some(distinguished_name.to_owned()),
+            Rule::CommonName => common_name.map(str::to_owned),
             Rule::Replace(rule) => rule.apply(distinguished_name),
         })?;
         (!name.is_empty()).then(|| Principal::user(&name))
@@ -121,6 +128,7 @@ fn parse_rule(text: &str) -> Result<(Option<Rule>, &str), PrincipalRulesError> {
     match split_comma(text) {
         ("", after) => Ok((None, after)),
         ("DEFAULT", after) => Ok((Some(Rule::Default), after)),
+        ("COMMON_NAME", after) => Ok((Some(Rule::CommonName), after)),
         (rule, _) => Err(PrincipalRulesError::NotARule(rule.to_owned())),
     }
 }
@@ -291,7 +299,10 @@ mod tests {
     use super::*;
 
     fn names(rules: &str, distinguished_name: &str) -> Option<String> {
-        PrincipalRules::parse(rules).unwrap().apply(distinguished_name).map(|principal| principal.name().to_owned())
+        PrincipalRules::parse(rules)
+            .unwrap()
+            .apply(distinguished_name, None)
+            .map(|principal| principal.name().to_owned())
     }
 
     #[test]
@@ -325,5 +336,13 @@ mod tests {
     fn an_empty_name_is_no_principal() {
         assert_eq!(names("DEFAULT", ""), None);
         assert_eq!(names("RULE:^.*$//", "CN=a"), None);
+    }
+
+    #[test]
+    fn the_rule_for_common_names_takes_the_whole_value_and_needs_one() {
+        let rules = PrincipalRules::parse("COMMON_NAME,DEFAULT").unwrap();
+        assert_eq!(rules.apply(r"O=Acme,CN=Billing\, EU", Some("Billing, EU")), Some(Principal::user("Billing, EU")));
+        assert_eq!(rules.apply("O=Acme", None), Some(Principal::user("O=Acme")));
+        assert_eq!(names("COMMON_NAME", "O=Acme"), None);
     }
 }

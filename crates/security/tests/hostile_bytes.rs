@@ -65,12 +65,12 @@ proptest! {
     #[test]
     fn any_subject_of_a_certificate_has_the_name_that_the_rules_give_it(subject in text()) {
         let whole = Some(Principal::user(&subject)).filter(|_| !subject.is_empty());
-        prop_assert_eq!(PrincipalRules::default().apply(&subject), whole);
+        prop_assert_eq!(PrincipalRules::default().apply(&subject, None), whole);
         let expected = subject.strip_prefix("CN=").and_then(|rest| {
             let (name, others) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
             // A dot in a pattern stands for any character but a line feed.
             (!name.is_empty() && !others.contains('\n')).then(|| Principal::user(name))
         });
-        prop_assert_eq!(COMMON_NAME.apply(&subject), expected);
+        prop_assert_eq!(COMMON_NAME.apply(&subject, None), expected);
     }
 }

@@ -13,7 +13,7 @@ fn rules_make_the_same_users_as_in_kafka() {
         }
         let (distinguished_name, users) = line.split_once(" => ").unwrap();
         let expected = users.split_once(" <> ").map_or(users, |(ours, _)| ours);
-        let found = match PrincipalRules::parse(rules).map(|rules| rules.apply(distinguished_name)) {
+        let found = match PrincipalRules::parse(rules).map(|rules| rules.apply(distinguished_name, None)) {
             Ok(Some(principal)) => principal.name().to_owned(),
             Ok(None) => "(none)".to_owned(),
             Err(_) => "(invalid)".to_owned(),

@@ -1,10 +1,14 @@
 //! Values that follow from several settings together.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use highwater_types::HostPort;
 
-use crate::{BrokerSettings, Config, ConsoleAddress, ControllerSettings, SETTINGS, SecurityProtocol};
+use crate::{
+    BrokerSettings, ClientAuthMode, Config, ConsoleAddress, ControllerSettings, SETTINGS, SecurityProtocol,
+    SecuritySettings,
+};
 
 /// The number of replicas of a topic, in a cluster of several processes, if no setting says otherwise.
 pub const DEFAULT_REPLICATION_FACTOR: u32 = 3;
@@ -47,6 +51,23 @@ impl BrokerSettings {
         };
         let stated_port = stated.map_or(0, |at| at.port);
         HostPort::new(host.clone(), if stated_port == 0 { port } else { stated_port })
+    }
+}
+
+impl SecuritySettings {
+    /// Returns the CA that signs the certificates of the clients of `listener`.
+    pub fn client_ca_of(&self, listener: &str) -> Option<&PathBuf> {
+        self.listener_client_cas.0.get(listener).or(self.client_ca.as_ref())
+    }
+
+    /// Returns whether `listener` asks its clients for a certificate, if it has TLS.
+    pub fn client_auth_of(&self, listener: &str) -> ClientAuthMode {
+        match self.listener_client_auth.0.get(listener) {
+            Some(mode) => *mode,
+            None if self.client_certificate_required => ClientAuthMode::Required,
+            None if self.client_ca_of(listener).is_some() => ClientAuthMode::Requested,
+            None => ClientAuthMode::None,
+        }
     }
 }
 

@@ -8,12 +8,14 @@
 mod setting;
 mod addresses;
 mod config;
+mod per_listener;
 mod table;
 mod unit;
 mod values;
 
 pub use addresses::{ConsoleAddress, Listeners, Voters};
 pub use config::{CONSOLE_PORT, DEFAULT_REPLICATION_FACTOR};
+pub use per_listener::PerListener;
 pub use setting::Setting;
 pub use table::{
     BrokerSettings, Config, ControllerSettings, KafkaSettings, Limits, LogSettings, NodeSettings, SECTIONS, SETTINGS,
@@ -21,5 +23,6 @@ pub use table::{
 };
 pub use unit::parse_size;
 pub use values::{
-    ClusterTls, ListenerProtocols, LogFilter, LogFormat, Ratio, RawValue, Role, Roles, SecurityProtocol, SettingValue,
+    ClientAuthMode, ClusterTls, ListenerProtocols, LogFilter, LogFormat, Ratio, RawValue, Role, Roles,
+    SecurityProtocol, SettingValue,
 };

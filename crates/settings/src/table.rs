@@ -26,9 +26,10 @@ use highwater_security::Principal;
 use highwater_types::{BrokerId, ControllerId, HostPort};
 
 use crate::addresses::{ConsoleAddress, Listeners, Voters};
+use crate::per_listener::PerListener;
 use crate::setting::{Setting, check_range};
 use crate::unit;
-use crate::values::{ClusterTls, ListenerProtocols, LogFilter, LogFormat, Ratio, Role, Roles};
+use crate::values::{ClientAuthMode, ClusterTls, ListenerProtocols, LogFilter, LogFormat, Ratio, Role, Roles};
 
 settings! {
     /// The process itself: its roles, threads, metrics and console.
@@ -280,7 +281,7 @@ settings! {
         /// `highwater certificates` makes one. Files that change are read again while the node runs. Empty: no TLS.
         certificate: Option<PathBuf> = None;
 
-        /// The private key of the certificate, in PEM.
+        /// The private key of the certificate, in PEM. It must not be encrypted.
         certificate_key: Option<PathBuf> = None;
 
         /// The authority whose certificates prove that somebody is a node of this cluster. It must sign nothing else.
@@ -295,11 +296,27 @@ settings! {
         client_ca: Option<PathBuf> = None;
 
         /// Lists of certificates that their authorities have revoked, in PEM: those of nodes, of clients, or both. Whoever
-        /// shows such a certificate is refused.
+        /// shows such a certificate is refused. Of several lists of one CA, the newest counts.
         revocation_lists: Option<PathBuf> = None;
 
         /// true: a client without a certificate of client_ca is refused.
         client_certificate_required: bool = false;
+
+        /// Certificates that listeners present to clients in place of security.certificate, as in
+        /// EXTERNAL:/etc/highwater/public.pem. Any CA may sign them, also a public one. The console presents that of
+        /// DEFAULT.
+        listener_certificates: PerListener<PathBuf> = PerListener::default();
+
+        /// The private keys of listener_certificates, as in EXTERNAL:/etc/highwater/public.key.
+        listener_certificate_keys: PerListener<PathBuf> = PerListener::default();
+
+        /// CAs of clients that listeners trust in place of client_ca, as in EXTERNAL:/etc/highwater/partners.pem. A user
+        /// name means the same user on all listeners, whichever CA has signed it.
+        listener_client_cas: PerListener<PathBuf> = PerListener::default();
+
+        /// Whether listeners ask clients for a certificate, in place of client_certificate_required, as in EXTERNAL:none.
+        /// none: they do not. requested: a certificate is optional. required: a client without one is rejected.
+        listener_client_auth: PerListener<ClientAuthMode> = PerListener::default();
 
         /// Users who may do everything, as in User:admin. As soon as one is named, everybody else needs ACLs (`highwater
         /// acl`). Name the same users on all brokers. Empty: there is no access control, and every client may do
@@ -321,20 +338,22 @@ settings! {
         max_reauth_ms: u32 = 0;
 
         /// Rules that make a user of the subject in a client's certificate, as in Kafka's
-        /// ssl.principal.mapping.rules. RULE:^CN=([^,]+).*$/$1/ takes the common name. DEFAULT takes the whole subject.
-        principal_rules: String = "RULE:^CN=([^,]+).*$/$1/,DEFAULT".to_owned();
+        /// ssl.principal.mapping.rules. The first rule that matches applies. COMMON_NAME takes the common name, if the
+        /// subject has exactly one. RULE:PATTERN/REPLACEMENT/ rewrites the subject. DEFAULT takes the whole subject.
+        principal_rules: String = "COMMON_NAME,DEFAULT".to_owned();
 
         /// The public keys of the server that gives tokens to clients (OAuth 2, OpenID Connect), as a JSON Web Key Set: a
         /// file, or an address that begins with https://. Clients can then log in with a signed JWT. Keys that change are
         /// read again while the node runs. Empty: no logins with tokens.
         oauth_jwks: Option<String> = None;
 
-        /// The server that gives the tokens, as in https://id.example.org. Tokens with another claim iss are refused.
-        oauth_issuer: Option<String> = None;
+        /// The issuers of the tokens, one or several, as in https://id.example.org. Tokens with another claim iss are
+        /// rejected.
+        oauth_issuer: Vec<String> = Vec::new();
 
-        /// The name that this cluster has for that server. Tokens are refused if it is not in their claim aud, because
-        /// they are meant for somebody else.
-        oauth_audience: Option<String> = None;
+        /// The names that this cluster has for these issuers, one or several. A token is rejected if none of them is in
+        /// its claim aud, because it is meant for somebody else.
+        oauth_audience: Vec<String> = Vec::new();
 
         /// The claim of a token that has the name of the user.
         oauth_user_claim: String = "sub".to_owned();

@@ -290,6 +290,18 @@ keyword_enum! {
 }
 
 keyword_enum! {
+    /// The rule of a listener for certificates of clients. The names are those of Kafka's `ssl.client.auth`.
+    ClientAuthMode {
+        /// Clients are not asked for a certificate.
+        None = "none",
+        /// Clients may connect without a certificate. One that they present must be valid.
+        Requested = "requested",
+        /// Clients need a valid certificate.
+        Required = "required",
+    }
+}
+
+keyword_enum! {
     /// The way in which clients connect to a listener. The names are Kafka's.
     SecurityProtocol {
         /// There is neither encryption nor a login.
@@ -361,6 +373,7 @@ macro_rules! as_text {
     )*};
 }
 as_text!(HostPort: "HOST:PORT", ConsoleAddress: "HOST:PORT", LogFormat: "FORMAT", ClusterTls: "MODE");
+as_text!(ClientAuthMode: "MODE");
 
 /// The roles of a process: controller, broker, or both.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -135,7 +135,12 @@ fn certificate_of(host: &str) -> Option<CertificateNames> {
         ("controller", id) => NodeName::Controller(id.parse().ok()?),
         _ => return None,
     };
-    Some(CertificateNames { subject: format!("CN={host}"), uris: vec![node.to_string()], hosts: vec![host.to_owned()] })
+    Some(CertificateNames {
+        subject: format!("CN={host}"),
+        common_name: Some(host.to_owned()),
+        uris: vec![node.to_string()],
+        hosts: vec![host.to_owned()],
+    })
 }
 
 #[async_trait]
@@ -306,7 +311,12 @@ mod tests {
             Ok(())
         });
         sim.client("client", async move {
-            let certificate = CertificateNames { subject: "CN=alice".to_owned(), uris: Vec::new(), hosts: Vec::new() };
+            let certificate = CertificateNames {
+                subject: "CN=alice".to_owned(),
+                common_name: Some("alice".to_owned()),
+                uris: Vec::new(),
+                hosts: Vec::new(),
+            };
             for net in [client.clone().with_certificate(certificate), client] {
                 let mut io = net.connect("server", 1).await?;
                 io.write_all(&[1]).await?;

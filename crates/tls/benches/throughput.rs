@@ -11,7 +11,7 @@ use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use bytes::Buf;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use highwater_env::{BoxedIo, ListenerRole, Net, TcpNet};
-use highwater_tls::{Authority, CertificateFiles, ClusterTls, ClusterTlsMode, ServerTls, TlsNet};
+use highwater_tls::{AdvertisedNames, Authority, CertificateFiles, ClusterTls, ClusterTlsMode, ServerTls, TlsNet};
 use highwater_types::{BrokerId, NodeName};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -36,7 +36,8 @@ fn node(folder: &Path, mode: ClusterTlsMode) -> TlsNet {
     issued.write(&ca).unwrap();
     let name = NodeName::Broker(BrokerId::new(1));
     authority.node_certificate(&[name], &["localhost"], 1).unwrap().write(&own).unwrap();
-    let cluster = ClusterTls { own, ca: ca.certificate, revocation_lists: None, mode };
+    let cluster =
+        ClusterTls { own, advertised: AdvertisedNames::default(), ca: ca.certificate, revocation_lists: None, mode };
     TlsNet::server(Arc::new(TcpNet), ServerTls { cluster: Some(cluster), ..ServerTls::default() }).unwrap()
 }
 

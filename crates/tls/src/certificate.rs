@@ -1,17 +1,18 @@
 //! The fields of a certificate that this crate needs (RFC 5280, section 4.1).
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use highwater_env::CertificateNames;
+use highwater_types::{CertificateValidity, TimestampMs};
 use time::{Date, Month, OffsetDateTime, Time};
 
-use crate::der::{Der, Element, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE};
+use crate::der::{BOOLEAN, Der, Element, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE};
 use crate::distinguished_name;
 
 const UTC_TIME: u8 = 0x17;
 /// The tag of the extensions: `[3] EXPLICIT`.
 const EXTENSIONS: u8 = 0xa3;
-const BOOLEAN: u8 = 0x01;
 /// The tag of a URI among the alternative names: `[6] IMPLICIT IA5String`.
 const URI: u8 = 0x86;
 /// The tag of a DNS name among the alternative names: `[2] IMPLICIT IA5String`.
@@ -21,6 +22,9 @@ const IP_ADDRESS: u8 = 0x87;
 const SUBJECT_KEY_IDENTIFIER: [u8; 3] = [0x55, 0x1d, 14];
 const SUBJECT_ALT_NAME: [u8; 3] = [0x55, 0x1d, 17];
 const BASIC_CONSTRAINTS: [u8; 3] = [0x55, 0x1d, 19];
+const EXTENDED_KEY_USAGE: [u8; 3] = [0x55, 0x1d, 37];
+/// The extended key usage `serverAuth`: 1.3.6.1.5.5.7.3.1.
+const SERVER_AUTH: [u8; 8] = [0x2b, 6, 1, 5, 5, 7, 3, 1];
 
 #[derive(Debug)]
 pub(crate) struct Certificate<'a> {
@@ -29,6 +33,7 @@ pub(crate) struct Certificate<'a> {
     pub issuer: &'a [u8],
     /// The subject's distinguished name: the content of its DER sequence.
     pub subject: &'a [u8],
+    pub not_before: OffsetDateTime,
     pub not_after: OffsetDateTime,
     /// The URIs among the subject alternative names.
     pub uris: Vec<&'a str>,
@@ -38,6 +43,8 @@ pub(crate) struct Certificate<'a> {
     pub key_id: Option<&'a [u8]>,
     /// The subject may sign other certificates.
     pub is_ca: bool,
+    /// The extended key usage includes `serverAuth`, or the certificate states none.
+    pub is_for_servers: bool,
 }
 
 impl<'a> Certificate<'a> {
@@ -50,18 +57,20 @@ impl<'a> Certificate<'a> {
         let _signature_algorithm = fields.expect(SEQUENCE)?;
         let issuer = fields.expect(SEQUENCE)?;
         let mut validity = Der(fields.expect(SEQUENCE)?);
-        let _not_before = validity.read()?;
+        let not_before = parse_time(validity.read()?)?;
         let not_after = parse_time(validity.read()?)?;
         let subject = fields.expect(SEQUENCE)?;
         let mut certificate = Self {
             serial,
             issuer,
             subject,
+            not_before,
             not_after,
             uris: Vec::new(),
             hosts: Vec::new(),
             key_id: None,
             is_ca: false,
+            is_for_servers: true,
         };
         while !fields.is_empty() {
             let field = fields.read()?;
@@ -83,6 +92,9 @@ impl<'a> Certificate<'a> {
             } else if id == BASIC_CONSTRAINTS {
                 // "False" is the default, which DER leaves out.
                 self.is_ca = Der(value.expect(SEQUENCE)?).read_if(BOOLEAN).is_some();
+            } else if id == EXTENDED_KEY_USAGE {
+                let mut usages = Der(value.expect(SEQUENCE)?);
+                self.is_for_servers = std::iter::from_fn(|| usages.read()).any(|usage| usage.content == SERVER_AUTH);
             } else if id == SUBJECT_ALT_NAME {
                 let mut names = Der(value.expect(SEQUENCE)?);
                 while !names.is_empty() {
@@ -102,7 +114,32 @@ impl<'a> Certificate<'a> {
     /// Returns the names by which the certificate identifies its owner. `None` if the subject is malformed.
     pub fn names(&self) -> Option<CertificateNames> {
         let uris = self.uris.iter().map(|&uri| uri.to_owned()).collect();
-        Some(CertificateNames { subject: distinguished_name::to_text(self.subject)?, uris, hosts: self.hosts.clone() })
+        Some(CertificateNames {
+            subject: distinguished_name::to_text(self.subject)?,
+            common_name: distinguished_name::common_name(self.subject),
+            uris,
+            hosts: self.hosts.clone(),
+        })
+    }
+
+    pub fn period(&self) -> Period {
+        Period { not_after: self.not_after, not_before: self.not_before }
+    }
+}
+
+/// The validity period of a certificate. Periods are ordered by their end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Period {
+    pub not_after: OffsetDateTime,
+    pub not_before: OffsetDateTime,
+}
+
+impl Period {
+    /// Describes the certificate in `file` that has this period, and the use `name`.
+    pub fn describe(self, name: &str, file: &Path) -> CertificateValidity {
+        let ms = |at: OffsetDateTime| TimestampMs::new(at.unix_timestamp() * 1000);
+        let (name, file) = (name.to_owned(), file.display().to_string());
+        CertificateValidity { name, file, not_before: ms(self.not_before), not_after: ms(self.not_after) }
     }
 }
 
@@ -111,7 +148,7 @@ fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
 }
 
 /// Parses `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ` (RFC 5280, section 4.1.2.5).
-fn parse_time(element: Element<'_>) -> Option<OffsetDateTime> {
+pub(crate) fn parse_time(element: Element<'_>) -> Option<OffsetDateTime> {
     let digits = str::from_utf8(element.content).ok()?.strip_suffix('Z')?;
     let (year, rest) = digits.split_at_checked(digits.len().checked_sub(10)?)?;
     let mut year: i32 = year.parse().ok()?;

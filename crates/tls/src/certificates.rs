@@ -26,6 +26,7 @@ use crate::config::CertificateFiles;
 use crate::credentials::provider;
 use crate::distinguished_name::{self, IA5_STRING, PRINTABLE_STRING, UTF8_STRING};
 use crate::files::{Contents, TlsFileError};
+use crate::own_certificate::OwnCertificate;
 
 /// New certificates are valid since an hour ago, for machines whose clocks are late.
 const CLOCK_TOLERANCE: Duration = Duration::hours(1);
@@ -126,7 +127,7 @@ impl Authority {
     /// Reads the files of a CA.
     pub fn load(files: &CertificateFiles) -> Result<Self, IssueError> {
         let contents = Contents::read([files.certificate.as_path(), &files.key])?;
-        let own = contents.own(files, &provider())?;
+        let own = OwnCertificate::load(&contents, files)?;
         let certificate = own.key.cert.first().and_then(|certificate| Certificate::parse(certificate));
         let certificate = certificate.filter(|certificate| certificate.is_ca);
         let certificate = certificate.ok_or_else(|| IssueError::NotAuthority(files.certificate.clone()))?;
@@ -139,9 +140,9 @@ impl Authority {
         if let Some(id) = certificate.key_id {
             params.key_identifier_method = KeyIdMethod::PreSpecified(id.to_owned());
         }
-        let key = KeyPair::from_pem(contents.text(&files.key)?)?;
+        let key = KeyPair::from_pem(contents.text(&files.key))?;
         let is_root = certificate.issuer == certificate.subject;
-        let chain = if is_root { "" } else { contents.text(&files.certificate)? }.to_owned();
+        let chain = if is_root { "" } else { contents.text(&files.certificate) }.to_owned();
         let key_id = params.key_identifier_method.clone();
         Ok(Self { issuer: Issuer::new(params, key), key_id, chain })
     }

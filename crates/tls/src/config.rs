@@ -3,12 +3,24 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use highwater_types::NodeName;
+
 /// A certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFiles {
     /// The certificate, followed by those of the intermediate CAs that lead to the root.
     pub certificate: PathBuf,
     pub key: PathBuf,
+}
+
+/// The names by which others know a server. A renewed certificate is rejected if it lacks one of them that the certificate
+/// in use has, because connections that work would fail. Other names may change freely.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AdvertisedNames {
+    /// The broker and the controller in this process.
+    pub nodes: Vec<NodeName>,
+    /// The DNS names and IP addresses that others connect to.
+    pub hosts: Vec<String>,
 }
 
 /// TLS of a server process, which has listeners and connects to other nodes.
@@ -28,6 +40,7 @@ pub struct ServerTls {
 pub struct ClusterTls {
     /// The node's certificate. It is for servers and for clients.
     pub own: CertificateFiles,
+    pub advertised: AdvertisedNames,
     /// The CAs that sign the certificates of nodes. They must sign no others: every certificate of theirs can connect as
     /// a node.
     pub ca: PathBuf,
@@ -63,7 +76,9 @@ pub enum ClientListener {
 /// TLS of a listener.
 #[derive(Debug, Clone)]
 pub struct ListenerTls {
+    /// The node's certificate, or one of any CA for this listener alone.
     pub own: CertificateFiles,
+    pub advertised: AdvertisedNames,
     pub client_auth: ClientAuth,
 }
 

@@ -16,9 +16,10 @@ const BMP_STRING: u8 = 30;
 /// The types whose values are written as text. All others are written as their encoding.
 const STRINGS: [u8; 6] = [UTF8_STRING, PRINTABLE_STRING, TELETEX_STRING, IA5_STRING, GENERAL_STRING, BMP_STRING];
 
+const COMMON_NAME: &[u64] = &[2, 5, 4, 3];
 /// The attribute types that have a name in RFC 2253, section 2.3. All others are written as numbers.
 const KEYWORDS: &[(&[u64], &str)] = &[
-    (&[2, 5, 4, 3], "CN"),
+    (COMMON_NAME, "CN"),
     (&[2, 5, 4, 6], "C"),
     (&[2, 5, 4, 7], "L"),
     (&[2, 5, 4, 8], "ST"),
@@ -65,6 +66,25 @@ pub(crate) fn to_text(name: &[u8]) -> Option<String> {
         })
         .collect();
     Some(levels?.join(","))
+}
+
+/// Returns the value of the common name in a name, which is the content of a DER sequence. `None`: there is none, it is
+/// empty, or it is not text.
+///
+/// A name with several common names has none either, because tools disagree about the order of a name. Either end of
+/// `CN=alice,CN=Users` could be the one that all users share.
+pub(crate) fn common_name(name: &[u8]) -> Option<String> {
+    let mut common_names = parse(name)?.into_iter().flatten().filter(|attribute| attribute.kind == COMMON_NAME);
+    let (Some(Attribute { value, .. }), None) = (common_names.next(), common_names.next()) else { return None };
+    let text = match value.tag {
+        BMP_STRING => {
+            let (units, []) = value.content.as_chunks::<2>() else { return None };
+            char::decode_utf16(units.iter().copied().map(u16::from_be_bytes)).collect::<Result<String, _>>().ok()?
+        }
+        tag if STRINGS.contains(&tag) => str::from_utf8(value.content).ok()?.to_owned(),
+        _ => return None,
+    };
+    (!text.is_empty()).then_some(text)
 }
 
 fn attribute_to_text(attribute: &Attribute<'_>) -> Option<String> {
@@ -213,5 +233,24 @@ mod tests {
             assert_eq!(to_text(&good[..length]), None);
         }
         assert_eq!(to_text(&element(SET, &attribute(&[0x55, 0x84], UTF8_STRING, b"a"))), None);
+    }
+
+    #[test]
+    fn the_common_name_is_the_whole_value_at_any_position_if_there_is_only_one() {
+        let (acme, email) = ((O, UTF8_STRING, "Acme"), (EMAIL, IA5_STRING, "a@example.org"));
+        let cases: [(&[Part<'_>], Option<&str>); 9] = [
+            (&[acme, (CN, UTF8_STRING, "Billing, EU")], Some("Billing, EU")),
+            (&[(CN, PRINTABLE_STRING, "billing"), acme], Some("billing")),
+            (&[acme, (CN, UTF8_STRING, "a+b\\"), email], Some("a+b\\")),
+            (&[(CN, BMP_STRING, "\0a\0b")], Some("ab")),
+            (&[(CN, BMP_STRING, "\0a\0")], None),
+            (&[(O, UTF8_STRING, "x,CN=admin")], None),
+            (&[(CN, UTF8_STRING, "Users"), (CN, UTF8_STRING, "alice")], None),
+            (&[(CN, UTF8_STRING, "")], None),
+            (&[(CN, BIT_STRING, "\0a")], None),
+        ];
+        for (attributes, expected) in cases {
+            assert_eq!(common_name(&name(attributes)).as_deref(), expected, "{attributes:?}");
+        }
     }
 }

@@ -130,6 +130,16 @@ pub(crate) fn describe(problem: &CertificateError) -> String {
         CertificateError::InvalidPurposeContext { required, .. } => {
             format!("is not for {required}, according to its extended key usage")
         }
+        // rustls has no variants for these errors of its verifier, and does not export their type.
+        CertificateError::Other(cause) if cause.to_string() == "UnsupportedCertVersion" => {
+            "has X.509 version 1, and version 3 is required; issue it again with an extension such as \
+             extendedKeyUsage (openssl x509 -req -extfile FILE)"
+                .to_owned()
+        }
+        CertificateError::Other(cause) if cause.to_string() == "CaUsedAsEndEntity" => {
+            "is that of a CA, which can't identify a server or a client; issue one with basicConstraints=CA:FALSE"
+                .to_owned()
+        }
         other => format!("can't be used: {other}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the files of TLS, and checks certificates before they are used.
+//! Reads and parses the PEM files of TLS.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,20 +6,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::server::VerifierBuilderError;
-use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, Error, RootCertStore};
-use time::OffsetDateTime;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{Error, RootCertStore};
 
-use crate::certificate::Certificate;
-use crate::config::CertificateFiles;
-use crate::distinguished_name;
-use crate::errors::{describe, format_time};
+use crate::certificate::{Certificate, Period};
+use crate::errors::describe;
 
 /// Why files can't be used for TLS.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +21,10 @@ pub enum TlsFileError {
     /// The file has nothing of the kind that was expected, or it is damaged.
     #[error("{path} has no {expected} in PEM format")]
     NotPem { path: PathBuf, expected: &'static str },
+    #[error(
+        "the private key in {path} is encrypted, which is not supported; `openssl pkey -in {path} -out NEW` decrypts it"
+    )]
+    EncryptedKey { path: PathBuf },
     #[error("the key in {key} does not belong to the first certificate in {certificate}")]
     WrongKey { certificate: PathBuf, key: PathBuf },
     #[error("the certificate in {path} {problem}")]
@@ -41,7 +37,7 @@ pub enum TlsFileError {
 
 /// The contents of files at the time when they were read.
 #[derive(PartialEq, Eq, Default)]
-pub(crate) struct Contents(BTreeMap<PathBuf, Vec<u8>>);
+pub(crate) struct Contents(BTreeMap<PathBuf, String>);
 
 /// Shows only the paths, because some of the files are private keys.
 impl fmt::Debug for Contents {
@@ -50,121 +46,65 @@ impl fmt::Debug for Contents {
     }
 }
 
-/// A certificate with its key and the CAs between it and the root.
-pub(crate) struct OwnCertificate {
-    pub key: Arc<CertifiedKey>,
-    /// When the first certificate of the chain expires.
-    pub expires_at: OffsetDateTime,
-}
-
-/// Lists of revoked certificates.
-#[derive(Default)]
-pub(crate) struct RevocationLists {
-    pub lists: Vec<CertificateRevocationListDer<'static>>,
-    path: PathBuf,
-}
-
-impl RevocationLists {
-    /// Returns the error for lists that rustls does not accept.
-    pub fn refused(&self, error: &VerifierBuilderError) -> TlsFileError {
-        TlsFileError::BadRevocationList { path: self.path.clone(), problem: error.to_string() }
-    }
+/// The CAs in a file.
+pub(crate) struct Cas {
+    pub roots: Arc<RootCertStore>,
+    /// The period of the CA that expires first. rustls ignores the periods of CAs, but OpenSSL does not.
+    pub period: Period,
 }
 
 impl Contents {
+    /// Reads each file once, so that all of its uses see the same content.
     pub fn read<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Result<Self, TlsFileError> {
-        let read = |path: &Path| match std::fs::read(path) {
-            Ok(content) => Ok((path.to_owned(), content)),
-            Err(source) => Err(TlsFileError::Read { path: path.to_owned(), source }),
-        };
-        paths.into_iter().map(read).collect::<Result<_, _>>().map(Self)
+        let mut contents = BTreeMap::new();
+        for path in paths {
+            if !contents.contains_key(path) {
+                let bytes =
+                    std::fs::read(path).map_err(|source| TlsFileError::Read { path: path.to_owned(), source })?;
+                contents.insert(path.to_owned(), normalize_pem(&bytes));
+            }
+        }
+        Ok(Self(contents))
     }
 
     /// Returns all items of one kind in a file. There is at least one.
-    fn parse<T: PemObject>(&self, path: &Path, expected: &'static str) -> Result<Vec<T>, TlsFileError> {
-        let content = self.0.get(path).map_or(&[][..], Vec::as_slice);
-        let items: Result<Vec<T>, _> = T::pem_slice_iter(content).collect();
+    pub fn parse<T: PemObject>(&self, path: &Path, expected: &'static str) -> Result<Vec<T>, TlsFileError> {
+        let items: Result<Vec<T>, _> = T::pem_slice_iter(self.text(path).as_bytes()).collect();
         let items = items.ok().filter(|items| !items.is_empty());
         items.ok_or_else(|| TlsFileError::NotPem { path: path.to_owned(), expected })
     }
 
-    /// Returns a file as text.
-    pub fn text(&self, path: &Path) -> Result<&str, TlsFileError> {
-        let text = self.0.get(path).and_then(|content| str::from_utf8(content).ok());
-        text.ok_or_else(|| TlsFileError::NotPem { path: path.to_owned(), expected: "text" })
+    /// Returns a file as text. It is empty if the file was not read.
+    pub fn text(&self, path: &Path) -> &str {
+        self.0.get(path).map_or("", String::as_str)
+    }
+
+    /// Returns the first private key in a file.
+    pub fn private_key(&self, path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
+        // PKCS #8 (RFC 7468, section 11), and OpenSSL's traditional format (RFC 1421, section 4.6.1.1).
+        if ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"].iter().any(|mark| self.text(path).contains(mark)) {
+            return Err(TlsFileError::EncryptedKey { path: path.to_owned() });
+        }
+        Ok(self.parse(path, "private key")?.swap_remove(0))
     }
 
     /// Returns the CAs in a file.
-    pub fn cas(&self, path: &Path) -> Result<Arc<RootCertStore>, TlsFileError> {
+    pub fn cas(&self, path: &Path) -> Result<Cas, TlsFileError> {
+        let certificates: Vec<CertificateDer<'_>> = self.parse(path, "certificate")?;
+        let period = certificates.iter().filter_map(|der| Some(Certificate::parse(der)?.period())).min();
         let mut roots = RootCertStore::empty();
-        for certificate in self.parse(path, "certificate")? {
+        for certificate in certificates {
             roots.add(certificate).map_err(|error| bad_certificate(path, &error))?;
         }
-        Ok(Arc::new(roots))
-    }
-
-    /// Returns the revocation lists in a file. Without a file there are none.
-    pub fn revocation_lists(&self, path: Option<&PathBuf>) -> Result<RevocationLists, TlsFileError> {
-        let Some(path) = path else { return Ok(RevocationLists::default()) };
-        Ok(RevocationLists { lists: self.parse(path, "certificate revocation list")?, path: path.clone() })
-    }
-
-    /// Returns a certificate and its key. They belong together, the certificates of the chain follow each other up to a
-    /// CA, and none has expired.
-    pub fn own(&self, files: &CertificateFiles, provider: &CryptoProvider) -> Result<OwnCertificate, TlsFileError> {
-        let path = &files.certificate;
-        let chain: Vec<CertificateDer<'static>> = self.parse(path, "certificate")?;
-        let key = self.parse::<PrivateKeyDer<'static>>(&files.key, "private key")?.swap_remove(0);
-        let expires_at =
-            check_chain(&chain).map_err(|problem| TlsFileError::BadCertificate { path: path.clone(), problem })?;
-        let key = CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
-            Error::InconsistentKeys(_) => TlsFileError::WrongKey { certificate: path.clone(), key: files.key.clone() },
-            error => bad_certificate(path, &error),
-        })?;
-        Ok(OwnCertificate { key: Arc::new(key), expires_at })
+        let malformed = || TlsFileError::BadCertificate { path: path.to_owned(), problem: "is malformed".to_owned() };
+        Ok(Cas { roots: Arc::new(roots), period: period.ok_or_else(malformed)? })
     }
 }
 
-/// Checks that each certificate was issued by the next one, and that none has expired. Returns when the first one
-/// expires. An error tells what is wrong, to follow the words "the certificate".
-fn check_chain(chain: &[CertificateDer<'_>]) -> Result<OffsetDateTime, String> {
-    let chain: Option<Vec<Certificate<'_>>> = chain.iter().map(|certificate| Certificate::parse(certificate)).collect();
-    let chain = chain.ok_or("is malformed")?;
-    for pair in chain.windows(2) {
-        if pair[0].issuer != pair[1].subject {
-            let issuer = distinguished_name::to_text(pair[0].issuer).unwrap_or_default();
-            return Err(format!("must be followed by that of its issuer, {issuer}, and is followed by another one"));
-        }
-    }
-    let expires_at = chain.iter().map(|certificate| certificate.not_after).min().ok_or("is missing")?;
-    if expires_at < OffsetDateTime::now_utc() {
-        return Err(format!("expired on {}", format_time(expires_at)));
-    }
-    Ok(expires_at)
-}
-
-/// Checks that one of `cas`, which are those in `cas_path`, has signed the certificate, for use by a server.
-pub(crate) fn check_issuer(
-    own: &CertifiedKey,
-    path: &Path,
-    cas: &RootCertStore,
-    cas_path: &Path,
-    provider: &CryptoProvider,
-) -> Result<(), TlsFileError> {
-    let verified = own.end_entity_cert().and_then(|certificate| {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let algorithms = provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, cas, &own.cert[1..], UnixTime::now(), algorithms)
-    });
-    verified.map_err(|error| match error {
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            let cas = cas_path.display();
-            let problem =
-                format!("is not signed by a CA in {cas}, or the certificates of the CAs between them are missing");
-            TlsFileError::BadCertificate { path: path.to_owned(), problem }
-        }
-        error => bad_certificate(path, &error),
-    })
+/// Moves each item to the start of a line, where the parser looks for it. The parser would silently skip an item behind
+/// a byte order mark, or one that `cat` has appended to a file without a final line feed.
+fn normalize_pem(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")
 }
 
 pub(crate) fn bad_certificate(path: &Path, error: &Error) -> TlsFileError {

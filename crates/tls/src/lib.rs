@@ -8,7 +8,8 @@
 //! - `accept` never waits for a handshake. The first read or write runs it, so a slow client delays only itself.
 //! - The names in the other side's certificate are known before its first byte can be read, and only a certificate that
 //!   a trusted CA has signed gives such names.
-//! - Files are read again while the process runs. Files that can't be used change nothing.
+//! - Files are read again while the process runs. All files of a process are validated together and replaced atomically:
+//!   if one of them can't be used, nothing changes.
 //! - Where certificates of clients count, no session is resumed, because a resumed session does not verify them again.
 
 mod certificate;
@@ -23,6 +24,10 @@ mod failed_addresses;
 mod files;
 mod handshake;
 mod net;
+mod own_certificate;
+mod reload;
+mod revocation;
+mod server;
 mod tokens;
 mod wire;
 
@@ -30,7 +35,7 @@ pub use certificates::{Authority, IssueError, IssuedCertificate, WriteError, wri
 pub use config::{
     CertificateFiles, ClientAuth, ClientListener, ClientTls, ClusterTls, ClusterTlsMode, ListenerTls, ServerTls,
 };
-pub use credentials::{ReloadOutcome, ReloadResult};
 pub use files::TlsFileError;
 pub use net::TlsNet;
+pub use reload::ReloadOutcome;
 pub use tokens::{TokenKeySet, TokenRules, ValidToken};

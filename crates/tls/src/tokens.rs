@@ -1,12 +1,14 @@
 //! Checks the tokens with which clients log in (JWT, RFC 7519) against the public keys of their issuer.
 //!
 //! **Invariants**
-//! - A token is valid only if one of these keys has signed it, and if it names the issuer and the audience of the
+//! - A token is valid only if one of these keys has signed it, and if it names an issuer and an audience of the
 //!   rules. Otherwise, a token for any other service of the same issuer would be a login here.
 //! - The algorithm has to fit the type of the key. `none` and HMAC fit no key.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, JwkSet, KeyAlgorithm, KeyOperations, PublicKeyUse};
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
 use serde_json::{Map, Value};
 
@@ -36,6 +38,7 @@ pub struct ValidToken {
 pub struct TokenKeySet {
     text: String,
     keys: Vec<Key>,
+    skipped: Vec<String>,
 }
 
 /// The public key of an issuer.
@@ -47,13 +50,14 @@ struct Key {
 }
 
 impl TokenRules {
-    /// Accepts the tokens of `issuer` for `audience`. `user_claim` is the claim that has the name of the user.
-    pub fn new(issuer: &str, audience: &str, user_claim: &str) -> Self {
+    /// Accepts the tokens of any of `issuers` for any of `audiences`. `user_claim` is the claim that has the name of the
+    /// user.
+    pub fn new(issuers: &[impl ToString], audiences: &[impl ToString], user_claim: &str) -> Self {
         // `signed_claims` replaces the algorithm by the one of the token.
         let mut validation = Validation::new(Algorithm::RS256);
-        validation.set_required_spec_claims(&["exp", "sub", "iss", "aud"]);
-        validation.set_issuer(&[issuer]);
-        validation.set_audience(&[audience]);
+        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
+        validation.set_issuer(issuers);
+        validation.set_audience(audiences);
         // `check` compares the times with the broker's clock.
         validation.validate_exp = false;
         Self { user_claim: user_claim.to_owned(), validation }
@@ -94,24 +98,29 @@ impl TokenRules {
 }
 
 impl TokenKeySet {
-    /// Parses a JSON Web Key Set (RFC 7517). Leaves out keys that are not for signatures, or of an unknown type.
+    /// Parses a JSON Web Key Set (RFC 7517). Leaves out keys that are not for signatures, of an unknown type, or
+    /// malformed (section 5). Fails if no key is left.
     pub fn parse(text: String) -> Result<Self, String> {
-        let set: JwkSet =
+        let set: Value =
             serde_json::from_str(&text).map_err(|error| format!("there is no JSON Web Key Set: {error}"))?;
-        let mut keys = Vec::new();
-        for jwk in &set.keys {
-            let algorithms = allowed_algorithms(jwk);
-            if !algorithms.is_empty() {
-                let id = jwk.common.key_id.clone();
-                let key =
-                    DecodingKey::from_jwk(jwk).map_err(|error| format!("the key {id:?} is malformed: {error}"))?;
-                keys.push(Key { id, algorithms, key });
+        let members = set["keys"].as_array().ok_or("there is no JSON Web Key Set: the list \"keys\" is missing")?;
+        let (mut keys, mut skipped) = (Vec::new(), Vec::new());
+        for member in members {
+            match Key::parse(member) {
+                Ok(key) => keys.extend(key),
+                Err(error) => skipped.push(format!("the key with the id {} is malformed: {error}", member["kid"])),
             }
         }
         if keys.is_empty() {
-            return Err("there is no public key for signatures (RSA, or EC with P-256 or P-384)".to_owned());
+            skipped.insert(0, "there is no public key for signatures (RSA, or EC with P-256 or P-384)".to_owned());
+            return Err(skipped.join("; "));
         }
-        Ok(Self { text, keys })
+        Ok(Self { text, keys, skipped })
+    }
+
+    /// Returns a message for each key that was left out because it is malformed.
+    pub fn skipped(&self) -> &[String] {
+        &self.skipped
     }
 
     /// Returns the text from which the keys were parsed.
@@ -126,6 +135,25 @@ impl TokenKeySet {
 }
 
 impl Key {
+    /// Parses a member of a key set. `None`: it is not a key for signatures of a supported type.
+    fn parse(member: &Value) -> Result<Option<Self>, String> {
+        let jwk: Jwk = serde_json::from_value(member.clone()).map_err(|error| error.to_string())?;
+        let algorithms = allowed_algorithms(&jwk);
+        let key = match &jwk.algorithm {
+            _ if algorithms.is_empty() => return Ok(None),
+            AlgorithmParameters::RSA(key) => {
+                DecodingKey::from_rsa_raw_components(&decode_integer(&key.n)?, &decode_integer(&key.e)?)
+            }
+            AlgorithmParameters::EllipticCurve(key) => {
+                let bytes = if key.curve == EllipticCurve::P256 { 32 } else { 48 };
+                let (x, y) = (encode_coordinate(&key.x, bytes)?, encode_coordinate(&key.y, bytes)?);
+                DecodingKey::from_ec_components(&x, &y).map_err(|error| error.to_string())?
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(Self { id: jwk.common.key_id, algorithms, key }))
+    }
+
     /// Returns whether this key may have signed a token with this header.
     fn fits(&self, header: &Header) -> bool {
         let is_named = match (&self.id, &header.kid) {
@@ -134,6 +162,24 @@ impl Key {
         };
         is_named && self.algorithms.contains(&header.alg)
     }
+}
+
+/// Decodes a big-endian integer of a key, and removes its leading zeros.
+///
+/// RFC 7518 (section 6.3.1.1) asks for base64url without padding, and for no leading zero. Providers publish padding, the
+/// standard alphabet, and the sign byte of Java's `BigInteger`, none of which makes the number ambiguous.
+fn decode_integer(text: &str) -> Result<Vec<u8>, String> {
+    let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| "a number is not in base64url")?;
+    let start = bytes.iter().position(|byte| *byte != 0).ok_or("a number is zero")?;
+    Ok(bytes[start..].to_vec())
+}
+
+/// Returns a coordinate of an EC key in base64url, with exactly the length of its curve (RFC 7518, section 6.2.1.2).
+fn encode_coordinate(text: &str, bytes: usize) -> Result<String, String> {
+    let number = decode_integer(text)?;
+    let zeros = bytes.checked_sub(number.len()).ok_or("a coordinate is too long for its curve")?;
+    Ok(URL_SAFE_NO_PAD.encode([vec![0; zeros], number].concat()))
 }
 
 fn allowed_algorithms(jwk: &Jwk) -> Vec<Algorithm> {

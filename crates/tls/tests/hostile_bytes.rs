@@ -26,7 +26,7 @@ proptest! {
     #[test]
     fn no_token_is_valid_without_the_private_key(token in prop_oneof![4 => forged_token(), 1 => ".*"]) {
         let keys = TokenKeySet::parse(include_str!("../../../fuzz/fuzz_targets/token_keys.json").to_owned()).unwrap();
-        let rules = TokenRules::new("issuer", "audience", "sub");
+        let rules = TokenRules::new(&["issuer"], &["audience"], "sub");
         prop_assert!(rules.check(&keys, &token, 0).is_err());
     }
 }

@@ -3,6 +3,7 @@
 //! This crate is pure: it has no clock, no randomness and no I/O. Every id and position is a type of its own,
 //! so that an offset can't be passed where an epoch is meant.
 
+mod certificate;
 mod config;
 mod epoch;
 mod error;
@@ -22,6 +23,7 @@ pub mod units;
 pub mod utc;
 pub mod words;
 
+pub use certificate::CertificateValidity;
 pub use config::kafka::{
     ConfigSupport, ConfigType, DescribedConfig, KAFKA_TOPIC_CONFIGS, KafkaConfigError, KafkaConfigInfo,
     ValueTranslation, changed_list, describe_topic_configs, kafka_topic_config, topic_config_is_list,

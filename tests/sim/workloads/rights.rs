@@ -22,7 +22,12 @@ pub fn security() -> SecuritySettings {
 
 impl Workloads {
     pub(super) fn changing_rights(&self, admin: &Client) -> ChangingRights {
-        let certificate = CertificateNames { subject: format!("CN={USER}"), uris: Vec::new(), hosts: Vec::new() };
+        let certificate = CertificateNames {
+            subject: format!("CN={USER}"),
+            common_name: Some(USER.to_owned()),
+            uris: Vec::new(),
+            hosts: Vec::new(),
+        };
         ChangingRights {
             admin: admin.clone(),
             bootstrap: bootstrap(),
@@ -40,6 +45,7 @@ impl Workloads {
         let node = NodeName::Broker(BrokerId::new(2));
         let certificate = CertificateNames {
             subject: "CN=broker-2".to_owned(),
+            common_name: Some("broker-2".to_owned()),
             uris: vec![node.to_string()],
             hosts: vec![Impostor::HOST.to_owned()],
         };

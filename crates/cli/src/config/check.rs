@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use highwater_broker::{DEFAULT_LISTENER, NODES_LISTENER};
-use highwater_settings::{ClusterTls, Config, ConsoleAddress, SETTINGS};
+use highwater_settings::{ClientAuthMode, ClusterTls, Config, ConsoleAddress, SETTINGS, SecuritySettings};
 use highwater_types::HostPort;
 
 use crate::key_source::KeySource;
@@ -28,6 +28,7 @@ pub fn check(config: &Config) -> Vec<SettingMistake> {
     }
     check_further_ports(config, &mut mistakes);
     check_security(config, &mut mistakes);
+    check_listener_tls(&config.security, &mut mistakes);
     check_metrics_access(config, &mut mistakes);
     if roles.controller() {
         check_controller(config, &mut mistakes);
@@ -82,9 +83,6 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
     if config.node.metrics_tls && it.certificate.is_none() {
         wrong("security.certificate", "must be set, as node.metrics_tls is".to_owned());
     }
-    if it.client_certificate_required && it.client_ca.is_none() {
-        wrong("security.client_ca", "must be set, as client_certificate_required is".to_owned());
-    }
     if let Some(keys) = &it.oauth_jwks {
         if let Err(what) = KeySource::parse(keys) {
             wrong("security.oauth_jwks", what);
@@ -93,7 +91,7 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         for (setting, value) in
             [("security.oauth_issuer", &it.oauth_issuer), ("security.oauth_audience", &it.oauth_audience)]
         {
-            if value.is_none() {
+            if value.is_empty() || value.iter().any(String::is_empty) {
                 wrong(setting, "must be set, as security.oauth_jwks is".to_owned());
             }
         }
@@ -101,12 +99,9 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
             wrong("security.oauth_user_claim", "must name a claim, as in sub".to_owned());
         }
     }
-    for (name, protocol) in &it.protocols.0 {
+    for name in it.protocols.0.keys() {
         if name != DEFAULT_LISTENER && config.kafka.listeners.get(name).is_none() {
             wrong("security.protocols", format!("has {name}, and there is no such listener"));
-        }
-        if protocol.is_encrypted() && it.certificate.is_none() {
-            wrong("security.certificate", format!("must be set, as listener {name} uses {protocol}"));
         }
     }
     if !it.insecure {
@@ -120,6 +115,47 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
             );
             wrong("security.insecure", what);
         }
+    }
+}
+
+/// Checks that each listener with TLS has the files that it needs, and that no setting names files that nothing uses.
+fn check_listener_tls(security: &SecuritySettings, mistakes: &mut Vec<SettingMistake>) {
+    let mut wrong = |setting, what: String| mistakes.push((setting, what));
+    let (certificates, keys) = (&security.listener_certificates.0, &security.listener_certificate_keys.0);
+    let overrides: [(_, Vec<&String>); 3] = [
+        ("security.listener_certificates", certificates.keys().collect()),
+        ("security.listener_client_cas", security.listener_client_cas.0.keys().collect()),
+        ("security.listener_client_auth", security.listener_client_auth.0.keys().collect()),
+    ];
+    for (setting, names) in overrides {
+        for name in names.into_iter().filter(|name| !security.protocols.get(name).is_encrypted()) {
+            wrong(setting, format!("has {name}, and security.protocols has no such listener with SSL or SASL_SSL"));
+        }
+    }
+    if !certificates.keys().eq(keys.keys()) {
+        let what = "must name the same listeners as security.listener_certificates".to_owned();
+        wrong("security.listener_certificate_keys", what);
+    }
+    for (name, protocol) in security.protocols.0.iter().filter(|(_, protocol)| protocol.is_encrypted()) {
+        if security.certificate.is_none() && !certificates.contains_key(name) {
+            wrong("security.certificate", format!("must be set, as listener {name} uses {protocol}"));
+        }
+        if security.client_auth_of(name) != ClientAuthMode::None && security.client_ca_of(name).is_none() {
+            wrong("security.client_ca", format!("must be set, as listener {name} asks clients for a certificate"));
+        }
+    }
+    let has_client_ca = security.client_ca.is_some() || !security.listener_client_cas.0.is_empty();
+    if security.client_certificate_required
+        && !security.protocols.0.values().any(|it| it.is_encrypted())
+        && !has_client_ca
+    {
+        wrong("security.client_ca", "must be set, as client_certificate_required is".to_owned());
+    }
+    if security.revocation_lists.is_some() && security.cluster_ca.is_none() && !has_client_ca {
+        wrong(
+            "security.revocation_lists",
+            "has no effect without security.cluster_ca or security.client_ca".to_owned(),
+        );
     }
 }
 
@@ -387,6 +423,28 @@ mod tests {
     }
 
     #[test]
+    fn the_tls_settings_of_a_listener_are_complete_and_used() {
+        let with = |settings: &[(&str, &str)]| {
+            let mut config = Config::default();
+            for (key, value) in settings {
+                let setting = SETTINGS.iter().find(|setting| setting.name == format!("security.{key}")).unwrap();
+                setting.set(&mut config, &highwater_settings::RawValue::Text((*value).to_owned())).unwrap();
+            }
+            check(&config).into_iter().map(|(setting, _)| setting).collect::<Vec<_>>()
+        };
+        let (ssl, certificate) = (("protocols", "DEFAULT:SSL"), ("listener_certificates", "DEFAULT:a.pem"));
+        let (key, required) =
+            (("listener_certificate_keys", "DEFAULT:a.key"), ("listener_client_auth", "DEFAULT:required"));
+        assert!(with(&[ssl, certificate, key]).is_empty(), "the node needs no certificate of its own");
+        assert!(with(&[ssl, certificate, key, required, ("listener_client_cas", "DEFAULT:ca.pem")]).is_empty());
+        assert_eq!(with(&[certificate, key]), ["security.listener_certificates"]);
+        assert_eq!(with(&[ssl, certificate]), ["security.listener_certificate_keys"]);
+        assert_eq!(with(&[ssl, certificate, key, required]), ["security.client_ca"]);
+        assert_eq!(with(&[("client_certificate_required", "true")]), ["security.client_ca"]);
+        assert_eq!(with(&[("revocation_lists", "revoked.pem")]), ["security.revocation_lists"]);
+    }
+
+    #[test]
     fn tls_needs_its_files_and_a_listener() {
         let protocols = |c: &mut Config, text| c.security.protocols = ListenerProtocols::from_text(text).unwrap();
         assert_eq!(mistakes(|c| protocols(c, "DEFAULT:SSL")), ["security.certificate"]);
@@ -400,14 +458,14 @@ mod tests {
         let with_keys = |keys: &'static str, change: fn(&mut Config)| {
             mistakes(|c| {
                 c.security.oauth_jwks = Some(keys.into());
-                c.security.oauth_issuer = Some("https://id.example.org".to_owned());
-                c.security.oauth_audience = Some("highwater".to_owned());
+                c.security.oauth_issuer = vec!["https://id.example.org".to_owned()];
+                c.security.oauth_audience = vec!["highwater".to_owned()];
                 change(c);
             })
         };
         assert!(with_keys("keys.json", |_| {}).is_empty());
-        assert_eq!(with_keys("keys.json", |c| c.security.oauth_issuer = None), ["security.oauth_issuer"]);
-        assert_eq!(with_keys("keys.json", |c| c.security.oauth_audience = None), ["security.oauth_audience"]);
+        assert_eq!(with_keys("keys.json", |c| c.security.oauth_issuer.clear()), ["security.oauth_issuer"]);
+        assert_eq!(with_keys("keys.json", |c| c.security.oauth_audience.clear()), ["security.oauth_audience"]);
         assert!(with_keys("https://id.example.org/keys", |_| {}).is_empty());
         assert_eq!(with_keys("http://id.example.org/keys", |_| {}), ["security.oauth_jwks"]);
         assert_eq!(with_keys("keys.json", |c| c.security.oauth_user_claim.clear()), ["security.oauth_user_claim"]);

@@ -52,7 +52,9 @@ async fn the_subject_of_a_clients_certificate_is_its_user() {
     let mut echo = Echo::start(&server(ca.node(1), client_auth), ListenerRole::Clients("SSL")).await;
     let user = "Müller, Söhne \"AG\"";
     connect_and_ping(&client(&ca, Some(ca.client(user))), "localhost", echo.port).await.unwrap();
-    assert_eq!(echo.seen().await.unwrap().unwrap().subject, "CN=Müller\\, Söhne \\\"AG\\\"");
+    let seen = echo.seen().await.unwrap().unwrap();
+    assert_eq!(seen.subject, "CN=Müller\\, Söhne \\\"AG\\\"");
+    assert_eq!(seen.common_name.as_deref(), Some(user));
     connect_and_ping(&client(&ca, None), "localhost", echo.port).await.unwrap();
     assert_eq!(echo.seen().await, Ok(None));
 }

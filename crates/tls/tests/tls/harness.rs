@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use highwater_env::{BoxedIo, CertificateNames, ListenerRole, Net, TcpNet};
 use highwater_tls::{
-    Authority, CertificateFiles, ClientAuth, ClientListener, ClientTls, ClusterTls, ClusterTlsMode, IssuedCertificate,
-    ListenerTls, ServerTls, TlsNet,
+    AdvertisedNames, Authority, CertificateFiles, ClientAuth, ClientListener, ClientTls, ClusterTls, ClusterTlsMode,
+    IssuedCertificate, ListenerTls, ServerTls, TlsNet,
 };
 use highwater_types::{BrokerId, NodeName};
 use tempfile::TempDir;
@@ -80,13 +80,14 @@ pub fn node(ca: &Ca, own: CertificateFiles, mode: ClusterTlsMode) -> TlsNet {
 
 /// The network of a node that trusts the CAs in a file.
 pub fn node_that_trusts(ca: &Path, own: CertificateFiles, mode: ClusterTlsMode) -> TlsNet {
-    let cluster = ClusterTls { own, ca: ca.to_owned(), revocation_lists: None, mode };
+    let cluster =
+        ClusterTls { own, advertised: AdvertisedNames::default(), ca: ca.to_owned(), revocation_lists: None, mode };
     TlsNet::server(Arc::new(TcpNet), ServerTls { cluster: Some(cluster), ..ServerTls::default() }).unwrap()
 }
 
 /// The network of a server with one listener for clients, which has the name `SSL`.
 pub fn server(own: CertificateFiles, client_auth: ClientAuth) -> TlsNet {
-    let listener = ClientListener::Tls(ListenerTls { own, client_auth });
+    let listener = ClientListener::Tls(ListenerTls { own, advertised: AdvertisedNames::default(), client_auth });
     let clients = [("SSL".to_owned(), listener)].into();
     TlsNet::server(Arc::new(TcpNet), ServerTls { clients, ..ServerTls::default() }).unwrap()
 }

@@ -3,8 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panics")]
 
 mod certificates;
+mod foreign_files;
 mod harness;
 mod modes;
+mod pki;
 mod refusals;
 mod reload;
+mod renewal;
 mod streams;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use highwater_env::{ListenerRole, Net, RefusalWatch, TcpNet};
-use highwater_tls::{ClientAuth, ClusterTls, ClusterTlsMode, ServerTls, TlsNet};
+use highwater_tls::{AdvertisedNames, ClientAuth, ClusterTls, ClusterTlsMode, ServerTls, TlsNet};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
@@ -241,7 +241,13 @@ async fn an_expired_certificate_is_refused_when_it_is_loaded_and_when_a_server_s
         certificate: path.clone(),
         key: ca.write_text("expired.key", &key.serialize_pem()),
     };
-    let cluster = ClusterTls { own, ca: ca.files().certificate, revocation_lists: None, mode: ClusterTlsMode::Accept };
+    let cluster = ClusterTls {
+        own,
+        advertised: AdvertisedNames::default(),
+        ca: ca.files().certificate,
+        revocation_lists: None,
+        mode: ClusterTlsMode::Accept,
+    };
     let loaded = TlsNet::server(Arc::new(TcpNet), ServerTls { cluster: Some(cluster), ..ServerTls::default() });
     let error = loaded.err().expect("an error").to_string();
     assert_eq!(error, format!("the certificate in {} expired on 2020-01-01 00:00:00 UTC", path.display()));

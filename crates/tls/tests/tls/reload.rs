@@ -2,18 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
 
-use highwater_env::{ListenerRole, Net as _, TcpNet};
-use highwater_tls::{CertificateFiles, ClusterTls, ClusterTlsMode, ReloadOutcome, ServerTls, TlsNet};
+use highwater_env::{ListenerRole, Net as _, SystemClock, TcpNet, WallClock as _};
+use highwater_tls::{AdvertisedNames, CertificateFiles, ClusterTls, ClusterTlsMode, ReloadOutcome, ServerTls, TlsNet};
 
 use crate::harness::{Ca, DAYS, Echo, broker, client, connect_and_ping, node, node_that_trusts, ping, subject};
-
-fn reload(net: &TlsNet) -> ReloadOutcome {
-    let mut results = net.reload();
-    assert_eq!(results.len(), 1);
-    results.remove(0).outcome
-}
 
 #[tokio::test]
 async fn certificates_are_renewed_while_connections_are_open() {
@@ -26,15 +19,17 @@ async fn certificates_are_renewed_while_connections_are_open() {
     let new = ca.authority.client_certificate("renewed", DAYS).unwrap();
     // A certificate that is only for clients can't be that of a node.
     ca.write("node-2", &new);
-    assert!(matches!(reload(&nodes[1]), ReloadOutcome::Refused { repeated: false, .. }));
+    assert!(matches!(nodes[1].reload(), ReloadOutcome::Refused { repeated: false, .. }));
     connect_and_ping(&nodes[1], "localhost", echo.port).await.unwrap();
     assert_eq!(subject(echo.seen().await), "CN=broker-2");
 
-    let before = nodes[1].expires_at();
+    let before = nodes[1].certificates();
     ca.write("node-2", &ca.authority.node_certificate(&[broker(20)], &["localhost"], 2 * DAYS).unwrap());
-    assert!(matches!(reload(&nodes[1]), ReloadOutcome::Replaced));
-    assert!(matches!(reload(&nodes[1]), ReloadOutcome::Unchanged));
-    assert!(before[0].1 < nodes[1].expires_at()[0].1 && before[0].1 > SystemTime::now());
+    assert!(matches!(nodes[1].reload(), ReloadOutcome::Replaced));
+    assert!(matches!(nodes[1].reload(), ReloadOutcome::Unchanged));
+    assert!(
+        before[0].not_after < nodes[1].certificates()[0].not_after && before[0].not_after.get() > SystemClock.now_ms()
+    );
     connect_and_ping(&nodes[1], "localhost", echo.port).await.unwrap();
     assert_eq!(subject(echo.seen().await), "CN=broker-20");
     ping(&mut old).await.unwrap();
@@ -60,7 +55,7 @@ async fn the_ca_is_replaced_without_a_moment_in_which_nodes_refuse_each_other() 
     for step in steps {
         step();
         for node in &nodes {
-            reload(node);
+            node.reload();
             connect_and_ping(&nodes[1], "localhost", echo.port).await.unwrap();
             echo.seen().await.unwrap();
         }
@@ -87,15 +82,15 @@ async fn a_broken_file_changes_nothing_and_is_reported() {
     for (content, text) in broken {
         std::fs::write(&files.certificate, content).unwrap();
         for expected in [false, true] {
-            let ReloadOutcome::Refused { error, repeated } = reload(&server) else { panic!("a broken file was taken") };
+            let ReloadOutcome::Refused { error, repeated } = server.reload() else { panic!("a broken file was taken") };
             assert_eq!((error.to_string(), repeated), (text.clone(), expected));
         }
         connect_and_ping(&node(&ca, ca.node(2), ClusterTlsMode::Require), "localhost", echo.port).await.unwrap();
     }
     std::fs::remove_file(&files.certificate).unwrap();
-    assert!(matches!(reload(&server), ReloadOutcome::Refused { .. }));
+    assert!(matches!(server.reload(), ReloadOutcome::Refused { .. }));
     std::fs::write(&files.certificate, good).unwrap();
-    assert!(matches!(reload(&server), ReloadOutcome::Unchanged));
+    assert!(matches!(server.reload(), ReloadOutcome::Unchanged));
 }
 
 #[test]
@@ -103,7 +98,8 @@ fn files_that_do_not_fit_together_are_refused_at_the_start() {
     let (ca, other) = (Ca::new(), Ca::named("Other CA"));
     let load = |own: CertificateFiles, list: Option<PathBuf>| {
         let (ca, mode) = (ca.files().certificate, ClusterTlsMode::Accept);
-        let cluster = Some(ClusterTls { own, ca, revocation_lists: list, mode });
+        let cluster =
+            Some(ClusterTls { own, advertised: AdvertisedNames::default(), ca, revocation_lists: list, mode });
         let loaded = TlsNet::server(Arc::new(TcpNet), ServerTls { cluster, ..ServerTls::default() });
         loaded.err().expect("an error").to_string()
     };

@@ -1,0 +1,80 @@
+//! Reloads the TLS files of a process as one unit.
+//!
+//! A reload reads all files, builds and validates all configurations, and then replaces one pointer. So all listeners and
+//! outgoing connections use the same generation of files, and a file that fails a check for one use changes no other.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
+
+use crate::files::{Contents, TlsFileError};
+
+/// The outcome of reading files again.
+#[derive(Debug)]
+pub enum ReloadOutcome {
+    Unchanged,
+    /// New connections use the new files.
+    Replaced,
+    /// One of the new files can't be used. New connections use the previous contents of all files.
+    Refused {
+        error: TlsFileError,
+        /// The previous call has returned the same error, so it needs no new line in the log.
+        repeated: bool,
+    },
+}
+
+/// The TLS files of a process, from which configurations of rustls are built.
+pub(crate) trait Source {
+    type Configs;
+    fn paths(&self) -> Vec<&Path>;
+    /// Checks everything that can be checked before a connection comes. `in_use` is `None` when the process starts.
+    fn build(&self, files: &Contents, in_use: Option<&Self::Configs>) -> Result<Self::Configs, TlsFileError>;
+}
+
+/// The configurations that new connections use.
+pub(crate) struct Credentials<S: Source> {
+    pub source: S,
+    current: RwLock<Arc<S::Configs>>,
+    /// Locked for a whole reload, so that a slow one can't overwrite the result of a later one.
+    last_reload: Mutex<LastReload>,
+}
+
+struct LastReload {
+    /// The files from which the current configurations were built.
+    contents: Contents,
+    /// The text of the error that the last reload returned.
+    error: Option<String>,
+}
+
+impl<S: Source> Credentials<S> {
+    pub fn load(source: S) -> Result<Self, TlsFileError> {
+        let contents = Contents::read(source.paths())?;
+        let current = RwLock::new(Arc::new(source.build(&contents, None)?));
+        Ok(Self { source, current, last_reload: Mutex::new(LastReload { contents, error: None }) })
+    }
+
+    pub fn current(&self) -> Arc<S::Configs> {
+        Arc::clone(&self.current.read())
+    }
+
+    pub fn reload(&self) -> ReloadOutcome {
+        let mut last = self.last_reload.lock();
+        let previous_error = last.error.take();
+        self.replace_if_changed(&mut last.contents).unwrap_or_else(|error| {
+            last.error = Some(error.to_string());
+            ReloadOutcome::Refused { error, repeated: last.error == previous_error }
+        })
+    }
+
+    fn replace_if_changed(&self, in_use: &mut Contents) -> Result<ReloadOutcome, TlsFileError> {
+        let contents = Contents::read(self.source.paths())?;
+        if contents == *in_use {
+            return Ok(ReloadOutcome::Unchanged);
+        }
+        let configs = self.source.build(&contents, Some(&self.current()))?;
+        *self.current.write() = Arc::new(configs);
+        *in_use = contents;
+        Ok(ReloadOutcome::Replaced)
+    }
+}

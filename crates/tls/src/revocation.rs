@@ -1,0 +1,128 @@
+//! Certificate revocation lists (RFC 5280, section 5).
+//!
+//! rustls consults only the first list that covers a certificate. So of the lists of one CA and scope, only the newest
+//! is kept, wherever it stands in the file.
+
+use std::cmp::Reverse;
+use std::path::PathBuf;
+
+use rustls::pki_types::CertificateRevocationListDer;
+use rustls::server::VerifierBuilderError;
+use time::OffsetDateTime;
+
+use crate::certificate::parse_time;
+use crate::der::{BOOLEAN, Der, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE};
+use crate::distinguished_name;
+use crate::files::{Contents, TlsFileError};
+
+/// The tag of a list's extensions: `[0] EXPLICIT`.
+const EXTENSIONS: u8 = 0xa0;
+const CRL_NUMBER: [u8; 3] = [0x55, 0x1d, 20];
+const ISSUING_DISTRIBUTION_POINT: [u8; 3] = [0x55, 0x1d, 28];
+
+/// The lists that count, the newest first.
+#[derive(Default)]
+pub(crate) struct RevocationLists {
+    pub lists: Vec<CertificateRevocationListDer<'static>>,
+    path: PathBuf,
+}
+
+impl RevocationLists {
+    /// Parses the lists in a file. Without a file there are none. Fails if it is ambiguous which list of a CA is the
+    /// newest.
+    pub fn load(contents: &Contents, path: Option<&PathBuf>) -> Result<Self, TlsFileError> {
+        let Some(path) = path else { return Ok(Self::default()) };
+        let all = contents.parse(path, "certificate revocation list")?;
+        let lists =
+            newest_lists(&all).map_err(|problem| TlsFileError::BadRevocationList { path: path.clone(), problem })?;
+        Ok(Self { lists, path: path.clone() })
+    }
+
+    /// Returns the error for lists that rustls does not accept.
+    pub fn refused(&self, error: &VerifierBuilderError) -> TlsFileError {
+        TlsFileError::BadRevocationList { path: self.path.clone(), problem: error.to_string() }
+    }
+}
+
+/// The fields of a list that tell which other lists it supersedes.
+struct List<'a> {
+    der: &'a [u8],
+    issuer: &'a [u8],
+    /// The issuing distribution point, by which a CA splits its list. `None`: the list covers all certificates.
+    scope: Option<&'a [u8]>,
+    this_update: OffsetDateTime,
+    /// The CRL number as its length and its big-endian bytes, which order as the number does.
+    number: Option<(usize, &'a [u8])>,
+    /// The list has version 2 and extensions, as rustls requires.
+    has_extensions: bool,
+}
+
+impl<'a> List<'a> {
+    /// Returns `None` if the list is malformed. The signature is not checked.
+    fn parse(der: &'a [u8]) -> Option<Self> {
+        let mut fields = Der(Der(Der(der).expect(SEQUENCE)?).expect(SEQUENCE)?);
+        let _version = fields.read_if(INTEGER);
+        let _signature_algorithm = fields.expect(SEQUENCE)?;
+        let issuer = fields.expect(SEQUENCE)?;
+        let this_update = parse_time(fields.read()?)?;
+        let mut list = Self { der, issuer, scope: None, this_update, number: None, has_extensions: false };
+        let Some(field) = std::iter::from_fn(|| fields.read()).find(|field| field.tag == EXTENSIONS) else {
+            return Some(list);
+        };
+        list.has_extensions = true;
+        let mut extensions = Der(Der(field.content).expect(SEQUENCE)?);
+        while !extensions.is_empty() {
+            let mut extension = Der(extensions.expect(SEQUENCE)?);
+            let id = extension.expect(OBJECT_IDENTIFIER)?;
+            let _critical = extension.read_if(BOOLEAN);
+            let value = extension.expect(OCTET_STRING)?;
+            if id == CRL_NUMBER {
+                let number = Der(value).expect(INTEGER)?;
+                list.number = Some((number.len(), number));
+            } else if id == ISSUING_DISTRIBUTION_POINT {
+                list.scope = Some(value);
+            }
+        }
+        Some(list)
+    }
+
+    fn version(&self) -> (OffsetDateTime, Option<(usize, &'a [u8])>) {
+        (self.this_update, self.number)
+    }
+
+    fn issuer_name(&self) -> String {
+        distinguished_name::to_text(self.issuer).unwrap_or_default()
+    }
+}
+
+/// Returns the newest list of each CA and scope, the newest first.
+fn newest_lists(
+    all: &[CertificateRevocationListDer<'_>],
+) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+    let lists: Option<Vec<List<'_>>> = all.iter().map(|der| List::parse(der)).collect();
+    let mut lists = lists.ok_or("a list is malformed")?;
+    lists.sort_by_key(|list| Reverse(list.version()));
+    let mut newest: Vec<List<'_>> = Vec::new();
+    for list in lists {
+        match newest.iter().find(|newer| (newer.issuer, newer.scope) == (list.issuer, list.scope)) {
+            None if list.has_extensions => newest.push(list),
+            None => {
+                return Err(format!(
+                    "the list of {} has no CRL number, which RFC 5280 requires; for `openssl ca -gencrl`, set \
+                     crlnumber in the configuration of the CA, and create the list again",
+                    list.issuer_name()
+                ));
+            }
+            Some(newer)
+                if list.der != newer.der && (list.version() == newer.version() || list.number > newer.number) =>
+            {
+                return Err(format!(
+                    "the dates and CRL numbers of the lists of {} do not tell which is the newest; keep only that one",
+                    list.issuer_name()
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(newest.iter().map(|list| list.der.to_vec().into()).collect())
+}

@@ -1,0 +1,130 @@
+//! Files that other tools have created: revocation lists, keys and old certificates.
+
+use std::sync::Arc;
+
+use highwater_env::{ListenerRole, TcpNet};
+use highwater_tls::{Authority, CertificateFiles, ClientAuth, ClientTls, ReloadOutcome, TlsNet};
+
+use crate::harness::{Ca, Echo, client, connect_and_ping, server};
+use crate::pki::{Signer, params};
+
+/// The output of `openssl ca -gencrl` without `crlnumber`.
+const LIST_WITHOUT_NUMBER: &str = "\
+-----BEGIN X509 CRL-----
+MIGTMDwwCgYIKoZIzj0EAwIwDjEMMAoGA1UEAwwDT2xkFw0yNjEyMjYwNDIyMjla
+GA8yMTI2MTIwMjA0MjIyOVowCgYIKoZIzj0EAwIDRwAwRAIgQgnxih6L0+Eu8fJT
+Hm4+uiN1tVIqqrofmFw3ci3guTsCICgrVXjn5hIco/MPA1nAOESAEu9LyCT5YYeE
+LZJOE2m/
+-----END X509 CRL-----
+";
+
+/// The output of `openssl x509 -req` without extensions, in OpenSSL 3.0.
+const VERSION_1_CERTIFICATE: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBGDCBvwIUQQWfj3N+mQsivlihWHZAtxtL9YQwCgYIKoZIzj0EAwIwDjEMMAoG
+A1UEAwwDT2xkMCAXDTI2MTIyNjA0MjIyOVoYDzIxMjYxMjAyMDQyMjI5WjAOMQww
+CgYDVQQDDANib2IwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAQWrRUXLnWl+CUv
+ItZR7khlNiXdiXrNDWVnO5mw6Q4y6MY5nhgTo/j0CwfvebGMwy67zDBSfb1JR3Gc
+XcNNWfD1MAoGCCqGSM49BAMCA0gAMEUCIQDlYFBr5DoAwV9p8bGLesjChVDF3Lu3
+ra25af7BvL0nwgIgQLBukclVlBlSX1blBwRBGw6UIeXATWKvJEJ5kTrgoxk=
+-----END CERTIFICATE-----
+";
+
+/// A server whose clients have certificates of `signer`, and a client with the serial number 7.
+struct Revoking {
+    dir: Ca,
+    signer: Signer,
+    server: TlsNet,
+    client: TlsNet,
+}
+
+impl Revoking {
+    fn start() -> Self {
+        let (dir, signer) = (Ca::new(), Signer::new("Clients", None, 2900));
+        let ca = dir.write_text("clients.pem", &signer.pem);
+        let revocation_lists = Some(dir.write_text("revoked.pem", &signer.revoke(0, 1, &[])));
+        let server = server(dir.node(1), ClientAuth::Required { ca, revocation_lists });
+        let mut alice = params("alice");
+        alice.serial_number = Some(7.into());
+        let client = client(&dir, Some(dir.write("alice", &signer.issue(&alice, ""))));
+        Self { dir, signer, server, client }
+    }
+
+    /// Loads these lists, and returns whether the client can connect. An error is that of the reload.
+    async fn connects_with(&self, lists: &[&str]) -> Result<bool, String> {
+        self.dir.write_text("revoked.pem", &lists.concat());
+        if let ReloadOutcome::Refused { error, .. } = self.server.reload() {
+            return Err(error.to_string());
+        }
+        let echo = Echo::start(&self.server, ListenerRole::Clients("SSL")).await;
+        Ok(connect_and_ping(&self.client, "localhost", echo.port).await.is_ok())
+    }
+}
+
+#[tokio::test]
+async fn the_newest_revocation_list_of_a_ca_counts_wherever_it_stands() {
+    let scene = Revoking::start();
+    let (old, new) = (scene.signer.revoke(127, 2, &[]), scene.signer.revoke(256, 2, &[7]));
+    let of_other_ca = Signer::new("Other", None, 2900).revoke(999, 9, &[7]);
+    assert_eq!(scene.connects_with(&[&of_other_ca, &old, &old]).await, Ok(true));
+    assert_eq!(scene.connects_with(&[&old, &of_other_ca, &new]).await, Ok(false));
+    assert_eq!(scene.connects_with(&[&new, &old]).await, Ok(false));
+    assert_eq!(scene.connects_with(&[old.trim_end(), &new]).await, Ok(false), "no line feed between the lists");
+    assert_eq!(scene.connects_with(&[&old, "\u{feff}", &new]).await, Ok(false), "a byte order mark");
+    assert_eq!(scene.connects_with(&[&new, &scene.signer.revoke(257, 3, &[])]).await, Ok(true), "a hold was lifted");
+}
+
+#[tokio::test]
+async fn revocation_lists_in_an_unknown_order_or_without_a_number_are_rejected() {
+    let scene = Revoking::start();
+    let first = scene.signer.revoke(5, 2, &[]);
+    for second in [scene.signer.revoke(5, 2, &[7]), scene.signer.revoke(4, 3, &[7])] {
+        let error = scene.connects_with(&[&first, &second]).await.unwrap_err();
+        assert!(error.contains("lists of CN=Clients do not tell which is the newest"), "{error}");
+    }
+    let error = scene.connects_with(&[LIST_WITHOUT_NUMBER]).await.unwrap_err();
+    assert!(error.contains("the list of CN=Old has no CRL number") && error.contains("set crlnumber"), "{error}");
+}
+
+fn load_as_client(ca: &Ca, own: &CertificateFiles) -> Result<(), String> {
+    let tls = ClientTls { ca: Some(ca.files().certificate), own: Some(own.clone()) };
+    TlsNet::client(Arc::new(TcpNet), tls).map(drop).map_err(|error| error.to_string())
+}
+
+#[test]
+fn files_may_begin_with_a_byte_order_mark() {
+    let ca = Ca::new();
+    let own = ca.client("alice");
+    for path in [&own.certificate, &own.key, &ca.files().certificate, &ca.files().key] {
+        std::fs::write(path, format!("\u{feff}{}", std::fs::read_to_string(path).unwrap())).unwrap();
+    }
+    assert_eq!(load_as_client(&ca, &own), Ok(()));
+    Authority::load(&ca.files()).unwrap();
+}
+
+#[test]
+fn the_error_for_an_encrypted_key_says_how_to_decrypt_it() {
+    let ca = Ca::new();
+    let own = ca.client("alice");
+    let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n";
+    for (label, headers) in [("ENCRYPTED PRIVATE KEY", ""), ("EC PRIVATE KEY", traditional)] {
+        std::fs::write(&own.key, format!("-----BEGIN {label}-----\n{headers}AAAA\n-----END {label}-----\n")).unwrap();
+        let error = load_as_client(&ca, &own).unwrap_err();
+        assert!(error.contains("alice.key is encrypted") && error.contains("openssl pkey"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_errors_for_certificates_of_version_1_and_of_cas_say_what_to_do() {
+    let ca = Ca::new();
+    let own = ca.client("alice");
+    std::fs::write(&own.certificate, VERSION_1_CERTIFICATE).unwrap();
+    let error = load_as_client(&ca, &own).unwrap_err();
+    assert!(error.contains("has X.509 version 1, and version 3 is required"), "{error}");
+
+    let client_auth = ClientAuth::Required { ca: ca.files().certificate, revocation_lists: None };
+    let mut echo = Echo::start(&server(ca.node(1), client_auth), ListenerRole::Clients("SSL")).await;
+    assert!(connect_and_ping(&client(&ca, Some(ca.files())), "localhost", echo.port).await.is_err());
+    let error = echo.seen().await.unwrap_err();
+    assert!(error.contains("is that of a CA"), "{error}");
+}
