@@ -49,4 +49,19 @@ async fn a_client_that_has_used_up_its_quota_is_told_so_and_is_served_no_more_un
     let (throttled, other) = tokio::join!(served(&mut kafka), served(&mut other));
     assert!(throttled >= told / 2, "served after {throttled:?} instead of {told:?}");
     assert!(other < throttled, "another connection waited for {other:?}");
+
+    // The response to a small request tells the client's debt. A new connection has paid the old debt before its request
+    // is stored, so it owes for that request alone.
+    let large = kafka.call(9, &produce(-1, batch(100..150))).await.throttle_time_ms;
+    let small = Kafka::connect(&scene, leader).await.call(9, &produce(-1, batch(150..151))).await.throttle_time_ms;
+    assert!(small < large, "the new connection owes {small} ms, after a debt of {large} ms");
+
+    // librdkafka gives up a heartbeat after one interval, which is a second.
+    let op = OpData::default().with_key(text("request_percentage")).with_value(1e-9);
+    let entity = EntityData::default().with_entity_type(text("client-id")).with_entity_name(Some(text(CLIENT_ID)));
+    let entry = EntryData::default().with_entity(vec![entity]).with_ops(vec![op]);
+    let mut member = Kafka::connect(&scene, leader).await;
+    member.call(1, &AlterClientQuotasRequest::default().with_entries(vec![entry])).await;
+    let heartbeat = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text("group")));
+    assert_eq!(member.call(1, &heartbeat).await.throttle_time_ms, 250);
 }

@@ -8,10 +8,10 @@
 //! - Slow clients can occupy only a bounded amount of memory ([`memory`], [`watchdog`]).
 //! - Clients can't keep other nodes of the cluster from connecting (T57). Nodes have a listener of their own, and a part
 //!   of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
-//! - Connections to that listener on which no call has come give way to newer ones ([`node_places`]).
+//! - On all listeners, connections that have not authenticated are limited, and are evicted for newer ones ([`slots`]).
 
 mod memory;
-mod node_places;
+mod slots;
 mod watchdog;
 
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ use tonic::transport::server::Connected;
 
 pub use self::memory::{AnswerShare, ConnectionMemory};
 pub(crate) use self::memory::{ClientBudgets, SMALL_ANSWER_BYTES};
-use self::node_places::{Eviction, NodePlace, NodePlaces};
+use self::slots::{ConnectionSlot, Eviction, SlotPool};
 use self::watchdog::Watchdog;
 use crate::core::Core;
 use crate::metrics::{BrokerMetrics, TooSlow};
@@ -53,7 +53,8 @@ const NODES_MIN: usize = 16;
 pub(crate) struct Room {
     clients: Arc<Semaphore>,
     nodes: Arc<Semaphore>,
-    node_places: Arc<NodePlaces>,
+    client_slots: Arc<SlotPool>,
+    node_slots: Arc<SlotPool>,
     per_address_max: usize,
     /// The number of open client connections from each address.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
@@ -73,9 +74,9 @@ pub(crate) enum Refusal {
 }
 
 /// The place of one connection. Dropping it frees the place.
-enum Place {
-    Client { _permit: ConnectionPermit },
-    Node { place: Arc<NodePlace>, eviction: Eviction },
+struct Place {
+    slot: Arc<ConnectionSlot>,
+    eviction: Eviction,
 }
 
 /// Permission for one open connection. While it exists, it counts against the limit of connections.
@@ -94,7 +95,8 @@ impl Room {
         Arc::new(Self {
             clients: Arc::new(Semaphore::new(clients)),
             nodes: Arc::new(Semaphore::new(nodes)),
-            node_places: NodePlaces::new(nodes),
+            client_slots: SlotPool::new("clients", limits.unauthenticated_connections_max),
+            node_slots: SlotPool::new("nodes", nodes),
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
             refusals: LogLimiter::default(),
@@ -110,11 +112,12 @@ impl Room {
     /// Gives a new connection to `listener` a place. Nodes have the reserved places, and those that clients leave free.
     /// Fails if there is none.
     fn admit(self: &Arc<Self>, peer: Option<IpAddr>, listener: &str) -> Result<Place, Refusal> {
-        if listener != NODES_LISTENER {
-            return self.acquire_for_client(peer).map(|permit| Place::Client { _permit: permit });
-        }
-        let (place, eviction) = self.node_places.admit(peer, || self.acquire_for_node(peer))?;
-        Ok(Place::Node { place, eviction })
+        let (slot, eviction) = if listener == NODES_LISTENER {
+            self.node_slots.admit(peer, || self.acquire_for_node(peer))?
+        } else {
+            self.client_slots.admit(peer, || self.acquire_for_client(peer))?
+        };
+        Ok(Place { slot, eviction })
     }
 
     fn acquire_for_node(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Refusal> {
@@ -140,16 +143,6 @@ impl Room {
     }
 }
 
-impl Place {
-    /// Returns the place, if the connection came in at the listener for other nodes.
-    fn of_node(&self) -> Weak<NodePlace> {
-        match self {
-            Self::Client { .. } => Weak::new(),
-            Self::Node { place, .. } => Arc::downgrade(place),
-        }
-    }
-}
-
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let Some((room, address)) = &self.address else { return };
@@ -170,18 +163,18 @@ pub struct ConnectionInfo {
     pub(crate) listener: Arc<str>,
     /// The client or node at the other end.
     pub(crate) peer: Peer,
-    /// The connection's place. It is gone if the connection is closed, or if it is that of a client.
-    place: Weak<NodePlace>,
+    /// The connection's place. It is gone if the connection is closed.
+    place: Weak<ConnectionSlot>,
     pub(crate) memory: Arc<ConnectionMemory>,
     has_caller: Arc<AtomicBool>,
 }
 
 impl ConnectionInfo {
     /// Notes that a node, or a client that has logged in, has made a call. The connection may then stay open.
-    pub(crate) fn note_caller(&self) {
+    pub fn note_caller(&self) {
         self.has_caller.store(true, Ordering::Relaxed);
         if let Some(place) = self.place.upgrade() {
-            place.note_call();
+            place.mark_authenticated();
         }
     }
 
@@ -247,12 +240,11 @@ pub(crate) fn guard_connections(
             Err(error) => Some(Err(error)),
             Ok(io) => match admit(&room, &quotas, clock.now(), io.peer().address, &name) {
                 Ok(place) => {
-                    let watchdog = match place {
-                        Place::Node { .. } => Watchdog::new(ConnectionMemory::unlimited(), Some(handshake)),
-                        Place::Client { .. } => {
-                            let memory = ConnectionMemory::new(Arc::clone(&room.budgets));
-                            Watchdog::new(memory, needs_login.then_some(handshake))
-                        }
+                    let watchdog = if &*name == NODES_LISTENER {
+                        Watchdog::new(ConnectionMemory::unlimited(), Some(handshake))
+                    } else {
+                        let memory = ConnectionMemory::new(Arc::clone(&room.budgets));
+                        Watchdog::new(memory, needs_login.then_some(handshake))
                     };
                     Some(Ok(GuardedIo::new(io, &name, handshake, place, watchdog, Arc::clone(&metrics))))
                 }
@@ -340,6 +332,17 @@ impl GuardedIo {
         self.io.peer()
     }
 
+    /// Describes this connection. The protocol reports through the result that the client has authenticated.
+    pub fn info(&self) -> ConnectionInfo {
+        ConnectionInfo {
+            listener: Arc::clone(&self.listener),
+            peer: self.peer().clone(),
+            place: Arc::downgrade(&self.place.slot),
+            memory: Arc::clone(self.memory()),
+            has_caller: Arc::clone(&self.watchdog.has_caller),
+        }
+    }
+
     /// Returns the counters of the memory that this connection occupies.
     pub fn memory(&self) -> &Arc<ConnectionMemory> {
         &self.watchdog.memory
@@ -347,11 +350,9 @@ impl GuardedIo {
 
     /// Fails if the connection has to close. Otherwise arranges for the task to be woken for the next check.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.is_aborted = self.is_aborted
-            || match &mut self.place {
-                Place::Node { eviction, .. } => eviction.poll(cx).is_ready(),
-                Place::Client { .. } => false,
-            };
+        if !self.is_aborted && self.place.eviction.poll(cx).is_ready() {
+            self.abort_as_too_slow(TooSlow::Handshake);
+        }
         if !self.is_aborted
             && let Some(offence) = self.watchdog.poll_offence(cx, self.io.peer().address)
         {
@@ -435,99 +436,9 @@ impl AsyncWrite for GuardedIo {
 impl Connected for GuardedIo {
     type ConnectInfo = ConnectionInfo;
     fn connect_info(&self) -> ConnectionInfo {
-        ConnectionInfo {
-            listener: Arc::clone(&self.listener),
-            peer: self.peer().clone(),
-            place: self.place.of_node(),
-            memory: Arc::clone(self.memory()),
-            has_caller: Arc::clone(&self.watchdog.has_caller),
-        }
+        self.info()
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::task::Waker;
-
-    use highwater_metadata::DEFAULT_LISTENER;
-
-    use super::*;
-
-    fn room(connections_max: usize, connections_per_address_max: usize) -> Arc<Room> {
-        Room::new(&Limits { connections_max, connections_per_address_max, ..Limits::default() })
-    }
-
-    fn host(number: u8) -> Option<IpAddr> {
-        Some(IpAddr::from([10, 0, 0, number]))
-    }
-
-    /// Connects as a node that makes a call at once.
-    fn admit_node(room: &Arc<Room>, address: Option<IpAddr>) -> Result<Place, Refusal> {
-        let place = room.admit(address, NODES_LISTENER)?;
-        place.of_node().upgrade().unwrap().note_call();
-        Ok(place)
-    }
-
-    fn is_evicted(place: &mut Place) -> bool {
-        let Place::Node { eviction, .. } = place else { return false };
-        eviction.poll(&mut Context::from_waker(Waker::noop())).is_ready()
-    }
-
-    #[test]
-    fn trap_57_clients_can_t_take_the_connections_reserved_for_nodes() {
-        let room = room(64, 64);
-        let _clients: Vec<_> = (0..48).map(|_| room.admit(host(1), DEFAULT_LISTENER).unwrap()).collect();
-        assert_eq!(room.admit(host(2), DEFAULT_LISTENER).err(), Some(Refusal::Full));
-        let _nodes: Vec<_> = (0..16).map(|_| admit_node(&room, host(3)).unwrap()).collect();
-        assert_eq!(room.admit(host(4), NODES_LISTENER).err(), Some(Refusal::Full));
-    }
-
-    #[test]
-    fn trap_57_connections_without_a_call_give_way_to_nodes_and_take_no_places_of_clients() {
-        let room = room(64, 64);
-        let mut node = admit_node(&room, host(1)).unwrap();
-        let mut silent: Vec<_> = (0..1_000).map(|_| room.admit(host(2), NODES_LISTENER).unwrap()).collect();
-        let mut second = room.admit(host(1), NODES_LISTENER).unwrap();
-        silent.extend((0..1_000).map(|_| room.admit(host(2), NODES_LISTENER).unwrap()));
-        assert!(!is_evicted(&mut node) && !is_evicted(&mut second), "only the address with many of them loses some");
-        assert_eq!(silent.iter_mut().map(is_evicted).filter(|is_evicted| !is_evicted).count(), 15);
-        // One of the silent connections has a place that clients have left free.
-        let _clients: Vec<_> = (0..47).map(|_| room.admit(host(3), DEFAULT_LISTENER).unwrap()).collect();
-        assert_eq!(room.admit(host(3), DEFAULT_LISTENER).err(), Some(Refusal::Full));
-        assert!(admit_node(&room, host(4)).is_ok());
-    }
-
-    #[test]
-    fn nodes_also_use_the_connections_that_clients_leave_free() {
-        let room = room(64, 64);
-        let client = room.admit(host(1), DEFAULT_LISTENER).unwrap();
-        let _nodes: Vec<_> = (0..63).map(|_| admit_node(&room, host(2)).unwrap()).collect();
-        assert_eq!(room.admit(host(2), NODES_LISTENER).err(), Some(Refusal::Full));
-        drop(client);
-        assert!(room.admit(host(2), NODES_LISTENER).is_ok());
-    }
-
-    #[test]
-    fn trap_57_a_broker_with_few_connections_reserves_half_of_them_for_nodes() {
-        for connections_max in [1, 2, 3, 16, 31] {
-            let room = room(connections_max, 32);
-            let admitted = || room.admit(host(1), DEFAULT_LISTENER).ok();
-            let clients: Vec<_> = std::iter::from_fn(admitted).collect();
-            assert_eq!(clients.len(), connections_max.div_ceil(2));
-            assert!(room.admit(host(2), NODES_LISTENER).is_ok());
-        }
-    }
-
-    #[test]
-    fn one_address_can_open_only_its_share_of_connections() {
-        let room = room(32, 2);
-        let first = room.admit(host(1), DEFAULT_LISTENER).unwrap();
-        let _second = room.admit(host(1), DEFAULT_LISTENER).unwrap();
-        assert_eq!(room.admit(host(1), DEFAULT_LISTENER).err(), Some(Refusal::Address));
-        assert!(room.admit(host(2), DEFAULT_LISTENER).is_ok());
-        // A node can share its address with many clients, for example if all run on one machine.
-        assert!(room.admit(host(1), NODES_LISTENER).is_ok());
-        drop(first);
-        assert!(room.admit(host(1), DEFAULT_LISTENER).is_ok());
-    }
-}
+mod tests;

@@ -52,7 +52,7 @@ pub use api::BrokerApi;
 pub use audit::AdminChange;
 pub use clock::Clock;
 pub use config::{BrokerConfig, ListenerConfig};
-pub use connections::{AnswerShare, ConnectionMemory, GuardedIo};
+pub use connections::{AnswerShare, ConnectionInfo, ConnectionMemory, GuardedIo};
 pub use core::{Budget, BudgetGrant, Core, Growth};
 pub use error::{Fatal, StartError};
 pub use extra::{ExtraServices, KafkaConnections, ServiceContext};

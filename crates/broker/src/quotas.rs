@@ -5,7 +5,7 @@
 //! - Other nodes of the cluster have no quotas.
 //!
 //! This module only tells the time. The protocols answer a request at once, and begin no further one for that time, as
-//! KIP-219 demands.
+//! KIP-219 demands. A [`QuotaGate`] keeps a client from escaping that pause through other connections.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use highwater_findings::TroubleKind;
 use highwater_metadata::ClientQuotas;
-use highwater_security::{ClientIdentity, Principal, Quota, QuotaKey, QuotaScope, Quotas, TokenBucket, UsageMeter};
+use highwater_security::{
+    ClientIdentity, Principal, Quota, QuotaKey, QuotaScope, Quotas, THROTTLE_MAX, TokenBucket, UsageMeter,
+};
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -32,9 +34,10 @@ const BUCKETS_MAX: usize = 1 << 15;
 const CLEANING_INTERVAL: Duration = Duration::from_secs(1);
 /// Client ids that differ only behind this many bytes share a bucket.
 const CLIENT_ID_BYTES_MAX: usize = 256;
-/// The longest time that a client has to wait at once because of its quota for time. It is as short as in Kafka, so that
-/// heartbeats arrive in time and groups keep their members.
+/// The longest time that a client has to wait at once because of its quota for time. It is as short as in Kafka.
 const TIME_THROTTLE_MAX: Duration = Duration::from_secs(1);
+/// The interval at which a [`QuotaGate`] checks a debt that is too large to be told to the client.
+pub const DEBT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `work`, and returns for how long it was worked on. The time for which it waited does not count.
 pub async fn measure_time<T>(work: impl Future<Output = T>) -> (T, Duration) {
@@ -187,7 +190,7 @@ fn used_up(key: QuotaKey) -> String {
 
 impl MeteredClient<'_> {
     /// Charges the client for what it has used, and returns how long it has to wait: at most
-    /// [`THROTTLE_MAX`](highwater_security::THROTTLE_MAX). With an `amount` of 0, this only asks for the time.
+    /// [`THROTTLE_MAX`]. With an `amount` of 0, this only asks for the time.
     pub fn charge(&self, key: QuotaKey, amount: usize, now: Duration) -> Duration {
         self.charge_amount(key, amount as f64, now)
     }
@@ -240,6 +243,30 @@ impl MeteredClient<'_> {
             self.client_id[..end].to_owned()
         });
         Sharers::Clients { key, user, client_id }
+    }
+}
+
+/// Delays the requests of one connection or stream for the debt that its client has on all of them.
+///
+/// The pause after a response holds up only the connection that got the response, and for at most [`THROTTLE_MAX`]. So:
+/// - The first request waits once for the debt that it finds. Other connections can't starve it by adding to the debt.
+/// - No request starts while the debt is [`THROTTLE_MAX`] or more, however many connections the client has.
+///
+/// Example: the quota is 50 kB/s, and the bucket is empty. A client sends 100 kB, is told to wait 2 s, and connects again
+/// instead. The first request of the new connection waits for these 2 s.
+#[derive(Debug, Default)]
+pub struct QuotaGate {
+    has_waited: bool,
+}
+
+impl QuotaGate {
+    /// Returns the time after which to ask again. Zero: the request may start. `client` is `None` if nothing limits it.
+    pub fn delay(&mut self, client: Option<&MeteredClient<'_>>, key: QuotaKey, now: Duration) -> Duration {
+        let debt = client.map_or(Duration::ZERO, |client| client.charge(key, 0, now));
+        if debt >= THROTTLE_MAX {
+            return DEBT_CHECK_INTERVAL;
+        }
+        if std::mem::replace(&mut self.has_waited, true) { Duration::ZERO } else { debt }
     }
 }
 
@@ -314,6 +341,22 @@ mod tests {
         let delayed = meter.troubled_clients().list(TimestampMs::new(0));
         let delayed: Vec<_> = delayed.iter().map(|it| (&*it.principal, &*it.client_id, &*it.reason)).collect();
         assert_eq!(delayed, [("User:alice", "b", "the quota producer_byte_rate of this client is used up")]);
+    }
+
+    #[test]
+    fn a_new_connection_waits_once_for_the_debt_and_all_wait_while_it_exceeds_the_longest_pause() {
+        let meter = meter(&[(&[("user", None)], KEY, 100.0)]);
+        let alice = meter.client(&user("alice"), "").unwrap();
+        let delay = |gate: &mut QuotaGate, now| gate.delay(Some(&alice), KEY, seconds(now));
+        let (mut old, mut new) = (QuotaGate::default(), QuotaGate::default());
+        assert_eq!(delay(&mut old, 0), Duration::ZERO);
+        alice.charge(KEY, 1_200, seconds(0));
+        assert_eq!(delay(&mut new, 0), seconds(2));
+        alice.charge(KEY, 500, seconds(2));
+        assert_eq!(delay(&mut new, 2), Duration::ZERO, "later debts of other connections do not starve it");
+        alice.charge(KEY, 5_000, seconds(7));
+        assert_eq!([delay(&mut old, 7), delay(&mut new, 27)], [DEBT_CHECK_INTERVAL; 2]);
+        assert_eq!(delay(&mut old, 28), Duration::ZERO);
     }
 
     #[test]

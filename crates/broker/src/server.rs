@@ -219,7 +219,8 @@ impl Broker {
         let admin = Arc::new(AdminRequests::new(link.clone(), local, Arc::clone(&others), Arc::clone(&access)));
         let coordinators = Coordinators::start(&tasks, &core, &link);
         tasks::start_lag_samples(&tasks, &core, &coordinators);
-        let me: Arc<dyn SelfReport> = Arc::new(OwnReporter::new(Arc::clone(&core), Arc::clone(&coordinators)));
+        let me: Arc<dyn SelfReport> =
+            Arc::new(OwnReporter::new(Arc::clone(&core), Arc::clone(&coordinators), Arc::clone(&env.net)));
         let insight = Arc::new(InsightRequests::new(link.clone(), Arc::clone(&access), Arc::clone(&me), others));
         let scrape =
             BrokerScrape::new(Arc::clone(&core), link.clone(), Arc::clone(&coordinators), Arc::clone(&insight));

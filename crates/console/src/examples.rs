@@ -77,6 +77,7 @@ pub fn busy() -> ClusterReport {
             is_voter: true,
             is_unreachable: false,
             unreachable_for: None,
+            certificates: Vec::new(),
         }],
         brokers: BTreeMap::from([(one, activity(2.0)), (two, activity(1.0))]),
         groups: vec![GroupReport {

@@ -111,6 +111,7 @@ impl Controller {
         let clocks = Clocks::new(Arc::clone(&node.env.clock));
         let calls = ControllerCalls {
             me,
+            net: Arc::clone(&node.env.net),
             config: Arc::clone(&node.config),
             raft: node.raft.clone(),
             applied: node.applied.clone(),

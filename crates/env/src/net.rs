@@ -154,11 +154,6 @@ pub trait Listener: Send + 'static {
     /// Returns the port. If port 0 was asked for, this is the one that the system chose.
     fn port(&self) -> u16;
     async fn accept(&mut self) -> io::Result<BoxedIo>;
-
-    /// Returns the validity periods of the certificates and CAs that new connections use. Empty without TLS.
-    fn certificates(&self) -> Vec<CertificateValidity> {
-        Vec::new()
-    }
 }
 
 /// The callers that a listener is for. A network with TLS chooses certificates and checks by it.
@@ -177,6 +172,11 @@ pub enum ListenerRole<'a> {
 pub trait Net: Send + Sync + 'static {
     async fn bind(&self, role: ListenerRole<'_>, host: &str, port: u16) -> io::Result<Box<dyn Listener>>;
     async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo>;
+
+    /// Returns the validity periods of the certificates and CAs that new connections use. Empty without TLS.
+    fn certificates(&self) -> Vec<CertificateValidity> {
+        Vec::new()
+    }
 }
 
 /// TCP with Nagle's algorithm turned off. With it, small messages wait for delayed acknowledgements.

@@ -116,6 +116,10 @@ finding_kinds! {
         "A broker is in service, and the machine on which `highwater explain` runs can't connect to its address. Only \
          that command finds this, because it depends on the client's network.",
         "Correct `broker.advertised`, the name's entry in DNS, or the firewall.";
+    CERTIFICATE_EXPIRING = Risk, "certificate_expiring",
+        "A certificate of a node, or a CA that it trusts, has expired or expires within 14 days. A short-lived one is \
+         reported in the last quarter of its validity period. After the expiry, new connections fail.",
+        "Renew the certificate, or remove the CA from its file if it is no longer used.";
     GROUP_FALLS_BEHIND = Risk, "group_falls_behind",
         "A consumer group reads more slowly than producers write. It will not catch up.",
         "Start more members, or make them faster.";

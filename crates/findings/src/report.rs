@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::ClusterImage;
-use highwater_types::{BrokerId, ControllerId, GroupId, Offset, TimestampMs, TopicId, TopicName, TopicPartition};
+use highwater_types::{
+    BrokerId, CertificateValidity, ControllerId, GroupId, Offset, TimestampMs, TopicId, TopicName, TopicPartition,
+};
 
 /// The metadata, and the reports of the nodes that have answered.
 #[derive(Debug, Clone, PartialEq)]
@@ -41,6 +43,8 @@ pub struct ControllerReport {
     pub is_unreachable: bool,
     /// The time for which the controller has not answered the other controllers. `None`: not known.
     pub unreachable_for: Option<Duration>,
+    /// The certificates and CAs that the controller uses. Empty if it has not answered.
+    pub certificates: Vec<CertificateValidity>,
 }
 
 /// A broker's report about itself and the partitions that it leads.
@@ -62,6 +66,8 @@ pub struct BrokerReport {
     pub produce_p99: Option<Duration>,
     /// The number of open connections of clients.
     pub connections: u64,
+    /// The certificates and CAs that the broker uses.
+    pub certificates: Vec<CertificateValidity>,
     /// Internal topics that clients need now, and that this broker can't create, with the reason.
     pub uncreated_topics: Vec<(TopicName, String)>,
     /// The settings of the broker's process that differ from their defaults, as a map from name to value.

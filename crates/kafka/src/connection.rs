@@ -17,17 +17,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use highwater_broker::{GuardedIo, TooSlow};
+use highwater_broker::{ConnectionInfo, GuardedIo, TooSlow};
 use kafka_protocol::messages::ApiKey;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, Sleep};
 
 use crate::apis::produce::Pipeline;
 use crate::apis::{self, Call, ClientInfo, CloseConnection, Dispatch, KafkaApi, ResponseBytes};
-use crate::frame::{Frame, FrameError, FrameReader, RequestHeader};
+use crate::frame::{BudgetShare, Frame, FrameError, FrameReader, RequestHeader};
 use crate::listener::KafkaListener;
 use crate::login::{self, Login};
 use crate::metrics::CloseReason;
+use crate::produce_gate::ProduceGate;
 use crate::response_writer::ResponseWriter;
 
 /// The time that librdkafka may be silent between AddOffsetsToTxn and EndTxn: see [`Connection::is_adding_offsets`].
@@ -66,7 +67,7 @@ impl ConnectionError {
             Self::Request(CloseConnection::UnknownApi { .. } | CloseConnection::UnknownVersion { .. }) => {
                 CloseReason::Unknown
             }
-            Self::Request(CloseConnection::Refused(_)) => CloseReason::Refused,
+            Self::Request(CloseConnection::Refused(_) | CloseConnection::QuotaExceeded) => CloseReason::Refused,
             Self::Request(
                 CloseConnection::NotLoggedIn { .. } | CloseConnection::LoginFailed | CloseConnection::LoginEnded { .. },
             )
@@ -107,6 +108,9 @@ struct Connection {
     reader: FrameReader<ReadHalf<GuardedIo>>,
     writer: ResponseWriter<WriteHalf<GuardedIo>>,
     produce_requests: Pipeline,
+    produce_gate: ProduceGate,
+    /// The means to report that the client has authenticated. `None` once that is done.
+    unauthenticated: Option<ConnectionInfo>,
     /// The request that was read last, until it starts.
     next_request: Option<Frame>,
     /// The request in progress, unless it is a produce request.
@@ -149,6 +153,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
         }
     };
     let memory = Arc::clone(io.memory());
+    let unauthenticated = Some(io.info());
     let (reader, writer) = tokio::io::split(io);
     let writer = ResponseWriter::new(writer, memory.empty_share());
     let core = Arc::clone(&listener.api.core);
@@ -176,6 +181,8 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
         reader,
         writer,
         produce_requests: Pipeline::new(),
+        produce_gate: ProduceGate::default(),
+        unauthenticated,
         next_request: None,
         in_progress: None,
         silence_timer: Box::pin(tokio::time::sleep(idle)),
@@ -216,6 +223,7 @@ impl Connection {
                 && let Some(frame) = self.next_request.take()
             {
                 self.start_request(frame).await?;
+                self.note_authentication();
                 continue;
             }
             let is_idle = self.in_progress.is_none() && self.produce_requests.is_empty() && self.writer.is_empty();
@@ -231,6 +239,7 @@ impl Connection {
                 ConnectionEvent::Written(written) => written.map_err(ConnectionError::Write)?,
                 ConnectionEvent::Response(response) => {
                     self.in_progress = None;
+                    self.note_authentication();
                     self.writer.push(response?);
                 }
                 ConnectionEvent::ProduceProgress | ConnectionEvent::ThrottleOver => {}
@@ -293,6 +302,13 @@ impl Connection {
         }
     }
 
+    /// Protects the connection from eviction, if its client has authenticated or need not. Call it only after a request.
+    fn note_authentication(&mut self) {
+        if let Some(connection) = self.unauthenticated.take_if(|_| self.client.login.principal().is_some()) {
+            connection.note_caller();
+        }
+    }
+
     /// Returns the end of the last time for which the client was throttled. It may be in the past.
     fn throttled_until(&self) -> Option<Instant> {
         match self.client.throttled_until_ms.load(Ordering::Relaxed) {
@@ -341,28 +357,33 @@ impl Connection {
         if self.client.login.principal().is_none() && !belongs_to_login {
             return Err(CloseConnection::NotLoggedIn { api: api.key });
         }
-        self.listener.metrics.count_request(api.key);
         match api.key {
             ApiKey::AddOffsetsToTxn => self.is_adding_offsets = frame.version == LIBRDKAFKA_ADD_OFFSETS_VERSION,
             ApiKey::EndTxn => self.is_adding_offsets = false,
             _ => {}
         }
-        let Frame { version, correlation_id, rest, share, .. } = frame;
+        let Frame { version, correlation_id, .. } = frame;
         let is_flexible = api.layout.is_flexible(version);
         let RequestHeader { client_id, body } =
-            RequestHeader::parse(rest, is_flexible).map_err(CloseConnection::Header)?;
+            RequestHeader::parse(frame.rest.clone(), is_flexible).map_err(CloseConnection::Header)?;
         if let Some(client_id) = &client_id {
             self.client.client_id.get_or_init(|| Arc::from(&**client_id));
         }
-        let call = Call {
+        let mut call = Call {
             listener: Arc::clone(&self.listener),
             client: Arc::clone(&self.client),
             client_id,
             version,
             correlation_id,
             is_flexible,
-            share,
+            share: BudgetShare::default(),
         };
+        if api.key == ApiKey::Produce && !self.produce_gate.admits(&call)? {
+            self.next_request = Some(frame);
+            return Ok(());
+        }
+        call.share = frame.share;
+        self.listener.metrics.count_request(api.key);
         match api.dispatch {
             Dispatch::Handler(run) => self.in_progress = Some(run(call, body)),
             Dispatch::Produce => self.produce_requests.begin_request(call, body).await?,

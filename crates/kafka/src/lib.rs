@@ -20,6 +20,7 @@ mod layout;
 mod listener;
 mod login;
 mod metrics;
+mod produce_gate;
 mod reply;
 mod response_writer;
 

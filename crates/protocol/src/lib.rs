@@ -5,6 +5,7 @@
 //! statuses here and nowhere else.
 
 mod access;
+mod certificate;
 mod error;
 mod ids;
 mod inbound;

@@ -367,6 +367,10 @@ settings! {
         /// Connections at a time of clients at one address, so that one host can't take them all.
         connections_per_address_max: usize = 2048, allowed 1..;
 
+        /// Connections of clients that have not authenticated yet, or have sent no request on a listener without
+        /// authentication. Beyond it, a new connection evicts the oldest one of the address that has the most.
+        unauthenticated_connections_max: usize = 512, allowed 1..;
+
         /// Streams and calls at a time on one connection.
         streams_per_connection_max: u32 = 256, allowed 1..;
 

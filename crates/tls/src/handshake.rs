@@ -146,7 +146,9 @@ pub(crate) async fn connect(
             Some(HANDSHAKE_RECORD | ALERT_RECORD) => ConnectError::Other(server.explain_handshake(error)),
             Some(_) => ConnectError::NoTls(io::Error::new(error.kind(), format!("{server} does not speak TLS"))),
             None => {
-                let text = format!("{server} closed the connection when TLS began, so it probably does not speak TLS");
+                let text = format!(
+                    "{server} closed the connection when TLS began; it does not speak TLS, or has too many connections"
+                );
                 ConnectError::NoTls(io::Error::new(error.kind(), text))
             }
         }),

@@ -33,7 +33,8 @@ mod wire;
 
 pub use certificates::{Authority, IssueError, IssuedCertificate, WriteError, write_new_token};
 pub use config::{
-    CertificateFiles, ClientAuth, ClientListener, ClientTls, ClusterTls, ClusterTlsMode, ListenerTls, ServerTls,
+    AdvertisedNames, CertificateFiles, ClientAuth, ClientListener, ClientTls, ClusterTls, ClusterTlsMode, ListenerTls,
+    ServerTls,
 };
 pub use files::TlsFileError;
 pub use net::TlsNet;

@@ -100,7 +100,9 @@ async fn check_quotas_of_thin_clients(guarded: &GuardedCluster) {
     thin.publish(publish(target, 100_000)).await.expect("the quota is not used up yet");
     let refused = thin.publish(publish(target, 1)).await.expect_err("the quota is used up");
     assert_eq!(error_from_status(&refused).error_code(), ErrorCode::Throttled);
-    assert!(target.kafka().await.call(9, &produce(-1, batch(0..1))).await.throttle_time_ms > 0);
+    let (mut kafka, request) = (target.kafka().await, produce(-1, batch(0..1)));
+    let held = timeout(std::time::Duration::from_millis(500), kafka.call(9, &request)).await;
+    assert!(held.is_err(), "a new connection waits for the debt of its user: {held:?}");
 
     let start = Some(v1::ReadStart { at: Some(v1::read_start::At::Offset(1)) });
     let read = thin.read(v1::ReadRequest { topic: TOPIC.to_owned(), start, ..Default::default() }).await;

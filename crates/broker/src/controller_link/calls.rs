@@ -7,7 +7,7 @@ use std::time::Duration;
 use highwater_metadata::{ClusterImage, Command, CommandResponse};
 use highwater_protocol::internal::controller_client::ControllerClient;
 use highwater_protocol::internal::{
-    DescribeQuorumRequest, DescribeQuorumResponse, DescribeSilentRequest, ExecuteRequest, SilentController,
+    DescribeQuorumRequest, DescribeQuorumResponse, DescribeSilentRequest, DescribeSilentResponse, ExecuteRequest,
 };
 use highwater_protocol::{MESSAGE_SIZE_MAX, request_error, v1};
 use highwater_types::{ControllerId, ErrorCode, HostPort, MetadataVersion, RequestError};
@@ -186,13 +186,13 @@ impl ClusterLink {
     }
 
     /// Asks the controller at `endpoint` which other controllers do not answer it. `None`: it does not answer itself.
-    pub async fn describe_silent(&self, endpoint: &HostPort) -> Option<Vec<SilentController>> {
+    pub async fn describe_silent(&self, endpoint: &HostPort) -> Option<DescribeSilentResponse> {
         let mut client = client(self.shared.peers.channel(endpoint));
         let answer = tokio::time::timeout(PROBE_TIMEOUT, client.describe_silent(DescribeSilentRequest {})).await;
         match answer.ok()? {
-            Ok(answer) => Some(answer.into_inner().silent),
+            Ok(answer) => Some(answer.into_inner()),
             // A controller of an older version does not know this call, but it is running.
-            Err(status) if status.code() == tonic::Code::Unimplemented => Some(Vec::new()),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Some(DescribeSilentResponse::default()),
             Err(_) => None,
         }
     }

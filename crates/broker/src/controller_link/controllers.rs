@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use highwater_findings::ControllerReport;
 use highwater_metadata::ControllerState;
-use highwater_protocol::internal::{DescribeQuorumResponse, SilentController};
+use highwater_protocol::internal::{DescribeQuorumResponse, DescribeSilentResponse};
 use highwater_protocol::v1::{self, ControllerInfo};
 use highwater_types::{ControllerId, HostPort};
 use tokio::time::timeout;
@@ -105,14 +105,14 @@ pub(crate) fn voter(state: &ControllerState) -> ControllerInfo {
 fn find_unreachable(
     controllers: &[ControllerInfo],
     has_active: bool,
-    answers: &[Option<Vec<SilentController>>],
+    answers: &[Option<DescribeSilentResponse>],
 ) -> Vec<ControllerReport> {
     let mut silent: BTreeMap<u64, u64> = BTreeMap::new();
-    for one in answers.iter().flatten().flatten() {
+    for one in answers.iter().flatten().flat_map(|answer| &answer.silent) {
         let longest = silent.entry(one.controller_id).or_default();
         *longest = (*longest).max(one.silent_ms);
     }
-    let check = |(controller, answer): (&ControllerInfo, &Option<_>)| {
+    let check = |(controller, answer): (&ControllerInfo, &Option<DescribeSilentResponse>)| {
         let silent_ms = silent.get(&controller.controller_id).copied();
         let is_unreachable = answer.is_none() && (!has_active || silent_ms.is_some());
         ControllerReport {
@@ -120,6 +120,7 @@ fn find_unreachable(
             is_voter: controller.voter,
             is_unreachable,
             unreachable_for: silent_ms.filter(|_| is_unreachable).map(Duration::from_millis),
+            certificates: answer.iter().flat_map(|answer| answer.certificates.clone()).map(Into::into).collect(),
         }
     };
     controllers.iter().zip(answers).map(check).collect()
@@ -127,10 +128,16 @@ fn find_unreachable(
 
 #[cfg(test)]
 mod tests {
+    use highwater_protocol::internal::SilentController;
+
     use super::*;
 
     fn voters() -> [ControllerInfo; 3] {
         [1, 2, 3].map(|controller_id| ControllerInfo { controller_id, voter: true, ..ControllerInfo::default() })
+    }
+
+    fn answer(silent: Vec<SilentController>) -> DescribeSilentResponse {
+        DescribeSilentResponse { silent, certificates: Vec::new() }
     }
 
     fn silent(controller_id: u64, silent_ms: u64) -> SilentController {
@@ -139,7 +146,7 @@ mod tests {
 
     #[test]
     fn without_a_quorum_the_missing_controllers_are_unreachable_for_as_long_as_the_others_say() {
-        let answers = [Some(vec![silent(2, 16_000), silent(3, 5_000)]), None, None];
+        let answers = [Some(answer(vec![silent(2, 16_000), silent(3, 5_000)])), None, None];
         let found = find_unreachable(&voters(), false, &answers);
         let found: Vec<_> = found.iter().map(|it| (it.is_unreachable, it.unreachable_for)).collect();
         let seconds = |seconds| Some(Duration::from_secs(seconds));
@@ -148,9 +155,10 @@ mod tests {
 
     #[test]
     fn a_controller_that_only_this_broker_does_not_reach_counts_as_reachable() {
-        let found = find_unreachable(&voters(), true, &[Some(vec![silent(2, 3_000)]), None, None]);
+        let found = find_unreachable(&voters(), true, &[Some(answer(vec![silent(2, 3_000)])), None, None]);
         assert_eq!(found.iter().map(|it| it.is_unreachable).collect::<Vec<_>>(), [false, true, false]);
-        let all = find_unreachable(&voters(), true, &[Some(vec![]), Some(vec![]), Some(vec![])]);
+        let all =
+            find_unreachable(&voters(), true, &[Some(answer(vec![])), Some(answer(vec![])), Some(answer(vec![]))]);
         assert!(all.iter().all(|it| !it.is_unreachable), "all is well");
     }
 }

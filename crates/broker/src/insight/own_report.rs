@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use highwater_env::Net;
 use highwater_findings::{
     BrokerReport, ClientTrouble, DataDirReport, GroupReport, LaggingReplica, OpenTransaction, TopicActivity,
 };
@@ -36,17 +37,18 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 pub(crate) struct OwnReporter {
     core: Arc<Core>,
     coordinators: Arc<Coordinators>,
+    net: Arc<dyn Net>,
 }
 
 impl OwnReporter {
-    pub fn new(core: Arc<Core>, coordinators: Arc<Coordinators>) -> Self {
-        Self { core, coordinators }
+    pub fn new(core: Arc<Core>, coordinators: Arc<Coordinators>, net: Arc<dyn Net>) -> Self {
+        Self { core, coordinators, net }
     }
 }
 
 impl SelfReport for OwnReporter {
     fn broker(&self) -> BoxFuture<'_, BrokerReport> {
-        Box::pin(report(&self.core))
+        Box::pin(async { BrokerReport { certificates: self.net.certificates(), ..report(&self.core).await } })
     }
 
     fn groups(&self) -> BoxFuture<'_, Vec<GroupReport>> {
@@ -95,7 +97,7 @@ pub(super) fn read_topics(core: &Core) -> TransferredByTopic {
     read_counters(&core.partitions.metrics().topics, |topic| image.topic(topic).is_some())
 }
 
-/// Describes this broker.
+/// Describes this broker, except for its certificates, which only the network knows.
 pub(super) async fn report(core: &Core) -> BrokerReport {
     let replicas = survey_replicas(core).await;
     let now = core.clock.now();
@@ -110,6 +112,7 @@ pub(super) async fn report(core: &Core) -> BrokerReport {
         traffic: samples.traffic.samples(),
         produce_p99: core.partitions.metrics().produce_took.counts().p99_since(samples.produce_took.oldest().1),
         connections: core.connections.count_clients(),
+        certificates: Vec::new(),
         uncreated_topics: uncreated_topics(core),
         changed_settings: core.config.changed_settings.clone(),
     }

@@ -140,6 +140,7 @@ mod tests {
         let dir = DataDirReport { path: "/data".to_owned(), total_bytes: 100, free_bytes: 90, ..Default::default() };
         let own = |id: &BrokerId| (*id, BrokerReport { data_dirs: vec![dir.clone()], ..BrokerReport::default() });
         let controller = |id| ControllerReport {
+            certificates: Vec::new(),
             id: ControllerId::new(id),
             is_voter: id < 4,
             is_unreachable: false,

@@ -107,6 +107,7 @@ pub(crate) fn fetch(
     inbound: Inbound<v1::FetchRequest>,
 ) -> impl Stream<Item = Result<VectoredMessage, Status>> + Send {
     let (ready_sender, ready) = mpsc::unbounded_channel();
+    let quota_pause = QuotaPause::new(&core, &caller, QuotaKey::ConsumerByteRate);
     let session = FetchSession {
         spread: core.fetch_streams.fetch_add(1, Ordering::Relaxed),
         core,
@@ -119,7 +120,7 @@ pub(crate) fn fetch(
         next_token: 0,
         ready,
         ready_sender,
-        quota_pause: QuotaPause::default(),
+        quota_pause,
         final_error: None,
     };
     futures::stream::unfold(session, |mut session| async move { session.next().await.map(|item| (item, session)) })
@@ -174,7 +175,7 @@ impl FetchSession {
             token = self.deadlines.next() => Event::Expired(token),
             // The channel is never closed, because the session has a sender itself.
             Some(token) = self.ready.recv(), if may_read => Event::Ready(token),
-            () = self.quota_pause.wait_until_over(), if self.quota_pause.is_on() => Event::QuotaPauseOver,
+            () = self.quota_pause.wait_until_over(&self.core, &self.caller), if self.quota_pause.is_on() => Event::QuotaPauseOver,
             () = self.core.stopping.cancelled(), if is_open => Event::Stopping,
             message = async { match inbound {
                 Some(inbound) => inbound.message().await,
@@ -319,7 +320,7 @@ impl FetchSession {
                 }
             }
         }
-        self.quota_pause.charge(&self.core, &self.caller, QuotaKey::ConsumerByteRate, record_bytes);
+        self.quota_pause.charge(&self.core, &self.caller, record_bytes);
         message
     }
 }

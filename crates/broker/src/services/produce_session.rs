@@ -82,15 +82,9 @@ pub(crate) fn produce(
     inbound: Inbound<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<VectoredMessage, Status>> + Send {
     let open = OpenProduceRequests::default();
-    let session = ProduceSession {
-        core,
-        caller,
-        inbound: Some(inbound),
-        throttled: None,
-        quota_pause: QuotaPause::default(),
-        open,
-        broken: None,
-    };
+    let quota_pause = QuotaPause::new(&core, &caller, QuotaKey::ProducerByteRate);
+    let session =
+        ProduceSession { core, caller, inbound: Some(inbound), throttled: None, quota_pause, open, broken: None };
     futures::stream::unfold(session, |mut session| async move {
         let answer = session.next_response().await?;
         Some((answer.map(|response| VectoredMessage::encode(&response)), session))
@@ -148,7 +142,7 @@ impl ProduceSession {
                 Some(permit) => permit.await,
                 None => std::future::pending().await,
             } } => Event::Permit(permit),
-            () = self.quota_pause.wait_until_over(), if self.quota_pause.is_on() => Event::QuotaPauseOver,
+            () = self.quota_pause.wait_until_over(&self.core, &self.caller), if self.quota_pause.is_on() => Event::QuotaPauseOver,
             message = async { match inbound {
                 Some(inbound) => inbound.message().await,
                 None => std::future::pending().await,
@@ -159,7 +153,7 @@ impl ProduceSession {
     /// Appends the records of a request, if the broker's produce budget has room. Otherwise throttles the stream.
     async fn on_request(&mut self, request: v1::ProduceRequest) -> Option<v1::ProduceResponse> {
         let record_bytes: usize = request.partitions.iter().map(|to| to.records.len()).sum();
-        self.quota_pause.charge(&self.core, &self.caller, QuotaKey::ProducerByteRate, record_bytes);
+        self.quota_pause.charge(&self.core, &self.caller, record_bytes);
         let bytes = record_bytes + OVERHEAD_BYTES;
         let received = ReceivedRequest { request, arrived: Instant::now(), bytes };
         if let Some(permit) = self.core.produce_budget.try_acquire(bytes) {

@@ -66,6 +66,7 @@ pub(super) fn broker_report(report: BrokerReport) -> ReportBrokerResponse {
         traffic: report.traffic.into_iter().map(traffic).collect(),
         produce_p99_us: report.produce_p99.map(micros),
         connections: report.connections,
+        certificates: report.certificates.into_iter().map(Into::into).collect(),
         uncreated_topics: report.uncreated_topics.into_iter().map(|(topic, why)| (topic.into(), why)).collect(),
         changed_settings: report.changed_settings.into_iter().collect(),
     }
@@ -117,6 +118,7 @@ pub(super) fn broker_report_from_wire(wire: ReportBrokerResponse) -> BrokerRepor
         traffic: wire.traffic.into_iter().map(traffic).collect(),
         produce_p99: wire.produce_p99_us.map(Duration::from_micros),
         connections: wire.connections,
+        certificates: wire.certificates.into_iter().map(Into::into).collect(),
         uncreated_topics: wire.uncreated_topics.into_iter().filter_map(uncreated_topic).collect(),
         changed_settings: wire.changed_settings.into_iter().collect(),
     }
@@ -298,6 +300,12 @@ mod tests {
             traffic: vec![sample],
             produce_p99: Some(Duration::from_millis(5)),
             connections: 20,
+            certificates: vec![highwater_types::CertificateValidity {
+                name: "nodes".to_owned(),
+                file: "node.pem".to_owned(),
+                not_before: TimestampMs::new(21),
+                not_after: TimestampMs::new(22),
+            }],
             uncreated_topics: vec![(TopicName::new("__consumer_offsets").unwrap(), "too few brokers".to_owned())],
             changed_settings: [("broker.rack".to_owned(), "north".to_owned())].into(),
         };

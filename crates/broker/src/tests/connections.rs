@@ -24,6 +24,14 @@ async fn connect(test: &TestBroker) -> TcpStream {
     soon(TcpStream::connect(("127.0.0.1", test.port))).await.unwrap()
 }
 
+/// Opens a connection and makes a call on it, after which it can't be evicted. It stays open until the result is dropped.
+async fn connect_and_call(test: &TestBroker) -> impl Sized + use<> {
+    let mut client = DataClient::new(channel(&Env::real().net, "127.0.0.1", test.port));
+    let requests = futures::stream::empty::<highwater_protocol::v1::ProduceRequest>();
+    soon(client.produce(requests)).await.unwrap();
+    client
+}
+
 /// Waits until the broker closes the connection.
 async fn wait_until_closed(mut stream: TcpStream) {
     let mut rest = Vec::new();
@@ -79,7 +87,7 @@ async fn a_connection_that_does_not_answer_pings_is_closed() {
 #[tokio::test]
 async fn connections_beyond_the_limit_are_closed_at_once() {
     let test = TestBroker::start_with(SimDisk::new(1), |config| config.limits.connections_max = 4).await;
-    let held: Vec<TcpStream> = vec![connect(&test).await, connect(&test).await];
+    let held = [connect_and_call(&test).await, connect_and_call(&test).await];
     wait_until_closed(connect(&test).await).await;
     drop(held);
     soon(async {
@@ -88,6 +96,21 @@ async fn connections_beyond_the_limit_are_closed_at_once() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_client_gets_in_where_silent_connections_have_filled_the_port() {
+    let mut test = TestBroker::start_with(SimDisk::new(1), |config| {
+        config.limits.connections_max = 32;
+        config.limits.handshake_ms = 3_600_000;
+    })
+    .await;
+    let mut silent = Vec::new();
+    for _ in 0..100 {
+        silent.push(connect(&test).await);
+    }
+    still_serves(&mut test).await;
+    wait_until_closed(silent.remove(0)).await;
 }
 
 #[tokio::test]
@@ -107,7 +130,7 @@ async fn trap_57_another_node_gets_in_where_clients_hold_all_connections() {
     let test = TestBroker::start_with(SimDisk::new(1), |config| config.limits.connections_max = 32).await;
     let mut clients = Vec::new();
     for _ in 0..16 {
-        clients.push(connect(&test).await);
+        clients.push(connect_and_call(&test).await);
     }
     wait_until_closed(connect(&test).await).await;
     let node = DataClient::new(channel(&Env::real().net, "127.0.0.1", test.internal_port));

@@ -18,6 +18,9 @@ async fn a_producer_that_has_used_up_its_quota_gets_its_answer_and_is_not_read_a
     }
     assert_eq!(producer.answer().await.request_id, 1);
     producer.expect_no_answer().await;
+    let mut second_stream = test.producer().await;
+    second_stream.send(produce_request(3, Acks::All, &[(tp, batch(&["a"]))])).await;
+    second_stream.expect_no_answer().await;
     assert_eq!(test.log_end(tp), 1);
 }
 
@@ -37,4 +40,7 @@ async fn a_consumer_that_has_used_up_its_quota_gets_its_records_and_is_not_read_
     // One batch is always sent, however small the quota is.
     assert_eq!(records(&answer.partitions[0], 0), [(0, "a".to_owned())]);
     consumer.expect_no_answer().await;
+    let mut second_stream = test.consumer().await;
+    second_stream.send(fetch_request(3, Duration::ZERO, &[(tp, 1)])).await;
+    second_stream.expect_no_answer().await;
 }

@@ -20,12 +20,15 @@ use crate::context::PageContext;
 use crate::page::{HtmlPage, Tab};
 use crate::params::Params;
 use crate::problem::Problem;
+use crate::records::quota::ViewerQuota;
 use crate::records::read::{DOWNLOAD_LIMITS, PAGE_LIMITS, RecordRequest, read_one};
 use crate::views::records::{LIST_TEXT_MAX, RECORD_TEXT_MAX, RecordView, RecordsView};
 
 pub async fn list(Extension(context): Extension<PageContext>, Path(topic): Path<String>) -> PageResult {
     let request = RecordRequest::parse(&context.params)?;
+    let quota = ViewerQuota::wait(&context).await?;
     let read = request.read(&context, &topic, PAGE_LIMITS).await?;
+    quota.charge_page(&read.records, LIST_TEXT_MAX);
     let mut records = Vec::with_capacity(read.records.len());
     for record in &read.records {
         records.push(RecordView::new(record, LIST_TEXT_MAX));
@@ -72,8 +75,10 @@ pub async fn download(
     Path(topic): Path<String>,
 ) -> Result<impl IntoResponse, Problem> {
     let request = RecordRequest::parse(&context.params)?;
+    let quota = ViewerQuota::wait(&context).await?;
     let place = context.begin_download()?;
-    let read = request.read(&context, &topic, DOWNLOAD_LIMITS).await?;
+    let mut read = request.read(&context, &topic, DOWNLOAD_LIMITS).await?;
+    quota.charge_download(&mut read.records);
     // The name of a topic has no character that would end the file's name.
     let file = format!("attachment; filename=\"{topic}.jsonl\"");
     Ok((
@@ -96,7 +101,9 @@ pub async fn show(
     Extension(context): Extension<PageContext>,
     Path((topic, partition, offset)): Path<(String, u32, i64)>,
 ) -> PageResult {
+    let quota = ViewerQuota::wait(&context).await?;
     let found = read_one(&context, &topic, PartitionId::new(partition), Offset::new(offset)).await?;
+    quota.charge_page(found.as_slice(), RECORD_TEXT_MAX);
     let record = found.ok_or_else(|| {
         Problem::not_found(format!("Partition {partition} of `{topic}` has no record at offset {offset} or after it."))
     })?;

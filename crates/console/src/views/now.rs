@@ -231,6 +231,7 @@ mod tests {
             is_voter: true,
             is_unreachable: id == 3,
             unreachable_for: None,
+            certificates: Vec::new(),
         };
         let text = controllers(&[1, 2, 3].map(controller), Some(ControllerId::new(2))).into_string();
         assert!(

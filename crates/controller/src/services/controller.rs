@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use highwater_env::Net;
 use highwater_env::Peer;
 use highwater_metadata::{Command, CommandResponse};
 use highwater_protocol::internal::broker_message::Message as FromBroker;
@@ -53,6 +54,7 @@ pub(crate) struct ControllerCalls {
     pub applied_versions: AppliedVersions,
     pub clocks: Clocks,
     pub peers: Arc<Peers>,
+    pub net: Arc<dyn Net>,
 }
 
 fn refuse(error: impl Into<v1::Error>) -> Status {
@@ -263,7 +265,8 @@ impl ControllerService for ControllerCalls {
             silent_ms: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
         };
         let silent = self.peers.silent_controllers().into_iter().map(one).collect();
-        Ok(Response::new(DescribeSilentResponse { silent }))
+        let certificates = self.net.certificates().into_iter().map(Into::into).collect();
+        Ok(Response::new(DescribeSilentResponse { silent, certificates }))
     }
 
     async fn add_controller(

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod brokers;
+mod certificates;
 mod clients;
 mod controllers;
 mod disks;
@@ -45,6 +46,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     found.extend(disks::find(report));
     found.extend(groups::find(report));
     found.extend(transactions::find(report));
+    found.extend(certificates::find(report));
     found.extend(addresses::find(report));
     found.extend(moves::find(&scan));
     found.extend(clients::find(report));

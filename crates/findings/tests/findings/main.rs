@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod brokers;
+mod certificates;
 mod clients;
 mod controllers;
 mod disks;

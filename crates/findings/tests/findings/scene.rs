@@ -60,6 +60,7 @@ impl Scene {
             is_voter: true,
             is_unreachable: false,
             unreachable_for: None,
+            certificates: Vec::new(),
         };
         let report = ClusterReport {
             now: NOW,

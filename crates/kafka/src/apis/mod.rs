@@ -293,6 +293,10 @@ pub(crate) enum CloseConnection {
     LoginFailed,
     #[error("the client's login has ended, and it sent a request of {api:?} before it had logged in again")]
     LoginEnded { api: ApiKey },
+    #[error(
+        "a produce request waited for the quota producer_byte_rate for too long, or while others waited for its memory"
+    )]
+    QuotaExceeded,
     /// Records of a producer with `acks=0` were refused. It reads no response, so closing the connection is the only
     /// signal.
     #[error("records that were sent with acks=0 were refused: {0}")]
@@ -385,6 +389,20 @@ pub fn can_be_read(frame: Bytes) -> bool {
     decode().is_ok()
 }
 
+/// Returns the longest pause for the quota of time after a request of `api`.
+///
+/// librdkafka gives up a heartbeat of KIP-848 after one heartbeat interval, and then looks for its coordinator through
+/// connections that a byte quota may pause for 30 s. So the requests that share a connection with heartbeats pause it for
+/// a quarter of the interval at most.
+fn time_throttle_max(call: &Call, api: ApiKey) -> Duration {
+    use ApiKey::{ApiVersions, ConsumerGroupHeartbeat, FindCoordinator, Metadata, OffsetCommit, OffsetFetch};
+    if matches!(api, ApiVersions | ConsumerGroupHeartbeat | FindCoordinator | Metadata | OffsetCommit | OffsetFetch) {
+        Duration::from_millis(call.listener.api.core.config.settings.group_heartbeat_interval_ms) / 4
+    } else {
+        Duration::MAX
+    }
+}
+
 /// Carries out a request of an API that has a [`Handler`].
 fn handle<H: Handler>(call: Call, body: Bytes) -> BoxFuture<'static, Result<ResponseBytes, CloseConnection>> {
     Box::pin(async move {
@@ -395,7 +413,7 @@ fn handle<H: Handler>(call: Call, body: Bytes) -> BoxFuture<'static, Result<Resp
         let (response, spent) = measure_time(H::handle(&call, request)).await;
         let mut response = response?;
         if let Some(told_ms) = response.throttle_time_ms() {
-            *told_ms = call.throttle(call.charge_time(spent)).max(*told_ms);
+            *told_ms = call.throttle(call.charge_time(spent).min(time_throttle_max(&call, H::KEY))).max(*told_ms);
         }
         known_errors::replace_unknown(H::KEY, &mut response);
         call.listener.metrics.count_errors(H::KEY, &mut response);

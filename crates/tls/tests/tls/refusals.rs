@@ -200,7 +200,9 @@ async fn tls_to_a_plaintext_port_is_refused() {
     assert_eq!(
         errors,
         [
-            format!("localhost:{port} closed the connection when TLS began, so it probably does not speak TLS"),
+            format!(
+                "localhost:{port} closed the connection when TLS began; it does not speak TLS, or has too many connections"
+            ),
             format!("localhost:{port} does not speak TLS"),
         ]
     );
