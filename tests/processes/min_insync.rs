@@ -21,11 +21,18 @@ async fn t15_with_too_few_in_sync_replicas_writes_are_refused_and_reads_go_on() 
     let alone = |it: &PartitionMetadata| it.isr == [survivor] || it.leader.is_none();
     scene.wait_partitions("an ISR of one", |partitions| alone(&partitions[0])).await;
 
-    let config = ProducerConfig { delivery_timeout: Duration::from_secs(2), ..ProducerConfig::default() };
+    // The outcome of a retry that is in flight at the delivery timeout is unknown. So no retry begins before then.
+    let (delivery_timeout, retry_backoff) = (Duration::from_secs(4), Duration::from_secs(60));
+    let config = ProducerConfig {
+        delivery_timeout,
+        retry_backoff,
+        retry_backoff_max: retry_backoff,
+        ..ProducerConfig::default()
+    };
     let producer = scene.client.producer(config).expect("the settings are allowed");
     let refused = producer.send(ProducerRecord::new(TOPIC).partition(0).value("refused")).await.expect("accepted");
     let error = tokio::time::timeout(SOON, refused).await.expect("an answer").expect_err("too few are in sync");
-    // The producer tried until its delivery timeout, and reports the error that it was given each time.
+    // At its delivery timeout, the producer reports the error that it was given.
     assert_eq!((error.code, error.outcome), (ErrorCode::NotEnoughReplicas, Outcome::NotApplied), "{error}");
     assert!(error.message.contains("min.insync.replicas"), "{error}");
 

@@ -130,7 +130,7 @@ impl Partitions {
         let partition = self.find(to.partition)?;
         // The append checks this again, under the partition's lock. A broker that does not lead the partition need not
         // read through the records.
-        partition.check_leads(to.leader_epoch)?;
+        partition.check_leads_for(to.leader_epoch, &to.records)?;
         if partition.is_internal() {
             return Err(PartitionError::Internal);
         }

@@ -401,7 +401,7 @@ pub fn size_within(
 /// `604800000`.
 pub fn parse_topic_config(text: &str) -> Result<(String, String), String> {
     let (name, value) = parse_pair(text)?;
-    let value = units::in_unit_of_key(&name, &value);
+    let value = units::in_unit_of_key(&name, value.trim());
     let is_digit = |c: char| c.is_ascii_digit();
     let has_unknown_unit = value.starts_with(is_digit) && !value.chars().all(is_digit);
     let expected = match name.rsplit('.').next() {

@@ -48,7 +48,7 @@ impl ThinClient {
 
     /// Fails if the client may not be a member of the group, or may not read one of the topics.
     pub fn check_member<'a>(&self, group: &str, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
-        if let Err(error) = GroupId::new(group) {
+        if let Err(error) = GroupId::for_members(group) {
             return Err(invalid(format!("group_id: {error}")));
         }
         self.access.authorize(&self.identity, Operation::Read, ResourceType::Group, group)?;

@@ -43,6 +43,7 @@ pub(crate) fn from_code(responder: Responder, code: ErrorCode) -> ResponseError 
             | E::UnknownLeaderEpoch
             | E::NotEnoughReplicas
             | E::NotEnoughReplicasAfterAppend
+            | E::SequenceUnconfirmed
             | E::RequestTimedOut
             | E::StorageOffline
             | E::DiskFull
@@ -143,6 +144,9 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
         E::NoReassignmentInProgress => K::NoReassignmentInProgress,
         // Kafka has no bound on groups or transactional ids, and so no error of its own for them.
         E::CoordinatorFull => K::PolicyViolation,
+        E::PolicyViolation => K::PolicyViolation,
+        // Kafka has no such error. At this one, all producers send the same batches again, in order.
+        E::SequenceUnconfirmed => K::NotEnoughReplicas,
     }
 }
 

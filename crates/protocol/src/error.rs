@@ -205,6 +205,7 @@ fn grpc_code(code: ErrorCode) -> Code {
         | E::MemberIdRequired
         | E::FetchSessionStale
         | E::SecurityDisabled
+        | E::PolicyViolation
         | E::NoReassignmentInProgress => Code::FailedPrecondition,
         E::LeaderNotAvailable
         | E::OffsetNotAvailable
@@ -219,7 +220,7 @@ fn grpc_code(code: ErrorCode) -> Code {
         | E::Unavailable => Code::Unavailable,
         E::RequestTimedOut => Code::DeadlineExceeded,
         E::DiskFull | E::Throttled | E::GroupMaxSizeReached | E::CoordinatorFull => Code::ResourceExhausted,
-        E::Conflict | E::ConcurrentTransactions | E::UnstableOffsetCommit => Code::Aborted,
+        E::Conflict | E::ConcurrentTransactions | E::UnstableOffsetCommit | E::SequenceUnconfirmed => Code::Aborted,
         E::UnsupportedCompression | E::Unsupported => Code::Unimplemented,
         E::Internal => Code::Internal,
     }

@@ -107,6 +107,15 @@ impl EpochHistory {
         Some((epoch, end))
     }
 
+    /// Does the same as [`end_of`](Self::end_of), for a consumer (KIP-320). An epoch before all known ones has ended
+    /// where the first known one starts, at the latest. Returns `None` only if the history is empty.
+    ///
+    /// Example: a consumer has read the offsets 0 to 4 in epoch 0. Retention deletes them, and epoch 1 starts at
+    /// offset 5. The consumer gets (0, 5), and continues at offset 5. Without a result it would reset its position.
+    pub fn end_for_consumer(&self, asked: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
+        self.end_of(asked, log_end).or_else(|| self.entries.first().map(|&(_, start)| (asked, start)))
+    }
+
     /// Returns the epoch of the record at `offset`. For the end of the log that is the newest epoch.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|&(_, start)| start <= offset);

@@ -223,6 +223,8 @@ pub(crate) struct ActiveSegment {
     pub(crate) len: u64,
     /// The wall clock when the segment got its first record, or soon after. For `segment.ms`.
     pub(crate) first_append_at: Option<TimestampMs>,
+    /// The timestamp of the first batch with one that was appended since the segment was opened.
+    pub(crate) first_timestamp: Option<TimestampMs>,
     pub(crate) index: Indexer,
     /// The numbers of entries of the two indexes that are in their files.
     saved: (usize, usize),
@@ -255,6 +257,7 @@ impl ActiveSegment {
             end,
             len,
             first_append_at: None,
+            first_timestamp: None,
             index,
             saved: (0, 0),
             allocated: len,

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::TimestampMs;
 use crate::mutation::{self, Mutation};
 
+/// The size of the largest record batch of any topic, in bytes. Messages between nodes have room for one such batch.
+pub const BATCH_BYTES_MAX: u32 = 64 << 20;
+
 /// The safety with which a replica must have stored a record before it acknowledges it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -177,8 +180,8 @@ topic_config_keys! {
         "size at which a new segment file is started";
     "segment.ms", "604800000", "a whole number of milliseconds from 1",
         "age at which a new segment file is started";
-    "max.message.bytes", "1048576", "a whole number of bytes from 1024 to 67108864",
-        "the largest record batch, compressed as the producer sent it";
+    "max.message.bytes", "1048576", "a whole number of bytes from 1024 to 2147483647",
+        "the largest record batch, compressed as the producer sent it; a value above 64 MiB counts as 64 MiB";
     "index.interval.bytes", "16384", "a whole number of bytes from 1024 to 16777216",
         "distance in the log between two entries of the index";
     "message.timestamp.type", "CreateTime", "CreateTime or LogAppendTime",
@@ -245,7 +248,9 @@ impl TopicConfig {
             }
             "segment.bytes" => self.segment_bytes = number(1024, i32::MAX as u64)?,
             "segment.ms" => self.segment_ms = number(1, i64::MAX as u64)?,
-            "max.message.bytes" => self.max_message_bytes = number(1024, 64 << 20)? as u32,
+            "max.message.bytes" => {
+                self.max_message_bytes = (number(1024, i32::MAX as u64)? as u32).min(BATCH_BYTES_MAX)
+            }
             "index.interval.bytes" => self.index_interval_bytes = number(1024, 16 << 20)? as u32,
             "message.timestamp.type" => {
                 self.timestamp_type = match value {

@@ -1,5 +1,5 @@
-//! Ids that clients choose: of groups, group members and transactional producers. Any text of 1 to
-//! [`TEXT_ID_BYTES_MAX`] bytes is allowed.
+//! Ids that clients choose: of groups, group members and transactional producers. Any text of up to
+//! [`TEXT_ID_BYTES_MAX`] bytes is allowed. Only a group id may be empty.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub const TEXT_ID_BYTES_MAX: usize = 1024;
 pub const PUBLISHER_PREFIX: &str = "__publisher.";
 
 macro_rules! text_id {
-    ($(#[$doc:meta])* $name:ident, $what:literal) => {
+    ($(#[$doc:meta])* $name:ident, $what:literal, may_be_empty: $may_be_empty:literal) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
@@ -32,7 +32,7 @@ macro_rules! text_id {
         impl $name {
             pub fn new(text: impl AsRef<str>) -> Result<Self, TextIdError> {
                 match text.as_ref() {
-                    "" => Err(TextIdError::Empty { what: $what }),
+                    "" if !$may_be_empty => Err(TextIdError::Empty { what: $what }),
                     text if text.len() > TEXT_ID_BYTES_MAX => {
                         Err(TextIdError::TooLong { what: $what, length: text.len() })
                     }
@@ -84,20 +84,27 @@ macro_rules! text_id {
 }
 
 text_id! {
-    /// The id of a consumer group.
-    GroupId, "group id"
+    /// The id of a consumer group. The group with the empty id has offsets, and never members.
+    GroupId, "group id", may_be_empty: true
 }
 text_id! {
     /// The id of a group member. A client that restarts has another one.
-    MemberId, "member id"
+    MemberId, "member id", may_be_empty: false
 }
 text_id! {
     /// The id that a static member keeps over restarts (`group.instance.id`, KIP-345).
-    InstanceId, "group.instance.id"
+    InstanceId, "group.instance.id", may_be_empty: false
 }
 text_id! {
     /// The id that a transactional producer keeps over restarts (`transactional.id`).
-    TransactionalId, "transactional id"
+    TransactionalId, "transactional id", may_be_empty: false
+}
+
+impl GroupId {
+    /// Returns the id of a group that can have members. Fails if `text` is empty or too long.
+    pub fn for_members(text: &str) -> Result<Self, TextIdError> {
+        if text.is_empty() { Err(TextIdError::Empty { what: "group id" }) } else { Self::new(text) }
+    }
 }
 
 /// Which records of transactions a reader is shown.
@@ -116,7 +123,9 @@ mod tests {
 
     #[test]
     fn empty_and_too_long_ids_are_refused() {
-        assert_eq!(GroupId::new(""), Err(TextIdError::Empty { what: "group id" }));
+        assert_eq!(MemberId::new(""), Err(TextIdError::Empty { what: "member id" }));
+        assert_eq!(GroupId::for_members(""), Err(TextIdError::Empty { what: "group id" }));
+        assert!(GroupId::new("").is_ok());
         assert_eq!(MemberId::new("x".repeat(1025)), Err(TextIdError::TooLong { what: "member id", length: 1025 }));
         assert_eq!(TransactionalId::new("orders/1").unwrap().as_str(), "orders/1");
     }

@@ -30,8 +30,8 @@ pub use config::kafka::{
     topic_config_is_noted, topic_config_unset_by_kafka, topic_configs_from_kafka,
 };
 pub use config::{
-    CleanupPolicy, ConfigError, ConfigKeyInfo, Durability, TOPIC_CONFIG_KEYS, TimestampType, TopicConfig,
-    UncleanElection,
+    BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability, TOPIC_CONFIG_KEYS, TimestampType,
+    TopicConfig, UncleanElection,
 };
 pub use epoch::{
     BrokerEpoch, Generation, GroupEpoch, LeaderEpoch, MemberEpoch, MetadataVersion, PartitionEpoch, ProducerEpoch,

@@ -4,6 +4,8 @@
 //! carry sequence numbers, which are compared with those in the log. A duplicate is not appended again: its request
 //! gets the offset of the original, once that is committed (T29, T31).
 //!
+//! If the log has no sequence number of a producer, `rejected_batches` decides with which batch it may begin.
+//!
 //! The first records of a transaction wait, without the lock, until the transaction's coordinator has confirmed that
 //! the partition takes part (T33). Later records of the same producer queue up behind them.
 
@@ -17,7 +19,7 @@ use highwater_types::{ErrorCode, LeaderEpoch, Offset, ProducerId, RequestError, 
 use tokio::time::Instant;
 
 use super::leader_append::LeaderRecords;
-use super::verifications::{NextStep, OutdatedAnswer};
+use super::verifications::{NextStep, OutdatedAnswer, Writer};
 use super::{
     AckWaiter, Acks, DeferredWakeups, InTransaction, LockedState, Partition, PartitionError, PendingProduce,
     ProduceResult, Produced, Verification,
@@ -46,6 +48,10 @@ impl ToAppend {
     /// Notes the time of a step of this partition, if the request may be traced.
     pub(super) fn note_time(&self, note: impl FnOnce(&mut PartitionTimes, Instant)) {
         self.request.note_time(self.slot, note);
+    }
+
+    fn first_header(&self) -> Option<BatchHeader> {
+        self.batches.first().map(|batch| *batch.header())
     }
 
     fn waiter(&self, produced: Produced) -> AckWaiter {
@@ -90,39 +96,48 @@ impl Partition {
         }
     }
 
+    /// Rejects `records` as [`Partition::append`] does if this broker does not lead the partition in the leader epoch
+    /// `asked`. The records need not be validated.
+    pub(crate) fn check_leads_for(&self, asked: LeaderEpoch, records: &[u8]) -> Result<(), PartitionError> {
+        let mut state = self.lock();
+        let Err(error) = state.as_leader(self.context.me, asked) else { return Ok(()) };
+        state.note_rejection(self, BatchHeader::parse(records).ok(), &error);
+        Err(error)
+    }
+
     /// Asks the transaction's coordinator, on a task of its own.
     fn ask_coordinator(self: &Arc<Self>, question: Verification) {
         let this = Arc::clone(self);
-        let producer = question.producer;
+        let writer = question.writer();
         let Some(verifier) = self.context.verifier.get() else {
             let none = "this broker can't reach transaction coordinators yet";
             let error = RequestError::new(ErrorCode::CoordinatorNotAvailable, none);
             // Another attempt would fail in the same way, so an outdated answer is delivered again at once.
-            while this.on_coordinator_answer(producer, Err(error.clone())) == Err(OutdatedAnswer) {}
+            while this.on_coordinator_answer(&writer, Err(error.clone())) == Err(OutdatedAnswer) {}
             return;
         };
         let answer = verifier.verify(question.clone());
         tokio::spawn(async move {
             let answer = answer.await;
-            if this.on_coordinator_answer(producer, answer) == Err(OutdatedAnswer) {
+            if this.on_coordinator_answer(&writer, answer) == Err(OutdatedAnswer) {
                 this.ask_coordinator(question);
             }
         });
     }
 
-    /// Delivers the coordinator's answer to all appends of `producer` that wait for it. Fails if the coordinator must
+    /// Delivers the coordinator's answer to all appends of `writer` that wait for it. Fails if the coordinator must
     /// be asked again.
     fn on_coordinator_answer(
         self: &Arc<Self>,
-        producer: ProducerIdentity,
+        writer: &Writer,
         answer: Result<(), RequestError>,
     ) -> Result<(), OutdatedAnswer> {
         self.with_state(|state, wakeups| {
-            for to_append in state.awaiting_verification.take_waiters(producer)? {
+            for to_append in state.awaiting_verification.take_waiters(writer, answer.is_ok())? {
                 to_append.note_time(|times, now| times.coordinator_answered = Some(now));
                 match &answer {
                     Ok(()) => state.append(self, to_append, wakeups),
-                    Err(error) => wakeups.answer_produce(to_append, Err(PartitionError::Coordinator(error.clone()))),
+                    Err(error) => state.reject(self, to_append, PartitionError::Coordinator(error.clone()), wakeups),
                 }
             }
             Ok(())
@@ -146,15 +161,34 @@ impl LockedState {
             }
             Ok(Some(question)) => {
                 to_append.note_time(|times, now| times.coordinator_asked = Some(now));
-                match self.awaiting_verification.add_waiter(question.producer, to_append) {
+                match self.awaiting_verification.add_waiter(question.writer(), to_append) {
                     NextStep::Ask => Some(question),
                     NextStep::Wait => None,
                 }
             }
             Err(error) => {
-                wakeups.answer_produce(to_append, Err(error));
+                self.reject(partition, to_append, error, wakeups);
                 None
             }
+        }
+    }
+
+    /// Completes a request whose batches were not appended.
+    pub(super) fn reject(
+        &mut self,
+        partition: &Partition,
+        to_append: ToAppend,
+        error: PartitionError,
+        wakeups: &mut DeferredWakeups,
+    ) {
+        self.note_rejection(partition, to_append.first_header(), &error);
+        wakeups.answer_produce(to_append, Err(error));
+    }
+
+    /// Remembers the first batch of a rejected request, if its producer will send it again.
+    fn note_rejection(&mut self, partition: &Partition, first: Option<BatchHeader>, error: &PartitionError) {
+        if let Some(first) = first.filter(|_| error.code().is_retriable()) {
+            self.rejected_batches.on_rejected(&first, partition.context.clock.now());
         }
     }
 
@@ -173,23 +207,30 @@ impl LockedState {
         let Some(InTransaction { id: transactional_id, joins }) = to_append.transaction.clone() else {
             return Err(PartitionError::Numbering("transactional records need the request's transactional id"));
         };
-        let is_waiting = self.awaiting_verification.is_waiting(producer);
+        let question = Verification { transactional_id, producer, partition: partition.tp, joins };
+        let writer = question.writer();
+        let is_waiting = self.awaiting_verification.is_waiting(&writer);
+        let is_confirmed = self.awaiting_verification.is_confirmed(&writer);
         let (_, log) = self.as_leader(partition.context.me, to_append.leader_epoch)?;
         let is_open = log.ongoing_transaction(producer.id).is_some_and(|open| open.epoch == producer.epoch);
         // A retried batch that is in the log already is answered as a success, even if its transaction has ended since
         // (T31).
-        let is_new = || matches!(plan_append(log, &to_append.batches), Ok(AppendPlan::Append { .. }));
-        let asks = is_waiting || (!is_open && is_new());
-        Ok(asks.then_some(Verification { transactional_id, producer, partition: partition.tp, joins }))
+        let is_new = || matches!(plan_append(log, &to_append.batches, true), Ok(AppendPlan::Append { .. }));
+        let asks = is_waiting || (!(is_open && is_confirmed) && is_new());
+        Ok(asks.then_some(question))
     }
 
     fn append(&mut self, partition: &Partition, mut to_append: ToAppend, wakeups: &mut DeferredWakeups) {
+        let first = to_append.first_header();
         // Takes the batches out of `to_append`, so that the log is their only owner and can reuse their memory.
         let batches = std::mem::take(&mut to_append.batches);
         match self.try_append(partition, &to_append, batches, wakeups) {
             Ok(Some(produced)) => wakeups.answer_produce(to_append, Ok(produced)),
             Ok(None) => {}
-            Err(error) => wakeups.answer_produce(to_append, Err(error)),
+            Err(error) => {
+                self.note_rejection(partition, first, &error);
+                wakeups.answer_produce(to_append, Err(error));
+            }
         }
     }
 
@@ -201,10 +242,13 @@ impl LockedState {
         mut batches: Vec<Batch>,
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<Produced>, PartitionError> {
+        let producer = batches.first().map_or(ProducerId::NONE, |batch| batch.header().producer_id);
+        let is_oldest_retry =
+            batches.first().is_some_and(|batch| self.rejected_batches.is_oldest_retry(batch.header()));
         let (leader, log) = self.as_leader(partition.context.me, to_append.leader_epoch)?;
         let leader_epoch = leader.leader_epoch();
         let log_start = log.start_offset();
-        let stored = match plan_append(log, &batches)? {
+        let stored = match plan_append(log, &batches, is_oldest_retry)? {
             AppendPlan::AlreadyStored(stored) => {
                 let base_offset = match mutation::is_on(Mutation::DuplicateGetsNewOffset) {
                     true => log.end_offset(),
@@ -225,6 +269,7 @@ impl LockedState {
             false => LeaderRecords::Borrowed(&batches),
         };
         let appended = self.append_as_leader(partition, leader_epoch, to_append.acks, records, wakeups)?;
+        self.rejected_batches.on_appended(producer);
         partition.counters.appended(appended.bytes, record_count);
         partition.client_bytes.add(appended.bytes);
         self.note_append(partition, to_append);
@@ -276,10 +321,12 @@ fn producer_kind(batches: &[Batch]) -> Result<ProducerKind, PartitionError> {
     }
 }
 
-/// Compares the sequence numbers of `batches` with those in `log`.
-fn plan_append(log: &Log, batches: &[Batch]) -> Result<AppendPlan, PartitionError> {
-    plan_append_with(batches.iter().map(Batch::header), |header| {
-        log.check_producer(header).map_err(PartitionError::from)
+/// Compares the sequence numbers of `batches` with those in `log`. If the log has none of their producer, the first
+/// batch may have any number provided that it `is_oldest` of those that the producer has in flight.
+fn plan_append(log: &Log, batches: &[Batch], is_oldest: bool) -> Result<AppendPlan, PartitionError> {
+    plan_append_with(batches.iter().map(Batch::header), |header| match log.check_producer(header)? {
+        SequenceCheck::Unconfirmed if is_oldest => Ok(SequenceCheck::Append),
+        check => Ok(check),
     })
 }
 
@@ -312,6 +359,9 @@ fn plan_append_with<'a>(
         }
         match check(header)? {
             SequenceCheck::Append => new = Some((n, header)),
+            SequenceCheck::Unconfirmed => {
+                return Err(PartitionError::SequenceUnconfirmed { found: header.base_sequence });
+            }
             SequenceCheck::Duplicate(of) => {
                 let base = stored.map_or(of.base_offset, |stored| stored.base);
                 stored = Some(StoredBatches { base, end: of.last_offset.next(), append_time: of.append_time });

@@ -8,7 +8,9 @@ use highwater_record::BatchError;
 use highwater_replication::{AckOutcome, EpochEnd, FetchError};
 use highwater_storage::{AppendError, DamagedRange, LogError, ProducerStateError, ReadError};
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, ProducerEpoch, RequestError, TopicPartition};
+use highwater_types::{
+    BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, ProducerEpoch, RequestError, Sequence, TopicPartition,
+};
 
 /// Why an operation on a partition failed. All operations share one enum, because a request for many partitions can be
 /// answered with any mix of errors.
@@ -45,6 +47,16 @@ pub enum PartitionError {
     /// The producer's id, epoch or sequence number was refused. Nothing was written.
     #[error(transparent)]
     Producer(#[from] ProducerStateError),
+    #[error(
+        "the partition knows no earlier batch of this producer, and one before sequence number {found} may be missing; \
+         nothing was written: retry from the oldest batch that is not acknowledged"
+    )]
+    SequenceUnconfirmed { found: Sequence },
+    #[error(
+        "the topic has cleanup.policy=compact, which keeps the newest record of each key; nothing was deleted: to \
+         delete records by offset, set cleanup.policy=compact,delete"
+    )]
+    OnlyCompacted,
     #[error("{0}")]
     Numbering(&'static str),
     #[error(
@@ -126,6 +138,8 @@ impl PartitionError {
             Self::Internal => ErrorCode::InvalidRequest,
             Self::Batch(error) => error.code(),
             Self::Producer(error) => error.code(),
+            Self::SequenceUnconfirmed { .. } => ErrorCode::SequenceUnconfirmed,
+            Self::OnlyCompacted => ErrorCode::PolicyViolation,
             Self::Numbering(_) => ErrorCode::InvalidRecord,
             Self::NoSuchTransaction { .. } => ErrorCode::InvalidTransactionState,
             Self::Coordinator(error) => error.code,

@@ -49,6 +49,7 @@ impl Partition {
         let young = TimestampMs::new(wall.get().saturating_sub(age_ms))..=wall;
         let mut state = self.lock();
         let state = &mut *state;
+        state.rejected_batches.forget_abandoned(now);
         let Storage::Open(log) = &mut state.storage else { return };
         let producers = log.producers().into_iter();
         state.idle_producers.update(producers.filter(|one| !young.contains(&one.last_timestamp)), now);

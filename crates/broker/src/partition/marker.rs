@@ -128,7 +128,7 @@ impl LockedState {
             // not show it, because the next transaction has the same one.
             self.awaiting_verification.outdate_answer(end.producer);
         }
-        self.awaiting_verification.outdate_guards(end.producer.id);
+        self.awaiting_verification.on_transaction_end(end.producer.id);
         let (leader, log) = self.as_leader(partition.context.me, epoch)?;
         if !must_be_written(log, end)? {
             return Ok(None);

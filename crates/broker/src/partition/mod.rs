@@ -34,6 +34,7 @@ mod leader_append;
 mod marker;
 mod offsets;
 mod outcomes;
+mod rejected_batches;
 mod role;
 mod stall;
 mod subscription;
@@ -83,6 +84,7 @@ use change_dir::MovingLog;
 use deferred_wakeups::DeferredWakeups;
 use fetch_waiters::FetchWaiters;
 use idle::IdleProducers;
+use rejected_batches::RejectedBatches;
 use verifications::Verifications;
 
 /// An ISR proposal of one partition, for the controller. The controller's answer goes to
@@ -162,6 +164,7 @@ struct LockedState {
     fetch_waiters: FetchWaiters,
     /// First records of transactions, until the transaction's coordinator has confirmed that the partition takes part.
     awaiting_verification: Verifications<ToAppend>,
+    rejected_batches: RejectedBatches,
     idle_producers: IdleProducers,
     /// Minute of the last full checkpoint, counted from the broker's start.
     last_checkpoint_minute: u64,
@@ -249,6 +252,7 @@ impl Partition {
                 awaiting_sync: AckQueue::new(),
                 fetch_waiters: FetchWaiters::default(),
                 awaiting_verification: Verifications::default(),
+                rejected_batches: RejectedBatches::default(),
                 idle_producers: IdleProducers::default(),
                 last_checkpoint_minute: 0,
                 pending_deletes: Vec::new(),
@@ -482,6 +486,6 @@ fn divergence_of_reader(
     asked: LeaderEpoch,
     offset: Offset,
 ) -> Option<highwater_replication::EpochEnd> {
-    let (epoch, end) = epochs.end_of(asked, log_end)?;
+    let (epoch, end) = epochs.end_for_consumer(asked, log_end)?;
     (epoch < asked || end < offset).then_some(highwater_replication::EpochEnd { epoch, end })
 }

@@ -81,12 +81,19 @@ impl Partition {
         }
     }
 
-    /// Returns the largest leader epoch in the leader's log that is not greater than `epoch`, and the offset at which
-    /// it ends.
+    /// Returns the offset at which `epoch` ends in the leader's log, so that a consumer can validate its position
+    /// (KIP-320). If the log has no record of `epoch` but of an earlier one, the result names that one.
+    ///
+    /// Returns `None` for an epoch that the partition has never had. The consumer has then read another topic of the
+    /// same name, and has to reset its position.
     pub fn epoch_end(&self, asked: LeaderEpoch, epoch: LeaderEpoch) -> Result<Option<EpochEnd>, PartitionError> {
         let mut state = self.lock();
-        let (_, log) = state.as_leader(self.context.me, asked)?;
-        Ok(log.epochs().end_of(epoch, log.end_offset()).map(|(epoch, end)| EpochEnd { epoch, end }))
+        let (leader, log) = state.as_leader(self.context.me, asked)?;
+        if epoch <= LeaderEpoch::NONE || epoch > leader.leader_epoch() {
+            return Ok(None);
+        }
+        let (epoch, end) = log.epochs().end_for_consumer(epoch, log.end_offset()).unwrap_or((epoch, log.end_offset()));
+        Ok(Some(EpochEnd { epoch, end }))
     }
 
     /// Deletes the records before the offset `before`; `None` stands for the high watermark. Returns the new start of
@@ -94,6 +101,8 @@ impl Partition {
     ///
     /// Waits until every in-sync replica has deleted the same records durably, and `min.insync.replicas` are in sync.
     /// Neither a new leader nor a power failure can bring the records back then.
+    ///
+    /// Fails unless `cleanup.policy` includes `delete`, as in Kafka: a topic that is only compacted holds state.
     pub async fn delete_records(&self, before: Option<Offset>) -> Result<Offset, PartitionError> {
         let (start, done) = self.begin_delete(before)?;
         match timeout(DELETE_TIMEOUT, done).await {
@@ -107,7 +116,11 @@ impl Partition {
     /// in-sync replica has done the same.
     fn begin_delete(&self, before: Option<Offset>) -> Result<(Offset, oneshot::Receiver<()>), PartitionError> {
         self.with_state(|state, wakeups| {
+            let policy = state.config.cleanup_policy;
             let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
+            if !policy.deletes() {
+                return Err(PartitionError::OnlyCompacted);
+            }
             let start = log.start_offset();
             let end = leader.high_watermark();
             let before = match before {

@@ -57,7 +57,7 @@ impl LockedState {
     fn refuse_unverified_appends(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         for to_append in self.awaiting_verification.take_all() {
             let error = self.not_leader_error(partition.context.me, LeaderEpoch::NONE);
-            wakeups.answer_produce(to_append, Err(error));
+            self.reject(partition, to_append, error, wakeups);
         }
     }
 

@@ -6,6 +6,10 @@
 //! that it is still open. The leader asks without its lock. Later records of the same producer queue up behind the
 //! first ones, so that their order stays.
 //!
+//! ACLs protect transactional ids, and any client can state any producer id. The coordinator confirms that the two
+//! belong together, so its confirmation counts only for requests with the same transactional id (a [`Writer`]). The log
+//! does not store that id: a new leader asks again about a transaction that is open.
+//!
 //! An answer may be outdated when it arrives. Example: producer 7 writes in epoch 3.
 //! 1. The leader asks about epoch 3. The coordinator confirms it, and the answer is slow.
 //! 2. The transaction ends. Usually its marker has epoch 4, so the log refuses the records, which have epoch 3. If the
@@ -45,6 +49,15 @@ pub struct Verification {
     pub joins: bool,
 }
 
+impl Verification {
+    pub(super) fn writer(&self) -> Writer {
+        (self.producer, self.transactional_id.clone())
+    }
+}
+
+/// The producer in a request's batches, with the transactional id for which the request was authorized.
+pub(super) type Writer = (ProducerIdentity, TransactionalId);
+
 /// Asks transaction coordinators.
 pub trait Verifier: Send + Sync {
     /// Returns `Ok` if the partition is part of the producer's open transaction. An error means that the records must
@@ -55,7 +68,9 @@ pub trait Verifier: Send + Sync {
 /// The requests of one partition that wait for the answer of a transaction coordinator, by producer.
 #[derive(Debug)]
 pub struct Verifications<Waiter> {
-    waiting: BTreeMap<ProducerIdentity, WaitingRequests<Waiter>>,
+    waiting: BTreeMap<Writer, WaitingRequests<Waiter>>,
+    /// The transactional id that the coordinator has confirmed for each producer, until its transaction ends.
+    confirmed: BTreeMap<ProducerId, TransactionalId>,
     /// The guards that were given out. Some may be dropped already.
     guards: Vec<(ProducerId, Weak<AtomicBool>)>,
 }
@@ -95,19 +110,24 @@ pub enum NextStep {
 
 impl<Waiter> Default for Verifications<Waiter> {
     fn default() -> Self {
-        Self { waiting: BTreeMap::new(), guards: Vec::new() }
+        Self { waiting: BTreeMap::new(), confirmed: BTreeMap::new(), guards: Vec::new() }
     }
 }
 
 impl<Waiter> Verifications<Waiter> {
-    /// Returns whether requests of `producer` wait. Then its next request has to wait behind them.
-    pub fn is_waiting(&self, producer: ProducerIdentity) -> bool {
-        self.waiting.contains_key(&producer)
+    /// Returns whether requests of `writer` wait. Then its next request has to wait behind them.
+    pub fn is_waiting(&self, writer: &Writer) -> bool {
+        self.waiting.contains_key(writer)
     }
 
-    /// Adds a request that waits until the coordinator has answered about `producer`.
-    pub fn add_waiter(&mut self, producer: ProducerIdentity, waiter: Waiter) -> NextStep {
-        match self.waiting.entry(producer) {
+    /// Returns whether the coordinator has confirmed that the producer id belongs to the transactional id.
+    pub fn is_confirmed(&self, (producer, id): &Writer) -> bool {
+        self.confirmed.get(&producer.id) == Some(id)
+    }
+
+    /// Adds a request that waits until the coordinator has answered about `writer`.
+    pub fn add_waiter(&mut self, writer: Writer, waiter: Waiter) -> NextStep {
+        match self.waiting.entry(writer) {
             Entry::Occupied(mut requests) => {
                 requests.get_mut().waiters.push(waiter);
                 NextStep::Wait
@@ -119,21 +139,25 @@ impl<Waiter> Verifications<Waiter> {
         }
     }
 
-    /// Removes and returns the requests that waited for the answer about `producer`, in their order. There are none if
+    /// Removes and returns the requests that waited for the answer about `writer`, in their order. There are none if
     /// this broker has stopped leading the partition meanwhile.
-    pub fn take_waiters(&mut self, producer: ProducerIdentity) -> Result<Vec<Waiter>, OutdatedAnswer> {
-        if let Some(requests) = self.waiting.get_mut(&producer)
+    pub fn take_waiters(&mut self, writer: &Writer, is_confirmed: bool) -> Result<Vec<Waiter>, OutdatedAnswer> {
+        if let Some(requests) = self.waiting.get_mut(writer)
             && std::mem::take(&mut requests.is_outdated)
         {
             return Err(OutdatedAnswer);
         }
-        Ok(self.waiting.remove(&producer).map(|requests| requests.waiters).unwrap_or_default())
+        let Some(requests) = self.waiting.remove(writer) else { return Ok(Vec::new()) };
+        if is_confirmed {
+            self.confirmed.insert(writer.0.id, writer.1.clone());
+        }
+        Ok(requests.waiters)
     }
 
     /// Call this when a transaction of `producer` ends, and the next one has the same producer epoch. An answer that is
     /// on its way counts no more.
     pub fn outdate_answer(&mut self, producer: ProducerIdentity) {
-        if let Some(requests) = self.waiting.get_mut(&producer) {
+        for (_, requests) in self.waiting.iter_mut().filter(|((of, _), _)| *of == producer) {
             requests.is_outdated = true;
         }
     }
@@ -147,7 +171,8 @@ impl<Waiter> Verifications<Waiter> {
     }
 
     /// Call this when a transaction of `producer` ends, in any producer epoch.
-    pub fn outdate_guards(&mut self, producer: ProducerId) {
+    pub fn on_transaction_end(&mut self, producer: ProducerId) {
+        self.confirmed.remove(&producer);
         let of_producer = self.guards.extract_if(.., |(of, _)| *of == producer);
         of_producer.filter_map(|(_, guard)| guard.upgrade()).for_each(|guard| guard.store(true, Ordering::Release));
     }
@@ -160,6 +185,7 @@ impl<Waiter> Verifications<Waiter> {
                 guard.store(true, Ordering::Release);
             }
         }
+        self.confirmed.clear();
         std::mem::take(&mut self.waiting).into_values().flat_map(|requests| requests.waiters).collect()
     }
 }
@@ -174,33 +200,50 @@ mod tests {
         ProducerIdentity { id: ProducerId::new(id), epoch: ProducerEpoch::new(epoch) }
     }
 
+    fn writer(id: i64, epoch: i16) -> Writer {
+        (producer(id, epoch), TransactionalId::new("own").unwrap())
+    }
+
+    #[test]
+    fn a_confirmation_counts_only_for_the_transactional_id_that_was_asked_about() {
+        let mut verifications = Verifications::default();
+        let forged = (producer(1, 0), TransactionalId::new("other").unwrap());
+        assert_eq!(verifications.add_waiter(writer(1, 0), 'a'), NextStep::Ask);
+        assert_eq!(verifications.add_waiter(forged.clone(), 'b'), NextStep::Ask);
+        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Ok(vec!['a']));
+        assert_eq!(verifications.take_waiters(&forged, false), Ok(vec!['b']));
+        assert!(verifications.is_confirmed(&writer(1, 0)) && !verifications.is_confirmed(&forged));
+        verifications.on_transaction_end(ProducerId::new(1));
+        assert!(!verifications.is_confirmed(&writer(1, 0)));
+    }
+
     #[test]
     fn the_coordinator_is_asked_once_and_later_requests_of_the_producer_keep_their_order() {
         let mut verifications = Verifications::default();
-        assert!(!verifications.is_waiting(producer(1, 0)));
-        assert_eq!(verifications.add_waiter(producer(1, 0), 'a'), NextStep::Ask);
-        assert_eq!(verifications.add_waiter(producer(1, 0), 'b'), NextStep::Wait);
-        assert_eq!(verifications.add_waiter(producer(2, 0), 'c'), NextStep::Ask);
-        assert_eq!(verifications.add_waiter(producer(1, 1), 'd'), NextStep::Ask, "epoch 1 is another transaction");
-        assert!(verifications.is_waiting(producer(1, 0)));
-        assert_eq!(verifications.take_waiters(producer(1, 0)), Ok(vec!['a', 'b']));
-        assert!(!verifications.is_waiting(producer(1, 0)));
+        assert!(!verifications.is_waiting(&writer(1, 0)));
+        assert_eq!(verifications.add_waiter(writer(1, 0), 'a'), NextStep::Ask);
+        assert_eq!(verifications.add_waiter(writer(1, 0), 'b'), NextStep::Wait);
+        assert_eq!(verifications.add_waiter(writer(2, 0), 'c'), NextStep::Ask);
+        assert_eq!(verifications.add_waiter(writer(1, 1), 'd'), NextStep::Ask, "epoch 1 is another transaction");
+        assert!(verifications.is_waiting(&writer(1, 0)));
+        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Ok(vec!['a', 'b']));
+        assert!(!verifications.is_waiting(&writer(1, 0)));
         let mut left = verifications.take_all();
         left.sort_unstable();
         assert_eq!(left, ['c', 'd']);
-        assert_eq!(verifications.take_waiters(producer(2, 0)), Ok(vec![]), "the answer comes too late");
+        assert_eq!(verifications.take_waiters(&writer(2, 0), true), Ok(vec![]), "the answer comes too late");
     }
 
     #[test]
     fn t34_an_answer_from_before_the_end_of_a_transaction_does_not_count_for_the_next_one_in_the_same_epoch() {
         let mut verifications = Verifications::default();
         verifications.outdate_answer(producer(1, 0));
-        assert_eq!(verifications.add_waiter(producer(1, 0), 'a'), NextStep::Ask, "nobody had asked");
+        assert_eq!(verifications.add_waiter(writer(1, 0), 'a'), NextStep::Ask, "nobody had asked");
         verifications.outdate_answer(producer(1, 0));
-        assert_eq!(verifications.add_waiter(producer(1, 0), 'b'), NextStep::Wait);
-        assert_eq!(verifications.take_waiters(producer(1, 0)), Err(OutdatedAnswer));
-        assert!(verifications.is_waiting(producer(1, 0)), "the requests wait for the next answer");
-        assert_eq!(verifications.take_waiters(producer(1, 0)), Ok(vec!['a', 'b']));
+        assert_eq!(verifications.add_waiter(writer(1, 0), 'b'), NextStep::Wait);
+        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Err(OutdatedAnswer));
+        assert!(verifications.is_waiting(&writer(1, 0)), "the requests wait for the next answer");
+        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Ok(vec!['a', 'b']));
     }
 
     #[test]
@@ -208,7 +251,7 @@ mod tests {
         let mut verifications = Verifications::<char>::default();
         let before = verifications.guard(producer(1, 0));
         let other = verifications.guard(producer(2, 0));
-        verifications.outdate_guards(producer(1, 1).id);
+        verifications.on_transaction_end(producer(1, 1).id);
         let after = verifications.guard(producer(1, 0));
         assert!(before.is_outdated() && !other.is_outdated() && !after.is_outdated());
         verifications.take_all();

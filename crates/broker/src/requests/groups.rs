@@ -41,7 +41,8 @@ pub enum JoinResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitOffsets {
     pub group: GroupId,
-    /// `None`: the client is no member. That is allowed while the group has no members, and in transactions.
+    /// `None`: the client is no member. That is allowed while the group has no members, and in transactions
+    /// that state no instance id either.
     pub member: Option<(MemberId, MemberEpoch)>,
     pub instance: Option<InstanceId>,
     pub offsets: Vec<OffsetCommit>,
@@ -78,7 +79,7 @@ fn commit_results(results: Vec<(TopicPartition, Result<(), Error>)>) -> CommitRe
 impl CoordinatorRequests {
     /// Finds the coordinator of a group. Creates the internal topic of groups if it does not exist yet.
     pub async fn find_group_coordinator(&self, caller: &Caller, group: &str) -> Result<FoundCoordinator, RequestError> {
-        names::group_id(group)?;
+        names::any_group_id(group)?;
         self.access().check_group(caller, Operation::Describe, group)?;
         self.coordinators.create_groups_topic().await?;
         coordinator_of(&self.core.partitions.image(), GROUPS_TOPIC, group, &caller.listener)

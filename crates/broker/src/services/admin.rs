@@ -1,5 +1,6 @@
 //! The Admin service: decodes requests, and encodes the results of [`AdminRequests`].
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_metadata::Election;
@@ -7,7 +8,10 @@ use highwater_protocol::v1::admin_server::Admin;
 use highwater_protocol::v1::*;
 use highwater_protocol::{PartitionKey, status_from_error, topic_id_bytes};
 use highwater_security::QuotaKey;
-use highwater_types::{BrokerId, ControllerId, HostPort, Offset, PartitionId, RequestError, TOPIC_CONFIG_KEYS};
+use highwater_types::{
+    BrokerId, ControllerId, ErrorCode, HostPort, KafkaConfigError, Offset, PartitionId, RequestError,
+    TOPIC_CONFIG_KEYS, topic_config_unset_by_kafka, topic_configs_from_kafka,
+};
 use tonic::{Request, Response, Status};
 
 use super::access_wire;
@@ -61,6 +65,23 @@ fn respond<T, M>(result: Result<T, RequestError>, encode: impl FnOnce(T) -> M) -
     result.map(|value| Response::new(encode(value))).map_err(status_from_error)
 }
 
+/// Checks topic configs, and returns them as a topic stores them. Both protocols accept the same names and values.
+fn topic_configs<'a>(
+    set: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> Result<BTreeMap<String, String>, Status> {
+    topic_configs_from_kafka(set.into_iter().map(|(key, value)| (&**key, &**value))).map_err(invalid_config)
+}
+
+/// Returns the keys under which a topic stores these configs.
+fn stored_keys(keys: &[String]) -> Result<BTreeSet<String>, Status> {
+    let stored = keys.iter().filter_map(|key| topic_config_unset_by_kafka(key).transpose());
+    stored.map(|key| key.map(str::to_owned).map_err(invalid_config)).collect()
+}
+
+fn invalid_config(error: KafkaConfigError) -> Status {
+    status_from_error(RequestError::new(ErrorCode::InvalidConfig, error.to_string()))
+}
+
 #[tonic::async_trait]
 impl Admin for AdminService {
     async fn create_topic(&self, request: Request<CreateTopicRequest>) -> Answer<CreateTopicResponse> {
@@ -70,7 +91,7 @@ impl Admin for AdminService {
             name: request.name,
             partitions: request.partitions,
             replication_factor: request.replication_factor,
-            configs: request.configs.into_iter().collect(),
+            configs: topic_configs(&request.configs)?,
             assignments: request.assignments.into_iter().map(wire::replicas).collect(),
             validate_only: request.validate_only,
         };
@@ -113,8 +134,8 @@ impl Admin for AdminService {
         let request = request.into_inner();
         let change = AlterTopic {
             name: request.name,
-            set_configs: request.set_configs.into_iter().collect(),
-            unset_configs: request.unset_configs.into_iter().collect(),
+            set_configs: topic_configs(&request.set_configs)?,
+            unset_configs: stored_keys(&request.unset_configs)?,
             partitions: request.partitions,
             new_partitions: request.new_partitions.into_iter().map(wire::replicas).collect(),
             validate_only: request.validate_only,

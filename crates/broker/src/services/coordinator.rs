@@ -43,6 +43,8 @@ fn decode_commit(
     instance: &str,
     offsets: Vec<OffsetToCommit>,
 ) -> Result<CommitOffsets, RequestError> {
+    // 0 is protobuf's value for a field that is not set. No member commits in that epoch.
+    let member_epoch = if member.is_empty() && member_epoch == 0 { -1 } else { member_epoch };
     Ok(CommitOffsets {
         group: names::group_id(group)?,
         member: names::committing_member(member, member_epoch)?,
@@ -165,10 +167,10 @@ impl CoordinatorService {
         let request = request.into_inner();
         let partitions = wire::partitions(&request.partitions)?;
         let fetch = FetchOffsets {
-            group: names::group_id(&request.group_id)?,
+            group: names::any_group_id(&request.group_id)?,
             partitions: (!request.partitions.is_empty()).then_some(partitions),
             require_stable: request.require_stable,
-            member: names::committing_member(&request.member_id, request.member_epoch)?,
+            member: names::reading_member(&request.member_id, request.member_epoch)?,
         };
         let fetched = self.requests.fetch_offsets(&caller, fetch).await?;
         let added_later = fetched.added_later;
@@ -190,7 +192,7 @@ impl CoordinatorService {
     }
 
     async fn describe(&self, request: Request<DescribeGroupRequest>) -> Result<DescribeGroupResponse, RequestError> {
-        let group = names::group_id(&request.get_ref().group_id)?;
+        let group = names::any_group_id(&request.get_ref().group_id)?;
         let described = self.requests.describe_group(&caller_of(&request), &group).await?;
         Ok(DescribeGroupResponse {
             group: Some(wire::listed_group(&described.listed)),
@@ -311,7 +313,7 @@ impl Coordinator for CoordinatorService {
     }
 
     async fn delete_group(&self, request: Request<DeleteGroupRequest>) -> Answer<DeleteGroupResponse> {
-        let group = names::group_id(&request.get_ref().group_id).map_err(status_from_error)?;
+        let group = names::any_group_id(&request.get_ref().group_id).map_err(status_from_error)?;
         respond(self.requests.delete_group(&caller_of(&request), &group).await.map(|()| DeleteGroupResponse {}))
     }
 

@@ -155,7 +155,7 @@ async fn any_broker_gives_out_producer_ids_and_none_is_given_out_twice() {
 async fn a_broker_serves_its_first_producer_without_a_controller() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
-    eventually(|| node.handle.link().image().next_producer_id.0.get() > 0).await;
+    eventually(|| node.handle.link().image().next_producer_id.0.get() % (1 << 40) > 0).await;
     fake.set_active(None);
     init_producer(&node, "").await.unwrap();
     node.stop().await;

@@ -77,6 +77,32 @@ async fn the_end_offset_of_a_leader_epoch_can_be_looked_up() {
 }
 
 #[tokio::test]
+async fn a_consumer_keeps_its_position_after_a_deleted_epoch_and_resets_after_a_future_one() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    test.produce_to(tp, Acks::All, batch(&["a", "b"])).await;
+    test.change(tp, |state| state.leader = None).await;
+    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.produce_to(tp, Acks::All, batch(&["c"])).await;
+    let partition = test.partition(tp);
+    partition.delete_records(Some(Offset::new(2))).await.unwrap();
+    let end_of = |epoch| {
+        let end = partition.epoch_end(highwater_types::LeaderEpoch::NONE, highwater_types::LeaderEpoch::new(epoch));
+        end.unwrap().map(|end| (end.epoch.get(), end.end.get()))
+    };
+    assert_eq!([-1, 0, 2, 3].map(end_of), [None, Some((0, 2)), Some((2, 3)), None]);
+}
+
+#[tokio::test]
+async fn records_of_a_topic_that_is_only_compacted_can_t_be_deleted() {
+    let mut test = TestBroker::start().await;
+    for (policy, error) in [("compact", Some(ErrorCode::PolicyViolation)), ("compact,delete", None)] {
+        let tp = partition_of(test.create_topic(1, &[ME], &[("cleanup.policy", policy)]).await, 0);
+        assert_eq!(test.partition(tp).delete_records(None).await.err().map(|error| error.code()), error);
+    }
+}
+
+#[tokio::test]
 async fn deleted_records_are_unreadable_at_once_and_the_request_returns_when_no_replica_has_them() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);

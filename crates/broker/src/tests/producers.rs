@@ -42,6 +42,10 @@ async fn refused(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> v1::Err
     error
 }
 
+async fn rejection(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> ErrorCode {
+    error_code(&Some(refused(test, tp, batch).await))
+}
+
 #[tokio::test]
 async fn trap_29_a_repeated_batch_is_stored_once_and_answered_with_its_original_offset() {
     let mut test = TestBroker::start().await;
@@ -160,9 +164,49 @@ async fn trap_30_a_producer_expires_once_its_records_are_old_and_it_has_long_bee
         test.partition(tp).expire_producers(DAY * elapsed, wall(102));
         assert_eq!(test.partition(tp).producers().unwrap().len(), usize::from(is_known));
     }
-    assert_eq!(
-        produce(&test, tp, idempotent(0, 7, &["c"])).await,
-        2,
-        "the producer may continue with any sequence number"
-    );
+    assert_eq!(rejection(&test, tp, idempotent(0, 7, &["c"])).await, ErrorCode::SequenceUnconfirmed);
+    assert_eq!(produce(&test, tp, idempotent(0, 7, &["c"])).await, 2, "the producer continues with its retry");
+}
+
+#[tokio::test]
+async fn a_new_producer_s_later_batches_are_rejected_until_its_first_one_comes_again() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    test.produce_to(tp, Acks::All, batch(&["plain"])).await;
+    for (producer, first) in [(7, 0), (8, 14)] {
+        let numbered = |n: i32| producer_batch((producer, 0), first + n, &["x"], false);
+        // In the second round, the later batches come for the second time.
+        for _ in 0..2 {
+            test.change(tp, |state| state.leader = None).await;
+            assert_eq!(rejection(&test, tp, numbered(0)).await, ErrorCode::LeaderNotAvailable);
+            test.change(tp, |state| state.leader = Some(BrokerId::new(ME))).await;
+            for n in 1..3 {
+                assert_eq!(rejection(&test, tp, numbered(n)).await, ErrorCode::SequenceUnconfirmed);
+            }
+        }
+        let end = test.log_end(tp);
+        for n in 0..3 {
+            assert_eq!(produce(&test, tp, numbered(n)).await, end + i64::from(n));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_duplicate_gets_the_log_append_time_of_its_original() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[("message.timestamp.type", "LogAppendTime")]).await, 0);
+    let original = test.produce_to(tp, Acks::All, idempotent(0, 0, &["a"])).await;
+    assert_eq!(test.produce_to(tp, Acks::All, idempotent(0, 0, &["a"])).await, original);
+}
+
+#[tokio::test]
+async fn a_running_producer_continues_in_a_topic_that_was_created_again() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    for sequence in [14, 15] {
+        assert!(rejection(&test, tp, idempotent(0, sequence, &["x"])).await.is_retriable());
+    }
+    for (offset, sequence) in [(0, 14), (1, 15)] {
+        assert_eq!(produce(&test, tp, idempotent(0, sequence, &["x"])).await, offset);
+    }
 }

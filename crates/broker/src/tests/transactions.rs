@@ -364,3 +364,13 @@ async fn a_producer_that_keeps_its_epoch_can_commit_and_abort_several_transactio
     let result = read_until(&node, tp, 6).await;
     assert_eq!(committed_values(&result), ["one", "three"]);
 }
+
+#[tokio::test]
+async fn a_writer_can_t_join_the_open_transaction_of_another_transactional_id() {
+    let (_fake, node, tp, [victim, _]) = start_with_producers(["victim", "other"]).await;
+    assert_eq!(produce_in_transaction(&node, tp, "victim", victim, 0, "a").await.error, None);
+    let forged = produce_in_transaction(&node, tp, "other", victim, 1, "forged").await;
+    assert_eq!(error_code(&forged.error), ErrorCode::InvalidProducerIdMapping);
+    assert_eq!(produce_in_transaction(&node, tp, "victim", victim, 1, "b").await.base_offset, 1);
+    node.stop().await;
+}

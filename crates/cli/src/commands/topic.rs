@@ -157,7 +157,7 @@ struct Delete {
     connect: ConnectArgs,
 }
 
-/// Delete the oldest records of a partition.
+/// Delete the oldest records of a partition. The topic's cleanup.policy must include delete.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

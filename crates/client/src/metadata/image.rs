@@ -208,7 +208,7 @@ impl TopicMetadata {
     /// Returns the size of the largest batch that the topic accepts, in bytes (`max.message.bytes`).
     pub fn batch_bytes_max(&self) -> usize {
         let set = self.configs.get("max.message.bytes").and_then(|text| text.parse().ok());
-        set.unwrap_or(TopicConfig::default().max_message_bytes as usize)
+        set.unwrap_or(TopicConfig::default().max_message_bytes).min(highwater_types::BATCH_BYTES_MAX) as usize
     }
 }
 

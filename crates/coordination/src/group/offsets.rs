@@ -90,10 +90,9 @@ impl GroupShard {
     ) -> Result<Response, Error> {
         let nothing = ReplayedGroup::default();
         let entry = self.groups.get(id).unwrap_or(&nothing);
-        match (self.classic.get(id).filter(|classic| classic.has_members()), with_generation(who)) {
-            (Some(classic), Some((member, generation))) => classic.check_generation(id, &member, None, generation)?,
-            (Some(_), None) => {}
-            (None, _) => entry.check_reader(id, who, partitions.as_deref())?,
+        // The classic protocol has no member in this request, so anybody may read the offsets of a classic group.
+        if !self.classic.get(id).is_some_and(|classic| classic.has_members()) {
+            entry.check_reader(id, who, partitions.as_deref())?;
         }
         let partitions = partitions.unwrap_or_else(|| entry.partitions());
         let added_later = partitions.iter().filter(|tp| entry.group.was_added_later(tp)).copied().collect();
@@ -126,7 +125,8 @@ impl ReplayedGroup {
         let is_empty = self.group.members.is_empty();
         let Some((member, found)) = who else {
             // The offsets of a transaction are accepted without group metadata (KIP-447).
-            return if is_empty || is_transaction { Ok(()) } else { Err(Error::NonEmpty(id.clone())) };
+            let is_unfenced = is_transaction && instance.is_none();
+            return if is_empty || is_unfenced { Ok(()) } else { Err(Error::NonEmpty(id.clone())) };
         };
         if is_empty && found.get() < 0 {
             return Ok(());

@@ -15,6 +15,15 @@ use crate::record::Record;
 /// The number of producer ids in one block. Ids that a broker has not given out when it ends are never used.
 const PRODUCER_IDS_PER_BLOCK: u32 = 1000;
 
+/// Returns the first producer id of a new cluster: a multiple of 2^40 that `random` selects, from 2^40 to below 2^53.
+///
+/// Batches that are copied from another cluster keep their producer ids, and Kafka counts them from 0. In a range of
+/// its own, no local producer is mistaken for theirs. Below 2^53, ids are exact as numbers in JSON.
+pub(super) fn first_producer_id(random: u64) -> ProducerId {
+    const RANGES: u64 = (1 << 13) - 1;
+    ProducerId::new(((1 + random % RANGES) as i64) << 40)
+}
+
 /// Gives a broker a block of producer ids. A committed record takes the block, so no two brokers ever get the same ids,
 /// whichever controller is the active one.
 pub(super) fn allocate_producer_ids(

@@ -238,7 +238,11 @@ fn create_cluster(image: &ClusterImage, asked: Option<&str>, seed: u64) -> Resul
     }
     let made_up = || format!("{:016x}{:016x}", mix(seed), mix(mix(seed)));
     let cluster_id = asked.filter(|id| !id.is_empty()).map_or_else(made_up, str::to_owned);
-    Ok(Decision::new(vec![Record::ClusterCreated { cluster_id: cluster_id.clone() }], created(cluster_id)))
+    let records = vec![
+        Record::ClusterCreated { cluster_id: cluster_id.clone() },
+        Record::ProducerIdsAllocated { next: brokers::first_producer_id(mix(!seed)) },
+    ];
+    Ok(Decision::new(records, created(cluster_id)))
 }
 
 /// Returns the broker if `broker_epoch` is its present epoch. Requests from an earlier run of the broker are refused

@@ -433,6 +433,7 @@ proptest! {
                     prop_assert_eq!((first, i64::from(count)), (before.next_producer_id.0, given));
                     prop_assert!(given > 0);
                 }
+                CommandResponse::ClusterCreated { .. } => prop_assert_eq!(given > 0, before.cluster_id.is_empty()),
                 _ => prop_assert!(given == 0 || image.restored_at != before.restored_at),
             }
             check(&image);

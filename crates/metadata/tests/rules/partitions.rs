@@ -250,7 +250,20 @@ fn the_cluster_is_created_once() {
     assert_eq!(cluster.image.cluster_id, "c");
     let empty = ClusterImage::default();
     let decision = decide(&empty, &create(None), 3).unwrap();
-    assert!(matches!(&decision.records[..], [Record::ClusterCreated { cluster_id }] if cluster_id.len() == 32));
+    assert!(matches!(&decision.records[..], [Record::ClusterCreated { cluster_id }, _] if cluster_id.len() == 32));
+}
+
+#[test]
+fn each_cluster_counts_its_producer_ids_in_a_range_of_its_own() {
+    let first_id = |seed| {
+        let mut image = ClusterImage::default();
+        let create = Command::CreateCluster { cluster_id: Some("same".into()) };
+        image.replay_all(&decide(&image, &create, seed).unwrap().records).unwrap();
+        image.next_producer_id.0.get()
+    };
+    let ids: std::collections::BTreeSet<i64> = (0..100).map(first_id).collect();
+    assert!(ids.len() > 90, "{ids:?}");
+    assert!(ids.iter().all(|id| id % (1 << 40) == 0 && (1 << 40..1 << 53).contains(id)), "{ids:?}");
 }
 
 /// The first format had only the ids of brokers. Logs and snapshots can still contain it.

@@ -118,19 +118,25 @@ impl Log {
             header.leader_epoch = epoch;
             if let Some(now) = append_time {
                 set_append_time(batch, now);
-                header.max_timestamp = now;
+                *header = BatchHeader::parse(batch).expect("a stamped batch has a valid header");
             }
             rest = behind;
             next = header.next_offset();
         }
-        let appended = self.write_batches(&headers, vec![bytes.freeze()], Some(now))?;
+        self.roll_if_needed(bytes.len() as u64, &headers, self.is_roll_due(now))?;
+        self.active.first_append_at.get_or_insert(now);
+        let appended = self.write_batches(&headers, vec![bytes.freeze()])?;
         self.apply_to_producers(&headers, markers);
         Ok(Appended { append_time, ..appended })
     }
 
     /// Appends the leader's batches, as a follower, without changing their bytes. The first batch must start at the
     /// log's end, each further one where the one before it ends, and leader epochs must not decrease. Only a filler may
-    /// start before the log's end: the follower takes the rest of it. Appends all batches or none.
+    /// start before the log's end: the follower takes the rest of it. Appends nothing if a batch breaks these rules.
+    /// After an error of the disk, the log may have the first batches.
+    ///
+    /// A follower can copy days of records in seconds, and retention deletes only whole segments. So it starts a new
+    /// segment where the timestamps of the records have advanced by `segment.ms`.
     pub fn append_follower(&mut self, batches: &[Batch]) -> Result<Appended, AppendError> {
         self.check_appendable()?;
         let cut = self.clip_to_log_end(batches);
@@ -147,18 +153,44 @@ impl Log {
             expected = header.next_offset();
             latest = header.leader_epoch;
         }
+        let mut appended: Option<Appended> = None;
+        let mut rest = batches;
+        while let [first, later @ ..] = rest {
+            let own = Some(first.header().max_timestamp).filter(|timestamp| timestamp.get() >= 0);
+            let is_too_old = self.is_past_segment(self.active.first_timestamp, first);
+            let since = if is_too_old { own } else { self.active.first_timestamp.or(own) };
+            let count = 1 + later.iter().take_while(|batch| !self.is_past_segment(since, batch)).count();
+            let part = self.write_copied(&rest[..count], is_too_old)?;
+            appended = Some(appended.map_or(part, |before| Appended {
+                end_offset: part.end_offset,
+                bytes: before.bytes + part.bytes,
+                ..before
+            }));
+            rest = &rest[count..];
+        }
+        appended.ok_or(AppendError::Empty)
+    }
+
+    /// Returns whether `batch` is too new for a segment whose records begin at the timestamp `since`.
+    fn is_past_segment(&self, since: Option<TimestampMs>, batch: &Batch) -> bool {
+        let span = since.map(|since| batch.header().max_timestamp.get().saturating_sub(since.get()));
+        let span = span.and_then(|span| u64::try_from(span).ok());
+        self.config.retention_ms.is_some() && span.is_some_and(|span| span >= self.config.segment_ms)
+    }
+
+    /// Writes at least one of the leader's batches into one segment: a new one if the active one `is_too_old`.
+    fn write_copied(&mut self, batches: &[Batch], is_too_old: bool) -> Result<Appended, AppendError> {
         let total: usize = batches.iter().map(|batch| batch.bytes().len()).sum();
         let headers: Vec<BatchHeader> = batches.iter().map(|batch| *batch.header()).collect();
-        let pieces = match batches {
-            [] => return Err(AppendError::Empty),
-            _ if total / batches.len() < COPY_BELOW_BYTES => {
-                let mut bytes = BytesMut::with_capacity(total);
-                batches.iter().for_each(|batch| bytes.extend_from_slice(batch.bytes()));
-                vec![bytes.freeze()]
-            }
-            _ => batches.iter().map(|batch| batch.bytes().clone()).collect(),
+        let pieces = if total / batches.len() < COPY_BELOW_BYTES {
+            let mut bytes = BytesMut::with_capacity(total);
+            batches.iter().for_each(|batch| bytes.extend_from_slice(batch.bytes()));
+            vec![bytes.freeze()]
+        } else {
+            batches.iter().map(|batch| batch.bytes().clone()).collect()
         };
-        let appended = self.write_batches(&headers, pieces, None)?;
+        self.roll_if_needed(total as u64, &headers, is_too_old)?;
+        let appended = self.write_batches(&headers, pieces)?;
         if !mutation::is_on(Mutation::FollowersLearnNoProducers) {
             self.apply_to_producers(&headers, batches.iter().map(marker_of));
         }
@@ -192,18 +224,9 @@ impl Log {
 
     /// Writes the batches to the active segment, and adds them to the indexes and the cache. `pieces` has their bytes:
     /// one buffer for all batches, or one for each.
-    fn write_batches(
-        &mut self,
-        headers: &[BatchHeader],
-        pieces: Vec<Bytes>,
-        now: Option<TimestampMs>,
-    ) -> Result<Appended, AppendError> {
+    fn write_batches(&mut self, headers: &[BatchHeader], pieces: Vec<Bytes>) -> Result<Appended, AppendError> {
         let total: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
         let base_offset = self.end_offset();
-        self.roll_if_needed(total, headers, now)?;
-        if self.active.first_append_at.is_none() {
-            self.active.first_append_at = now;
-        }
         let mut epochs = headers.iter().map(|header| (header.leader_epoch, header.base_offset));
         epochs.try_for_each(|(epoch, start)| self.assign_epoch(epoch, start))?;
         self.active.allocate_for(total, self.config.segment_bytes);
@@ -217,6 +240,9 @@ impl Log {
 
         let base = self.active.base();
         for header in headers {
+            if header.max_timestamp.get() >= 0 {
+                self.active.first_timestamp.get_or_insert(header.max_timestamp);
+            }
             self.active.index.add(base, header, self.active.len, self.config.index_interval_bytes);
             self.active.len += header.total_len() as u64;
             self.active.end = header.next_offset();
@@ -235,19 +261,14 @@ impl Log {
         }
     }
 
-    /// Starts a new segment if the active one has no room for `total` more bytes, or is older than `segment.ms`.
-    fn roll_if_needed(
-        &mut self,
-        total: u64,
-        headers: &[BatchHeader],
-        now: Option<TimestampMs>,
-    ) -> Result<(), AppendError> {
+    /// Starts a new segment if the active one has no room for `total` more bytes, or `is_too_old`.
+    fn roll_if_needed(&mut self, total: u64, headers: &[BatchHeader], is_too_old: bool) -> Result<(), AppendError> {
         let too_large = self.active.len > 0 && self.active.len + total > self.config.segment_bytes;
         let last = headers.last().map_or(self.active.end, BatchHeader::last_offset);
         // An index entry has 32 bits for an offset, relative to the segment's base, and 32 bits for a position.
         let too_wide = last.distance_from(self.active.base()) > u64::from(u32::MAX)
             || self.active.len + total > u64::from(u32::MAX) - HEADER_LEN as u64;
-        if too_large || too_wide || now.is_some_and(|now| self.is_roll_due(now)) {
+        if too_large || too_wide || (is_too_old && self.active.len > 0) {
             match self.roll() {
                 Err(error) if disk::is_disk_full(&error) => return Err(AppendError::DiskFull),
                 // No file descriptor is free for a new segment. Append to the active one, if its indexes can still

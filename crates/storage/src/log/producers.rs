@@ -4,7 +4,7 @@
 use std::io;
 
 use highwater_record::{Batch, BatchHeader, EndTransactionMarker, EpochHistory};
-use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, TimestampMs, TimestampType};
+use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TimestampType};
 
 use super::{Appended, Log, ReadPlan};
 use crate::disk::{Disk, OpenMode};
@@ -39,15 +39,6 @@ impl Log {
     /// Checks whether a batch is the next one of its producer, or is stored already, so that a resent batch is not
     /// stored twice (T29). A batch without a producer id may always be appended.
     pub fn check_producer(&self, header: &BatchHeader) -> Result<SequenceCheck, ProducerStateError> {
-        let expected = Sequence::FIRST;
-        let found = header.base_sequence;
-        // A log that ends at offset 0 has never held a record, so it can't have forgotten this producer: the batches
-        // before this one are yet to come. Example: a producer has two requests in flight to a new partition, and the
-        // first was refused for a moment.
-        let is_unwritten = self.end_offset() == Offset::ZERO;
-        if is_unwritten && header.producer_id != ProducerId::NONE && found > expected {
-            return Err(ProducerStateError::OutOfOrder { expected, found });
-        }
         self.producers.states.check(header)
     }
 
@@ -87,7 +78,7 @@ impl Log {
         }
     }
 
-    /// Returns the newest epoch that a batch or marker of `producer` had, if the producer is known.
+    /// Returns the newest epoch that a transactional batch or a marker of `producer` had, if there was one.
     pub fn producer_epoch(&self, producer: ProducerId) -> Option<ProducerEpoch> {
         self.producers.states.epoch_of(producer)
     }

@@ -14,6 +14,9 @@
 //! - The last [`BATCHES_KEPT`] batches of each producer are known. If one of them is sent again, it is not stored
 //!   again, and the answer has its offset (T29).
 //! - Producer epochs and coordinator epochs never decrease.
+//! - Any client can state any producer id, but only the owner of a transactional id gets transactional batches and
+//!   markers into the log. So other batches never change the state of a transactional producer: they are rejected once
+//!   the log knows it, and its first batch or marker discards the state that they have left before.
 //! - A transaction counts as open until its marker is committed (T32).
 //! - An aborted transaction is listed no longer than its marker is in the log. Readers skip a producer's records from
 //!   the start of a listed transaction to the next abort marker.
@@ -68,6 +71,28 @@ struct ProducerState {
 }
 
 impl ProducerState {
+    fn new(header: &BatchHeader) -> Self {
+        Self {
+            epoch: header.producer_epoch,
+            coordinator_epoch: -1,
+            last_timestamp: header.max_timestamp,
+            batches: VecDeque::new(),
+            transaction_start: None,
+            last_marker: None,
+        }
+    }
+
+    /// Returns whether the producer has written a transactional batch or a marker.
+    fn is_transactional(&self) -> bool {
+        self.transaction_start.is_some() || self.last_marker.is_some()
+    }
+
+    /// Returns whether this state is from batches that have only stated the id of the transactional producer of
+    /// `header`.
+    fn is_discarded_by(&self, header: &BatchHeader) -> bool {
+        header.attributes.is_transactional() && !self.is_transactional()
+    }
+
     /// Returns the offset of its newest batch or marker; `None` if neither is known.
     fn last_offset(&self) -> Option<Offset> {
         self.batches.back().map(|batch| batch.last_offset).max(self.last_marker)
@@ -124,7 +149,11 @@ pub struct DuplicateOf {
 /// The result of checking the sequence number of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SequenceCheck {
+    /// The batch is the producer's next one.
     Append,
+    /// The log knows no sequence number of the producer in this epoch, and the batch does not begin at 0. The producer
+    /// may have expired (KIP-360), or an earlier batch may be missing.
+    Unconfirmed,
     /// The batch is stored already. This must be answered as a success (T29, T31).
     Duplicate(DuplicateOf),
 }
@@ -140,7 +169,7 @@ pub enum ProducerStateError {
     DuplicateTooOld { found: Sequence },
     #[error("the transaction marker has coordinator epoch {found}, but one with epoch {current} came before")]
     CoordinatorFenced { current: i32, found: i32 },
-    #[error("the producer has an open transaction, but the batch is not part of it")]
+    #[error("the producer id belongs to a transactional producer, but the batch is not transactional")]
     NotInTransaction,
 }
 
@@ -191,10 +220,12 @@ impl ProducerStates {
     pub fn check(&self, header: &BatchHeader) -> Result<SequenceCheck, ProducerStateError> {
         let epoch = header.producer_epoch;
         let found = header.base_sequence;
-        let known = self.producers.get(&header.producer_id).filter(|_| header.producer_id != ProducerId::NONE);
-        // A producer that is not known, or not any more, may continue with any sequence number (KIP-360). Its state has
-        // expired, and no batch is missing.
-        let Some(producer) = known else { return Ok(SequenceCheck::Append) };
+        let without_history = if found > Sequence::FIRST && header.producer_id != ProducerId::NONE {
+            SequenceCheck::Unconfirmed
+        } else {
+            SequenceCheck::Append
+        };
+        let Some(producer) = self.state_for(header) else { return Ok(without_history) };
         if epoch < producer.epoch && !mutation::is_on(Mutation::OldProducerTaken) {
             return Err(ProducerStateError::Fenced { current: producer.epoch, found: epoch });
         }
@@ -202,16 +233,15 @@ impl ProducerStates {
         if found == Sequence::NONE {
             return Ok(SequenceCheck::Append);
         }
-        if epoch == producer.epoch && producer.transaction_start.is_some() && !header.attributes.is_transactional() {
+        if producer.is_transactional() && !header.attributes.is_transactional() {
             return Err(ProducerStateError::NotInTransaction);
         }
-        let newest = producer.batches.back().filter(|_| epoch == producer.epoch);
-        let Some(newest) = newest else {
-            let expected = Sequence::FIRST;
-            return match found == expected {
-                true => Ok(SequenceCheck::Append),
-                false => Err(ProducerStateError::OutOfOrder { expected, found }),
-            };
+        if epoch > producer.epoch && found != Sequence::FIRST {
+            return Err(ProducerStateError::OutOfOrder { expected: Sequence::FIRST, found });
+        }
+        // A replica may know the epoch from a marker alone, if the batches before it were deleted.
+        let Some(newest) = producer.batches.back().filter(|_| epoch == producer.epoch) else {
+            return Ok(without_history);
         };
         let last = advance_sequence(found.get(), header.last_offset_delta);
         let same = |it: &&StoredBatch| (it.first_sequence, it.last_sequence) == (found.get(), last);
@@ -243,11 +273,15 @@ impl ProducerStates {
         Err(ProducerStateError::OutOfOrder { expected: Sequence::new(expected), found })
     }
 
+    /// Returns the state that a batch or marker is checked against.
+    fn state_for(&self, header: &BatchHeader) -> Option<&ProducerState> {
+        self.producers.get(&header.producer_id).filter(|producer| !producer.is_discarded_by(header))
+    }
+
     /// Checks whether a transaction marker may be appended. It may also be one that is there already: its transaction
     /// is not open any more, so it ends nothing.
     pub fn check_marker(&self, header: &BatchHeader, marker: EndTransactionMarker) -> Result<(), ProducerStateError> {
-        let id = header.producer_id;
-        let Some(producer) = self.producers.get(&id) else { return Ok(()) };
+        let Some(producer) = self.state_for(header) else { return Ok(()) };
         if header.producer_epoch < producer.epoch {
             let current = producer.epoch;
             let found = header.producer_epoch;
@@ -271,14 +305,10 @@ impl ProducerStates {
         if self.producers.len() >= PRODUCERS_MAX + PRODUCERS_SLACK && !self.producers.contains_key(&id) {
             self.forget_oldest();
         }
-        let producer = self.producers.entry(id).or_insert_with(|| ProducerState {
-            epoch: header.producer_epoch,
-            coordinator_epoch: -1,
-            last_timestamp: header.max_timestamp,
-            batches: VecDeque::new(),
-            transaction_start: None,
-            last_marker: None,
-        });
+        let producer = self.producers.entry(id).or_insert_with(|| ProducerState::new(header));
+        if producer.is_discarded_by(header) {
+            *producer = ProducerState::new(header);
+        }
         if header.producer_epoch > producer.epoch {
             producer.epoch = header.producer_epoch;
             producer.batches.clear();
@@ -359,9 +389,9 @@ impl ProducerStates {
         self.producers.iter().find(is_it).map(|(id, _)| *id)
     }
 
-    /// Returns the newest epoch that a batch or a marker of the producer had.
+    /// Returns the newest epoch that a transactional batch or a marker of the producer had.
     pub fn epoch_of(&self, id: ProducerId) -> Option<ProducerEpoch> {
-        self.producers.get(&id).map(|producer| producer.epoch)
+        self.producers.get(&id).filter(|producer| producer.is_transactional()).map(|producer| producer.epoch)
     }
 
     pub fn ongoing_transaction(&self, id: ProducerId) -> Option<OngoingTransaction> {

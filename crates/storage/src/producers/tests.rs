@@ -82,8 +82,33 @@ fn sequence_numbers_wrap_to_zero() {
 }
 
 #[test]
-fn an_unknown_producer_may_continue_with_any_sequence_number() {
-    assert_eq!(ProducerStates::default().check(&header(0, 3, 41, 1, false)), Ok(SequenceCheck::Append));
+fn a_batch_without_a_known_predecessor_is_unconfirmed_unless_it_begins_at_zero() {
+    let mut known_from_a_marker = ProducerStates::default();
+    end(&mut known_from_a_marker, 9, 3, TransactionResult::Commit);
+    for states in [ProducerStates::default(), known_from_a_marker] {
+        assert_eq!(states.check(&header(10, 3, 41, 1, true)), Ok(SequenceCheck::Unconfirmed));
+        assert_eq!(states.check(&header(10, 3, 0, 1, true)), Ok(SequenceCheck::Append));
+    }
+}
+
+#[test]
+fn batches_outside_of_transactions_can_t_fence_a_transactional_producer() {
+    let forged = header(0, i16::MAX, 0, 1, false);
+    let mut states = ProducerStates::default();
+    states.apply(&forged, None);
+    let mut only_a_marker = states.clone();
+    assert_eq!(only_a_marker.epoch_of(ID), None);
+    end(&mut only_a_marker, 1, 1, TransactionResult::Abort);
+    assert_eq!(only_a_marker.epoch_of(ID), Some(ProducerEpoch::new(1)));
+
+    let own = header(1, 0, 0, 1, true);
+    assert_eq!(states.check(&own), Ok(SequenceCheck::Append));
+    states.apply(&own, None);
+    assert_eq!(states.check(&forged), Err(ProducerStateError::NotInTransaction));
+    end(&mut states, 2, 0, TransactionResult::Commit);
+    for forged in [forged, header(3, 0, 1, 1, false)] {
+        assert_eq!(states.check(&forged), Err(ProducerStateError::NotInTransaction));
+    }
 }
 
 #[test]
@@ -179,7 +204,7 @@ fn t61_of_many_producers_those_that_were_silent_longest_are_forgotten() {
         states.apply(&of(id, false), None);
     }
     assert!((PRODUCERS_MAX..=PRODUCERS_MAX + PRODUCERS_SLACK).contains(&states.producers.len()));
-    let is_known = |id| states.epoch_of(ProducerId::new(id)).is_some();
+    let is_known = |id| states.producers.contains_key(&ProducerId::new(id));
     assert!(is_known(all - 1) && is_known(all - PRODUCERS_MAX as i64 / 2) && !is_known(2));
     assert!(is_known(1), "it wrote again and again");
     assert_eq!(states.first_unstable_offset(Offset::MAX), Some(Offset::ZERO), "an open transaction is never forgotten");

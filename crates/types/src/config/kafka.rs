@@ -20,6 +20,18 @@ pub enum ConfigType {
     List,
 }
 
+impl ConfigType {
+    /// Returns `value` in the one spelling that is checked and stored. Kafka ignores spaces around a value and around
+    /// the items of a list, and the case of `true` and `false`.
+    fn normalize(self, value: &str) -> String {
+        match self {
+            Self::Boolean => value.trim().to_ascii_lowercase(),
+            Self::List => changed_list("", value, true),
+            Self::String | Self::Int | Self::Long | Self::Double => value.trim().to_owned(),
+        }
+    }
+}
+
 /// The effect in Highwater of a config that Kafka has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConfigSupport {
@@ -184,24 +196,24 @@ pub fn kafka_topic_config(key: &str) -> Result<&'static KafkaConfigInfo, KafkaCo
     found.ok_or_else(|| KafkaConfigError::UnknownKey { key: key.to_owned() })
 }
 
-/// Translates the configs that a Kafka client sets into Highwater's own keys and values, and checks them all.
+/// Translates the configs that a client of either protocol sets into Highwater's own keys and values, and checks them all.
 /// Values that have no effect are left out (see [`ConfigSupport`]).
 pub fn topic_configs_from_kafka<'a>(
     set: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<BTreeMap<String, String>, KafkaConfigError> {
     let mut configs: BTreeMap<String, String> = BTreeMap::new();
-    let mut stated: BTreeMap<&str, &str> = BTreeMap::new();
+    let mut stated: BTreeMap<&str, String> = BTreeMap::new();
     let mut given: BTreeMap<&str, &str> = BTreeMap::new();
     for (key, value) in set {
-        if let Some(before) = stated.insert(key, value).filter(|before| *before != value) {
-            let (one, other) = (before.to_owned(), value.to_owned());
-            return Err(KafkaConfigError::Twice { key: key.to_owned(), one, other });
+        let info = kafka_topic_config(key)?;
+        let value = &*info.config_type.normalize(value);
+        if let Some(one) = stated.insert(key, value.to_owned()).filter(|before| before != value) {
+            return Err(KafkaConfigError::Twice { key: key.to_owned(), one, other: value.to_owned() });
         }
-        match kafka_topic_config(key)?.support {
+        match info.support {
             ConfigSupport::Noted { .. } => _ = configs.insert(key.to_owned(), value.to_owned()),
             ConfigSupport::Fixed { accepted, .. } if accepted.contains(&value) => {}
             ConfigSupport::Fixed { accepted, why, .. } => {
-                let info = kafka_topic_config(key)?;
                 return Err(KafkaConfigError::NotChangeable { key: info.key, value: value.to_owned(), accepted, why });
             }
             ConfigSupport::Honoured { key: native, values } => {
@@ -499,5 +511,20 @@ mod tests {
         assert_eq!(changed_list("compact,delete", "delete", true), "compact,delete");
         assert_eq!(changed_list("compact, delete", "delete", false), "compact");
         assert_eq!(changed_list("", "compact", true), "compact");
+    }
+
+    #[test]
+    fn values_may_be_spelled_as_kafka_allows() {
+        for (key, given, plain) in [
+            ("cleanup.policy", " compact, delete ", "compact,delete"),
+            ("unclean.leader.election.enable", "False", "false"),
+            ("preallocate", "TRUE", "true"),
+            ("retention.ms", " 1000 ", "1000"),
+            ("message.timestamp.type", "LogAppendTime ", "LogAppendTime"),
+        ] {
+            assert_eq!(from_kafka(&[(key, given)]).unwrap(), from_kafka(&[(key, plain)]).unwrap(), "{key}");
+        }
+        let largest = topic_configs_from_kafka([("max.message.bytes", "2147483647")]).unwrap();
+        assert_eq!(TopicConfig::from_overrides(&largest).unwrap().max_message_bytes, 64 << 20);
     }
 }

@@ -133,7 +133,7 @@ impl GroupConfig {
     }
 
     pub(crate) fn check(&self) -> Result<(), InvalidSetting> {
-        if let Err(error) = highwater_types::GroupId::new(&self.group_id) {
+        if let Err(error) = highwater_types::GroupId::for_members(&self.group_id) {
             let value = format!("{:?} ({error})", self.group_id);
             return Err(InvalidSetting { setting: "group_id", value, allowed: "1 to 1024 bytes" });
         }

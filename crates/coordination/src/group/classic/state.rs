@@ -249,7 +249,7 @@ impl ClassicGroup {
         match member {
             Some((member, generation)) => self.check_generation(id, member, instance, *generation)?,
             // The offsets of a transaction are accepted without group metadata (KIP-447).
-            None if is_transaction => {}
+            None if is_transaction && instance.is_none() => {}
             None => return Err(Error::NonEmpty(id.clone())),
         }
         // The member has joined the new generation, and does not know its partitions yet.

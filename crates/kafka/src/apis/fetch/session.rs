@@ -94,8 +94,9 @@ pub(crate) struct FetchContext {
     pub session_id: i32,
     /// True if the response leaves out the partitions that have nothing new.
     pub is_incremental: bool,
-    /// Grows with each request. It selects the partition that is read first. So if a response has no space for all
-    /// partitions, it is not always the same ones that are missing.
+    /// Selects the partition that is read first. It grows with each request of a session. So if a response has no space
+    /// for all partitions, it is not always the same ones that are missing. It is 0 for a request that lists all its
+    /// partitions, because the client rotates them itself (KIP-74).
     pub rotation: u64,
     pub partitions: Vec<PartitionToFetch>,
     /// The client's rack, if it has stated one. In-sync followers in that rack serve the client, too (KIP-392).
@@ -144,8 +145,6 @@ struct SessionCache {
     sessions: BTreeMap<i32, FetchSession>,
     /// Number of partitions in all sessions.
     partition_count: usize,
-    /// The rotation of requests without a session.
-    rotation: u64,
 }
 
 impl FetchSessions {
@@ -170,14 +169,12 @@ impl FetchSessions {
         let principal = call.client.login.principal();
         let owner = || SessionOwner { principal: principal.cloned(), address: call.client.peer };
         let mut cache = self.cache.lock();
-        cache.rotation += 1;
         let id = cache.id_if_owned(id, principal);
         match epoch {
             0 | NO_SESSION_EPOCH => {
                 cache.close(id);
-                let rotation = cache.rotation;
                 let session_id = if epoch == 0 { cache.create(owner(), by_id, &partitions, random_id) } else { 0 };
-                Ok(FetchContext { session_id, is_incremental: false, rotation, partitions, rack })
+                Ok(FetchContext { session_id, is_incremental: false, rotation: 0, partitions, rack })
             }
             _ => {
                 let context = cache.continue_session(id, epoch, by_id, partitions, &forgotten, partitions_max)?;

@@ -152,11 +152,11 @@ impl Handler for SyncGroup {
 async fn sync(call: &Call, request: SyncGroupRequest) -> Result<group::SyncAnswer, RequestError> {
     let optional = |text: Option<&StrBytes>| text.map(ToString::to_string).filter(|text| !text.is_empty());
     let assignment = |it: sync_group_request::SyncGroupRequestAssignment| {
-        Ok::<_, RequestError>((names::member_id(&it.member_id)?, it.assignment))
+        Ok::<_, RequestError>((names::joined_member_id(&it.member_id)?, it.assignment))
     };
     let sync = group::SyncRequest {
         group: names::group_id(&request.group_id)?,
-        member: names::member_id(&request.member_id)?,
+        member: names::joined_member_id(&request.member_id)?,
         generation: Generation::new(request.generation_id),
         instance: names::instance_id(&string_or_empty(request.group_instance_id.as_ref()))?,
         protocol_type: optional(request.protocol_type.as_ref()),
@@ -186,7 +186,7 @@ impl Handler for Heartbeat {
 
 async fn heartbeat(call: &Call, request: &HeartbeatRequest) -> Result<(), RequestError> {
     let group = names::group_id(&request.group_id)?;
-    let member = names::member_id(&request.member_id)?;
+    let member = names::joined_member_id(&request.member_id)?;
     let generation = Generation::new(request.generation_id);
     let instance = names::instance_id(&string_or_empty(request.group_instance_id.as_ref()))?;
     call.listener.api.coordinator.classic_heartbeat(&call.caller(), group, member, generation, instance).await

@@ -96,7 +96,8 @@ fn heartbeat(call: &Call, request: ConsumerGroupHeartbeatRequest) -> Result<Hear
     }
     let optional = |text: Option<&StrBytes>| text.map(|text| text.to_string()).filter(|text| !text.is_empty());
     Ok(Heartbeat {
-        group: names::group_id(&request.group_id)?,
+        // This API has no error of its own for an invalid group id.
+        group: names::group_id(&request.group_id).map_err(|error| RequestError::invalid(error.message))?,
         member: names::member_id(&member_id)?,
         epoch: MemberEpoch::new(request.member_epoch),
         number: 0,

@@ -31,7 +31,7 @@ async fn describe(
     kind: GroupKind,
 ) -> Result<group::DescribedGroup, (ResponseError, String)> {
     let described = async {
-        let group = names::group_id(group)?;
+        let group = names::any_group_id(group)?;
         call.listener.api.coordinator.describe_group(&call.caller(), &group).await
     };
     let described = described.await.map_err(|error| (error::from_coordinator_error(&error), error.message))?;
@@ -243,7 +243,7 @@ impl Handler for DeleteGroups {
         let mut results = Vec::with_capacity(request.groups_names.len());
         for id in request.groups_names {
             let deleted = async {
-                let group = names::group_id(&id)?;
+                let group = names::any_group_id(&id)?;
                 call.listener.api.coordinator.delete_group(&call.caller(), &group).await
             };
             let code = deleted.await.err().map_or(error::NONE, |error| error::from_coordinator_error(&error).code());

@@ -164,7 +164,7 @@ impl Handler for OffsetCommit {
         let offsets = std::mem::take(&mut to_commit.offsets);
         let committed = async {
             let commit = CommitOffsets {
-                group: names::group_id(&request.group_id)?,
+                group: names::any_group_id(&request.group_id)?,
                 member: names::committing_member(&request.member_id, request.generation_id_or_member_epoch)?,
                 instance: names::instance_id(&string_or_empty(request.group_instance_id.as_ref()))?,
                 offsets,
@@ -304,20 +304,22 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
     let partitions = query.topics.as_ref().map(existing);
     let fetched = async {
         let fetch = FetchOffsets {
-            group: names::group_id(&query.group)?,
+            group: names::any_group_id(&query.group)?,
             partitions,
             require_stable: query.require_stable,
-            member: names::committing_member(&query.member.0, query.member.1)?,
+            member: names::reading_member(&query.member.0, query.member.1)?,
         };
         Ok::<_, RequestError>(call.listener.api.coordinator.fetch_offsets(&call.caller(), fetch).await?.offsets)
     };
     let offsets = match fetched.await {
         Ok(offsets) => offsets,
         Err(error) => {
-            return Err((
-                to_stale_member_epoch(error::from_coordinator_error(&error)),
-                query.topics.unwrap_or_default(),
-            ));
+            let error = match error::from_coordinator_error(&error) {
+                // OffsetFetch has no error for generations.
+                ResponseError::IllegalGeneration => ResponseError::StaleMemberEpoch,
+                error => to_stale_member_epoch(error),
+            };
+            return Err((error, query.topics.unwrap_or_default()));
         }
     };
     let Some(topics) = query.topics else { return Ok(by_topic(&image, &offsets)) };

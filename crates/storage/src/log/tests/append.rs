@@ -155,6 +155,26 @@ fn t44_a_failed_write_ends_all_writing_and_takes_the_data_dir_offline() {
 }
 
 #[test]
+fn a_follower_that_copies_old_records_starts_segments_by_their_timestamps() {
+    let mut leader = Fixture::new();
+    for time in [1_000, 2_900, 3_000, 500, 4_000, 9_000] {
+        leader.append(batch(1, 10, time));
+    }
+    let history = leader.all();
+    for batches_per_fetch in [1, 4, 6] {
+        let mut follower = Fixture::with(|config| (config.segment_ms, config.retention_ms) = (2_000, Some(20_000)));
+        for fetched in history.chunks(batches_per_fetch) {
+            let appended = follower.log.append_follower(fetched).unwrap();
+            assert_eq!(appended.end_offset.distance_from(appended.base_offset), fetched.len() as u64);
+        }
+        assert_eq!(follower.segments(), [0, 2, 5]);
+        follower.commit();
+        follower.log.apply_retention(ms(23_000), offset(6)).unwrap();
+        assert_eq!(follower.offsets(), [2, 3, 4, 5]);
+    }
+}
+
+#[test]
 fn a_new_segment_is_started_by_size_and_by_age() {
     let mut f = Fixture::with(|config| (config.segment_bytes, config.segment_ms) = (1000, 60_000));
     f.fill(4);

@@ -79,10 +79,13 @@ proptest! {
         for op in ops {
             match op {
                 Op::Append { id, records, transactional } => {
+                    // A producer stays transactional, and its first transactional batch discards the earlier ones.
+                    let was_transactional = f.log.producer_epoch(ProducerId::new(id)).is_some();
+                    let transactional = transactional || was_transactional;
                     let known = f.log.producers().into_iter().find(|known| known.producer_id.get() == id);
+                    let known = known.filter(|_| transactional == was_transactional);
                     let (producer_epoch, next) =
                         known.map_or((0, 0), |known| (known.epoch.get(), known.last_sequence.get() + 1));
-                    let transactional = transactional || f.log.ongoing_transaction(ProducerId::new(id)).is_some();
                     let batch = numbered(id, producer_epoch, next, records, transactional);
                     prop_assert_eq!(f.log.check_producer(batch.header()), Ok(SequenceCheck::Append));
                     f.append_at(batch.clone(), LeaderEpoch::new(epoch)).unwrap();
@@ -153,26 +156,6 @@ fn t30_retention_writes_a_producer_snapshot_before_it_removes_records() {
     f.commit();
     f.reopen(Crash::Process);
     assert_eq!(f.log.producers(), known);
-}
-
-#[test]
-fn t29_a_producers_first_batch_can_still_come_after_its_second_was_refused_in_a_new_log() {
-    let mut f = Fixture::small();
-    let first = numbered(1, 0, 0, 5, false);
-    let second = numbered(1, 0, 5, 1, false);
-    let stranger = numbered(2, 3, 41, 1, false);
-    let refused = f.log.check_producer(second.header()).unwrap_err();
-    assert_eq!(refused.code(), highwater_types::ErrorCode::OutOfOrderSequence);
-    for batch in [first, second] {
-        assert_eq!(f.log.check_producer(batch.header()), Ok(SequenceCheck::Append));
-        f.append(batch);
-    }
-    // A log that has held records may have forgotten a producer, so this one may continue with any sequence number
-    // (KIP-360).
-    assert_eq!(f.log.check_producer(stranger.header()), Ok(SequenceCheck::Append));
-    f.commit();
-    f.log.advance_start(f.log.end_offset()).unwrap();
-    assert_eq!(f.log.check_producer(stranger.header()), Ok(SequenceCheck::Append), "also without any left");
 }
 
 #[test]

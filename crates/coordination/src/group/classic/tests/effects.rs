@@ -482,7 +482,7 @@ fn a_kip_848_member_can_join_an_empty_classic_group_but_not_one_of_other_clients
     let Request::FetchOffsets { partitions, .. } = fetch else { panic!() };
     let member = Some((ids[0].clone(), MemberEpoch::new(4)));
     let stale = Request::FetchOffsets { group: group(), partitions, require_stable: true, member };
-    assert_eq!(world.ask(stale).unwrap_err().code(), ErrorCode::IllegalGeneration);
+    assert!(world.ask(stale).is_ok(), "as in Kafka, a classic group does not fence readers of offsets");
 }
 
 #[test]

@@ -1,0 +1,158 @@
+"""Situations in which a wrong response makes a stock client duplicate, skip or lose records without an error."""
+
+import confluent_kafka
+import kafka
+import pytest
+
+from clients import Confluent, Record, take
+from cluster import SOON_S, until
+from test_transactions import ConfluentTransactions
+
+
+def values(count, first=0):
+    return [b"%d" % number for number in range(first, first + count)]
+
+
+def write(cluster, topic, written):
+    Confluent(cluster.kafka).produce(topic, [Record(value, partition=0) for value in written])
+
+
+def change_leader(cluster, topic):
+    """Starts a new leader epoch."""
+    leader = cluster.leader(topic)
+    cluster.command("topic", "move", topic, "--to", ",".join(str(id) for id in cluster.brokers if id != leader))
+    until("another leader", lambda: cluster.leader(topic) not in (None, leader))
+
+
+def create_again(cluster, topic):
+    cluster.command("topic", "delete", topic)
+    cluster.command("topic", "create", topic, "-p", 1, "-r", 3)
+
+
+class ConfluentReader:
+    def __init__(self, cluster, topic, reset):
+        self.consumer = Confluent(cluster.kafka).consumer(**{"auto.offset.reset": reset})
+        self.partitions = [confluent_kafka.TopicPartition(topic, 0, 0)]
+        self.consumer.assign(self.partitions)
+
+    def read(self, count):
+        self.consumer.resume(self.partitions)
+        read = take(count, lambda: [it.value() for it in self.consumer.consume(1000, timeout=0.2) if not it.error()])
+        self.consumer.pause(self.partitions)
+        return read
+
+
+class KafkaPythonReader:
+    def __init__(self, cluster, topic, reset):
+        self.consumer = kafka.KafkaConsumer(bootstrap_servers=cluster.kafka.split(","), auto_offset_reset=reset, metadata_max_age_ms=500)
+        self.partition = kafka.TopicPartition(topic, 0)
+        self.consumer.assign([self.partition])
+        self.consumer.seek(self.partition, 0)
+
+    def read(self, count):
+        self.consumer.resume(self.partition)
+        read = take(count, lambda: [it.value for batch in self.consumer.poll(200).values() for it in batch])
+        self.consumer.pause(self.partition)
+        return read
+
+
+def test_a_worker_that_has_lost_its_partitions_cannot_commit_its_transaction(cluster, new_topic):
+    source, output = new_topic(), new_topic()
+    write(cluster, source, values(10))
+
+    def process(name, **config):
+        config |= {"group.id": source, "auto.offset.reset": "earliest", "session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
+        consumer = Confluent(cluster.kafka).consumer(**config)
+        consumer.subscribe([source])
+        worker = ConfluentTransactions(cluster.kafka, f"{source}-{name}")
+        read = take(10, lambda: consumer.consume(10, timeout=0.2))
+        worker.begin()
+        for message in read:
+            worker.send(output, 0, message.value())
+        return consumer, worker
+
+    def commit(consumer, worker):
+        at = [confluent_kafka.TopicPartition(source, 0, 10)]
+        worker.producer.send_offsets_to_transaction(at, consumer.consumer_group_metadata(), SOON_S)
+        worker.commit()
+
+    # The first worker does not poll again, so it leaves the group. Only then does the second one get the records.
+    stalled = process("stalled", **{"max.poll.interval.ms": 6000})
+    second = process("second")
+    commit(*second)
+    with pytest.raises(confluent_kafka.KafkaException) as rejected:
+        commit(*stalled)
+    assert rejected.value.args[0].code() == confluent_kafka.KafkaError.UNKNOWN_MEMBER_ID
+    stalled[1].abort()
+    write(cluster, output, [b"end"])
+    read = Confluent(cluster.kafka).consume(output, {0: 0}, 11, committed_only=True)
+    assert [it.value for it in read] == [*values(10), b"end"]
+    for consumer, _ in (stalled, second):
+        consumer.close()
+
+
+@pytest.mark.parametrize("reader", [ConfluentReader, KafkaPythonReader])
+def test_a_consumer_skips_nothing_after_its_last_leader_epoch_was_deleted(cluster, new_topic, reader):
+    topic = new_topic()
+    write(cluster, topic, values(10))
+    reader = reader(cluster, topic, "latest")
+    assert reader.read(10) == values(10)
+    change_leader(cluster, topic)
+    write(cluster, topic, values(50, 10))
+    cluster.command("topic", "delete-records", topic, "--partition", 0, "--before", 10)
+    assert reader.read(50) == values(50, 10)
+    reader.consumer.close()
+
+
+def test_a_consumer_reads_a_topic_that_was_created_again_from_its_start(cluster, new_topic):
+    topic = new_topic()
+    change_leader(cluster, topic)
+    write(cluster, topic, values(100))
+    reader = KafkaPythonReader(cluster, topic, "earliest")
+    assert reader.read(100) == values(100)
+    create_again(cluster, topic)
+    write(cluster, topic, values(150, 1000))
+    assert reader.read(150) == values(150, 1000)
+    reader.consumer.close()
+
+
+class Pipelined:
+    """An idempotent producer that sends each record in a request of its own."""
+
+    def __init__(self, cluster, **config):
+        config |= {"enable.idempotence": True, "linger.ms": 0, "batch.num.messages": 1, "message.timeout.ms": SOON_S * 1000}
+        self.producer = confluent_kafka.Producer(Confluent(cluster.kafka).config | config)
+
+    def send(self, topic, sent):
+        """Returns the error or the offset that each value was reported with."""
+        reports = {}
+        for value in sent:
+            self.producer.produce(topic, value, partition=0, on_delivery=lambda error, it: reports.update({it.value(): error or it.offset()}))
+        assert self.producer.flush(SOON_S) == 0
+        return [reports[value] for value in sent]
+
+
+def test_batches_behind_a_rejected_first_batch_are_stored_once_and_in_order(cluster, new_topic):
+    topic = new_topic(max_message_bytes=1024)
+    write(cluster, topic, [b"earlier"])
+    large, *small = Pipelined(cluster).send(topic, [bytes(2000), *values(4)])
+    assert large.code() == confluent_kafka.KafkaError.MSG_SIZE_TOO_LARGE
+    assert small == [1, 2, 3, 4]
+    assert [it.value for it in Confluent(cluster.kafka).consume(topic, {0: 1}, 4)] == values(4)
+
+
+@pytest.mark.parametrize("transactional", [False, True])
+def test_a_producer_continues_in_a_topic_that_was_created_again(cluster, new_topic, transactional):
+    topic = new_topic()
+    writer = Pipelined(cluster, **({"transactional.id": topic} if transactional else {}))
+    if transactional:
+        writer.producer.init_transactions(SOON_S)
+    for is_last in (False, True):
+        if transactional:
+            writer.producer.begin_transaction()
+        assert writer.send(topic, values(5)) == [0, 1, 2, 3, 4]
+        if transactional:
+            writer.producer.commit_transaction(SOON_S)
+        if not is_last:
+            create_again(cluster, topic)
+    assert [it.value for it in Confluent(cluster.kafka).consume(topic, {0: 0}, 5, committed_only=True)] == values(5)
