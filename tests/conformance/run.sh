@@ -7,7 +7,7 @@ set -euo pipefail
 HIGHWATER=$(realpath "$1"); shift
 export HIGHWATER PYTHONDONTWRITEBYTECODE=1
 cd "$(dirname "$0")"
-port=23092
+port=21092
 directory=$(mktemp -d)
 trap './node.sh stop "$directory" "$port"; rm -rf "$directory"' EXIT
 venv=${HIGHWATER_KAFKA_VENV:-$directory/venv}

@@ -1,11 +1,17 @@
 """Situations in which a wrong response makes a stock client duplicate, skip or lose records without an error."""
 
+import contextlib
+import socket
+import struct
+import threading
+
 import confluent_kafka
 import kafka
 import pytest
 
 from clients import Confluent, Record, take
-from cluster import SOON_S, until
+from cluster import SOON_S, Cluster, until
+from conftest import PORT
 from test_transactions import ConfluentTransactions
 
 
@@ -119,9 +125,9 @@ def test_a_consumer_reads_a_topic_that_was_created_again_from_its_start(cluster,
 class Pipelined:
     """An idempotent producer that sends each record in a request of its own."""
 
-    def __init__(self, cluster, **config):
+    def __init__(self, bootstrap, **config):
         config |= {"enable.idempotence": True, "linger.ms": 0, "batch.num.messages": 1, "message.timeout.ms": SOON_S * 1000}
-        self.producer = confluent_kafka.Producer(Confluent(cluster.kafka).config | config)
+        self.producer = confluent_kafka.Producer(Confluent(bootstrap).config | config)
 
     def send(self, topic, sent):
         """Returns the error or the offset that each value was reported with."""
@@ -132,19 +138,66 @@ class Pipelined:
         return [reports[value] for value in sent]
 
 
-def test_batches_behind_a_rejected_first_batch_are_stored_once_and_in_order(cluster, new_topic):
-    topic = new_topic(max_message_bytes=1024)
-    write(cluster, topic, [b"earlier"])
-    large, *small = Pipelined(cluster).send(topic, [bytes(2000), *values(4)])
-    assert large.code() == confluent_kafka.KafkaError.MSG_SIZE_TOO_LARGE
-    assert small == [1, 2, 3, 4]
-    assert [it.value for it in Confluent(cluster.kafka).consume(topic, {0: 1}, 4)] == values(4)
+class RejectFirstProduce:
+    """A proxy that holds the first Produce request until the second has come, and then misspells its topic.
+
+    So the broker rejects the first batch with a retriable error, and receives the second one right behind it.
+    """
+
+    def __init__(self, port, broker_port, topic):
+        self.broker, self.topic = ("127.0.0.1", broker_port), topic.encode()
+        self.listener = socket.create_server(("127.0.0.1", port))
+        self.produce_requests = 0
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                client, broker = self.listener.accept()[0], socket.create_connection(self.broker)
+                for source, target, change in ((client, broker, self.misspell_first), (broker, client, iter)):
+                    threading.Thread(target=self.forward, args=(source, target, change), daemon=True).start()
+
+    def forward(self, source, target, change):
+        def frames(stream):
+            while len(size := stream.read(4)) == 4:
+                yield size + stream.read(struct.unpack(">i", size)[0])
+
+        with contextlib.suppress(OSError), source.makefile("rb") as stream:
+            for frame in change(frames(stream)):
+                target.sendall(frame)
+            target.shutdown(socket.SHUT_RDWR)
+
+    def misspell_first(self, requests):
+        for request in requests:
+            is_produce = request[4:6] == bytes(2)
+            self.produce_requests += is_produce
+            if is_produce and self.produce_requests == 1:
+                yield request.replace(self.topic, self.topic.upper(), 1) + next(requests)
+            else:
+                yield request
+
+
+def test_batches_behind_a_rejected_first_batch_are_stored_once_and_in_order(binary, tmp_path):
+    cluster = Cluster(binary, tmp_path / "one", PORT + 70, 1)
+    listens, proxied = PORT + 72, PORT + 73
+    cluster.brokers[1].configure("kafka", listeners=[f"PROXIED://127.0.0.1:{listens}"], advertised_listeners=[f"PROXIED://127.0.0.1:{proxied}"])
+    proxy = RejectFirstProduce(proxied, listens, "orders")
+    try:
+        cluster.start()
+        cluster.command("topic", "create", "orders", "-p", 1, "-r", 1)
+        write(cluster, "orders", [b"earlier"])
+        assert Pipelined(f"127.0.0.1:{proxied}").send("orders", values(5)) == [1, 2, 3, 4, 5]
+        assert proxy.produce_requests > 5, "the first batch was sent again"
+        assert [it.value for it in Confluent(cluster.kafka).consume("orders", {0: 1}, 5)] == values(5)
+    finally:
+        proxy.listener.close()
+        cluster.end()
 
 
 @pytest.mark.parametrize("transactional", [False, True])
 def test_a_producer_continues_in_a_topic_that_was_created_again(cluster, new_topic, transactional):
     topic = new_topic()
-    writer = Pipelined(cluster, **({"transactional.id": topic} if transactional else {}))
+    writer = Pipelined(cluster.kafka, **({"transactional.id": topic} if transactional else {}))
     if transactional:
         writer.producer.init_transactions(SOON_S)
     for is_last in (False, True):
