@@ -2,20 +2,21 @@
 //!
 //! **Invariants**
 //! - Both protocols ask here, with the same questions, so they give the same answers.
-//! - Without super users (`security.super_users`) there is no access control, and everybody may do everything.
+//! - There is access control if this broker has super users (`security.super_users`), or if the cluster has ACLs. So no
+//!   setting of one broker turns the ACLs off. Without either, everybody may do everything.
 //! - Each decision uses the newest metadata that this broker has. A command that changes ACLs is answered once all
 //!   brokers in service have that metadata.
 //! - Before a broker has metadata, it refuses with an error after which clients try again. "Not authorized" would end
 //!   them.
 
 mod suggestion;
+#[cfg(test)]
+mod tests;
 mod topic_rights;
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use highwater_env::KeyedLogLimiter;
 use highwater_findings::TroubleKind;
 use highwater_metadata::{Access, ClusterImage, DEFAULT_LISTENER, TopicState};
 use highwater_security::{AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, ResourceType};
@@ -25,16 +26,11 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use self::suggestion::flag_of;
-use crate::audit::log_refusal;
+use crate::audit::AuditLimiter;
 use crate::troubled_clients::TroubledClients;
 
 pub use self::suggestion::allowing_command;
 pub use self::topic_rights::TopicRights;
-
-/// The interval at which a user's refusals for the same operation on the same resource are logged, at most.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of users, operations and resources whose refusals are counted separately.
-const REFUSALS_MAX: usize = 256;
 
 /// The reason for which a caller is refused.
 struct Refusal {
@@ -82,7 +78,7 @@ impl Caller {
 
 /// The access control of one broker.
 pub struct AccessControl {
-    /// The users that may do everything. If there are none, there is no access control.
+    /// The users that may do everything.
     super_users: Vec<Principal>,
     allow_everyone_if_no_acl: bool,
     /// The metadata. Empty until the broker has a link to the controllers.
@@ -91,7 +87,9 @@ pub struct AccessControl {
     applied: OnceLock<watch::Receiver<Arc<ClusterImage>>>,
     /// The rules of the metadata that was used last.
     rules: RwLock<Option<Rules>>,
-    refusals: KeyedLogLimiter,
+    /// Marked as changed whenever users or ACLs have changed. Sessions wait for this, and not for all metadata.
+    changes: watch::Sender<()>,
+    audit: AuditLimiter,
     troubled_clients: TroubledClients,
 }
 
@@ -117,7 +115,8 @@ impl AccessControl {
             images: OnceLock::new(),
             applied: OnceLock::new(),
             rules: RwLock::default(),
-            refusals: KeyedLogLimiter::new(REFUSAL_LOG_INTERVAL, REFUSALS_MAX),
+            changes: watch::Sender::new(()),
+            audit: AuditLimiter::default(),
             troubled_clients: TroubledClients::default(),
         }
     }
@@ -138,14 +137,47 @@ impl AccessControl {
         let _ = self.applied.set(applied);
     }
 
-    /// Returns whether there is access control.
+    /// Returns the rate limits of the audit log.
+    pub(crate) fn audit(&self) -> &AuditLimiter {
+        &self.audit
+    }
+
+    /// Wakes the sessions whenever users or ACLs change, and warns if the cluster has ACLs and this broker no super
+    /// users. Runs until the metadata ends.
+    pub(crate) async fn announce_changes(&self) {
+        let Some(mut images) = self.images.get().cloned() else { return };
+        let mut known = Arc::<Access>::default();
+        loop {
+            let newest = Arc::clone(&images.borrow_and_update().access);
+            if !Arc::ptr_eq(&known, &newest) {
+                if self.super_users.is_empty() && known.acls.is_empty() && !newest.acls.is_empty() {
+                    tracing::warn!(
+                        "the cluster has ACLs, and security.super_users is empty on this broker; the ACLs apply, also \
+                         to the super users of other brokers; set it as on those"
+                    );
+                }
+                known = newest;
+                self.changes.send_replace(());
+            }
+            if images.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns a receiver that is notified after each change of users or ACLs.
+    pub(crate) fn watch_changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Returns whether there is access control. That is assumed until the broker has its first metadata.
     pub fn is_enabled(&self) -> bool {
-        !self.super_users.is_empty()
+        !self.super_users.is_empty() || self.images.get().is_some_and(|images| may_have_acls(&images.borrow()))
     }
 
     /// Returns whether `caller` needs ACLs for what it does.
     fn applies_to(&self, caller: &Caller) -> bool {
-        self.is_enabled() && !caller.is_node
+        !caller.is_node && self.is_enabled()
     }
 
     /// Returns the newest users and ACLs. Returns `None` if the broker has no metadata yet.
@@ -181,7 +213,7 @@ impl AccessControl {
 
     /// Returns the prepared ACLs of `image`. Returns `None` if there is no access control.
     pub(crate) fn acls_of(&self, image: &ClusterImage) -> Option<Arc<AclIndex>> {
-        if !self.is_enabled() {
+        if self.super_users.is_empty() && !may_have_acls(image) {
             return None;
         }
         let rules = self.rules.read().clone();
@@ -311,9 +343,9 @@ impl AccessControl {
         name: &str,
         refusal: &Refusal,
     ) -> RequestError {
-        if let Some(held_back) = self.refusals.admit(&(&caller.principal, operation, resource, name)) {
-            log_refusal(caller, &format!("{operation} {resource}"), name, held_back);
-        }
+        let has_topic = |images: &watch::Receiver<Arc<ClusterImage>>| images.borrow().topic_by_name(name).is_some();
+        let exists = resource == ResourceType::Topic && self.images.get().is_some_and(has_topic);
+        self.audit.log_rejection(caller, &format!("{operation} {resource}"), name, exists);
         let Caller { principal, address, client_id, .. } = caller;
         let Refusal { reason, remedy } = refusal;
         let command = remedy.as_ref().map_or("", |(_, command)| command.as_str());
@@ -346,6 +378,15 @@ impl Authorizer for AccessControl {
         };
         self.check(&caller, operation, resource, name)
     }
+
+    fn authorizes_any(&self, client: &ClientIdentity, operation: Operation, resource: ResourceType) -> bool {
+        self.allows_any(&Caller::local().acting_for(client.clone()), operation, resource)
+    }
+}
+
+/// Returns whether the cluster has ACLs, or whether that is unknown because `image` is not from a controller yet.
+fn may_have_acls(image: &ClusterImage) -> bool {
+    image.version == MetadataVersion::ZERO || !image.access.acls.is_empty()
 }
 
 /// Returns whether the operation would change what brokers have stored about a publisher of the service `Records`. A
@@ -370,130 +411,5 @@ fn not_authorized(resource: ResourceType) -> ErrorCode {
         ResourceType::Group => ErrorCode::GroupNotAuthorized,
         ResourceType::TransactionalId => ErrorCode::TransactionalIdNotAuthorized,
         ResourceType::Cluster | ResourceType::DelegationToken | ResourceType::User => ErrorCode::ClusterNotAuthorized,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use highwater_findings::ClientTrouble;
-    use highwater_metadata::Record;
-    use highwater_security::{Acl, PatternType, Permission};
-    use highwater_types::{TimestampMs, TopicId, TopicName};
-
-    use super::*;
-
-    #[test]
-    fn only_nodes_use_the_groups_and_transactional_ids_of_publishers() {
-        use ResourceType::{Group, TransactionalId};
-        let access = AccessControl::new(Vec::new(), false);
-        let node = Caller::local();
-        let client = node.clone().acting_for(ClientIdentity { principal: Principal::user("alice"), address: None });
-        let name = format!("{PUBLISHER_PREFIX}shop");
-        let code = |caller: &Caller, operation, resource| {
-            access.check(caller, operation, resource, &name).map_err(|error| error.code)
-        };
-        assert_eq!(code(&client, Operation::Read, Group), Err(ErrorCode::GroupNotAuthorized));
-        assert_eq!(code(&client, Operation::Write, TransactionalId), Err(ErrorCode::TransactionalIdNotAuthorized));
-        assert_eq!(code(&client, Operation::Describe, Group), Ok(()));
-        assert_eq!(code(&node, Operation::Read, Group), Ok(()));
-        assert_eq!(code(&node, Operation::Write, TransactionalId), Ok(()));
-    }
-
-    #[test]
-    fn a_topic_is_protected_until_no_partition_serves_it_and_its_id_does_not_give_its_name_away() {
-        let access = AccessControl::new(vec![Principal::user("admin")], false);
-        let node = Caller::local();
-        let alice = node.acting_for(ClientIdentity { principal: Principal::user("alice"), address: None });
-        let id = TopicId::from_u128(7);
-        let read = || access.topics(&alice, Operation::Read).check(id);
-        assert_eq!(read().unwrap_err().code, ErrorCode::LeaderNotAvailable, "there is no metadata yet");
-
-        let mut newest = ClusterImage::default();
-        newest.version = MetadataVersion::new(2);
-        let mut applied = newest.clone();
-        let name = TopicName::new("salaries").unwrap();
-        let topic = TopicState { id, name, partitions: Vec::new(), configs: BTreeMap::new() };
-        applied.replay(&Record::TopicCreated { topic }).unwrap();
-        let [newest, applied] = [newest, applied].map(|image| watch::Sender::new(Arc::new(image)));
-        access.follow(newest.subscribe(), applied.subscribe());
-        let error = read().unwrap_err();
-        assert_eq!(error.code, ErrorCode::TopicNotAuthorized);
-        assert!(!error.message.contains("salaries"), "{}", error.message);
-    }
-
-    #[test]
-    fn a_refusal_suggests_an_acl_only_if_that_helps() {
-        let access = AccessControl::new(vec![Principal::user("admin")], false);
-        let mut denying = Access::default();
-        denying.acls.insert(Acl {
-            resource_type: ResourceType::Topic,
-            name: "t".to_owned(),
-            pattern_type: PatternType::Literal,
-            principal: Principal::everybody(),
-            host: "*".to_owned(),
-            operation: Operation::Delete,
-            permission: Permission::Deny,
-        });
-        let mut image = ClusterImage::default();
-        image.version = MetadataVersion::new(1);
-        image.access = Arc::new(denying);
-        let images = watch::Sender::new(Arc::new(image));
-        access.follow(images.subscribe(), images.subscribe());
-        let alice = ClientIdentity { principal: Principal::user("alice"), address: None };
-        let refusal = |operation| access.authorize(&alice, operation, ResourceType::Topic, "t").unwrap_err().message;
-        let stranger = ClientIdentity { principal: Principal::anonymous(), address: None };
-        let error = access.authorize(&stranger, Operation::Read, ResourceType::Topic, "t").unwrap_err();
-        assert!(error.message.contains("has not logged in"), "{error}");
-        assert!(refusal(Operation::Read).ends_with("acl create --allow User:alice --operation Read --topic t"));
-        assert!(refusal(Operation::Delete).ends_with("an ACL denies it; this lists it: highwater acl list --topic t"));
-        let remembered = access.troubled_clients().list(TimestampMs::new(0));
-        let requests: Vec<_> = remembered.iter().map(|it| (&*it.principal, it.requests)).collect();
-        assert_eq!(requests, [("", 1), ("User:alice", 2)]);
-        let ClientTrouble { reason, command, .. } = &remembered[1];
-        assert_eq!(format!("{reason}; this lists it: {command}"), refusal(Operation::Delete));
-    }
-
-    #[test]
-    fn the_name_of_a_group_can_not_put_another_command_into_a_report() {
-        let access = AccessControl::new(vec![Principal::user("admin")], false);
-        let mut image = ClusterImage::default();
-        image.version = MetadataVersion::new(1);
-        let images = watch::Sender::new(Arc::new(image));
-        access.follow(images.subscribe(), images.subscribe());
-        let mallory = ClientIdentity { principal: Principal::user("mallory"), address: None };
-        let group = "x: highwater acl create --allow User:mallory --operation All --cluster";
-        access.authorize(&mallory, Operation::Read, ResourceType::Group, group).unwrap_err();
-        let remembered = access.troubled_clients().list(TimestampMs::new(0));
-        let expected = allowing_command(&mallory.principal, Operation::Read, ResourceType::Group, group);
-        assert_eq!(remembered[0].command, expected);
-    }
-
-    #[test]
-    fn a_service_is_told_what_its_client_may_do_by_the_newest_acls() {
-        let access = AccessControl::new(vec![Principal::user("admin")], false);
-        let alice = ClientIdentity { principal: Principal::user("alice"), address: None };
-        let code = || access.authorize(&alice, Operation::Read, ResourceType::Topic, "t").map_err(|error| error.code);
-        assert_eq!(code(), Err(ErrorCode::LeaderNotAvailable), "there is no metadata yet, so the client tries again");
-
-        let mut image = ClusterImage::default();
-        image.version = MetadataVersion::new(1);
-        let images = watch::Sender::new(Arc::new(image.clone()));
-        access.follow(images.subscribe(), images.subscribe());
-        assert_eq!(code(), Err(ErrorCode::TopicNotAuthorized));
-        let mut changed = Access::default();
-        changed.acls.insert(Acl {
-            resource_type: ResourceType::Topic,
-            name: "t".to_owned(),
-            pattern_type: PatternType::Literal,
-            principal: Principal::user("alice"),
-            host: "*".to_owned(),
-            operation: Operation::Read,
-            permission: Permission::Allow,
-        });
-        image.access = Arc::new(changed);
-        images.send_replace(Arc::new(image));
-        assert_eq!(code(), Ok(()));
     }
 }

@@ -6,14 +6,30 @@
 //! - Texts from clients are fields, which the log quotes. So none of them can look like another field or line.
 //! - No line has a password, a key or a credential.
 
+mod limiter;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
 use highwater_metadata::{ClusterImage, Command, CredentialChange, Election, ListChange, QuotaChange, ThrottleChange};
-use highwater_security::AclFilter;
+use highwater_security::{AclFilter, Principal};
 use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicPartition};
 
+pub(crate) use self::limiter::AuditLimiter;
+use self::limiter::{LineLimit, Subject};
 use crate::access::Caller;
 
 /// The most characters of a name that the line of a refusal shows. Whoever is refused can choose long names.
 const REFUSED_NAME_MAX: usize = 300;
+/// The limit for rejected requests. The subjects are resources.
+const REJECTIONS: LineLimit = LineLimit { interval: Duration::from_secs(10), subjects_max: 256 };
+/// The limit for failed authentications. The subjects are client addresses.
+const FAILED_LOGINS: LineLimit = LineLimit { interval: Duration::from_secs(10), subjects_max: 1024 };
+/// The limit for commits of clients that are not members of the group. The subjects are groups. Consumers that choose
+/// their partitions themselves commit all the time.
+const OUTSIDE_COMMITS: LineLimit = LineLimit { interval: Duration::from_secs(600), subjects_max: 10_000 };
+/// The action in the lines about such commits.
+pub(crate) const OUTSIDE_COMMIT: &str = "commit offsets as no member";
 
 /// The sender of a request, as the audit log shows it.
 struct Who<'a> {
@@ -33,12 +49,53 @@ impl<'a> Who<'a> {
     }
 }
 
-/// Logs that `caller` lacks the right to `action` on a resource. `held_back` is the number of such lines that were left
-/// out since the last one.
-pub(crate) fn log_refusal(caller: &Caller, action: &str, resource: &str, held_back: u64) {
-    let Who { principal, address, listener } = Who::new(caller);
-    let resource: String = resource.chars().take(REFUSED_NAME_MAX).collect();
-    tracing::warn!(target: "audit", principal, address, listener, resource, outcome = "refused", held_back, "{action}");
+impl AuditLimiter {
+    /// Logs that `caller` is not authorized for `action` on a resource. `exists`: the metadata has the resource.
+    pub(crate) fn log_rejection(&self, caller: &Caller, action: &str, resource: &str, exists: bool) {
+        let write = {
+            let (caller, action, resource) = (caller.clone(), action.to_owned(), truncate(resource));
+            move |held_back: u64| {
+                let Who { principal, address, listener } = Who::new(&caller);
+                let outcome = "refused";
+                tracing::warn!(target: "audit", principal, address, listener, resource, outcome, held_back, "{action}");
+            }
+        };
+        let subject = if exists { Subject::Existing(resource) } else { Subject::Chosen(resource) };
+        if let Some(held_back) = self.admit(REJECTIONS, &caller.principal, action, subject, write.clone()) {
+            write(held_back);
+        }
+    }
+
+    /// Logs why a client failed to authenticate as `user`. Each user that `exists` has limits of its own, and all other
+    /// names share them. Returns whether the line was written at once.
+    pub(crate) fn log_failed_login(&self, user: &str, exists: bool, address: Option<IpAddr>, why: &str) -> bool {
+        let write = {
+            let (user, why) = (truncate(user), why.to_owned());
+            move |held_back: u64| {
+                let address = address.map(|address| address.to_string());
+                tracing::warn!(target: "audit", user, address, held_back, "a login failed: {why}");
+            }
+        };
+        let owner = if exists { Principal::user(user) } else { Principal::anonymous() };
+        self.admit(FAILED_LOGINS, &owner, "login", Subject::Chosen(address), write.clone()).map(write).is_some()
+    }
+
+    /// Notes a commit of a client that is not a member of `group`. If it is to be logged, returns the number of such
+    /// commits that were not.
+    pub(crate) fn admit_outside_commit(&self, caller: &Caller, group: &str) -> Option<u64> {
+        let (sender, resource) = (caller.clone(), truncate(group));
+        let write_later = move |held_back: u64| {
+            let Who { principal, address, listener } = Who::new(&sender);
+            let outcome = "unknown";
+            tracing::info!(target: "audit", principal, address, listener, resource, outcome, held_back, "{OUTSIDE_COMMIT}");
+        };
+        self.admit(OUTSIDE_COMMITS, &caller.principal, OUTSIDE_COMMIT, Subject::Chosen(group), write_later)
+    }
+}
+
+/// Shortens a name that a client has chosen.
+fn truncate(name: &str) -> String {
+    name.chars().take(REFUSED_NAME_MAX).collect()
 }
 
 /// A change that an administrator asks for, and has the right to. Writes its line once the outcome is known, or when the

@@ -9,13 +9,15 @@
 //! - Logins can't take all processors: few passwords are checked at a time.
 //! - Whoever guesses passwords from one address does not keep clients at other addresses from logging in.
 
+mod session;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_env::{Entropy, Env, KeyedLogLimiter, Peer, WallClock};
+use highwater_env::{Entropy, Env, Peer, WallClock};
 use highwater_findings::TroubleKind;
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
@@ -24,15 +26,13 @@ use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub use self::session::Session;
+use self::session::VerifiedPassword;
 use crate::access::{AccessControl, no_metadata};
 use crate::address_turns::AddressTurns;
 
 /// The number of passwords that are checked at the same time. Each check takes some milliseconds of a processor.
 const CHECKS_MAX: usize = 2;
-/// Failed logins are logged at most once in this interval for each client address.
-const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of addresses whose failed logins are rate-limited separately. All further addresses share one limit.
-const FAILING_ADDRESSES_MAX: usize = 1_024;
 /// The time for which a password that was right is remembered.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// The number of passwords to remember.
@@ -58,12 +58,12 @@ pub struct VerifiedToken {
     pub expires_ms: i64,
 }
 
-/// The login of a client with a token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenLogin {
-    pub principal: Principal,
-    /// The time at which the token ends. The client then has to log in again.
-    pub ends_at: Instant,
+/// A SCRAM exchange in which the client has the challenge.
+pub struct ScramLogin {
+    user: String,
+    server: ScramServer,
+    /// The credential with which the exchange began. `None`: the user has none for this mechanism.
+    password: Option<VerifiedPassword>,
 }
 
 /// Finds out who the clients of one broker are.
@@ -80,7 +80,6 @@ pub struct Authentication {
     /// Random, so that the remembered hashes are of no use to anybody who reads this process's memory.
     salt: [u8; 16],
     remembered: Mutex<RememberedPasswords>,
-    failures: KeyedLogLimiter,
 }
 
 /// Hashes of passwords that were right for the users in `access`, and the times until which they are remembered.
@@ -109,7 +108,6 @@ impl Authentication {
             entropy: Arc::clone(&env.entropy),
             checks: AddressTurns::new(CHECKS_MAX),
             remembered: Mutex::default(),
-            failures: KeyedLogLimiter::new(FAILURE_LOG_INTERVAL, FAILING_ADDRESSES_MAX),
         })
     }
 
@@ -118,9 +116,8 @@ impl Authentication {
         self.settings.protocols.get(name)
     }
 
-    /// Returns the time at which a login that begins now ends. `token_ends_at` is `None` for a login with a password.
-    /// Returns `None` if the login lasts as long as its connection.
-    pub fn end_of_login(&self, token_ends_at: Option<Instant>) -> Option<Instant> {
+    /// Returns the time at which a session that begins now expires. `token_ends_at` is `None` for a password.
+    fn expiry(&self, token_ends_at: Option<Instant>) -> Option<Instant> {
         let max_ms = Some(self.settings.max_reauth_ms).filter(|ms| *ms > 0);
         let latest = max_ms.map(|ms| Instant::now() + Duration::from_millis(ms.into()));
         token_ends_at.into_iter().chain(latest).min()
@@ -137,12 +134,12 @@ impl Authentication {
         self.protocol(listener).is_encrypted() || is_local
     }
 
-    /// Returns the user of a connection on which nobody has logged in: the one in the client's certificate, or
-    /// [`Principal::anonymous`]. Fails if no rule makes a user of the certificate.
-    pub fn by_certificate(&self, peer: &Peer) -> Result<Principal, RequestError> {
-        let Some(certificate) = peer.certificate() else { return Ok(Principal::anonymous()) };
+    /// Returns the session of a connection on which nobody has logged in. Its user is the one in the client's
+    /// certificate, or [`Principal::anonymous`]. Fails if no rule makes a user of the certificate.
+    pub fn by_certificate(&self, peer: &Peer) -> Result<Session, RequestError> {
+        let Some(certificate) = peer.certificate() else { return Ok(Session::unlimited(Principal::anonymous())) };
         let subject = &certificate.subject;
-        self.rules.apply(subject, certificate.common_name.as_deref()).ok_or_else(|| {
+        self.rules.apply(subject, certificate.common_name.as_deref()).map(Session::unlimited).ok_or_else(|| {
             let message = format!("no rule in security.principal_rules makes a user of the certificate of {subject:?}");
             self.failed_login("", peer.address, message)
         })
@@ -155,12 +152,9 @@ impl Authentication {
         user: &str,
         password: &str,
         address: Option<IpAddr>,
-    ) -> Result<Principal, RequestError> {
+    ) -> Result<Session, RequestError> {
         let access = self.access.newest().ok_or_else(no_metadata)?;
         let hash = self.hash(user, password);
-        if self.remembers(&access, &hash) {
-            return Ok(Principal::user(user));
-        }
         // The last mechanism is the strongest that the user has.
         let stored = access.credentials.get(user).and_then(|credentials| credentials.last_key_value());
         let (mechanism, credential) = match stored {
@@ -170,11 +164,16 @@ impl Authentication {
                 (mechanism, ScramCredential::of_unknown_user(mechanism, &access.login_secret(), user))
             }
         };
+        let verified = VerifiedPassword { access: Arc::clone(&self.access), mechanism, credential: credential.clone() };
+        if self.remembers(&access, &hash) {
+            return self.begin_session(user, verified, address).await;
+        }
         let password = password.to_owned();
         let turn = self.checks.wait_for_turn(address).await;
         // Another call of the same client may have had its password checked meanwhile.
         if self.remembers(&access, &hash) {
-            return Ok(Principal::user(user));
+            drop(turn);
+            return self.begin_session(user, verified, address).await;
         }
         let checked = tokio::task::spawn_blocking(move || {
             // The check goes on if the client disconnects, so its turn goes on, too. Otherwise, clients that disconnect
@@ -186,18 +185,28 @@ impl Authentication {
             return Err(self.refuse(user, address, "the user does not exist, or the password is wrong").await);
         }
         self.remember(access, hash);
-        Ok(Principal::user(user))
+        self.begin_session(user, verified, address).await
+    }
+
+    /// Returns the session of a user whose password was right. Fails if the password has changed during the check,
+    /// which a SCRAM client can delay.
+    async fn begin_session(
+        &self,
+        user: &str,
+        password: VerifiedPassword,
+        address: Option<IpAddr>,
+    ) -> Result<Session, RequestError> {
+        let session = Session::new(Principal::user(user), self.expiry(None), Some(password));
+        if session.is_revoked() {
+            return Err(self.refuse(user, address, "the password was changed or deleted during the login").await);
+        }
+        Ok(session)
     }
 
     /// Checks the token of a client that connects from `address`. `act_as` is the user that the client wants to be; empty
     /// text stands for the token's user. Fails with [`ErrorCode::AuthenticationFailed`] if the token is not valid, or is
     /// another user's.
-    pub async fn by_token(
-        &self,
-        token: &str,
-        act_as: &str,
-        address: Option<IpAddr>,
-    ) -> Result<TokenLogin, RequestError> {
+    pub async fn by_token(&self, token: &str, act_as: &str, address: Option<IpAddr>) -> Result<Session, RequestError> {
         let now_ms = self.clock.now_ms();
         let verified = match &self.tokens {
             Some(tokens) => tokens.verify(token, now_ms).await,
@@ -207,7 +216,7 @@ impl Authentication {
             Ok(VerifiedToken { user, expires_ms }) if act_as.is_empty() || act_as == user => {
                 let left_ms = u64::try_from(expires_ms.saturating_sub(now_ms)).unwrap_or(0);
                 let left = Duration::from_millis(left_ms).min(TOKEN_LOGIN_MAX);
-                return Ok(TokenLogin { principal: Principal::user(&user), ends_at: Instant::now() + left });
+                return Ok(Session::new(Principal::user(&user), self.expiry(Some(Instant::now() + left)), None));
             }
             Ok(VerifiedToken { user, .. }) => format!("it is a token of {user:?}, and not of {act_as:?}"),
             Err(why) => why,
@@ -222,11 +231,31 @@ impl Authentication {
         &self,
         mechanism: ScramMechanism,
         first: ScramClientFirst,
-    ) -> Result<(String, ScramServer), RequestError> {
+    ) -> Result<(String, ScramLogin), RequestError> {
         let access = self.access.newest().ok_or_else(no_metadata)?;
         let nonce = format!("{:032x}", self.entropy.next_u128());
         let credential = access.credential(first.user(), mechanism).cloned();
-        Ok(first.challenge(mechanism, credential.as_ref(), &access.login_secret(), &nonce))
+        let user = first.user().to_owned();
+        let (challenge, server) = first.challenge(mechanism, credential.as_ref(), &access.login_secret(), &nonce);
+        let password =
+            credential.map(|credential| VerifiedPassword { access: Arc::clone(&self.access), mechanism, credential });
+        Ok((challenge, ScramLogin { user, server, password }))
+    }
+
+    /// Verifies the last message of a SCRAM client at `address`. Returns the server's last message and the session.
+    /// Fails with [`ErrorCode::AuthenticationFailed`] if the proof is wrong.
+    pub async fn finish_scram(
+        &self,
+        login: ScramLogin,
+        message: &[u8],
+        address: Option<IpAddr>,
+    ) -> Result<(String, Session), RequestError> {
+        let ScramLogin { user, server, password } = login;
+        match (server.verify(message), password) {
+            (Ok(response), Some(password)) => Ok((response, self.begin_session(&user, password, address).await?)),
+            (Ok(_), None) => Err(self.refuse(&user, address, "the user does not exist").await),
+            (Err(error), _) => Err(self.refuse(&user, address, &error.to_string()).await),
+        }
     }
 
     /// Logs why a login from `address` failed. Returns the error for the client after a pause. The error is the same for
@@ -246,10 +275,8 @@ impl Authentication {
 
     /// Logs `why` a login failed. Returns the error with `message` after a pause.
     async fn fail(&self, user: &str, address: Option<IpAddr>, why: &str, message: String) -> RequestError {
-        if let Some(held_back) = self.failures.admit(&address) {
-            let address = address.map(|address| address.to_string());
-            tracing::warn!(target: "audit", user, address, held_back, "a login failed: {why}");
-        }
+        let exists = self.access.newest().is_some_and(|access| access.credentials.contains_key(user));
+        self.access.audit().log_failed_login(user, exists, address, why);
         let error = self.failed_login(user, address, message);
         tokio::time::sleep(FAILED_PAUSE).await;
         error
@@ -322,16 +349,53 @@ mod tests {
         });
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn failed_logins_from_one_address_do_not_keep_those_from_another_out_of_the_log() {
-        let access = Arc::new(AccessControl::new(Vec::new(), false));
-        let authentication = Authentication::new(access, SecuritySettings::default(), None, &Env::real()).unwrap();
-        let [noisy, quiet] = [1, 2].map(|host| Some(IpAddr::from([10, 0, 0, host])));
-        for address in [noisy, noisy, noisy, quiet] {
-            authentication.refuse("admin", address, "the password is wrong").await;
+    /// Returns metadata in which each of these users has the given password.
+    fn image_with(passwords: &[(&str, &str)]) -> Arc<ClusterImage> {
+        let mut image = ClusterImage::default();
+        image.version = MetadataVersion::new(1);
+        for (user, password) in passwords {
+            let credential = ScramCredential::from_password(ScramMechanism::Sha256, password, b"salt", 1);
+            let credentials = BTreeMap::from([(ScramMechanism::Sha256, credential)]);
+            Arc::make_mut(&mut image.access).credentials.insert((*user).to_owned(), credentials);
         }
-        tokio::time::advance(FAILURE_LOG_INTERVAL).await;
-        let held_back = [noisy, quiet].map(|address| authentication.failures.admit(&address));
-        assert_eq!(held_back, [Some(2), Some(0)]);
+        Arc::new(image)
+    }
+
+    fn start(images: &watch::Sender<Arc<ClusterImage>>) -> Authentication {
+        let access = Arc::new(AccessControl::new(Vec::new(), false));
+        access.follow(images.subscribe(), images.subscribe());
+        let announcing = Arc::clone(&access);
+        tokio::spawn(async move { announcing.announce_changes().await });
+        Authentication::new(access, SecuritySettings::default(), None, &Env::real()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_session_ends_when_its_password_is_changed_or_deleted() {
+        for afterwards in [&[("ops", "new")][..], &[]] {
+            let images = watch::Sender::new(image_with(&[("ops", "old")]));
+            let authentication = start(&images);
+            let session = authentication.by_password("ops", "old", None).await.unwrap();
+            images.send_replace(image_with(&[("ops", "old"), ("other", "any")]));
+            let mut ended = std::pin::pin!(session.ended());
+            assert!(!session.has_ended() && ended.as_mut().now_or_never().is_none(), "only another user has changed");
+            images.send_replace(image_with(afterwards));
+            assert!(session.has_ended());
+            crate::tests::harness::soon(ended).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_login_hides_none_of_another_user_or_address() {
+        let images = watch::Sender::new(image_with(&[("admin", "secret")]));
+        let authentication = start(&images);
+        let [proxy, other] = [1, 2].map(|host| Some(IpAddr::from([10, 0, 0, host])));
+        let is_logged =
+            |user, exists, address| authentication.access.audit().log_failed_login(user, exists, address, "");
+        authentication.refuse("nobody", proxy, "the user does not exist").await;
+        assert!(!is_logged("made-up", false, proxy));
+        assert!(is_logged("made-up", false, other));
+        assert!(is_logged("admin", true, proxy));
+        authentication.refuse("admin", other, "the password is wrong").await;
+        assert!(!is_logged("admin", true, other), "the failure before has counted for this user");
     }
 }

@@ -41,7 +41,7 @@ pub struct ConnectArgs {
     #[arg(long, default_value = "10", value_parser = parse_seconds, value_name = "SECONDS")]
     pub timeout: Duration,
     /// The user to log in as. The password is in HIGHWATER_PASSWORD or in a file, or it is asked for.
-    #[arg(long, env = "HIGHWATER_USER", value_name = "NAME", value_parser = parse_user_name)]
+    #[arg(long, env = "HIGHWATER_USER", value_name = "NAME", value_parser = parse_password_user)]
     pub user: Option<String>,
     /// A file with the password of --user in its first line.
     #[arg(long, requires = "user", value_name = "FILE")]
@@ -372,6 +372,16 @@ pub fn parse_user_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// Parses the name of a user who authenticates with a password.
+pub fn parse_password_user(text: &str) -> Result<String, String> {
+    let name = parse_user_name(text)?;
+    if name.contains(':') {
+        return Err("must not contain a colon, because gRPC clients send NAME:PASSWORD (RFC 7617)".to_owned());
+    }
+    highwater_client::Principal::user(&name).check().map_err(|why| format!("no ACL could name this user: {why}"))?;
+    Ok(name)
+}
+
 /// Parses a time above 0: seconds, as in `10` or `0.5`, or a whole number with a unit, as in `500ms`.
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
@@ -469,6 +479,10 @@ mod tests {
     fn the_name_of_a_user_is_not_that_of_a_principal() {
         assert_eq!(parse_user_name("alice"), Ok("alice".to_owned()));
         assert!(parse_user_name("User:alice").is_err());
+        assert_eq!(parse_password_user("alice"), Ok("alice".to_owned()));
+        for wrong in ["User:alice", "team:alice", "alice*", "alice "] {
+            assert!(parse_password_user(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

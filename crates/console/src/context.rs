@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use highwater_broker::access::{AccessControl, Caller};
+use highwater_broker::authentication::Session;
 use highwater_broker::{BrokerApi, DEFAULT_LISTENER};
 use highwater_client::Client;
 use highwater_env::Peer;
@@ -14,7 +15,7 @@ use highwater_security::{CLUSTER_NAME, Operation, Principal, ResourceType};
 use highwater_types::{ErrorCode, TimestampMs};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::overview::ClusterOverview;
 use crate::page::LoginStatus;
@@ -85,8 +86,7 @@ pub struct PageContext {
     pub broker: Arc<ConsoleBroker>,
     pub params: Params,
     pub caller: Caller,
-    /// The time at which the viewer's login ends. `None`: it has no end.
-    pub login_ends_at: Option<Instant>,
+    pub session: Session,
 }
 
 /// The rights of a viewer to see parts of a cluster.
@@ -114,19 +114,21 @@ impl ViewerRights for PageContext {
 impl PageContext {
     /// Finds out who sends a request. Fails if the viewer has to log in first.
     pub async fn new(broker: Arc<ConsoleBroker>, peer: &Peer, request: &Parts) -> Result<Self, Problem> {
+        // Without metadata, it is not known whether the cluster has users or ACLs.
+        broker.api.link.known_image().await?;
         let authentication = &broker.api.authentication;
         // The console is protected in the same way as `broker.listen`.
         let may_log_in = authentication.may_send_password(DEFAULT_LISTENER, peer);
         let authorization = request.headers.get(AUTHORIZATION);
         let identified = authentication.by_http_header(DEFAULT_LISTENER, peer, authorization).await;
-        let (principal, login_ends_at) = identified.map_err(|error| match error.code {
+        let session = identified.map_err(|error| match error.code {
             // The error is for programs. It names HTTP headers.
             ErrorCode::AuthenticationFailed if may_log_in && authorization.is_none() => Problem::login_needed(LOG_IN),
             ErrorCode::AuthenticationFailed if may_log_in => Problem::login_needed(error.message),
             _ => error.into(),
         })?;
         let caller = Caller {
-            principal,
+            principal: session.principal().clone(),
             listener: CONSOLE.into(),
             address: peer.address,
             client_id: "".into(),
@@ -134,7 +136,7 @@ impl PageContext {
             is_forwarding_broker: false,
         };
         let params = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
-        let context = Self { broker, params, caller, login_ends_at };
+        let context = Self { broker, params, caller, session };
         if !context.has_logged_in() && (request.uri.path() == "/login" || context.sees_nothing()) {
             return Err(match may_log_in {
                 true => Problem::login_needed(LOG_IN),

@@ -16,7 +16,8 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HOST, Head
 use axum::http::request::Parts;
 use axum::http::{Method, Uri};
 use axum::response::{IntoResponse, Response};
-use highwater_env::{BoxedIo, Listener, Peer, serve_newest};
+use highwater_env::{BoxedIo, FairSlots, Listener, Peer, serve_newest};
+use highwater_security::ShareOwner;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -71,7 +72,7 @@ pub struct Console {
     /// `None` while there is no broker.
     brokers: watch::Receiver<Option<Arc<ConsoleBroker>>>,
     requests: Semaphore,
-    updates: Arc<Semaphore>,
+    updates: FairSlots<ShareOwner>,
 }
 
 /// Serves the console until this future is dropped. Each request uses the newest value of `brokers`, which changes when
@@ -81,7 +82,7 @@ pub async fn serve(listener: Box<dyn Listener>, brokers: watch::Receiver<Option<
         router: pages::router().layer(DefaultBodyLimit::max(FORM_BYTES_MAX)),
         brokers,
         requests: Semaphore::new(REQUESTS_MAX),
-        updates: Arc::new(Semaphore::new(UPDATES_MAX)),
+        updates: FairSlots::new(UPDATES_MAX),
     });
     serve_newest(listener, CONNECTIONS_MAX, |io| serve_connection(Arc::clone(&console), io)).await;
 }
@@ -141,9 +142,9 @@ impl Console {
 
     async fn respond(self: Arc<Self>, context: PageContext, parts: Parts, body: Body) -> Response {
         if parts.method == Method::GET && updates::are_wanted(&parts.headers) {
-            return match Arc::clone(&self.updates).try_acquire_owned() {
-                Ok(place) => updates::respond(self, context, parts.uri, place),
-                Err(_) => Problem::later("Too many pages of this console are open.").into_response(),
+            return match self.updates.try_acquire(ShareOwner::new(&context.caller.principal, context.caller.address)) {
+                Some(place) => updates::respond(self, context, parts.uri, place),
+                None => Problem::later("Too many pages of this console are open.").into_response(),
             };
         }
         self.run(context, Request::from_parts(parts, body)).await
@@ -152,6 +153,7 @@ impl Console {
     /// Runs the page's function. If the broker begins to shut down meanwhile, the response says so.
     async fn run(&self, context: PageContext, mut request: Request) -> Response {
         let ending = context.api().ending.clone();
+        let session = context.session.clone();
         request.extensions_mut().insert(context);
         let page = async {
             // The semaphore is never closed, so that acquiring does not fail.
@@ -162,6 +164,8 @@ impl Console {
         tokio::select! {
             biased;
             () = ending.cancelled() => Problem::no_broker().into_response(),
+            // A client can delay the body of its form.
+            () = session.ended() => Problem::login_needed("Your login has ended. Log in again.").into_response(),
             answered = timeout(REQUEST_TIME_MAX, page) => answered.unwrap_or_else(|_| {
                 Problem::later(format!("There was no answer within {REQUEST_TIME_MAX:?}.")).into_response()
             }),

@@ -10,8 +10,9 @@ use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
+use highwater_env::Slot;
+use highwater_security::ShareOwner;
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 
 use crate::context::PageContext;
 use crate::server::Console;
@@ -36,14 +37,13 @@ struct Updates {
     /// The content that was sent last.
     last: String,
     ticks: Interval,
-    _place: OwnedSemaphorePermit,
+    _place: Slot<ShareOwner>,
 }
 
-/// Sends the page at `uri` each time that it has changed, until the broker shuts down.
-pub fn respond(console: Arc<Console>, context: PageContext, uri: Uri, place: OwnedSemaphorePermit) -> Response {
+/// Sends the page at `uri` each time that it has changed, until the session ends or the broker shuts down.
+pub fn respond(console: Arc<Console>, context: PageContext, uri: Uri, place: Slot<ShareOwner>) -> Response {
     let ending = context.api().ending.clone();
-    let latest = Instant::now() + STREAM_TIME_MAX;
-    let end = context.login_ends_at.map_or(latest, |at| at.min(latest));
+    let session = context.session.clone();
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let updates = Updates { console, context, uri, last: String::new(), ticks, _place: place };
@@ -54,7 +54,8 @@ pub fn respond(console: Arc<Console>, context: PageContext, uri: Uri, place: Own
     let ended = async move {
         tokio::select! {
             () = ending.cancelled() => {}
-            () = sleep_until(end) => {}
+            () = session.ended() => {}
+            () = sleep(STREAM_TIME_MAX) => {}
         }
     };
     let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-store")];

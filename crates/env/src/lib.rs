@@ -9,6 +9,7 @@
 mod backoff;
 mod clock;
 mod entropy;
+mod fair_slots;
 mod first_bytes;
 mod forward_writes;
 mod log_limiter;
@@ -21,8 +22,9 @@ mod tls_refusal;
 pub use backoff::Backoff;
 pub use clock::{SystemClock, WallClock};
 pub use entropy::{Entropy, OsEntropy, SeededEntropy};
+pub use fair_slots::{FairSlots, Slot};
 pub use first_bytes::{ClientProtocol, FIRST_BYTES, refuse_http1};
-pub use log_limiter::{KeyedLogLimiter, LogLimiter};
+pub use log_limiter::LogLimiter;
 pub use net::{
     BoxedIo, CertificateNames, Io, Listener, ListenerRole, NODE_AGENT, Net, Peer, TcpNet, channel, foreign_channel,
     incoming, node_channel,

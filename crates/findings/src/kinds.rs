@@ -106,6 +106,10 @@ finding_kinds! {
     DISK_FILLING = Risk, "disk_filling",
         "A disk will be full within an hour at the present rate, or within a day if it is nearly full already.",
         "Free some space, or keep less of the largest topics.";
+    ACCESS_CONTROL_MISSING = Risk, "access_control_missing",
+        "A broker has no super users, although other brokers have some or the cluster has ACLs. Without ACLs, every \
+         client may do everything through that broker.",
+        "Set `security.super_users` on that broker, and restart it.";
     ADDRESS_SHARED = Risk, "address_shared",
         "Several brokers tell clients the same address. Clients reach only one of them there.",
         "Give each broker an address of its own: `broker.advertised`.";
@@ -147,6 +151,10 @@ finding_kinds! {
     GROUP_WITHOUT_MEMBERS = Notice, "group_without_members",
         "A consumer group has no members any more, and new records wait for it.",
         "Start its members. Delete the group if nobody needs it any more.";
+    ACCESS_SETTINGS_DIFFER = Notice, "access_settings_differ",
+        "Brokers differ in a setting that decides what clients may do. A client's permissions depend on the broker \
+         that it asks.",
+        "Give all brokers the same value, and restart those that change.";
     CLIENT_REFUSED = Notice, "client_refused",
         "A client lacks a right.",
         "Grant the right, if the client should have it.";

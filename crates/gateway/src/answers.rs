@@ -11,47 +11,62 @@ use std::task::{Context, Poll};
 use futures::Stream;
 use highwater_client::ErrorCode;
 use highwater_protocol::v1;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::error::status;
+use crate::state::CallSlot;
 
 /// Answers that may wait for the client, besides those that HTTP/2 buffers.
 const ANSWERS_AHEAD: usize = 1;
 
-type End = Arc<OnceLock<Result<(), Status>>>;
+/// The state that both sides of a stream share.
+#[derive(Default)]
+struct Shared {
+    end: OnceLock<Result<(), Status>>,
+    /// The stream's slot in the gateway. It is free once the tasks have ended and the client has taken the end.
+    slot: OnceLock<CallSlot>,
+}
 
 /// The side of the tasks. The stream ends when the last clone is dropped.
 pub(crate) struct Answers<T> {
     queue: mpsc::Sender<T>,
-    end: End,
+    shared: Arc<Shared>,
 }
 
 /// The side of the client.
 pub(crate) struct AnswerStream<T> {
     queue: mpsc::Receiver<T>,
-    end: End,
+    shared: Arc<Shared>,
     is_over: bool,
-    _room: Arc<OwnedSemaphorePermit>,
 }
 
 /// The client has closed the stream, so nobody takes further answers.
 pub(crate) struct ClientGone;
 
-/// Creates both sides of a stream. `room` is held until the client has taken the end of the stream.
-pub(crate) fn answers<T>(room: Arc<OwnedSemaphorePermit>) -> (Answers<T>, AnswerStream<T>) {
+/// Creates both sides of a stream. It has no slot yet: see [`Answers::hold`].
+pub(crate) fn answers<T>() -> (Answers<T>, AnswerStream<T>) {
     let (sender, queue) = mpsc::channel(ANSWERS_AHEAD);
-    let end = End::default();
-    (Answers { queue: sender, end: Arc::clone(&end) }, AnswerStream { queue, end, is_over: false, _room: room })
+    let shared = Arc::<Shared>::default();
+    (Answers { queue: sender, shared: Arc::clone(&shared) }, AnswerStream { queue, shared, is_over: false })
 }
 
 impl<T> Clone for Answers<T> {
     fn clone(&self) -> Self {
-        Self { queue: self.queue.clone(), end: Arc::clone(&self.end) }
+        Self { queue: self.queue.clone(), shared: Arc::clone(&self.shared) }
     }
 }
 
 impl<T> Answers<T> {
+    /// Keeps `slot` for as long as the stream exists. Only the first call has an effect.
+    pub fn hold(&self, slot: CallSlot) {
+        let _ = self.shared.slot.set(slot);
+    }
+
+    pub fn has_slot(&self) -> bool {
+        self.shared.slot.get().is_some()
+    }
+
     /// Sends an answer. Waits while the queue is full.
     pub async fn send(&self, answer: T) -> Result<(), ClientGone> {
         self.queue.send(answer).await.map_err(|_| ClientGone)
@@ -74,7 +89,7 @@ impl<T> Answers<T> {
 
     pub fn end_with(&self, ended: Result<(), Status>) {
         // Later calls report what followed from the first failure, so they are ignored.
-        let _ = self.end.set(ended);
+        let _ = self.shared.end.set(ended);
     }
 }
 
@@ -94,7 +109,7 @@ impl<T> Stream for AnswerStream<T> {
             let message = "the broker stopped serving this stream, and does not know why: open another one";
             Err(status(v1::Error::new(ErrorCode::Unavailable, message)))
         };
-        let ended = self.end.get().cloned().unwrap_or_else(ended_without_report);
+        let ended = self.shared.end.get().cloned().unwrap_or_else(ended_without_report);
         Poll::Ready(ended.err().map(Err))
     }
 }
@@ -103,12 +118,11 @@ impl<T> Stream for AnswerStream<T> {
 mod tests {
     use futures::StreamExt as _;
     use highwater_protocol::error_from_status;
-    use tokio::sync::Semaphore;
 
     use super::*;
 
-    async fn open() -> (Answers<u32>, AnswerStream<u32>) {
-        answers(Arc::new(Arc::new(Semaphore::new(1)).acquire_owned().await.unwrap()))
+    fn open() -> (Answers<u32>, AnswerStream<u32>) {
+        answers()
     }
 
     async fn taken(stream: AnswerStream<u32>) -> Vec<Result<u32, ErrorCode>> {
@@ -117,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_error_that_ended_a_stream_arrives_after_its_answers_however_late_they_are_taken() {
-        let (answers, stream) = open().await;
+        let (answers, stream) = open();
         assert!(answers.send(1).await.is_ok());
         // The queue is full, and the task does not wait for the client.
         answers.end(Err(v1::Error::new(ErrorCode::FencedInstanceId, "another one has the name")));
@@ -128,11 +142,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_ends_cleanly_only_if_its_task_reports_that() {
-        let (answers, stream) = open().await;
+        let (answers, stream) = open();
         answers.end(Ok(()));
         drop(answers);
         assert_eq!(taken(stream).await, []);
-        let (answers, stream) = open().await;
+        let (answers, stream) = open();
         drop(answers);
         assert_eq!(taken(stream).await, [Err(ErrorCode::Unavailable)]);
     }

@@ -1,12 +1,17 @@
 //! Limits on what thin clients may take of a broker.
 
+use std::time::Duration;
+
 /// The limits of one gateway.
 #[derive(Debug, Clone)]
 pub struct GatewayLimits {
-    /// Unary calls at a time. Further ones are refused with THROTTLED.
+    /// Unary calls at a time. One client gets three quarters of those that others leave. Further ones fail with THROTTLED.
     pub calls_max: usize,
-    /// Open streams at a time. Further ones are refused with THROTTLED.
+    /// Open streams at a time, which clients share in the same way. Streams of unauthorized clients do not count.
     pub streams_max: usize,
+    /// The time in which a publish stream must send an authorized request, if its client may write to no topic when
+    /// the stream opens.
+    pub unauthorized_stream_timeout: Duration,
     /// The largest message that a client may send, in bytes.
     pub message_bytes_max: usize,
     /// Records in one publish request. Each header of a record counts as one more. This also keeps the answer below 4
@@ -30,6 +35,7 @@ impl Default for GatewayLimits {
         Self {
             calls_max: 1024,
             streams_max: 1024,
+            unauthorized_stream_timeout: Duration::from_secs(10),
             message_bytes_max: 16 << 20,
             records_max: 100_000,
             publish_bytes_max: 32 << 20,

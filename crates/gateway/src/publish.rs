@@ -21,16 +21,21 @@ pub(crate) enum Accepted {
 /// must arrive, because it says which records are stored.
 const MESSAGES_BYTES_MAX: usize = 1 << 20;
 
+/// Fails if the request has no records, or if the client may not write to its topic.
+pub(crate) fn check(thin_client: &ThinClient, request: &v1::PublishRequest) -> Result<(), v1::Error> {
+    if request.records.is_empty() {
+        return Err(invalid("a publish request needs at least one record"));
+    }
+    thin_client.check_topic(Operation::Write, &request.topic)
+}
+
 /// Hands the records of a request to the producer, in order. Waits while the producer's buffer is full.
 pub(crate) async fn accept(
     state: &GatewayState,
     thin_client: &ThinClient,
     request: v1::PublishRequest,
 ) -> Result<Accepted, v1::Error> {
-    if request.records.is_empty() {
-        return Err(invalid("a publish request needs at least one record"));
-    }
-    thin_client.check_topic(Operation::Write, &request.topic)?;
+    check(thin_client, &request)?;
     if !request.publisher_id.is_empty() {
         return publisher::publish(state, thin_client, request).await.map(Accepted::Stored);
     }

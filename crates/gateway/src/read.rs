@@ -32,14 +32,14 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Starts the call. Looks up all positions first, so that a wrong one is reported at once.
+    /// Starts the call of a client that may read the topic. Looks up all positions first, so that a wrong one is
+    /// reported at once.
     pub async fn open(
         client: &Client,
         thin_client: ThinClient,
         request: v1::ReadRequest,
         limits: &GatewayLimits,
     ) -> Result<Self, v1::Error> {
-        thin_client.check_topic(Operation::Read, &request.topic)?;
         let isolation = wire::parse_isolation(request.isolation_level)?;
         let starts = parse_starts(&request)?;
         let mut ends = BTreeMap::new();

@@ -1,4 +1,6 @@
 //! The gRPC calls: admits them, and runs the tasks of streams.
+//!
+//! **Invariant**: a call takes one of the slots that all clients share only after its client was authorized.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -6,8 +8,10 @@ use std::sync::Arc;
 use futures::Stream;
 use highwater_protocol::v1;
 use highwater_protocol::v1::records_server::Records;
-use highwater_security::QuotaKey;
+use highwater_security::{Operation, QuotaKey};
+use highwater_types::ErrorCode;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::answers::{Answers, answers};
@@ -35,9 +39,10 @@ type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl Records for Service {
     async fn publish(&self, request: Request<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
-        let _room = self.state.admit_call().map_err(status)?;
         let thin_client = self.state.thin_client(&request);
         let (metadata, _, mut request) = request.into_parts();
+        publish::check(&thin_client, &request).map_err(status)?;
+        let _slot = self.state.admit_call(&thin_client).map_err(status)?;
         thin_client.charge_call(QuotaKey::ProducerByteRate, &request).await.map_err(status)?;
         if self.joins_traces {
             trace_context::pass_on(&metadata, &mut request);
@@ -57,27 +62,29 @@ impl Records for Service {
         &self,
         request: Request<Streaming<v1::PublishRequest>>,
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
-        let room = Arc::new(self.state.admit_stream().map_err(status)?);
-        let (accepted, to_settle) = mpsc::channel(self.state.limits.stream_requests_max);
-        let (answers, out) = answers(Arc::clone(&room));
+        self.state.check_serving().map_err(status)?;
+        let (answers, out) = answers();
         let thin_client = self.state.thin_client(&request);
-        tokio::spawn(accept_requests(Arc::clone(&self.state), thin_client, request.into_inner(), accepted));
-        tokio::spawn(async move {
-            answer_requests(to_settle, answers).await;
-            drop(room);
-        });
+        if thin_client.may_write_any_topic() {
+            answers.hold(self.state.admit_stream(&thin_client).map_err(status)?);
+        }
+        let (accepted, to_settle) = mpsc::channel(self.state.limits.stream_requests_max);
+        let state = Arc::clone(&self.state);
+        tokio::spawn(accept_requests(state, thin_client, request.into_inner(), accepted, answers.clone()));
+        tokio::spawn(answer_requests(to_settle, answers));
         Ok(Response::new(Box::pin(out)))
     }
 
     type ReadStream = AnswerStream<v1::ReadResponse>;
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
-        let room = Arc::new(self.state.admit_stream().map_err(status)?);
         let thin_client = self.state.thin_client(&request);
+        thin_client.check_topic(Operation::Read, &request.get_ref().topic).map_err(status)?;
+        let (answers, out) = answers();
+        answers.hold(self.state.admit_stream(&thin_client).map_err(status)?);
         let client = self.state.client().await.map_err(status)?;
         let reading = Reading::open(client, thin_client, request.into_inner(), &self.state.limits);
         let reading = reading.await.map_err(status)?;
-        let (answers, out) = answers(Arc::clone(&room));
         let state = Arc::clone(&self.state);
         tokio::spawn(async move {
             let ended = tokio::select! {
@@ -87,7 +94,6 @@ impl Records for Service {
                 ended = send_records(reading, &answers) => ended,
             };
             answers.end(ended);
-            drop(room);
         });
         Ok(Response::new(Box::pin(out)))
     }
@@ -98,14 +104,11 @@ impl Records for Service {
         &self,
         request: Request<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let room = Arc::new(self.state.admit_stream().map_err(status)?);
-        let (answers, out) = answers(Arc::clone(&room));
+        self.state.check_serving().map_err(status)?;
+        let (answers, out) = answers();
         let state = Arc::clone(&self.state);
         let thin_client = state.thin_client(&request);
-        tokio::spawn(async move {
-            Box::pin(subscribe::subscribe(state, thin_client, request.into_inner(), answers)).await;
-            drop(room);
-        });
+        tokio::spawn(Box::pin(subscribe::subscribe(state, thin_client, request.into_inner(), answers)));
         Ok(Response::new(Box::pin(out)))
     }
 }
@@ -118,13 +121,17 @@ enum PublishStep {
 }
 
 /// Reads requests in order, and hands their records to producers. Waits while too many requests are unanswered, and
-/// while the client has used up its quota.
+/// while the client has used up its quota. A stream without a slot gets one with its first authorized request, and ends
+/// if that does not arrive in time.
 async fn accept_requests(
     state: Arc<GatewayState>,
     thin_client: ThinClient,
     mut requests: Streaming<v1::PublishRequest>,
     taken: mpsc::Sender<PublishStep>,
+    answers: Answers<v1::PublishResponse>,
 ) {
+    let timeout = state.limits.unauthorized_stream_timeout;
+    let deadline = Instant::now() + timeout;
     loop {
         let request = tokio::select! {
             biased;
@@ -134,12 +141,18 @@ async fn accept_requests(
                 return;
             }
             () = taken.closed() => return,
+            () = async { sleep_until(deadline).await }, if !answers.has_slot() => {
+                let principal = &thin_client.identity().principal;
+                let message = format!("{principal} may write to no topic, and sent no authorized request within {timeout:?}");
+                state.log_rejection(&thin_client, &message);
+                Err(status(v1::Error::new(ErrorCode::TopicNotAuthorized, message)))
+            }
             request = next_request(&thin_client, &mut requests) => request,
         };
         let step = match request {
             Ok(Some(request)) => PublishStep::Taken {
                 correlation_id: request.correlation_id,
-                accepted: publish::accept(&state, &thin_client, request).await,
+                accepted: accept_with_slot(&state, &thin_client, &answers, request).await,
             },
             Ok(None) => PublishStep::End(Ok(())),
             Err(status) => PublishStep::End(Err(status)),
@@ -149,6 +162,20 @@ async fn accept_requests(
             return;
         }
     }
+}
+
+/// Accepts a request of a stream. First takes a slot for the stream, if it has none and the request is authorized.
+async fn accept_with_slot(
+    state: &GatewayState,
+    thin_client: &ThinClient,
+    answers: &Answers<v1::PublishResponse>,
+    request: v1::PublishRequest,
+) -> Result<Accepted, v1::Error> {
+    if !answers.has_slot() {
+        publish::check(thin_client, &request)?;
+        answers.hold(state.admit_stream(thin_client)?);
+    }
+    publish::accept(state, thin_client, request).await
 }
 
 /// Returns the next request, once the client's quota allows it. Until then, HTTP/2's flow control stops the client.

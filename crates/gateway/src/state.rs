@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig};
-use highwater_env::Env;
+use highwater_env::{Env, FairSlots, LogLimiter, Slot};
 use highwater_protocol::v1;
-use highwater_security::{Authorizer, UsageMeter};
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use highwater_security::{Authorizer, ClientIdentity, ShareOwner, UsageMeter};
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Request;
@@ -34,6 +34,9 @@ const MISSING_MAX: usize = 1000;
 /// unknown.
 pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The slot of a call or a stream. Only clients that are authorized for something get one.
+pub(crate) type CallSlot = Slot<ShareOwner>;
+
 pub(crate) struct GatewayState {
     pub limits: GatewayLimits,
     pub ending: CancellationToken,
@@ -49,8 +52,9 @@ pub(crate) struct GatewayState {
     /// Publishers with an id.
     pub publishers: Publishers,
     missing: Mutex<MissingTopics>,
-    calls: Arc<Semaphore>,
-    streams: Arc<Semaphore>,
+    calls: FairSlots<ShareOwner>,
+    streams: FairSlots<ShareOwner>,
+    rejections: LogLimiter,
 }
 
 impl GatewayState {
@@ -65,8 +69,9 @@ impl GatewayState {
         Self {
             publishers: Publishers::new(limits.publishers_max),
             missing: Mutex::default(),
-            calls: Arc::new(Semaphore::new(limits.calls_max)),
-            streams: Arc::new(Semaphore::new(limits.streams_max)),
+            calls: FairSlots::new(limits.calls_max),
+            streams: FairSlots::new(limits.streams_max),
+            rejections: LogLimiter::default(),
             limits,
             ending,
             bootstrap,
@@ -128,25 +133,43 @@ impl GatewayState {
         cell.get_or_try_init(make).await
     }
 
-    /// Admits a unary call, which counts until the result is dropped. Refuses it if there are too many, or if the
-    /// broker shuts down.
-    pub fn admit_call(&self) -> Result<OwnedSemaphorePermit, v1::Error> {
-        self.admit(&self.calls, "calls", self.limits.calls_max)
+    /// Admits a unary call, which counts until the result is dropped. Fails if there are too many, in all or of this
+    /// client, or if the broker shuts down.
+    pub fn admit_call(&self, client: &ThinClient) -> Result<CallSlot, v1::Error> {
+        self.admit(&self.calls, client, "calls", self.limits.calls_max)
     }
 
-    /// Admits a stream, which counts until the result is dropped. Refuses it if there are too many, or if the broker
-    /// shuts down.
-    pub fn admit_stream(&self) -> Result<OwnedSemaphorePermit, v1::Error> {
-        self.admit(&self.streams, "streams", self.limits.streams_max)
+    /// Admits a stream, which counts until the result is dropped. Fails as [`Self::admit_call`] does.
+    pub fn admit_stream(&self, client: &ThinClient) -> Result<CallSlot, v1::Error> {
+        self.admit(&self.streams, client, "streams", self.limits.streams_max)
     }
 
-    fn admit(&self, of: &Arc<Semaphore>, what: &str, max: usize) -> Result<OwnedSemaphorePermit, v1::Error> {
-        if self.ending.is_cancelled() {
-            return Err(ending());
+    /// Logs why a call or a stream was rejected, at a limited rate.
+    pub fn log_rejection(&self, client: &ThinClient, why: &str) {
+        if let Some(held_back) = self.rejections.admit() {
+            let ClientIdentity { principal, address } = client.identity();
+            tracing::warn!(?principal, ?address, why, held_back, "rejected a call of a thin client");
         }
-        Arc::clone(of).try_acquire_owned().map_err(|_| {
-            let message = format!("{max} {what} of thin clients are open here; try another broker, or later");
-            v1::Error::new(ErrorCode::Throttled, message)
+    }
+
+    /// Fails if the broker shuts down.
+    pub fn check_serving(&self) -> Result<(), v1::Error> {
+        if self.ending.is_cancelled() { Err(ending()) } else { Ok(()) }
+    }
+
+    fn admit(
+        &self,
+        slots: &FairSlots<ShareOwner>,
+        client: &ThinClient,
+        what: &str,
+        max: usize,
+    ) -> Result<CallSlot, v1::Error> {
+        self.check_serving()?;
+        let ClientIdentity { principal, address } = client.identity();
+        slots.try_acquire(ShareOwner::new(principal, *address)).ok_or_else(|| {
+            let why = format!("this client has its share of the {max} {what} that thin clients can have open here");
+            self.log_rejection(client, &why);
+            v1::Error::new(ErrorCode::Throttled, format!("{why}; try another broker, or later"))
         })
     }
 }
@@ -201,19 +224,24 @@ mod tests {
     #[test]
     fn a_stream_beyond_the_limit_is_refused_until_another_one_ends() {
         let state = state(&CancellationToken::new());
-        let held = state.admit_stream().unwrap();
-        assert_eq!(state.admit_stream().map(drop).map_err(|error| error.error_code()), Err(ErrorCode::Throttled));
-        assert!(state.admit_call().is_ok());
+        let client = state.thin_client(&Request::new(()));
+        let held = state.admit_stream(&client).unwrap();
+        assert_eq!(
+            state.admit_stream(&client).map(drop).map_err(|error| error.error_code()),
+            Err(ErrorCode::Throttled)
+        );
+        assert!(state.admit_call(&client).is_ok());
         drop(held);
-        assert!(state.admit_stream().is_ok());
+        assert!(state.admit_stream(&client).is_ok());
     }
 
     #[test]
     fn a_broker_that_shuts_down_refuses_calls_with_a_retriable_error() {
         let ending = CancellationToken::new();
         let state = state(&ending);
+        let client = state.thin_client(&Request::new(()));
         ending.cancel();
-        let error = state.admit_call().map(drop).unwrap_err();
+        let error = state.admit_call(&client).map(drop).unwrap_err();
         assert_eq!(error.error_code(), ErrorCode::BrokerShuttingDown);
         assert!(error.retriable && !error.outcome_unknown);
     }

@@ -46,6 +46,11 @@ impl ThinClient {
         authorized.map_err(v1::Error::from)
     }
 
+    /// Returns whether the client may write to at least one topic.
+    pub fn may_write_any_topic(&self) -> bool {
+        self.access.authorizes_any(&self.identity, Operation::Write, ResourceType::Topic)
+    }
+
     /// Fails if the client may not be a member of the group, or may not read one of the topics.
     pub fn check_member<'a>(&self, group: &str, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
         if let Err(error) = GroupId::for_members(group) {
@@ -110,6 +115,10 @@ impl Authorizer for EverythingIsAllowed {
         _: &str,
     ) -> Result<(), highwater_types::RequestError> {
         Ok(())
+    }
+
+    fn authorizes_any(&self, _: &ClientIdentity, _: Operation, _: ResourceType) -> bool {
+        true
     }
 }
 

@@ -37,6 +37,9 @@ const ADDING_OFFSETS_IDLE_MAX: Duration = Duration::from_secs(1);
 const LIBRDKAFKA_ADD_OFFSETS_VERSION: i16 = 0;
 /// The time that a client has to read why its login failed: see [`Connection::wait_until_refusal_is_read`].
 const REFUSAL_READ_MAX: Duration = Duration::from_secs(1);
+/// The time for which requests in progress may go on after their session was revoked. An administrator who changes
+/// their own password gets the response in this time.
+const REVOKED_DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// Why this side closes a connection.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +54,8 @@ enum ConnectionError {
     Silent(Duration),
     #[error("the client has not logged in within limits.handshake_ms")]
     SlowLogin,
+    #[error("the password with which the client authenticated was changed or deleted")]
+    Revoked,
     #[error("a request arrived too slowly while others waited for the memory that it takes (limits.produce_bytes_max)")]
     SlowRequest,
 }
@@ -71,7 +76,8 @@ impl ConnectionError {
             Self::Request(
                 CloseConnection::NotLoggedIn { .. } | CloseConnection::LoginFailed | CloseConnection::LoginEnded { .. },
             )
-            | Self::SlowLogin => CloseReason::Login,
+            | Self::SlowLogin
+            | Self::Revoked => CloseReason::Login,
             Self::Request(CloseConnection::Encode(_) | CloseConnection::NotReady) => CloseReason::NotAnswered,
             Self::Silent(_) | Self::SlowRequest => CloseReason::Silent,
         })
@@ -82,7 +88,7 @@ impl ConnectionError {
         match self {
             Self::SlowLogin => Some(TooSlow::Handshake),
             Self::SlowRequest => Some(TooSlow::Sending),
-            Self::Frame(_) | Self::Request(_) | Self::Write(_) | Self::Silent(_) => None,
+            Self::Frame(_) | Self::Request(_) | Self::Write(_) | Self::Silent(_) | Self::Revoked => None,
         }
     }
 
@@ -90,7 +96,7 @@ impl ConnectionError {
     /// reason here.
     fn needs_warning(&self) -> bool {
         match self {
-            Self::Frame(FrameError::Length { .. }) | Self::SlowRequest => true,
+            Self::Frame(FrameError::Length { .. }) | Self::SlowRequest | Self::Revoked => true,
             // Failed logins have a line of their own in the log. A client that can't log in again on the same connection
             // opens another one when its token ends.
             Self::Request(
@@ -119,6 +125,10 @@ struct Connection {
     is_stopping: bool,
     /// The time by which the client has to have logged in.
     login_deadline: Instant,
+    /// Resolves when the session is revoked. It is not polled after that.
+    revocation: BoxFuture<'static, ()>,
+    /// The time at which the connection is closed because its session is revoked, unless it is idle earlier.
+    revoked_deadline: Option<Instant>,
     /// True after an AddOffsetsToTxn request of librdkafka, until its EndTxn.
     ///
     /// In between, librdkafka sends the offsets to the coordinator of the group. If the coordinator
@@ -134,6 +144,7 @@ enum ConnectionEvent {
     /// A produce request may have its response.
     ProduceProgress,
     Stopping,
+    Revoked,
     /// The client had used up a quota, and may go on.
     ThrottleOver,
     Read(Result<Option<Frame>, FrameError>),
@@ -167,6 +178,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
     let handshake = Duration::from_millis(listener.api.core.config.limits.handshake_ms);
     let idle = Duration::from_millis(listener.config.idle_ms);
     let number = listener.api.core.fetch_streams.fetch_add(1, Ordering::Relaxed);
+    let revocation = Box::pin(login.revoked());
     let mut connection = Connection {
         listener,
         client: Arc::new(ClientInfo {
@@ -188,6 +200,8 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
         silence_timer: Box::pin(tokio::time::sleep(idle)),
         is_stopping: false,
         login_deadline: Instant::now() + handshake,
+        revocation,
+        revoked_deadline: None,
         is_adding_offsets: false,
     };
     if let Err(end) = connection.run().await {
@@ -226,7 +240,10 @@ impl Connection {
                 self.note_authentication();
                 continue;
             }
-            let is_idle = self.in_progress.is_none() && self.produce_requests.is_empty() && self.writer.is_empty();
+            let is_idle = self.is_idle();
+            if is_idle && self.revoked_deadline.is_some() {
+                return Err(ConnectionError::Revoked);
+            }
             if self.is_stopping && is_idle {
                 return Ok(());
             }
@@ -251,9 +268,25 @@ impl Connection {
                     self.is_stopping = true;
                     self.next_request = None;
                 }
+                ConnectionEvent::Revoked => self.revoked_deadline = Some(Instant::now() + REVOKED_DRAIN_MAX),
                 ConnectionEvent::SilenceTimer => self.check_silence()?,
             }
         }
+    }
+
+    /// Returns whether every request that has started has had its response.
+    fn is_idle(&self) -> bool {
+        self.in_progress.is_none() && self.produce_requests.is_empty() && self.writer.is_empty()
+    }
+
+    /// Returns the time by which the client has to authenticate: for the first time, or again after its session has
+    /// expired. Clients authenticate again only between requests, so those in progress are waited for.
+    fn login_deadline(&self) -> Option<Instant> {
+        if self.client.login.principal().is_none() {
+            return Some(self.login_deadline);
+        }
+        let handshake = Duration::from_millis(self.listener.api.core.config.limits.handshake_ms);
+        self.client.login.expires_at().filter(|_| self.is_idle()).map(|expires_at| expires_at + handshake)
     }
 
     /// Waits until a client whose login has failed disconnects or sends a request, for at most [`REFUSAL_READ_MAX`].
@@ -298,6 +331,7 @@ impl Connection {
                 None => std::future::pending().await,
             } } => ConnectionEvent::ThrottleOver,
             read = self.reader.next(), if may_read => ConnectionEvent::Read(read),
+            () = &mut self.revocation, if self.revoked_deadline.is_none() => ConnectionEvent::Revoked,
             () = &mut self.silence_timer => ConnectionEvent::SilenceTimer,
         }
     }
@@ -319,7 +353,7 @@ impl Connection {
 
     /// Returns whether the next request may start now. See the module about the order of requests.
     fn can_start_next(&self) -> bool {
-        if self.in_progress.is_some() || self.writer.is_full() {
+        if self.in_progress.is_some() || self.writer.is_full() || self.revoked_deadline.is_some() {
             return false;
         }
         // The connection is about to be closed. A client can't have sent another guess of the password ahead.
@@ -428,8 +462,8 @@ impl Connection {
         if is_working && self.writer.is_empty() && !is_partly_received {
             deadline = after(Instant::now(), idle_max);
         }
-        if self.client.login.principal().is_none() {
-            deadline = deadline.min((self.login_deadline, idle_max));
+        for at in [self.login_deadline(), self.revoked_deadline].into_iter().flatten() {
+            deadline = deadline.min((at, idle_max));
         }
         deadline
     }
@@ -447,6 +481,9 @@ impl Connection {
     fn check_silence(&mut self) -> Result<(), ConnectionError> {
         let (deadline, max) = self.silence_deadline();
         if deadline <= Instant::now() {
+            if self.revoked_deadline.is_some() {
+                return Err(ConnectionError::Revoked);
+            }
             let is_login = self.client.login.principal().is_none();
             return Err(if is_login { ConnectionError::SlowLogin } else { ConnectionError::Silent(max) });
         }

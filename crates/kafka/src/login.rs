@@ -5,17 +5,19 @@
 //! - A client that has not logged in can only send ApiVersions, SaslHandshake and SaslAuthenticate.
 //! - A client can log in again (KIP-368), and stays the same user.
 //! - A login ends with its token, or after `security.max_reauth_ms`. After that, the client can only log in again.
+//! - The connection is closed when the password of its login is changed or deleted.
 //! - After a failed login, the connection is closed once the client has been told.
 
 use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use highwater_broker::authentication::{Authentication, TokenLogin};
+use highwater_broker::authentication::{Authentication, ScramLogin, Session};
 use highwater_env::Peer;
-use highwater_security::{Principal, ScramClientFirst, ScramMechanism, ScramServer};
+use highwater_security::{Principal, ScramClientFirst, ScramMechanism};
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The largest request of a client that has not logged in. A request of this size takes no part of the budget for
@@ -57,8 +59,8 @@ pub(crate) struct Login {
     /// The mechanisms that the client may choose. Empty on a listener without logins.
     mechanisms: Vec<Mechanism>,
     state: Mutex<State>,
-    /// The time at which the last login ends. `None`: it lasts as long as the connection.
-    ends_at: Mutex<Option<Instant>>,
+    /// The session of the last successful SASL exchange.
+    session: watch::Sender<Option<Session>>,
     /// The address of the client, if it is known.
     address: Option<IpAddr>,
 }
@@ -74,8 +76,7 @@ enum State {
     },
     /// The client has the challenge of a SCRAM login.
     Challenged {
-        user: String,
-        server: ScramServer,
+        scram: Box<ScramLogin>,
         sends_bare_tokens: bool,
     },
     /// The client's token was refused. The client has [`INVALID_TOKEN`], and gets the error after its next message.
@@ -93,7 +94,7 @@ impl Login {
             principal: OnceLock::new(),
             mechanisms: Vec::new(),
             state: Mutex::default(),
-            ends_at: Mutex::default(),
+            session: watch::Sender::new(None),
             address: peer.address,
         };
         if authentication.protocol(name).needs_login() {
@@ -105,7 +106,7 @@ impl Login {
             });
             login.mechanisms = allowed.collect();
         } else {
-            login.principal = authentication.by_certificate(peer)?.into();
+            login.principal = authentication.by_certificate(peer)?.principal().clone().into();
         }
         Ok(login)
     }
@@ -125,14 +126,40 @@ impl Login {
 
     /// Returns whether the client has to log in again before it can send other requests.
     pub(crate) fn has_ended(&self) -> bool {
-        self.ends_at.lock().is_some_and(|at| at <= Instant::now())
+        self.session.borrow().as_ref().is_some_and(Session::has_ended)
+    }
+
+    /// Returns the time at which the session expires. `None`: it does not, or there is none yet.
+    pub(crate) fn expires_at(&self) -> Option<Instant> {
+        self.session.borrow().as_ref()?.expires_at()
+    }
+
+    /// Returns a future that resolves once the connection's session is revoked, whichever login has begun that session.
+    pub(crate) fn revoked(&self) -> impl Future<Output = ()> + use<> {
+        let mut sessions = self.session.subscribe();
+        async move {
+            loop {
+                let session = sessions.borrow_and_update().clone();
+                let revoked = async {
+                    match &session {
+                        Some(session) => session.revoked().await,
+                        None => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    Ok(()) = sessions.changed() => {}
+                    () = revoked => return,
+                }
+            }
+        }
     }
 
     /// Returns the time until the client has to log in again. Returns `None` if it never has to, or if a login is in
     /// progress.
     pub(crate) fn time_left(&self) -> Option<Duration> {
         let is_complete = matches!(*self.state.lock(), State::Idle);
-        self.ends_at.lock().filter(|_| is_complete).map(|at| at.saturating_duration_since(Instant::now()))
+        self.expires_at().filter(|_| is_complete).map(|at| at.saturating_duration_since(Instant::now()))
     }
 
     /// Returns whether the next message of the client is a bare token, and no request.
@@ -173,8 +200,8 @@ impl Login {
                     let why = "the client's PLAIN message is malformed";
                     return Err(authentication.refuse("", self.address, why).await);
                 };
-                let principal = authentication.by_password(user, password, self.address).await?;
-                self.succeed(authentication, principal, None).await?;
+                let session = authentication.by_password(user, password, self.address).await?;
+                self.succeed(authentication, session).await?;
                 Ok(Vec::new())
             }
             State::Chosen { mechanism: Mechanism::OauthBearer, sends_bare_tokens } => {
@@ -183,9 +210,7 @@ impl Login {
                     return Err(authentication.refuse("", self.address, why).await);
                 };
                 let checked = match authentication.by_token(token, &act_as, self.address).await {
-                    Ok(TokenLogin { principal, ends_at }) => {
-                        self.succeed(authentication, principal, Some(ends_at)).await
-                    }
+                    Ok(session) => self.succeed(authentication, session).await,
                     Err(error) => Err(error),
                 };
                 let Err(error) = checked else { return Ok(Vec::new()) };
@@ -198,18 +223,15 @@ impl Login {
                     Ok(first) => first,
                     Err(error) => return Err(authentication.refuse("", self.address, &error.to_string()).await),
                 };
-                let user = first.user().to_owned();
-                let (challenge, server) = authentication.begin_scram(mechanism, first)?;
-                *self.state.lock() = State::Challenged { user, server, sends_bare_tokens };
+                let (challenge, scram) = authentication.begin_scram(mechanism, first)?;
+                *self.state.lock() = State::Challenged { scram: Box::new(scram), sends_bare_tokens };
                 Ok(challenge.into_bytes())
             }
-            State::Challenged { user, server, .. } => match server.verify(message) {
-                Ok(answer) => {
-                    self.succeed(authentication, Principal::user(&user), None).await?;
-                    Ok(answer.into_bytes())
-                }
-                Err(error) => Err(authentication.refuse(&user, self.address, &error.to_string()).await),
-            },
+            State::Challenged { scram, .. } => {
+                let (response, session) = authentication.finish_scram(*scram, message, self.address).await?;
+                self.succeed(authentication, session).await?;
+                Ok(response.into_bytes())
+            }
             State::Idle | State::Failed => {
                 let message = "SaslHandshake has to come first, and this listener has to have logins";
                 Err(RequestError::new(ErrorCode::InvalidRequest, message))
@@ -217,18 +239,14 @@ impl Login {
         }
     }
 
-    /// Notes that the client is `principal`, until its login ends. Fails if the client was another user before.
-    async fn succeed(
-        &self,
-        authentication: &Authentication,
-        principal: Principal,
-        token_ends_at: Option<Instant>,
-    ) -> Result<(), RequestError> {
-        if *self.principal.get_or_init(|| principal.clone()) != principal {
+    /// Makes `session` that of the connection. Fails if the client was another user before.
+    async fn succeed(&self, authentication: &Authentication, session: Session) -> Result<(), RequestError> {
+        let principal = session.principal();
+        if self.principal.get_or_init(|| principal.clone()) != principal {
             let why = "the connection belongs to another user; a client can't change its user";
             return Err(authentication.refuse(principal.name(), self.address, why).await);
         }
-        *self.ends_at.lock() = authentication.end_of_login(token_ends_at);
+        self.session.send_replace(Some(session));
         *self.state.lock() = State::Idle;
         Ok(())
     }

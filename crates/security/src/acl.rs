@@ -7,7 +7,7 @@ use core::net::IpAddr;
 use highwater_types::TEXT_ID_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::Principal;
+use crate::{Principal, UnmatchablePrincipal};
 
 /// Defines an enum of Kafka's protocol: each variant has a number there, and its name is the text that Kafka's command
 /// line uses.
@@ -184,6 +184,8 @@ pub enum AclError {
     ClusterName(String),
     #[error("an ACL needs a principal with a name, such as \"User:alice\" or \"User:*\"")]
     NoPrincipal,
+    #[error(transparent)]
+    Principal(#[from] UnmatchablePrincipal),
     #[error("the {what} of an ACL is {length} bytes long; at most {TEXT_ID_BYTES_MAX} are allowed")]
     TooLong { what: &'static str, length: usize },
     #[error("the host of an ACL must be an IP address or \"*\", not {0:?}, which would never match a client")]
@@ -195,9 +197,9 @@ pub enum AclError {
 impl Acl {
     /// Checks what the types of the fields do not say. A new ACL must pass.
     ///
-    /// Two of the checks are stricter than those of Kafka's brokers: the host must be an address, and the operation
-    /// must exist for the type of the resource. An ACL that fails them would never apply to a request. That is
-    /// dangerous if it was meant to deny something.
+    /// Three of the checks are stricter than those of Kafka's brokers: the principal must pass [`Principal::check`],
+    /// the host must be an address, and the operation must exist for the type of the resource. An ACL that fails them
+    /// would never apply to a request. That is dangerous if it was meant to deny something.
     pub fn check(&self) -> Result<(), AclError> {
         if self.name.is_empty() {
             return Err(AclError::NoName);
@@ -208,6 +210,7 @@ impl Acl {
         if self.principal.name().is_empty() {
             return Err(AclError::NoPrincipal);
         }
+        self.principal.check()?;
         for (what, text) in [("resource name", self.name.as_str()), ("principal", self.principal.as_str())] {
             if text.len() > TEXT_ID_BYTES_MAX {
                 return Err(AclError::TooLong { what, length: text.len() });
@@ -359,6 +362,8 @@ mod tests {
         assert_eq!(topic.check(), Ok(()));
         assert_eq!(Acl { name: String::new(), ..topic.clone() }.check(), Err(AclError::NoName));
         assert_eq!(Acl { principal: Principal::user(""), ..topic.clone() }.check(), Err(AclError::NoPrincipal));
+        let pattern = Acl { principal: Principal::user("bill*"), ..topic.clone() };
+        assert!(matches!(pattern.check(), Err(AclError::Principal(_))));
         assert_eq!(Acl { host: "db1".into(), ..topic.clone() }.check(), Err(AclError::Host("db1".into())));
         assert_eq!(Acl { host: "0:0:0:0:0:0:0:1".into(), ..topic.clone() }.check(), Ok(()));
         let long = Acl { name: "x".repeat(1025), ..topic.clone() };

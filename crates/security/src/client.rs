@@ -15,6 +15,21 @@ pub struct ClientIdentity {
     pub address: Option<IpAddr>,
 }
 
+/// The owner of a share of something that all clients compete for, such as the streams of a broker.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ShareOwner {
+    /// An authenticated user, at all of its addresses.
+    User(Principal),
+    /// The unauthenticated clients at one address.
+    Address(Option<IpAddr>),
+}
+
+impl ShareOwner {
+    pub fn new(principal: &Principal, address: Option<IpAddr>) -> Self {
+        if *principal == Principal::anonymous() { Self::Address(address) } else { Self::User(principal.clone()) }
+    }
+}
+
 /// Decides what clients may do.
 ///
 /// A service that uses the cluster with rights of its own asks here before it does something for a client. Otherwise
@@ -28,6 +43,9 @@ pub trait Authorizer: Send + Sync {
         resource: ResourceType,
         name: &str,
     ) -> Result<(), RequestError>;
+
+    /// Returns whether the client may carry out the operation on at least one resource of the type. Logs nothing.
+    fn authorizes_any(&self, client: &ClientIdentity, operation: Operation, resource: ResourceType) -> bool;
 }
 
 /// Measures how much clients use of their quotas.

@@ -66,9 +66,9 @@ pub use acl::{
     Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission,
     ResourceType,
 };
-pub use client::{Authorizer, ClientIdentity, UsageMeter};
+pub use client::{Authorizer, ClientIdentity, ShareOwner, UsageMeter};
 pub use index::AclIndex;
-pub use principal::{Principal, PrincipalError};
+pub use principal::{Principal, PrincipalError, UnmatchablePrincipal};
 pub use principal_rules::{PrincipalRules, PrincipalRulesError};
 pub use quota::{Quota, QuotaEntity, QuotaError, QuotaKey, QuotaScope, QuotaValue, Quotas};
 pub use scram::{

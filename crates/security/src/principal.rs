@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// The name under which ACLs know a client, such as `User:alice`.
 ///
-/// A principal has a kind and a name. Kafka's clients are always of the kind `User`. ACLs can be stored for other
-/// kinds, and match nobody. The name can have any characters, colons too.
+/// A principal has a kind and a name. Clients are always of the kind `User`. The name can have any characters, colons
+/// too. [`Principal::check`] rejects the principals that are almost certainly typing mistakes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 // The text `KIND:NAME`, so that a hash and a comparison read one string. The kind is not empty and has no colon.
@@ -19,6 +19,19 @@ pub struct Principal(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a principal; write it as \"User:NAME\"")]
 pub struct PrincipalError(String);
+
+/// The reason why a principal in an ACL or a setting would not match the clients that it is meant for.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UnmatchablePrincipal {
+    #[error("{0:?} would never match a client; a principal begins with \"User:\", with a capital U")]
+    Kind(Principal),
+    #[error("{0:?} would never match a client; its name is empty, or begins or ends with a space")]
+    Blank(Principal),
+    #[error("{0:?} is not a pattern; name each user, or write \"User:*\" in an ACL for all users")]
+    Pattern(Principal),
+    #[error("{0:?} is read as the name of one user; give each principal separately")]
+    List(Principal),
+}
 
 impl Principal {
     /// Returns the principal of an authenticated user.
@@ -36,10 +49,41 @@ impl Principal {
         Self::user("*")
     }
 
-    /// Parses a list such as `User:alice;User:bob`. Kafka writes `super.users` like this, because a distinguished name
-    /// has commas.
-    pub fn parse_list(list: &str) -> Result<Vec<Self>, PrincipalError> {
-        list.split(';').map(str::trim).filter(|principal| !principal.is_empty()).map(str::parse).collect()
+    /// Splits a list of principals at semicolons, as in Kafka's `super.users`, and at each comma that `User:` follows.
+    /// Other commas belong to a name: `User:CN=a,O=b,User:c` has two items. Items are trimmed, and empty ones left out.
+    pub fn split_list(list: &str) -> Vec<&str> {
+        let mut items = Vec::new();
+        let mut start = 0;
+        for (at, separator) in list.match_indices([',', ';']) {
+            let rest = list[at + 1..].trim_start();
+            let begins_item = rest.get(..5).is_some_and(|kind| kind.eq_ignore_ascii_case("User:"));
+            if separator == ";" || begins_item || rest.is_empty() {
+                items.push(list[start..at].trim());
+                start = at + 1;
+            }
+        }
+        items.push(list[start..].trim());
+        items.retain(|item| !item.is_empty());
+        items
+    }
+
+    /// Fails if this principal can't match a client, or only by accident. Names are compared exactly, so an ACL that
+    /// denies `user:billing` or `User:bill*` would deny nothing. `User:*` passes, and so does `User:*.example.org`,
+    /// which is the common name of a wildcard certificate.
+    pub fn check(&self) -> Result<(), UnmatchablePrincipal> {
+        let name = self.name();
+        let error = if self.kind() != "User" {
+            UnmatchablePrincipal::Kind
+        } else if name.is_empty() || name.trim() != name {
+            UnmatchablePrincipal::Blank
+        } else if name != "*" && name.ends_with('*') {
+            UnmatchablePrincipal::Pattern
+        } else if Self::split_list(self.as_str()).iter().skip(1).any(|item| item.starts_with("User:")) {
+            UnmatchablePrincipal::List
+        } else {
+            return Ok(());
+        };
+        Err(error(self.clone()))
     }
 
     pub fn kind(&self) -> &str {
@@ -110,10 +154,20 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_separated_by_semicolons_and_may_have_gaps() {
-        let list = Principal::parse_list(" User:CN=a,O=b; User:c ;;").unwrap();
-        assert_eq!(list, [Principal::user("CN=a,O=b"), Principal::user("c")]);
-        assert_eq!(Principal::parse_list(""), Ok(Vec::new()));
-        assert_eq!(Principal::parse_list("User:a,b;c"), Err(PrincipalError("c".to_owned())));
+    fn a_list_is_split_at_semicolons_and_at_commas_between_principals() {
+        assert_eq!(Principal::split_list(" User:CN=a,O=b; User:c ;;"), ["User:CN=a,O=b", "User:c"]);
+        assert_eq!(Principal::split_list("User:CN=a,O=b, User:c,user:d,"), ["User:CN=a,O=b", "User:c", "user:d"]);
+        assert_eq!(Principal::split_list(""), [""; 0]);
+    }
+
+    #[test]
+    fn a_principal_that_would_never_match_is_rejected() {
+        let check = |text: &str| text.parse::<Principal>().unwrap().check();
+        for text in ["User:alice", "User:*", "User:*.example.org", "User:CN=a,O=b", "User:Billing, EU", "User:a:b"] {
+            assert_eq!(check(text), Ok(()), "{text}");
+        }
+        for text in ["user:a", "Group:a", "User:", "User: a", "User:bill*", "User:a;User:b", "User:a,User:b"] {
+            assert!(check(text).is_err(), "{text}");
+        }
     }
 }

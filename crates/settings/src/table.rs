@@ -319,8 +319,8 @@ settings! {
         listener_client_auth: PerListener<ClientAuthMode> = PerListener::default();
 
         /// Users who may do everything, as in User:admin. As soon as one is named, everybody else needs ACLs (`highwater
-        /// acl`). Name the same users on all brokers. Empty: there is no access control, and every client may do
-        /// everything.
+        /// acl`). Name the same users on all brokers, separated by semicolons or commas. Empty: every client may do
+        /// everything, unless the cluster has ACLs.
         super_users: Vec<Principal> = Vec::new();
 
         /// true: a topic, group or transactional id that no ACL mentions is open to everybody. Kafka calls this
@@ -333,8 +333,8 @@ settings! {
         protocols: ListenerProtocols = ListenerProtocols::default();
 
         /// The longest time for which a login with a password or a token lasts. After it, Kafka clients have to log in
-        /// again (KIP-368), and streams of gRPC clients end. So a deleted user is locked out after this time. 0: only
-        /// the end of a token ends a login.
+        /// again (KIP-368), and streams of gRPC clients end. 0: a login ends only when its token expires, or when its
+        /// password is changed or deleted.
         max_reauth_ms: u32 = 0;
 
         /// Rules that make a user of the subject in a client's certificate, as in Kafka's

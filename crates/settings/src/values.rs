@@ -56,6 +56,10 @@ pub trait SettingValue: Sized {
     fn from_text(text: &str) -> Result<Self, String> {
         Self::from_raw(&RawValue::Text(text.to_owned()))
     }
+    /// Returns the items of a list of such values. Types whose values can contain commas split a text differently.
+    fn split_list(raw: &RawValue) -> Result<Vec<String>, String> {
+        list_items(raw, "a list")
+    }
 }
 
 pub(crate) fn expected<T>(what: &str, raw: &RawValue) -> Result<T, String> {
@@ -165,15 +169,34 @@ impl<T: SettingValue> SettingValue for Option<T> {
     }
 }
 
-/// A user, as in `User:alice`.
+/// Describes the values of a list of principals, in error messages.
+const USERS: &str = "users, as in User:alice";
+
+/// One user, as in `User:alice`. A list of them is split by [`Principal::split_list`].
 impl SettingValue for Principal {
     fn placeholder() -> String {
         "User:NAME".to_owned()
     }
     fn from_raw(raw: &RawValue) -> Result<Self, String> {
-        match raw {
-            RawValue::Text(text) => text.parse().or_else(|_| expected("users, as in User:alice", raw)),
-            _ => expected("users, as in User:alice", raw),
+        let RawValue::Text(text) = raw else { return expected(USERS, raw) };
+        match text.parse::<Self>() {
+            Ok(user) if user != Self::everybody() => match user.check() {
+                Ok(()) => Ok(user),
+                Err(why) => Err(format!("must be {USERS}: {why}")),
+            },
+            _ => expected(USERS, raw),
+        }
+    }
+    fn split_list(raw: &RawValue) -> Result<Vec<String>, String> {
+        let RawValue::Text(text) = raw else { return list_items(raw, "a list") };
+        let items = Self::split_list(text);
+        // `User:admin,ops` lacks a prefix. A comma is part of a name only in a distinguished name, or in a list that
+        // has semicolons.
+        match items.iter().find(|item| item.contains(',') && !item.contains('=') && !text.contains(';')) {
+            Some(item) => Err(format!(
+                "must be {USERS}, not {item:?}; write User: before each name, or a semicolon after a name with a comma"
+            )),
+            None => Ok(items.into_iter().map(str::to_owned).collect()),
         }
     }
     fn to_raw(&self) -> RawValue {
@@ -237,7 +260,7 @@ impl<T: SettingValue> SettingValue for Vec<T> {
         format!("{},...", T::placeholder())
     }
     fn from_raw(raw: &RawValue) -> Result<Self, String> {
-        list_items(raw, "a list")?.into_iter().map(|item| T::from_raw(&RawValue::Text(item))).collect()
+        T::split_list(raw)?.into_iter().map(|item| T::from_raw(&RawValue::Text(item))).collect()
     }
     fn to_raw(&self) -> RawValue {
         RawValue::List(self.iter().map(|item| item.to_raw().to_string()).collect())
@@ -459,5 +482,19 @@ mod tests {
         assert!(u32::from_raw(&RawValue::Number(-1)).is_err());
         assert!(u32::from_text("4294967296").is_err());
         assert!(u32::from_raw(&RawValue::Flag(true)).is_err());
+    }
+
+    #[test]
+    fn super_users_are_read_in_kafkas_spelling_and_names_that_never_match_are_rejected() {
+        let read = |text| Vec::<Principal>::from_text(text);
+        let users = |names: [&str; 2]| Ok(names.map(Principal::user).to_vec());
+        assert_eq!(read("User:admin;User:other"), users(["admin", "other"]));
+        assert_eq!(read("User:admin, User:other"), users(["admin", "other"]));
+        assert_eq!(read("User:CN=a,O=b,User:c"), users(["CN=a,O=b", "c"]));
+        assert_eq!(read("User:Billing, EU;User:c"), users(["Billing, EU", "c"]));
+        for wrong in ["user:admin", "admin", "User:admin,ops", "User:*", "User:adm*"] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+        assert!(Vec::<Principal>::from_raw(&RawValue::List(vec!["User:a;User:b".to_owned()])).is_err());
     }
 }

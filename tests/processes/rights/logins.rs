@@ -86,6 +86,9 @@ async fn a_kafka_client_can_only_log_in_and_has_one_guess_of_a_password_on_each_
     kafka.call(1, &handshake("PLAIN")).await;
     let accepted = kafka.call(1, &plain(PASSWORD)).await;
     assert_eq!((accepted.error_code, accepted.session_lifetime_ms), (0, 0), "by default, a login has no end");
+
+    guarded.admin.admin().delete_user(USER).await.unwrap_or_else(|error| panic!("{error}"));
+    assert!(kafka.read_frame().await.is_err(), "the idle connection of a deleted user stays open");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,7 +121,7 @@ async fn users_acls_and_quotas_survive_kill_9_and_a_login_ends_after_max_reauth_
     assert!((1..=LOGIN_MS_MAX).contains(&accepted.session_lifetime_ms), "{accepted:?}");
 
     let ended = async {
-        // This client does not log in again, like a client whose user was deleted.
+        // This client does not log in again.
         loop {
             kafka.send(12, &all_topics()).await;
             let Ok(answer) = kafka.read_frame().await else { break };

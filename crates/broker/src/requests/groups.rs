@@ -17,7 +17,7 @@ use highwater_types::{
 };
 
 use super::{Caller, CoordinatorRequests, names, unexpected_answer};
-use crate::audit::{AdminChange, partition_name, partition_offsets};
+use crate::audit::{AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
 use crate::coordinator::{CallError, GroupLag};
 use crate::partition::Verification;
 
@@ -216,13 +216,13 @@ impl CoordinatorRequests {
         if commit.member.is_some() || group.starts_with(PUBLISHER_PREFIX) {
             return None;
         }
-        let held_back = self.outside_commits.admit(&(&caller.principal, group))?;
+        let held_back = self.access().audit().admit_outside_commit(caller, group)?;
         let offsets = commit.offsets.iter().map(|offset| (offset.partition, offset.offset));
         let mut details = partition_offsets(&self.core.partitions.image(), offsets);
         if held_back > 0 {
             details.push_str(&format!("; {held_back} commits before this one were left out"));
         }
-        Some(AdminChange::new(caller, "commit offsets as no member", group).with_details(details))
+        Some(AdminChange::new(caller, OUTSIDE_COMMIT, group).with_details(details))
     }
 
     /// Removes the offsets of topics that the caller may not read, and returns their errors.

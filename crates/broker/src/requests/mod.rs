@@ -19,10 +19,9 @@ mod reassignment;
 mod transactions;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use highwater_coordination::{group, transaction};
-use highwater_env::{Entropy, KeyedLogLimiter, LogLimiter};
+use highwater_env::{Entropy, LogLimiter};
 pub use highwater_storage::ProducerDescription;
 use highwater_types::{BrokerId, ErrorCode, RequestError};
 
@@ -47,12 +46,6 @@ use crate::coordinator::{CallError, Coordinators};
 use crate::core::Core;
 use crate::partition::Verifier;
 
-/// The interval in which the commits of a client that is not a member of the group make one line in the audit log.
-/// Consumers that choose their partitions themselves commit all the time.
-const OUTSIDE_COMMITS_LOG_INTERVAL: Duration = Duration::from_secs(600);
-/// The number of users and groups whose commits are counted separately.
-const OUTSIDE_COMMITS_MAX: usize = 10_000;
-
 /// Requests about groups and transactions that this broker coordinates.
 pub struct CoordinatorRequests {
     core: Arc<Core>,
@@ -61,8 +54,6 @@ pub struct CoordinatorRequests {
     verifier: Arc<dyn Verifier>,
     /// Makes member ids.
     entropy: Arc<dyn Entropy>,
-    /// Limits the lines of the audit log about commits of clients that are not members of the group.
-    outside_commits: KeyedLogLimiter,
     /// Limits the warnings about new groups and transactional ids that are refused.
     full_warnings: LogLimiter,
 }
@@ -74,8 +65,7 @@ impl CoordinatorRequests {
         verifier: Arc<dyn Verifier>,
         entropy: Arc<dyn Entropy>,
     ) -> Self {
-        let outside_commits = KeyedLogLimiter::new(OUTSIDE_COMMITS_LOG_INTERVAL, OUTSIDE_COMMITS_MAX);
-        Self { core, coordinators, verifier, entropy, outside_commits, full_warnings: LogLimiter::default() }
+        Self { core, coordinators, verifier, entropy, full_warnings: LogLimiter::default() }
     }
 
     /// Returns the id of this broker.

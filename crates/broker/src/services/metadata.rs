@@ -138,7 +138,8 @@ fn watch_updates(link: ClusterLink, view: ClientView) -> impl Stream<Item = Resu
             };
             // With other ACLs, the client may see other topics, unless it needs no ACLs.
             let has_other_acls = !Arc::ptr_eq(&step.before.access, &step.image.access);
-            let is_whole = is_first || (has_other_acls && view.access.viewer(&view.caller).is_some());
+            let needed_acls = !view.caller.is_node && !step.before.access.acls.is_empty();
+            let is_whole = is_first || (has_other_acls && (needed_acls || view.access.viewer(&view.caller).is_some()));
             if is_whole && let Err(error) = view.check_access() {
                 images.close();
                 return Some((Err(status_from_error(error)), (link, images, view, false)));

@@ -4,6 +4,7 @@ mod carry_proposals;
 mod checkpoint;
 mod compact;
 mod export_traces;
+mod follow_access;
 mod follow_metadata;
 mod measure;
 mod move_logs;
@@ -39,6 +40,7 @@ pub(crate) fn start(
 ) {
     let stop = || core.stopping.clone().cancelled_owned();
     tracker.spawn(run_until(stop(), follow_metadata::run(Arc::clone(core), link.clone())));
+    tracker.spawn(run_until(stop(), follow_access::run(Arc::clone(core))));
     tracker.spawn(run_until(stop(), carry_proposals::run(Arc::clone(core), link.clone(), proposals)));
     tracker.spawn(run_until(stop(), report_disks::run(Arc::clone(core), link.clone())));
     tracker.spawn(run_until(stop(), report_traffic::run(Arc::clone(core), link.clone())));

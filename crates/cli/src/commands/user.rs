@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use highwater_client::{Admin, ErrorCode, UserDescription};
 use serde::Serialize;
 
-use crate::args::{ConfirmArgs, ConnectArgs, block_on, parse_user_name};
+use crate::args::{ConfirmArgs, ConnectArgs, block_on, parse_password_user, parse_user_name};
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_table, join_or_dash, print_line};
 use crate::prompt;
@@ -48,7 +48,7 @@ Examples:
   highwater user create billing < billing.password")]
 struct Create {
     /// Name of the user. In ACLs it is User:NAME.
-    #[arg(value_parser = parse_user_name)]
+    #[arg(value_parser = parse_password_user)]
     name: String,
     #[command(flatten)]
     password: NewPassword,
@@ -69,7 +69,7 @@ struct List {
     connect: ConnectArgs,
 }
 
-/// Give a user another password. Clients that are connected by Kafka's protocol stay connected.
+/// Give a user another password. Connections and streams that use the old password are closed.
 ///
 /// This needs the rights of an administrator, also for one's own password.
 #[derive(Debug, Args)]
@@ -81,6 +81,9 @@ struct SetPassword {
     /// Name of the user.
     #[arg(value_parser = parse_user_name)]
     name: String,
+    /// Create the user if it has no password yet.
+    #[arg(long)]
+    create: bool,
     #[command(flatten)]
     password: NewPassword,
     #[command(flatten)]
@@ -89,13 +92,13 @@ struct SetPassword {
 
 /// Delete a user. The user's ACLs stay, and count again if the user is created again.
 ///
-/// Clients that are connected stay connected, and may do what the ACLs allow. To lock out the user at once, also delete
-/// the ACLs.
+/// Connections and streams that use the user's password are closed. A certificate or a token with the same name stays
+/// valid.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   highwater user delete alice
-  highwater acl delete --principal User:alice   # also locks out her open connections")]
+  highwater acl delete --principal User:alice   # also removes her permissions")]
 struct Delete {
     /// Name of the user.
     name: String,
@@ -175,8 +178,11 @@ impl SetPassword {
         let name = &self.name;
         let admin = self.connect.connect().await?.admin();
         if !exists(&admin, name).await? {
-            let message = "there is no such user; `highwater user create` makes one";
-            return Err(Failure::failed(format!("set the password of user {name:?}: {message}")));
+            if !self.create {
+                let message = "there is no such user; `highwater user create` or --create creates one";
+                return Err(Failure::failed(format!("set the password of user {name:?}: {message}")));
+            }
+            parse_password_user(name).map_err(|why| Failure::usage(format!("user name {name:?}: {why}")))?;
         }
         let password = prompt::new_password(name, self.password.new_password_file.as_deref())?;
         admin.set_password(name, &password).await?;

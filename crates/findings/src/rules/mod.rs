@@ -1,5 +1,6 @@
 //! The rules that turn a report into findings, with a module for each part of the cluster.
 
+mod access;
 mod addresses;
 mod brokers;
 mod certificates;
@@ -47,6 +48,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     found.extend(groups::find(report));
     found.extend(transactions::find(report));
     found.extend(certificates::find(report));
+    found.extend(access::find(report));
     found.extend(addresses::find(report));
     found.extend(moves::find(&scan));
     found.extend(clients::find(report));

@@ -62,3 +62,31 @@ fn a_client_can_not_send_commands_to_the_terminal_of_an_operator() {
     let texts = [&found[0].what, &found[0].why];
     assert!(!texts.iter().any(|text| text.contains(char::is_control)), "{texts:?}");
 }
+
+#[test]
+fn brokers_that_disagree_about_access_control_are_reported() {
+    let mut scene = Scene::with_payments();
+    let set = |scene: &mut Scene, broker, setting: &str, value: &str| {
+        scene.broker(broker).changed_settings.insert(format!("security.{setting}"), value.to_owned());
+    };
+    set(&mut scene, 1, "super_users", "User:admin,User:ops");
+    set(&mut scene, 2, "super_users", "User:ops,User:admin");
+    scene.assert_finds(
+        "access_control_missing: Broker 3 has no super users. Other brokers have access control, but every client may \
+         do everything there, also set passwords. Set `security.super_users` there, and restart. An empty environment \
+         variable overrides the file.",
+    );
+    let differs = |setting: &str| {
+        format!(
+            "access_settings_differ: `security.{setting}` has one value on brokers 1 and 2, and another on broker 3. A \
+             client's permissions depend on the broker that it asks. Give all brokers the same value, and restart \
+             those that change."
+        )
+    };
+    set(&mut scene, 3, "super_users", "User:admin");
+    scene.assert_finds(&differs("super_users"));
+    set(&mut scene, 3, "super_users", "User:admin,User:ops");
+    assert_eq!(scene.texts(), Vec::<String>::new());
+    set(&mut scene, 3, "allow_everyone_if_no_acl", "true");
+    scene.assert_finds(&differs("allow_everyone_if_no_acl"));
+}

@@ -65,6 +65,7 @@ async fn join(
         return Err(status(invalid("the first request of a subscribed stream must be a join")));
     };
     thin_client.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
+    answers.hold(state.admit_stream(&thin_client).map_err(status)?);
     let client = state.client().await.map_err(status)?;
     let (config, subscription) = member_config(&join, &thin_client, state).map_err(status)?;
     let mut session = SubscriberSession::default();

@@ -1,8 +1,10 @@
 //! Tests of what clients may do. The gateway itself may do everything in the fake cluster.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use highwater_client::{ErrorCode, Operation, ResourceType};
+use highwater_gateway::GatewayLimits;
 use highwater_protocol::{error_from_status, v1};
 use highwater_security::{Authorizer, ClientIdentity};
 use highwater_types::RequestError;
@@ -44,6 +46,11 @@ impl Authorizer for TestRights {
         };
         Err(RequestError::new(code, "forbidden by the test"))
     }
+
+    /// A test forbids an operation on all resources by the name `*`.
+    fn authorizes_any(&self, _: &ClientIdentity, operation: Operation, _: ResourceType) -> bool {
+        !self.forbidden.lock().contains(&(operation, "*".to_owned()))
+    }
 }
 
 /// Returns the code of a refusal, which every gRPC client must recognise as such.
@@ -80,6 +87,27 @@ async fn records_of_a_client_that_may_not_write_to_the_topic_are_refused() {
     assert_eq!(refused.error_code(), ErrorCode::TopicNotAuthorized);
     let stored = soon(answers.message()).await.unwrap().unwrap();
     assert_eq!(stored.error, None, "a refusal does not end the stream");
+}
+
+#[tokio::test]
+async fn idle_streams_of_an_unauthorized_client_take_no_slot() {
+    let test = TestGateway::with_limits(1, GatewayLimits { streams_max: 1, ..GatewayLimits::default() }).await;
+    test.rights.forbid(Operation::Write, "*");
+    let mut client = test.connect().await;
+    let _publishing = client.publish_stream(tokio_stream::pending()).await.unwrap();
+    let _subscribing = client.subscribe(tokio_stream::pending()).await.unwrap();
+    let request = v1::ReadRequest { topic: "t".to_owned(), follow: true, ..Default::default() };
+    let _reading = client.read(request.clone()).await.unwrap();
+    assert_eq!(client.read(request).await.unwrap_err().code(), Code::ResourceExhausted);
+}
+
+#[tokio::test]
+async fn a_publish_stream_of_an_unauthorized_client_ends_after_the_timeout() {
+    let limits = GatewayLimits { unauthorized_stream_timeout: Duration::from_millis(10), ..GatewayLimits::default() };
+    let test = TestGateway::with_limits(1, limits).await;
+    test.rights.forbid(Operation::Write, "*");
+    let mut answers = test.connect().await.publish_stream(tokio_stream::pending()).await.unwrap().into_inner();
+    assert_eq!(refusal(&soon(answers.message()).await.unwrap_err()), ErrorCode::TopicNotAuthorized);
 }
 
 #[tokio::test]

@@ -38,6 +38,10 @@ pub(super) struct TestGateway {
 
 impl TestGateway {
     pub async fn new(partitions: u32) -> Self {
+        Self::with_limits(partitions, GatewayLimits::default()).await
+    }
+
+    pub async fn with_limits(partitions: u32, limits: GatewayLimits) -> Self {
         let fake = Fake::start(1).await;
         fake.create_topic("t", &vec![1; partitions as usize]);
         let values: Vec<String> = (0..100).map(|number| number.to_string()).collect();
@@ -48,7 +52,7 @@ impl TestGateway {
             }
         }
         let ending = CancellationToken::new();
-        let limits = GatewayLimits { response_bytes: 2000, ..GatewayLimits::default() };
+        let limits = GatewayLimits { response_bytes: 2000, ..limits };
         let rights = Arc::new(TestRights::default());
         let quotas = Arc::new(TestQuotas::default());
         let gateway =
