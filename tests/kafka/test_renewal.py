@@ -153,7 +153,7 @@ def test_no_client_notices_new_certificates_a_broken_file_or_a_new_authority(ren
     reader.end(loads[0].sent)
     assert errors == []
 
-    # The nodes still have their first connections. A restart makes the others connect with the new certificates.
+    # A restart makes the others connect once more, now that they trust only the new authority.
     renewed.brokers[1].stop()
     renewed.brokers[1].start()
     until("the broker back in service", lambda: renewed.in_service() == set(renewed.brokers))

@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use crate::errors::OtherSide;
+use crate::trust::TrustedConnection;
 use crate::wire::Wire;
 
 /// A connection that is ready for data.
@@ -78,8 +79,8 @@ pub(crate) struct LazyConnection {
 }
 
 enum State {
-    Handshake(BoxFuture<'static, io::Result<OpenConnection>>),
-    Open(OpenConnection),
+    Handshake(BoxFuture<'static, io::Result<TrustedConnection>>),
+    Open(TrustedConnection),
     /// The handshake failed, with this error.
     Failed(io::ErrorKind, String),
 }
@@ -105,12 +106,12 @@ enum Half {
 }
 
 impl LazyConnection {
-    pub fn new(handshake: impl Future<Output = io::Result<OpenConnection>> + Send + 'static) -> Self {
+    pub fn new(handshake: impl Future<Output = io::Result<TrustedConnection>> + Send + 'static) -> Self {
         Self { state: State::Handshake(Box::pin(handshake)), waiting: Arc::default() }
     }
 
     /// Continues the handshake, and returns the connection once it is open.
-    fn poll_open(&mut self, cx: &mut Context<'_>, half: Half) -> Poll<io::Result<Pin<&mut OpenConnection>>> {
+    fn poll_open(&mut self, cx: &mut Context<'_>, half: Half) -> Poll<io::Result<Pin<&mut TrustedConnection>>> {
         if let State::Handshake(handshake) = &mut self.state {
             let (own, other) = match half {
                 Half::Reader => (&self.waiting.reader, &self.waiting.writer),

@@ -116,15 +116,23 @@ pub(crate) fn server_config(
     Arc::new(config)
 }
 
+/// Accepts certificates of servers, by the same rules as [`client_verifier`].
+pub(crate) fn server_verifier(
+    cas: Arc<RootCertStore>,
+    revoked: &RevocationLists,
+) -> Result<Arc<WebPkiServerVerifier>, TlsFileError> {
+    let verifier = WebPkiServerVerifier::builder_with_provider(cas, provider());
+    let verifier = verifier.with_crls(revoked.lists.clone()).allow_unknown_revocation_status().build();
+    verifier.map_err(|error| revoked.refused(&error))
+}
+
 pub(crate) fn client_config(
     own: Option<&OwnCertificate>,
     cas: Arc<RootCertStore>,
     revoked: &RevocationLists,
     protocol: &[u8],
 ) -> Result<Arc<ClientConfig>, TlsFileError> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(cas, provider());
-    let verifier = verifier.with_crls(revoked.lists.clone()).allow_unknown_revocation_status().build();
-    let verifier = verifier.map_err(|error| revoked.refused(&error))?;
+    let verifier = server_verifier(cas, revoked)?;
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.expect("the provider supports TLS 1.2 and 1.3").with_webpki_verifier(verifier);
     let mut config = match own {

@@ -29,6 +29,7 @@ mod reload;
 mod revocation;
 mod server;
 mod tokens;
+mod trust;
 mod wire;
 
 pub use certificates::{Authority, IssueError, IssuedCertificate, WriteError, write_new_token};

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use highwater_env::{BoxedIo, Listener, ListenerRole, LogLimiter, Net};
 use highwater_types::CertificateValidity;
 use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::{ClientTls, ClusterTlsMode, ServerTls};
@@ -17,6 +18,7 @@ use crate::files::TlsFileError;
 use crate::handshake::{self, Acceptor, ConnectError};
 use crate::reload::{Credentials, ReloadOutcome};
 use crate::server::ListenerId;
+use crate::trust::{PeerRole, TrustedConnection};
 
 /// A network whose connections are encrypted by TLS, as far as the configuration says so.
 pub struct TlsNet {
@@ -51,7 +53,7 @@ impl TlsNet {
     }
 
     /// Reads all files again, and validates them together. New connections then use all of the new files, or none of them
-    /// if one can't be used.
+    /// if one can't be used. A server closes the open connections whose peer's certificate the new files reject.
     ///
     /// Waits for the disk, so call it where a thread may block.
     pub fn reload(&self) -> ReloadOutcome {
@@ -85,8 +87,11 @@ impl Listener for TlsListener {
     async fn accept(&mut self) -> io::Result<BoxedIo> {
         let io = self.listener.accept().await?;
         let peer = io.peer().clone();
-        let tls = self.credentials.current().listener(&self.id).expect("a reload keeps the TLS of each listener");
+        let configs = self.credentials.subscribe();
+        let tls = configs.borrow().listener(&self.id).expect("a reload keeps the TLS of each listener");
         let handshake = self.acceptor.clone().accept(io, tls);
+        let role = PeerRole::Client(self.id.clone());
+        let handshake = async { handshake.await.map(|open| TrustedConnection::new(open, role, configs)) };
         // A handshake takes about half a millisecond of a processor. Callers read the first bytes of all connections in
         // one task, so each handshake has its own.
         let handshake = async { AbortOnDropHandle::new(tokio::spawn(handshake)).await.map_err(io::Error::other)? };
@@ -130,6 +135,10 @@ impl Net for TlsNet {
     /// this side's certificate says so only later: the first read returns the error.
     async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo> {
         let io = self.net.connect(host, port).await?;
+        let configs = match &self.process {
+            Process::Server(credentials) => Some(credentials.subscribe()),
+            Process::Client(_) | Process::Web(_) => None,
+        };
         let (tls, mode) = match &self.process {
             Process::Client(servers) => (servers.current(), ClusterTlsMode::Require),
             Process::Web(config) => (Arc::clone(config), ClusterTlsMode::Require),
@@ -141,7 +150,12 @@ impl Net for TlsNet {
             }
         };
         match handshake::connect(io, host, port, tls).await {
-            Ok(open) => Ok(BoxedIo::new(open)),
+            Ok(open) => Ok(match (configs, ServerName::try_from(host.to_owned())) {
+                (Some(configs), Ok(name)) => {
+                    BoxedIo::new(TrustedConnection::new(open, PeerRole::Server(name), configs))
+                }
+                _ => BoxedIo::new(open),
+            }),
             Err(ConnectError::NoTls(_)) if mode == ClusterTlsMode::Prefer => self.net.connect(host, port).await,
             Err(error) => Err(error.into()),
         }

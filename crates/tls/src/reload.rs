@@ -6,7 +6,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::files::{Contents, TlsFileError};
 
@@ -14,7 +15,7 @@ use crate::files::{Contents, TlsFileError};
 #[derive(Debug)]
 pub enum ReloadOutcome {
     Unchanged,
-    /// New connections use the new files.
+    /// New connections use the new files. Open ones are closed if the new files reject the certificate of their peer.
     Replaced,
     /// One of the new files can't be used. New connections use the previous contents of all files.
     Refused {
@@ -35,7 +36,7 @@ pub(crate) trait Source {
 /// The configurations that new connections use.
 pub(crate) struct Credentials<S: Source> {
     pub source: S,
-    current: RwLock<Arc<S::Configs>>,
+    current: watch::Sender<Arc<S::Configs>>,
     /// Locked for a whole reload, so that a slow one can't overwrite the result of a later one.
     last_reload: Mutex<LastReload>,
 }
@@ -50,12 +51,17 @@ struct LastReload {
 impl<S: Source> Credentials<S> {
     pub fn load(source: S) -> Result<Self, TlsFileError> {
         let contents = Contents::read(source.paths())?;
-        let current = RwLock::new(Arc::new(source.build(&contents, None)?));
+        let current = watch::Sender::new(Arc::new(source.build(&contents, None)?));
         Ok(Self { source, current, last_reload: Mutex::new(LastReload { contents, error: None }) })
     }
 
     pub fn current(&self) -> Arc<S::Configs> {
-        Arc::clone(&self.current.read())
+        Arc::clone(&self.current.borrow())
+    }
+
+    /// Returns a receiver of the current configurations, and of those of each later reload.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<S::Configs>> {
+        self.current.subscribe()
     }
 
     pub fn reload(&self) -> ReloadOutcome {
@@ -73,7 +79,7 @@ impl<S: Source> Credentials<S> {
             return Ok(ReloadOutcome::Unchanged);
         }
         let configs = self.source.build(&contents, Some(&self.current()))?;
-        *self.current.write() = Arc::new(configs);
+        self.current.send_replace(Arc::new(configs));
         *in_use = contents;
         Ok(ReloadOutcome::Replaced)
     }

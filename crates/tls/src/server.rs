@@ -6,16 +6,20 @@ use std::sync::Arc;
 
 use highwater_env::ListenerRole;
 use highwater_types::CertificateValidity;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::config::{
     AdvertisedNames, CertificateFiles, ClientAuth, ClientListener, ClusterTls, ListenerTls, ServerTls,
 };
-use crate::credentials::{HTTP1, HTTP2, client_config, client_verifier, own_paths, server_config};
+use crate::credentials::{HTTP1, HTTP2, client_config, client_verifier, own_paths, server_config, server_verifier};
 use crate::files::{Contents, TlsFileError};
 use crate::own_certificate::OwnCertificate;
 use crate::reload::Source;
 use crate::revocation::RevocationLists;
+use crate::trust::PeerRole;
 
 /// One generation of the configurations of a server.
 #[derive(Default)]
@@ -24,6 +28,10 @@ pub(crate) struct ServerConfigs {
     listeners: BTreeMap<ListenerId, ListenerConfig>,
     /// The configuration for connections to other nodes.
     pub to_nodes: Option<Arc<ClientConfig>>,
+    /// The verifier in `to_nodes`.
+    node_verifier: Option<Arc<dyn ServerCertVerifier>>,
+    /// The verifiers of the listeners that ask for certificates.
+    client_verifiers: BTreeMap<ListenerId, Arc<dyn ClientCertVerifier>>,
     pub certificates: Vec<CertificateValidity>,
 }
 
@@ -63,6 +71,28 @@ impl ServerConfigs {
     /// Returns the configuration of a listener. `None`: it has no TLS, in this generation and in all others.
     pub fn listener(&self, id: &ListenerId) -> Option<Arc<ServerConfig>> {
         self.listeners.get(id).map(|listener| Arc::clone(&listener.tls))
+    }
+
+    /// Verifies the certificate chain of a peer, leaf first, as a handshake at the time `now` would.
+    pub fn verify_peer(
+        &self,
+        role: &PeerRole,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let kept = "a reload keeps the verifier of each kind of connection";
+        match role {
+            PeerRole::Client(id) => {
+                self.client_verifiers.get(id).expect(kept).verify_client_cert(leaf, intermediates, now).map(drop)
+            }
+            PeerRole::Server(name) => self
+                .node_verifier
+                .as_ref()
+                .expect(kept)
+                .verify_server_cert(leaf, intermediates, name, &[], now)
+                .map(drop),
+        }
     }
 }
 
@@ -144,6 +174,8 @@ impl Builder<'_> {
         let clients = client_verifier(&cas.roots, &revoked, true)?;
         own.check_for_nodes(&cas.roots, &cluster.ca, &*clients)?;
         self.built.certificates.push(cas.period.describe("cluster_ca", &cluster.ca));
+        self.built.node_verifier = Some(server_verifier(Arc::clone(&cas.roots), &revoked)?);
+        self.built.client_verifiers.insert(ListenerId::Nodes, Arc::clone(&clients));
         self.built.to_nodes = Some(client_config(Some(&own), cas.roots, &revoked, HTTP2)?);
         let tls = server_config(&own, Some(clients), &[HTTP2, HTTP1]);
         self.built.listeners.insert(ListenerId::Nodes, ListenerConfig { tls, own });
@@ -163,6 +195,7 @@ impl Builder<'_> {
                 Some(client_verifier(&cas.roots, &revoked, required)?)
             }
         };
+        self.built.client_verifiers.extend(clients.clone().map(|verifier| (id.clone(), verifier)));
         let tls = server_config(&own, clients, &[HTTP2, HTTP1]);
         self.built.listeners.insert(id, ListenerConfig { tls, own });
         Ok(())

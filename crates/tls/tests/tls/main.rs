@@ -6,6 +6,7 @@ mod certificates;
 mod foreign_files;
 mod harness;
 mod modes;
+mod open_connections;
 mod pki;
 mod refusals;
 mod reload;
