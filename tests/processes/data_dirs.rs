@@ -91,6 +91,15 @@ async fn replicas_move_to_a_new_disk_of_their_broker_while_records_are_written()
     scene.wait_all_in_sync().await;
     let mut kafka = Kafka::connect(&scene, id).await;
     assert_eq!(used_in(&mut kafka, &new_dir).await, [0, 1, 2]);
+
+    // One command empties the disk, which then gets no logs until it is uncordoned.
+    assert!(succeeds(&at, &format!("cluster empty-dir {id} {new_dir}"), "").contains("has no logs any more"));
+    assert!(used_in(&mut kafka, &new_dir).await.is_empty());
+    assert!(succeeds(&at, "cluster describe", "").contains("is cordoned"));
+    assert_eq!(alter(&mut kafka, 2, &new_dir, vec![0]).await, [ResponseError::InvalidReplicaAssignment.code()]);
+    succeeds(&at, &format!("cluster uncordon {id} {new_dir}"), "");
+    succeeds(&at, &format!("topic move-dir {TOPIC} --partition 0 --broker {id} --to {new_dir}"), "");
+    scene.wait_acknowledged(100).await;
     writers.stop().await;
     scene.check(&Expectations::default()).await;
 }

@@ -161,9 +161,15 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
     succeeds(&at, "cluster undrain 4", "");
     assert!(removal.ends_with(1).await.contains("somebody has undrained it"));
 
-    // No move can end while broker 3 is down, because each partition keeps its replica there.
+    // No move can end without a leader. Broker 1 is in service, and can't lead because it has left the ISR first.
+    scene.kill(NodeId::broker(1));
+    scene.wait_partitions("broker 1 out of sync", |all| all.iter().all(|it| it.isr.len() == 2)).await;
+    scene.kill(NodeId::broker(2));
     scene.kill(NodeId::broker(3));
-    scene.wait_partitions("broker 3 out of sync", |all| all.iter().all(|it| it.isr.len() == 2)).await;
+    scene.wait_partitions("no leaders", |all| all.iter().all(|it| it.leader.is_none())).await;
+    scene.start(NodeId::broker(1));
+    let is_back = || scene.client.metadata().broker(BrokerId::new(1)).is_some_and(|broker| !broker.fenced);
+    wait_until("broker 1 in service", is_back).await;
     wait_until_all_brokers_know(&at);
     for (command, reason) in [("balance", "uneven numbers of replicas"), ("remove-broker 1", "is being removed")] {
         let running = RunningCommand::start(&at, &format!("cluster {command} --at-once 1"));

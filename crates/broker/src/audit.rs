@@ -216,6 +216,10 @@ impl Description {
             Command::SetBrokerDrained { broker, drained } => {
                 (if *drained { "drain broker" } else { "undrain broker" }, broker.to_string(), String::new())
             }
+            Command::SetDataDirCordoned { broker, path, cordoned } => {
+                let action = if *cordoned { "cordon data dir" } else { "uncordon data dir" };
+                (action, format!("{path} on broker {broker}"), String::new())
+            }
             Command::UnregisterBroker { broker } => ("unregister broker", broker.to_string(), String::new()),
             Command::ElectPreferred { topics } => {
                 ("elect preferred leaders", or_all_topics(list(topics, ", ", Clone::clone)), String::new())
@@ -361,12 +365,8 @@ mod tests {
         let partition = |id| TopicPartition::new(TopicId::from_u128(id), PartitionId::new(0));
         let replicas = vec![BrokerId::new(3), BrokerId::new(1)];
         let partitions = vec![(partition(1), Some(replicas)), (partition(2), None)];
-        let moved = Command::ReassignPartitions {
-            partitions,
-            allow_replication_factor_change: true,
-            refuse_drained: false,
-            reasons: Vec::new(),
-        };
+        let moved =
+            Command::ReassignPartitions { partitions, allow_replication_factor_change: true, planned: Vec::new() };
         let text = format!("{} to 3,1; {} cancelled", partition(1), partition(2));
         assert_eq!(describe(&moved), Some(("move replicas", text, None)));
     }

@@ -366,17 +366,17 @@ impl Partitions {
         }
         self.delete_copies(outdated);
         self.set_old_folders_aside(&newcomers).await;
-        self.open_assigned(to_open).await;
+        self.open_assigned(image, to_open).await;
         self.drop_partitions(&to_drop, &before, image);
         self.image.send_replace(Arc::clone(image));
         self.drop_reported_copies(image);
     }
 
-    async fn open_assigned(&self, to_open: Vec<(TopicPartition, Assignment)>) {
+    async fn open_assigned(&self, image: &ClusterImage, to_open: Vec<(TopicPartition, Assignment)>) {
         if to_open.is_empty() {
             return;
         }
-        let mut dirs = self.dir_states();
+        let mut dirs = self.dir_states(image);
         let mut placed = Vec::with_capacity(to_open.len());
         for (tp, assignment) in to_open {
             let has = self.dirs.iter().position(|dir| dir.data_dir.has_partition(tp));

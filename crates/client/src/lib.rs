@@ -43,11 +43,11 @@ mod refusal_log;
 
 pub use admin::{
     Activity, Admin, BrokerActivity, BrokerCheck, BrokerStanding, ClusterCheck, ClusterDescription, ClusterEvent,
-    ControllerCheck, ControllerDescription, DataDirCheck, EventFilter, Explanation, Finding, GroupActivity,
-    GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan, MovingPartition,
-    NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QuotaDescription, ReplicaMove, ReplicaPlace,
-    ReplicaProgress, Severity, Subject, TopicActivity, TopicAlteration, TopicConfigEntry, TransactionDescription,
-    UserDescription,
+    ControllerCheck, ControllerDescription, DataDirCheck, DataDirContents, EventFilter, Explanation, Finding,
+    GroupActivity, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan,
+    MovingPartition, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QuotaDescription, ReplicaMove,
+    ReplicaPlace, ReplicaProgress, Severity, Subject, TopicActivity, TopicAlteration, TopicConfigEntry,
+    TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};

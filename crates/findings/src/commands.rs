@@ -53,6 +53,11 @@ pub fn elect_unclean_leaders(topic: &TopicName) -> String {
     format!("highwater topic elect-leaders {topic} --unclean")
 }
 
+/// Lets a topic go on without records of which no intact copy is left.
+pub fn allow_unclean_elections(topic: &TopicName) -> String {
+    format!("highwater topic alter {topic} --config unclean.leader.election=balanced")
+}
+
 /// Deletes the oldest records of each partition that is larger than this.
 pub fn keep_newest(topic: &TopicName, mebibytes: u64) -> String {
     format!("highwater topic alter {topic} --config retention.bytes={mebibytes}MiB")

@@ -142,9 +142,9 @@ finding_kinds! {
         "A replica that lacked records became the leader in the last 24 hours. Acknowledged records may be lost.",
         "Write the records again, if their producers still have them.";
     MOVE_STUCK = Notice, "move_stuck",
-        "Replicas are being moved to a broker that can't take them, or does not catch up. Clients use the old \
-         replicas.",
-        "Repair the new broker, or cancel the move.";
+        "A move of replicas needs a broker that is down or does not catch up, or the leader's log is corrupt. Clients \
+         use the old replicas.",
+        "Repair that broker, or cancel the move.";
     GROUP_BEHIND = Notice, "group_behind",
         "A consumer group is more than a minute behind, and catches up.",
         "Wait.";

@@ -29,6 +29,7 @@ use std::ops::Range;
 
 use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
+use crate::command::PlanBasis;
 use crate::disks::{ClusterDisks, DISK_USE_GOAL, DISK_USE_MAX};
 use crate::image::{BrokerState, ClusterImage};
 use disk_use::DiskUse;
@@ -58,6 +59,11 @@ impl PlannedMove {
     pub fn copies_records(&self) -> bool {
         self.to.iter().any(|broker| !self.from.contains(broker))
     }
+
+    /// Returns what the controller compares before it begins this move.
+    pub fn basis(&self) -> PlanBasis {
+        PlanBasis { partition: self.partition, replicas: self.from.clone(), reason: self.reason }
+    }
 }
 
 /// Moves that were planned, and replicas that can't be moved as asked.
@@ -72,17 +78,31 @@ pub struct ReassignmentPlan {
 ///
 /// Other replicas stay where they are. Each replica goes to a broker in service that has room on its disks: first of all
 /// to a rack in which the partition has no other replica, and then to the broker with the fewest replicas.
+///
+/// A move away from a leaving broker may wait for a new replica that can't catch up, for example because its broker has
+/// died. The plan replaces that replica too, if another broker can take it.
 pub fn plan_removal(image: &ClusterImage, disks: &ClusterDisks, leaving: &BTreeSet<BrokerId>) -> ReassignmentPlan {
     let mut planner = Planner::new(image, disks);
-    let takers: Vec<BrokerId> = takers(image, disks).filter(|broker| !leaving.contains(broker)).collect();
+    let takers: Vec<BrokerId> = takers(image, disks).collect();
     let mut impossible = Vec::new();
     for index in 0..planner.partitions.len() {
-        match planner.replicas_without(index, leaving, &takers) {
+        let stuck = stuck_new_replicas(image, planner.partitions[index].id, leaving);
+        let without_stuck =
+            if stuck.is_empty() { None } else { planner.replicas_without(index, &(leaving | &stuck), &takers) };
+        match without_stuck.or_else(|| planner.replicas_without(index, leaving, &takers)) {
             Some(replicas) => planner.place(PlanStep { index, replicas, reason: MoveReason::Removal }),
             None => impossible.push(planner.partitions[index].id),
         }
     }
     ReassignmentPlan { moves: planner.into_moves(), impossible }
+}
+
+/// Returns the new replicas of a partition that can't catch up, if the partition has a replica on a leaving broker.
+fn stuck_new_replicas(image: &ClusterImage, id: TopicPartition, leaving: &BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
+    let concerned = image.partition(id).filter(|state| state.replicas.iter().any(|broker| leaving.contains(broker)));
+    let Some(state) = concerned else { return BTreeSet::new() };
+    let is_stuck = |broker: &BrokerId| !state.removing.contains(broker) && !image.can_be_in_sync(state, *broker);
+    state.adding.iter().copied().filter(is_stuck).collect()
 }
 
 /// Plans how to balance the cluster, for example after a broker has joined. Drained brokers keep what they have.
@@ -312,6 +332,7 @@ impl<'a> Planner<'a> {
         while replicas.len() < before.len() {
             let can_take = |broker: &BrokerId| {
                 !replicas.contains(broker)
+                    && !leaving.contains(broker)
                     && self.has_room(*broker)
                     && self.disks.has_room(*broker, *size, DISK_USE_MAX)
             };

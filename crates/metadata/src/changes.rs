@@ -44,6 +44,8 @@ impl Changes {
             | Record::TermBegan { .. }
             | Record::MetadataRestored { .. } => {}
             Record::ControllerChanged { .. } | Record::ControllerRemoved { .. } => self.controllers = true,
+            // A broker looks this up whenever it places a log.
+            Record::DataDirCordoned { .. } => {}
             // Code that depends on these records compares the `Arc` of the two images.
             Record::AclsCreated { .. }
             | Record::AclsDeleted { .. }

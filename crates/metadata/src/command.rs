@@ -217,13 +217,9 @@ pub enum Command {
         partitions: Vec<(TopicPartition, Option<Vec<BrokerId>>)>,
         /// The number of replicas may change (KIP-860).
         allow_replication_factor_change: bool,
-        /// Refuse partitions that would get a new replica on a drained broker. Plans of moves set this, because a
-        /// broker may have been drained since they were made.
-        #[serde(default)]
-        refuse_drained: bool,
-        /// The reasons of the moves that a plan has proposed. All others are [`MoveReason::Requested`].
-        #[serde(default)]
-        reasons: Vec<(TopicPartition, MoveReason)>,
+        /// The basis of each move that a plan has proposed. All other moves have [`MoveReason::Requested`], and are
+        /// accepted whatever the current replicas are.
+        planned: Vec<PlanBasis>,
     },
     /// Drains a broker for maintenance or removal, or ends that. A drained broker keeps its replicas and stays in sync.
     /// It gets no new replicas, and leads only partitions that no other broker can lead.
@@ -231,7 +227,14 @@ pub enum Command {
         broker: BrokerId,
         drained: bool,
     },
-    /// Forgets a broker that is out of service and has no replicas.
+    /// Cordons a data directory of a broker, or uncordons it (KIP-1066). The broker puts no new logs into a cordoned one.
+    SetDataDirCordoned {
+        broker: BrokerId,
+        /// The path as the broker reports it.
+        path: String,
+        cordoned: bool,
+    },
+    /// Removes a broker that is out of service and has no replicas (see [`crate::ClusterImage::removed_brokers`]).
     UnregisterBroker {
         broker: BrokerId,
     },
@@ -318,6 +321,18 @@ pub enum Command {
     AlterMoveThrottles {
         changes: Vec<ThrottleChange>,
     },
+}
+
+/// The state on which a move was planned, and the plan's reason for it.
+///
+/// The move is a compare-and-set: it is rejected if the partition has other replicas by now, or if a broker that would
+/// get a new replica is drained or out of service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanBasis {
+    pub partition: TopicPartition,
+    /// The [target replicas](crate::PartitionState::target_replicas) that the plan began with, in their order.
+    pub replicas: Vec<BrokerId>,
+    pub reason: MoveReason,
 }
 
 /// A change of the credential that a user has for one SCRAM mechanism.

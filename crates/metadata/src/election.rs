@@ -83,7 +83,8 @@ pub(crate) fn decide_leadership(
         next.set_replicas(target.clone(), Vec::new(), Vec::new());
         let in_sync = match clean {
             Some((_, isr)) if mutation::is_on(Mutation::RemovedReplicaInIsr) => isr,
-            _ => target,
+            Some((_, isr)) => isr.into_iter().filter(|b| target.contains(b)).collect(),
+            None => Vec::new(),
         };
         clean = Replicas { old, next: &next, copies, rules }.elect_copy(in_sync);
     }
@@ -186,15 +187,18 @@ impl Replicas<'_> {
         isr
     }
 
-    /// Returns whether a move of replicas can end (KIP-455, T23): every replica that the partition should have is in
-    /// sync and usable. A leader that still recovers from an unclean election may need the old replicas.
+    /// Returns whether a move of replicas can end (KIP-455, T23): every replica that it
+    /// [waits for](PartitionState::move_waits_for) is in sync and usable. A leader that still recovers from an unclean
+    /// election may need the old replicas.
     ///
     /// Example: a partition moves from brokers 1 and 2 to 3 and 4. Its replicas are 3, 4, 1 and 2, and the ISR is 1 and
     /// 2. Broker 3 joins the ISR, and nothing else changes. Once broker 4 joins as well, the replicas and the ISR are 3
     /// and 4, and broker 3 leads.
     fn may_end_move(&self, isr: &[BrokerId]) -> bool {
-        let is_ready = |b: &BrokerId| isr.contains(b) && self.is_usable(*b);
-        self.next.is_moving() && !self.next.recovering && self.next.target_replicas().iter().all(is_ready)
+        let is_ready = |b: BrokerId| isr.contains(&b) && self.is_usable(b);
+        self.next.is_moving()
+            && !self.next.recovering
+            && self.next.move_waits_for(self.rules.min_insync_replicas, is_ready).is_empty()
     }
 
     /// Elects a leader that has every committed record. Returns it with its ISR, or `None` if no such replica can lead

@@ -42,6 +42,11 @@ pub enum CommandError {
     UnknownBroker { broker: BrokerId },
     #[error("broker {broker} has broker epoch {current} now, and the request comes from broker epoch {asked}")]
     StaleBrokerEpoch { broker: BrokerId, asked: BrokerEpoch, current: BrokerEpoch },
+    #[error(
+        "broker {broker} was removed from the cluster while this process ran; if the broker is still needed, restart it \
+         and run `highwater cluster undrain {broker}`"
+    )]
+    BrokerRemoved { broker: BrokerId },
     #[error("all producer ids are given out")]
     NoProducerIds,
     #[error("broker {broker} is shutting down")]
@@ -71,10 +76,8 @@ pub enum CommandError {
     NoReassignment { partition: TopicPartition },
     #[error("the replicas of {partition} can't be changed: {why}")]
     InvalidReplicas { partition: TopicPartition, why: String },
-    #[error(
-        "{partition} stays where it is, because broker {broker} was drained after the move was planned; plan it again"
-    )]
-    DrainedSince { partition: TopicPartition, broker: BrokerId },
+    #[error("the planned move of {partition} is rejected, because {why}; plan it again")]
+    OutdatedPlan { partition: TopicPartition, why: String },
     #[error("broker {broker} can't be unregistered: {why}")]
     BrokerInUse { broker: BrokerId, why: String },
 
@@ -124,7 +127,7 @@ fn leader_text(leader: Option<BrokerId>) -> String {
 impl CommandError {
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::ClusterExists { .. } | Self::DrainedSince { .. } => ErrorCode::Conflict,
+            Self::ClusterExists { .. } | Self::OutdatedPlan { .. } => ErrorCode::Conflict,
             Self::NoCluster => ErrorCode::ControllerNotAvailable,
             // A broker of any build ends if its registration is refused with this code.
             Self::WrongCluster { .. }
@@ -136,7 +139,7 @@ impl CommandError {
             Self::OtherMetadata { .. } => ErrorCode::LogTruncated,
             Self::DuplicateRegistration { .. } => ErrorCode::DuplicateBrokerRegistration,
             Self::UnknownBroker { .. } => ErrorCode::UnknownBroker,
-            Self::StaleBrokerEpoch { .. } => ErrorCode::StaleBrokerEpoch,
+            Self::StaleBrokerEpoch { .. } | Self::BrokerRemoved { .. } => ErrorCode::StaleBrokerEpoch,
             Self::NoProducerIds => ErrorCode::Unsupported,
             Self::ShuttingDown { .. } => ErrorCode::BrokerShuttingDown,
             Self::UnknownTopic { .. } => ErrorCode::UnknownTopic,

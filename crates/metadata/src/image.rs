@@ -201,6 +201,12 @@ pub struct ClusterImage {
     pub quotas: Arc<ClientQuotas>,
     /// The limits that operators have set for the rate of moves.
     pub throttles: MoveThrottles,
+    /// The brokers that were removed and have not registered since, each with its last process. That process can't
+    /// register again. A later one with the old data directories registers as drained, because a supervisor may have
+    /// restarted it on a machine that is about to be taken away. One with empty data directories is a new broker.
+    pub removed_brokers: BTreeMap<BrokerId, IncarnationId>,
+    /// The paths of the data directories in which brokers create no logs (KIP-1066). No set is empty.
+    pub cordoned_data_dirs: BTreeMap<BrokerId, BTreeSet<String>>,
     /// The newest events, oldest first; at most [`EVENTS_MAX`](crate::EVENTS_MAX).
     pub events: Arc<VecDeque<Event>>,
     /// The level of the last [`crate::Record::FeatureRaised`]; see [`Self::feature_level`]. A snapshot has it
@@ -264,6 +270,10 @@ struct StoredImage {
     #[serde(default)]
     throttles: MoveThrottles,
     #[serde(default)]
+    removed_brokers: BTreeMap<BrokerId, IncarnationId>,
+    #[serde(default)]
+    cordoned_data_dirs: BTreeMap<BrokerId, BTreeSet<String>>,
+    #[serde(default)]
     events: Arc<VecDeque<Event>>,
 }
 
@@ -285,6 +295,8 @@ impl From<StoredImage> for ClusterImage {
             access: content.access,
             quotas: content.quotas,
             throttles: content.throttles,
+            removed_brokers: content.removed_brokers,
+            cordoned_data_dirs: content.cordoned_data_dirs,
             events: content.events,
             raised_level: FeatureLevel::BASE,
         }
@@ -344,6 +356,11 @@ impl ClusterImage {
     /// Returns whether the broker is in service and not drained (see [`BrokerState::takes_load`]).
     pub fn takes_load(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(BrokerState::takes_load)
+    }
+
+    /// Returns whether a data directory is cordoned. `path` is spelled as the broker reports it.
+    pub fn is_cordoned(&self, broker: BrokerId, path: &str) -> bool {
+        self.cordoned_data_dirs.get(&broker).is_some_and(|paths| paths.contains(path))
     }
 
     /// Returns the brokers that may join an ISR, with the broker epochs that a proposal has to state (KIP-841,

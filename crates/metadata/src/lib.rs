@@ -40,6 +40,7 @@ mod event;
 mod features;
 mod history;
 mod image;
+mod move_end;
 mod partition_state;
 mod placement;
 mod quotas;
@@ -55,7 +56,7 @@ pub use broker_reports::BrokerReports;
 pub use changes::Changes;
 pub use command::{
     AlterPartition, AlteredPartition, Command, CommandResponse, CredentialChange, Election, ElectionOutcome, IsrMember,
-    KnownMetadata, ListChange, PartitionLogEnd, QuotaChange, Registration, ThrottleChange,
+    KnownMetadata, ListChange, PartitionLogEnd, PlanBasis, QuotaChange, Registration, ThrottleChange,
 };
 pub use copies_found::{CopyFound, CopyVerdict, DataDirsFound};
 pub use decide::{

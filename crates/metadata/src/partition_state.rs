@@ -13,7 +13,7 @@ pub struct PartitionState {
     /// stay here until the move ends, also once they are in the ISR. Empty unless replicas are being moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adding: Vec<BrokerId>,
-    /// Replicas that are let go once all others are in sync. They are the last of `replicas`. A replica is here and in
+    /// Replicas that are let go at the end of the move. They are the last of `replicas`. A replica is here and in
     /// `adding` if a move brought it, and another move has replaced that one. Empty unless replicas are being moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removing: Vec<BrokerId>,

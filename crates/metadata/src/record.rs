@@ -60,6 +60,12 @@ pub enum Record {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         at: Option<TimestampMs>,
     },
+    /// An operator has cordoned or uncordoned a data directory of the broker.
+    DataDirCordoned {
+        broker: BrokerId,
+        path: String,
+        cordoned: bool,
+    },
     /// The broker is not a part of the cluster any more.
     BrokerUnregistered {
         broker: BrokerId,
@@ -176,6 +182,7 @@ impl ClusterImage {
             Record::BrokerRegistered { broker } => {
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(broker.broker_epoch.next()));
                 self.brokers.insert(broker.id, broker.clone());
+                self.removed_brokers.remove(&broker.id);
             }
             Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, feature_level, .. } => {
                 let state = self.brokers.get_mut(broker).filter(|b| b.broker_epoch == *broker_epoch);
@@ -194,10 +201,8 @@ impl ClusterImage {
                     state.drained = *drained;
                 }
             }
-            Record::BrokerUnregistered { broker, .. } => {
-                self.brokers.remove(broker);
-                self.throttles.forget(*broker);
-            }
+            Record::DataDirCordoned { broker, path, cordoned } => self.set_cordoned(*broker, path, *cordoned),
+            Record::BrokerUnregistered { broker, .. } => self.remove_broker(*broker),
             Record::TopicCreated { topic } => {
                 if self.topics.contains_key(&topic.id) || self.names.contains_key(&topic.name) {
                     return Err(ReplayError::TopicExists { version, topic: topic.id });
@@ -265,6 +270,24 @@ impl ClusterImage {
     /// Applies records in order. Stops at the first that does not fit.
     pub fn replay_all<'a>(&mut self, records: impl IntoIterator<Item = &'a Record>) -> Result<(), ReplayError> {
         records.into_iter().try_for_each(|record| self.replay(record))
+    }
+
+    fn remove_broker(&mut self, broker: BrokerId) {
+        if let Some(removed) = self.brokers.remove(&broker) {
+            self.removed_brokers.insert(broker, removed.incarnation);
+        }
+        self.throttles.forget(broker);
+        self.cordoned_data_dirs.remove(&broker);
+    }
+
+    fn set_cordoned(&mut self, broker: BrokerId, path: &str, cordoned: bool) {
+        let paths = self.cordoned_data_dirs.entry(broker).or_default();
+        if cordoned {
+            paths.insert(path.to_owned());
+        } else {
+            paths.remove(path);
+        }
+        self.cordoned_data_dirs.retain(|_, paths| !paths.is_empty());
     }
 
     fn topic_mut(&mut self, topic: TopicId) -> Result<&mut TopicState, ReplayError> {

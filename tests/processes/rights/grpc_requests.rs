@@ -263,6 +263,7 @@ fn cluster() -> Vec<Row> {
         grpc!(AdminClient.elect_leaders, |it| ElectLeadersRequest::default()),
         grpc!(AdminClient.reassign_partitions, |it| ReassignPartitionsRequest::default()),
         grpc!(AdminClient.set_broker_drained, |it| SetBrokerDrainedRequest { broker_id: 1, drained: false }),
+        grpc!(AdminClient.set_data_dir_cordoned, |it| message!(SetDataDirCordonedRequest { broker_id: 99 })),
         grpc!(AdminClient.unregister_broker, |it| UnregisterBrokerRequest { broker_id: 99 }),
         grpc!(AdminClient.move_log, |it| message!(MoveLogRequest { broker_id: 99, topic_id: it.id() })),
         grpc!(AdminClient.add_controller, |it| {

@@ -118,7 +118,7 @@ impl LinkStatus {
 /// Why the process can't continue as this broker. It has to stop, and must not write a clean-shutdown marker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkFatal {
-    #[error("another process has taken over as this broker: {0}")]
+    #[error("this process is not the registered broker any more: {0}")]
     Superseded(String),
     #[error("the cluster refuses this broker: {0}")]
     Refused(String),

@@ -13,23 +13,28 @@ pub(super) struct DirState {
     pub is_offline: bool,
     /// The disk does not answer in time.
     pub is_stalled: bool,
+    /// An operator has closed the data dir for new logs.
+    pub is_cordoned: bool,
 }
 
 /// Returns the data dir for a new log: the one with the most free space for each of its logs. Disks that do not answer
-/// or are too full come last. `None`: all are offline.
+/// or are too full come last. A cordoned one is chosen only if no other is online. `None`: all are offline.
 pub(super) fn dir_for_new_log(dirs: &[DirState]) -> Option<usize> {
     // Free space counts in hundredths of the largest one, so that small differences do not matter.
     let hundredth = dirs.iter().map(|dir| dir.space.free_bytes / 100).max().unwrap_or(0).max(1);
     let crowding = |dir: &DirState| (dir.logs as u64 + 1) * 1000 / (dir.space.free_bytes / hundredth).max(1);
     let online = dirs.iter().enumerate().filter(|(_, dir)| !dir.is_offline);
-    online.min_by_key(|(_, dir)| (dir.is_stalled, dir.space.is_too_full(), crowding(dir))).map(|(index, _)| index)
+    online
+        .min_by_key(|(_, dir)| (dir.is_cordoned, dir.is_stalled, dir.space.is_too_full(), crowding(dir)))
+        .map(|(index, _)| index)
 }
 
 /// Returns a log that should leave a disk that is too full, and the data dir to which it should go. `logs` has each log
 /// with its data dir and its size.
 pub(super) fn log_to_move(dirs: &[DirState], logs: &[(TopicPartition, usize, u64)]) -> Option<(TopicPartition, usize)> {
     let usable = || (0..dirs.len()).filter(|index| !dirs[*index].is_offline && !dirs[*index].is_stalled);
-    let to = usable().min_by_key(|index| dirs[*index].space.percent_used())?;
+    let to =
+        usable().filter(|index| !dirs[*index].is_cordoned).min_by_key(|index| dirs[*index].space.percent_used())?;
     let from = usable().max_by_key(|index| dirs[*index].space.excess_bytes())?;
     let excess = dirs[from].space.excess_bytes();
     let can_move = |bytes: u64| excess > 0 && bytes > 0 && dirs[to].space.has_room_for(bytes);
@@ -72,6 +77,14 @@ mod tests {
         assert_eq!(dir_for_new_log(&[offline, stalled]), Some(1));
         assert_eq!(dir_for_new_log(&[offline]), None);
         assert_eq!(dir_for_new_log(&[DirState::default(), DirState::default()]), Some(0), "nothing is known yet");
+    }
+
+    #[test]
+    fn a_cordoned_data_dir_gets_no_logs_while_another_one_is_online() {
+        let cordoned = DirState { is_cordoned: true, ..dir(1000, 0) };
+        assert_eq!(dir_for_new_log(&[cordoned, DirState { is_stalled: true, ..dir(100, 9) }]), Some(1));
+        assert_eq!(dir_for_new_log(&[cordoned, DirState { is_offline: true, ..dir(800, 0) }]), Some(0));
+        assert_eq!(log_to_move(&[dir(100, 1), cordoned], &[(partition(0), 0, 100)]), None);
     }
 
     #[test]

@@ -63,6 +63,10 @@ impl Partitions {
         if let Some(why) = to.status().offline_reason() {
             return Err(RequestError::new(ErrorCode::StorageOffline, format!("{path} is offline: {why}")));
         }
+        if self.is_cordoned(&self.image(), to) && !Arc::ptr_eq(to, &partition.dir()) {
+            let why = format!("{path} is cordoned; `highwater cluster uncordon {} {path}` ends that", self.me());
+            return Err(RequestError::new(ErrorCode::InvalidReplicaAssignment, why));
+        }
         // A log that is here may be in the last step of a move to another data dir. Then it has to come back.
         if !Arc::ptr_eq(to, &partition.dir()) || self.log_moves.moves.lock().contains_key(&tp) {
             self.add_log_move(tp, to);
@@ -84,7 +88,7 @@ impl Partitions {
                 Some((*tp, self.index_of(&partition.dir())?, size.bytes))
             })
             .collect();
-        if let Some((tp, index)) = log_to_move(&self.dir_states(), &logs) {
+        if let Some((tp, index)) = log_to_move(&self.dir_states(&self.image()), &logs) {
             let to = &self.dirs[index].data_dir;
             tracing::info!(
                 partition = %tp, to = %to.path().display(),
@@ -109,7 +113,8 @@ impl Partitions {
 
     /// Returns the next log to move, and its new data dir.
     pub(crate) fn next_log_move(&self) -> Option<(Arc<Partition>, Arc<DataDir>)> {
-        if self.image().version == MetadataVersion::ZERO {
+        let image = self.image();
+        if image.version == MetadataVersion::ZERO {
             // The data dirs are not in service yet, and there may be two copies of a partition to choose from.
             return None;
         }
@@ -117,12 +122,16 @@ impl Partitions {
         let mut moves = self.log_moves.moves.lock();
         // A partition may have been moved to other brokers meanwhile, or deleted.
         moves.retain(|tp, to| all.get(tp).is_some_and(|partition| !Arc::ptr_eq(&partition.dir(), &to.to)));
+        moves.retain(|_, log_move| !self.is_cordoned(&image, &log_move.to));
         let (tp, first) = moves.first_key_value()?;
         Some((Arc::clone(all.get(tp)?), Arc::clone(&first.to)))
     }
 
     /// Notes how far the copy of a log is. Returns false if the log is not to move to `to` any more.
     pub(crate) fn note_log_progress(&self, tp: TopicPartition, to: &Arc<DataDir>, progress: CopyProgress) -> bool {
+        if self.is_cordoned(&self.image(), to) {
+            return false;
+        }
         let mut moves = self.log_moves.moves.lock();
         let Some(it) = moves.get_mut(&tp).filter(|it| Arc::ptr_eq(&it.to, to)) else { return false };
         it.progress = Some(progress);
@@ -150,6 +159,16 @@ impl Partitions {
             Some(FutureReplica { partition, size_bytes, offset_lag: ends.end.distance_from(end) })
         };
         arriving.filter_map(describe).collect()
+    }
+
+    /// Returns the number of logs that are in `dir` or on their way to it, whether they are open or not.
+    pub fn count_logs(&self, dir: &Arc<DataDir>) -> usize {
+        // The moves are read first. A log that arrives meanwhile is then in at least one of the two sets.
+        let moves = self.log_moves.moves.lock().clone();
+        let arriving = moves.iter().filter(|(_, log_move)| Arc::ptr_eq(&log_move.to, dir)).map(|(tp, _)| tp);
+        let all = self.all();
+        let present = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir)).map(|(tp, _)| tp);
+        arriving.chain(present).collect::<BTreeSet<_>>().len()
     }
 
     /// Runs work that must end before the logs are closed.

@@ -2,29 +2,38 @@
 
 use std::sync::Arc;
 
-use highwater_metadata::{BrokerDisks, DataDirSpace};
+use highwater_metadata::{BrokerDisks, ClusterImage, DataDirSpace};
 use highwater_storage::DataDir;
 
 use super::Partitions;
 use super::dir_choice::DirState;
 
 impl Partitions {
-    /// Returns how full the disks are, and how much each replica takes. Data dirs that are offline are left out.
+    /// Returns how full the disks are, and how much each replica takes. Data dirs that are offline are left out. So are
+    /// cordoned ones, because new replicas can't use their space, unless they are full and reject writes.
     pub fn disks(&self) -> BrokerDisks {
         let online = self.data_dirs().filter(|dir| dir.status().offline_reason().is_none());
-        let space = online.map(space_of).collect();
+        let image = self.image();
+        let counted = online.filter(|dir| !self.is_cordoned(&image, dir) || dir.status().is_full());
+        let space = counted.map(space_of).collect();
         let map = self.all();
         let sizes = map.iter().filter_map(|(tp, partition)| Some((*tp, partition.replica_size().ok()?.bytes)));
         BrokerDisks::new(space, sizes)
     }
 
-    pub(super) fn dir_states(&self) -> Vec<DirState> {
+    /// Returns whether `image` has the data dir as cordoned, so that it gets no new logs.
+    pub fn is_cordoned(&self, image: &ClusterImage, dir: &DataDir) -> bool {
+        image.is_cordoned(self.me(), &dir.path().to_string_lossy())
+    }
+
+    pub(super) fn dir_states(&self, image: &ClusterImage) -> Vec<DirState> {
         let of_logs: Vec<Arc<DataDir>> = self.all().values().map(|partition| partition.dir()).collect();
         let describe = |dir: &Arc<DataDir>| DirState {
             space: space_of(dir),
             logs: of_logs.iter().filter(|it| Arc::ptr_eq(it, dir)).count(),
             is_offline: dir.status().offline_reason().is_some(),
             is_stalled: dir.status().is_stalled(),
+            is_cordoned: self.is_cordoned(image, dir),
         };
         self.data_dirs().map(describe).collect()
     }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::Backoff;
+use highwater_env::{Backoff, KeyedLogLimiter};
 use highwater_protocol::internal::{
     ForgottenPartition, ReplicaFetchPartitionResult, ReplicaFetchRequest, ReplicaFetchResponse,
 };
@@ -38,6 +38,10 @@ const RECONNECT_MAX: Duration = Duration::from_secs(1);
 const ANSWER_BYTES_MAX: u32 = 8 << 20;
 /// Requests that may wait for the connection.
 const REQUESTS_AHEAD: usize = 1;
+/// A partition that the leader can't serve is logged once in this interval, although it is retried more often.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of partitions that have such an interval of their own.
+const FAILURES_LOGGED_MAX: usize = 64;
 
 pub(super) enum FetcherChange {
     /// Fetch the partition from this leader, or go on in another leader epoch.
@@ -56,6 +60,7 @@ struct Fetcher {
     without_stream_since: Option<Instant>,
     /// The controllers were told that the leader can't be reached.
     is_unreachable: bool,
+    failure_warnings: KeyedLogLimiter,
 }
 
 /// Why a stream ended.
@@ -77,8 +82,16 @@ pub(super) async fn run(
 ) {
     let reconnect = Backoff::with_half_jitter(RECONNECT_FIRST, RECONNECT_MAX);
     let followed = FollowedPartitions::new();
-    let mut fetcher =
-        Fetcher { core, context, leader, followed, reconnect, without_stream_since: None, is_unreachable: false };
+    let mut fetcher = Fetcher {
+        core,
+        context,
+        leader,
+        followed,
+        reconnect,
+        without_stream_since: None,
+        is_unreachable: false,
+        failure_warnings: KeyedLogLimiter::new(FAILURE_LOG_INTERVAL, FAILURES_LOGGED_MAX),
+    };
     loop {
         while fetcher.followed.is_empty() {
             fetcher.clear_unreachable();
@@ -320,10 +333,12 @@ impl Fetcher {
         let leader = self.leader;
         match code {
             ErrorCode::DamagedData | ErrorCode::StorageOffline | ErrorCode::Internal | ErrorCode::InvalidRequest => {
-                tracing::warn!(
-                    partition = %tp, %leader, ?code, reason = error.message,
-                    "the leader can't serve this partition"
-                );
+                if let Some(suppressed) = self.failure_warnings.admit(&tp) {
+                    tracing::warn!(
+                        partition = %tp, %leader, ?code, reason = error.message, suppressed,
+                        "the leader can't serve this partition"
+                    );
+                }
             }
             _ => {
                 tracing::debug!(

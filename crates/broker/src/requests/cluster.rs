@@ -33,6 +33,10 @@ pub struct LogDir {
     pub usable_bytes: u64,
     /// The data dir takes no writes for want of space.
     pub is_full: bool,
+    /// The data dir gets no new logs.
+    pub is_cordoned: bool,
+    /// The number of logs that are here or on their way here. Unlike `replicas`, it includes logs that are not open.
+    pub log_count: u64,
     pub replicas: Vec<LogDirReplica>,
 }
 

@@ -34,7 +34,7 @@ impl LocalPartitions for Core {
     }
 
     fn log_dirs(&self) -> Vec<LogDir> {
-        let all = self.partitions.all();
+        let (all, image) = (self.partitions.all(), self.partitions.image());
         let describe = |dir: &Arc<DataDir>| {
             let status = dir.status();
             let error = status.offline_reason().map(|why| RequestError::new(ErrorCode::StorageOffline, &*why));
@@ -52,6 +52,8 @@ impl LocalPartitions for Core {
                 total_bytes: status.total_bytes(),
                 usable_bytes: status.free_bytes(),
                 is_full: status.is_full(),
+                is_cordoned: self.partitions.is_cordoned(&image, dir),
+                log_count: self.partitions.count_logs(dir) as u64,
                 replicas: if error.is_some() { Vec::new() } else { present.chain(future).collect() },
                 error,
             }

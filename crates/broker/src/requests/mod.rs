@@ -8,6 +8,7 @@
 mod access;
 mod admin;
 mod cluster;
+mod cordon;
 mod deadlines;
 mod error;
 mod groups;
@@ -37,7 +38,7 @@ pub(crate) use self::groups::coordinator_of;
 pub use self::groups::{CommitOffsets, CommitResults, FetchOffsets, FetchedOffsets, FoundCoordinator, JoinResult};
 pub use self::insight::{InsightRequests, SelfReport};
 pub use self::open_produce::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
-pub use self::reassignment::{MovingPartition, ReassignmentResults, ReassignmentRules, ReplicaTargets};
+pub use self::reassignment::{MovingPartition, ReassignmentResults, ReplicaTargets};
 pub use self::transactions::{AddPartitions, EndTransaction, InitTransactionalProducer};
 use crate::access::AccessControl;
 pub use crate::access::Caller;

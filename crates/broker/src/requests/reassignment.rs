@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use highwater_metadata::{
     BrokerDisks, ClusterDisks, ClusterImage, Command, CommandError, CommandResponse, DataDirSpace, PartitionState,
-    ReassignmentPlan, TopicState, plan_balance, plan_removal,
+    PlanBasis, ReassignmentPlan, TopicState, plan_balance, plan_removal,
 };
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ErrorCode, MoveReason, RequestError, TopicName, TopicPartition};
@@ -23,15 +23,6 @@ pub type ReplicaTargets = Vec<(TopicPartition, Option<Vec<BrokerId>>)>;
 /// The result for each partition, in the order of the request.
 pub type ReassignmentResults = Vec<(TopicPartition, Result<(), RequestError>)>;
 
-/// Rules that decide which changes of replicas are accepted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ReassignmentRules {
-    /// Partitions may get more or fewer replicas (KIP-860).
-    pub allow_replication_factor_change: bool,
-    /// Refuse partitions that would get a new replica on a drained broker.
-    pub refuse_drained: bool,
-}
-
 /// A partition whose replicas are being moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovingPartition {
@@ -42,11 +33,15 @@ pub struct MovingPartition {
     pub adding: Vec<BrokerId>,
     pub removing: Vec<BrokerId>,
     pub isr: Vec<BrokerId>,
+    /// See [`ClusterImage::move_blockers`].
+    pub blocked_by: Vec<BrokerId>,
+    /// The leader has reported that its log is corrupt, or that its disk is full or has failed.
+    pub is_leader_unusable: bool,
     pub reason: MoveReason,
 }
 
 impl MovingPartition {
-    fn new(topic: &TopicState, partition: TopicPartition, state: &PartitionState) -> Self {
+    fn new(image: &ClusterImage, topic: &TopicState, partition: TopicPartition, state: &PartitionState) -> Self {
         Self {
             partition,
             topic: topic.name.clone(),
@@ -54,6 +49,8 @@ impl MovingPartition {
             adding: state.adding.clone(),
             removing: state.removing.clone(),
             isr: state.isr.clone(),
+            blocked_by: image.move_blockers(topic, state),
+            is_leader_unusable: state.leader.is_some_and(|leader| state.unusable.contains(&leader)),
             reason: state.move_reason,
         }
     }
@@ -61,21 +58,20 @@ impl MovingPartition {
 
 impl AdminRequests {
     /// Begins to move replicas to other brokers, or cancels moves. Each partition is accepted or refused by itself.
-    /// `reasons` are those of the moves that a plan has proposed.
+    /// `planned` has the basis of each move that a plan has proposed. With `allow_replication_factor_change`, partitions
+    /// may get more or fewer replicas (KIP-860).
     pub async fn reassign_partitions(
         &self,
         caller: &Caller,
         partitions: ReplicaTargets,
-        reasons: Vec<(TopicPartition, MoveReason)>,
-        rules: ReassignmentRules,
+        planned: Vec<PlanBasis>,
+        allow_replication_factor_change: bool,
     ) -> Result<ReassignmentResults, RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
-        let ReassignmentRules { allow_replication_factor_change, refuse_drained } = rules;
-        let command =
-            Command::ReassignPartitions { partitions, allow_replication_factor_change, refuse_drained, reasons };
+        let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, planned };
         let partitions = match self.execute(caller, command).await? {
             CommandResponse::PartitionsReassigned { partitions } => partitions,
             other => return Err(unexpected_answer(&other)),
@@ -96,9 +92,10 @@ impl AdminRequests {
     pub async fn reassignments(&self, caller: &Caller) -> Result<Vec<MovingPartition>, RequestError> {
         let image = self.link.known_image().await?;
         self.access.check_cluster(caller, Operation::Describe)?;
+        let image = &*image;
         let moving = image.topics.values().flat_map(|topic| {
             let partitions = topic.iter().filter(|(_, state)| state.is_moving());
-            partitions.map(move |(partition, state)| MovingPartition::new(topic, partition, state))
+            partitions.map(move |(partition, state)| MovingPartition::new(image, topic, partition, state))
         });
         Ok(moving.collect())
     }
@@ -156,7 +153,8 @@ impl AdminRequests {
 }
 
 fn disks_of(dirs: &[LogDir]) -> BrokerDisks {
-    let online = dirs.iter().filter(|dir| dir.error.is_none());
+    // As in the broker's own report to the controllers, the space of a cordoned data dir does not count.
+    let online = dirs.iter().filter(|dir| dir.error.is_none() && (!dir.is_cordoned || dir.is_full));
     let space = |dir: &LogDir| DataDirSpace {
         total_bytes: dir.total_bytes,
         free_bytes: dir.usable_bytes,

@@ -21,9 +21,7 @@ use super::metadata::topic_info;
 use super::reassignment_wire;
 use crate::clock::Clock;
 use crate::quotas::QuotaMeter;
-use crate::requests::{
-    AdminRequests, AlterTopic, Caller, CreateTopic, InsightRequests, ReassignmentRules, TopicToDelete,
-};
+use crate::requests::{AdminRequests, AlterTopic, Caller, CreateTopic, InsightRequests, TopicToDelete};
 
 /// The Admin service. The [module](self) describes it.
 #[derive(Clone)]
@@ -241,13 +239,10 @@ impl Admin for AdminService {
     ) -> Answer<ReassignPartitionsResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
-        let reasons = reassignment_wire::reasons(&request.partitions);
+        let planned = reassignment_wire::plan_bases(&request.partitions);
         let targets = reassignment_wire::targets(request.partitions).map_err(status_from_error)?;
-        let rules = ReassignmentRules {
-            allow_replication_factor_change: request.allow_replication_factor_change,
-            refuse_drained: request.refuse_drained,
-        };
-        let results = self.requests.reassign_partitions(&caller, targets, reasons, rules).await;
+        let allows_change = request.allow_replication_factor_change;
+        let results = self.requests.reassign_partitions(&caller, targets, planned, allows_change).await;
         respond(results, reassignment_wire::results)
     }
 
@@ -299,6 +294,16 @@ impl Admin for AdminService {
         let tp = request.topic_partition().map_err(|error| status_from_error(RequestError::from(error)))?;
         let moved = self.requests.move_log(&caller, BrokerId::new(request.broker_id), tp, &request.data_dir).await;
         respond(moved, |()| MoveLogResponse {})
+    }
+
+    async fn set_data_dir_cordoned(
+        &self,
+        request: Request<SetDataDirCordonedRequest>,
+    ) -> Answer<SetDataDirCordonedResponse> {
+        let caller = caller_of(&request);
+        let SetDataDirCordonedRequest { broker_id, data_dir, cordoned } = request.into_inner();
+        let done = self.requests.set_data_dir_cordoned(&caller, BrokerId::new(broker_id), &data_dir, cordoned).await;
+        respond(done, |()| SetDataDirCordonedResponse {})
     }
 
     async fn add_controller(&self, request: Request<AddControllerRequest>) -> Answer<AddControllerResponse> {

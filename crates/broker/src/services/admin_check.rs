@@ -1,7 +1,7 @@
 //! Describes the cluster: its nodes, which of them are alive, and what is wrong.
 
 use highwater_findings::{ClusterReport, ControllerReport, DataDirReport, Severity, find};
-use highwater_metadata::{BrokerStanding, BrokerState};
+use highwater_metadata::{BrokerStanding, BrokerState, ClusterImage};
 use highwater_protocol::v1::{self, CheckClusterResponse, DescribeClusterResponse};
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{ErrorCode, RequestError, TimestampMs};
@@ -50,7 +50,7 @@ impl AdminService {
             cluster: Some(cluster?),
             problems: problems(&report),
             controllers: report.controllers.iter().map(check_controller).collect(),
-            brokers: image.brokers.values().map(|broker| check_broker(&report, broker)).collect(),
+            brokers: image.brokers.values().map(|broker| check_broker(&report, &image, broker)).collect(),
         })
     }
 }
@@ -73,17 +73,18 @@ fn check_controller(report: &ControllerReport) -> v1::ControllerCheck {
     }
 }
 
-fn check_broker(report: &ClusterReport, broker: &BrokerState) -> v1::BrokerCheck {
+fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerState) -> v1::BrokerCheck {
     let age = |since: TimestampMs| u64::try_from(report.now.get() - since.get()).unwrap_or(0);
     let standing = standing_in(report, broker);
     // The metadata does not show since when a broker has not answered.
     let is_known = standing == standing_to_wire(broker.standing());
     let own = report.brokers.get(&broker.id);
+    let describe = |dir: &DataDirReport| log_dir(dir, image.is_cordoned(broker.id, &dir.path));
     v1::BrokerCheck {
         broker_id: broker.id.get(),
         standing: standing.into(),
         standing_ms: broker.changed_at.filter(|_| is_known).map(age),
-        dirs: own.iter().flat_map(|own| &own.data_dirs).map(log_dir).collect(),
+        dirs: own.iter().flat_map(|own| &own.data_dirs).map(describe).collect(),
         drained: broker.drained,
     }
 }
@@ -108,7 +109,7 @@ const fn standing_to_wire(standing: BrokerStanding) -> v1::BrokerStanding {
     }
 }
 
-fn log_dir(report: &DataDirReport) -> v1::LogDir {
+fn log_dir(report: &DataDirReport, is_cordoned: bool) -> v1::LogDir {
     v1::LogDir {
         path: report.path.clone(),
         total_bytes: report.total_bytes,
@@ -116,6 +117,8 @@ fn log_dir(report: &DataDirReport) -> v1::LogDir {
         error: report.error.as_ref().map(|why| v1::Error::new(ErrorCode::StorageOffline, why)),
         replicas: Vec::new(),
         is_full: report.is_full,
+        is_cordoned,
+        log_count: 0,
     }
 }
 
@@ -174,7 +177,7 @@ mod tests {
     fn a_broker_that_does_not_answer_is_unreachable_whatever_the_metadata_says() {
         let mut report = healthy();
         report.brokers.remove(&broker(2));
-        let check = |id| check_broker(&report, report.image.broker(broker(id)).unwrap());
+        let check = |id| check_broker(&report, &report.image, report.image.broker(broker(id)).unwrap());
         assert_eq!((check(1).standing(), check(1).dirs.len()), (v1::BrokerStanding::InService, 1));
         assert_eq!((check(2).standing(), check(2).dirs.len()), (v1::BrokerStanding::Unreachable, 0));
     }

@@ -96,6 +96,8 @@ pub(super) fn log_dir(it: LogDir) -> v1::LogDir {
         error: it.error.map(Into::into),
         replicas: it.replicas.into_iter().map(replica).collect(),
         is_full: it.is_full,
+        is_cordoned: it.is_cordoned,
+        log_count: it.log_count,
     }
 }
 
@@ -112,6 +114,8 @@ pub(super) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
         total_bytes: it.total_bytes,
         usable_bytes: it.usable_bytes,
         is_full: it.is_full,
+        is_cordoned: it.is_cordoned,
+        log_count: it.log_count,
         replicas: it.replicas.into_iter().filter_map(replica).collect(),
     }
 }

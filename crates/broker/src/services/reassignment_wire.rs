@@ -1,6 +1,6 @@
 //! Converts requests about moves of replicas, and their results.
 
-use highwater_metadata::{ClusterImage, PlannedMove, ReassignmentPlan};
+use highwater_metadata::{ClusterImage, PlanBasis, PlannedMove, ReassignmentPlan};
 use highwater_protocol::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_types::{BrokerId, MoveReason, RequestError, TopicPartition};
 
@@ -15,10 +15,17 @@ pub(super) fn targets(partitions: Vec<v1::PartitionReassignment>) -> Result<Repl
     partitions.into_iter().map(target).collect()
 }
 
-/// Returns the reasons that a request states for its moves.
-pub(super) fn reasons(partitions: &[v1::PartitionReassignment]) -> Vec<(TopicPartition, MoveReason)> {
-    let reason = |it: &v1::PartitionReassignment| Some((it.topic_partition().ok()?, MoveReason::from(it.reason())));
-    partitions.iter().filter_map(reason).filter(|(_, reason)| !reason.is_unknown()).collect()
+/// Returns the basis of each move that a request marks as planned.
+pub(super) fn plan_bases(partitions: &[v1::PartitionReassignment]) -> Vec<PlanBasis> {
+    let basis = |planned: &v1::PartitionReassignment| {
+        let stated = MoveReason::from(planned.reason());
+        Some(PlanBasis {
+            partition: planned.topic_partition().ok()?,
+            replicas: planned.planned_from.iter().copied().map(BrokerId::new).collect(),
+            reason: if stated.is_unknown() { MoveReason::Requested } else { stated },
+        })
+    };
+    partitions.iter().filter(|partition| !partition.planned_from.is_empty()).filter_map(basis).collect()
 }
 
 pub(super) fn results(results: ReassignmentResults) -> v1::ReassignPartitionsResponse {
@@ -39,6 +46,8 @@ pub(super) fn reassignment(it: MovingPartition) -> v1::Reassignment {
         adding: numbers(&it.adding),
         removing: numbers(&it.removing),
         isr: numbers(&it.isr),
+        blocked_by: numbers(&it.blocked_by),
+        is_leader_unusable: it.is_leader_unusable,
         reason: v1::MoveReason::from(it.reason).into(),
     }
 }

@@ -78,6 +78,22 @@ async fn a_log_moves_to_another_data_dir_while_it_is_written_to_and_no_record_is
 }
 
 #[tokio::test]
+async fn a_cordoned_data_dir_gets_neither_new_logs_nor_moved_ones() {
+    let (mut test, tp) = start(&[ME]).await;
+    let empty = other_dir(&test, tp);
+    let cordon = |cordoned| Record::DataDirCordoned { broker: broker(ME), path: empty.to_owned(), cordoned };
+    test.replay(cordon(true));
+    let new = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    assert_eq!(other_dir(&test, new), empty);
+    let rejected = test.core.partitions.request_log_move(tp, empty).unwrap_err();
+    assert_eq!(rejected.code, ErrorCode::InvalidReplicaAssignment);
+    assert_eq!(test.core.partitions.disks().data_dirs.len(), 1, "its space does not count");
+    test.replay(cordon(false));
+    let later = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    assert_eq!(test.partition(later).dir().path(), Path::new(empty));
+}
+
+#[tokio::test]
 async fn a_throttled_log_moves_once_the_throttle_is_removed() {
     let (mut test, tp) = start(&[ME]).await;
     for _ in 0..40 {

@@ -4,16 +4,18 @@ mod balance;
 mod begun;
 mod carry_out;
 mod copied;
+mod data_dirs;
 mod describe;
 mod drain;
 mod health;
-mod leaderless;
 mod moves;
 mod node;
 mod space;
+mod stalls;
 mod up;
 
 pub use describe::{ClusterOut, broker_state};
+pub use stalls::OBSTACLE_TIMEOUT;
 pub use up::{EndSignal, print_cluster, this_binary};
 
 use clap::{Args, Subcommand};
@@ -41,6 +43,9 @@ enum ClusterCommand {
     RemoveBroker(balance::RemoveBroker),
     Drain(drain::Drain),
     Undrain(drain::Undrain),
+    Cordon(data_dirs::Cordon),
+    Uncordon(data_dirs::Uncordon),
+    EmptyDir(data_dirs::EmptyDir),
     Moves(moves::Moves),
     AddController(AddController),
     RemoveController(RemoveController),
@@ -87,6 +92,9 @@ impl Cluster {
             ClusterCommand::RemoveBroker(command) => block_on(command.run()),
             ClusterCommand::Drain(command) => block_on(command.run()),
             ClusterCommand::Undrain(command) => block_on(command.run()),
+            ClusterCommand::Cordon(command) => block_on(command.run()),
+            ClusterCommand::Uncordon(command) => block_on(command.run()),
+            ClusterCommand::EmptyDir(command) => block_on(command.run()),
             ClusterCommand::Moves(command) => block_on(command.run()),
             ClusterCommand::AddController(command) => block_on(command.run()),
             ClusterCommand::RemoveController(command) => block_on(command.run()),

@@ -29,6 +29,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::check_health(&HostPort::new("hw-1", 9092)),
         commands::describe_topic(&topic),
         commands::elect_unclean_leaders(&topic),
+        commands::allow_unclean_elections(&topic),
         commands::keep_newest(&topic, 5120),
         commands::cancel_moves(&topic),
         commands::describe_group(&group),

@@ -73,8 +73,17 @@ pub struct DataDirCheck {
     pub total_bytes: u64,
     /// True if so little space is left that the broker refuses writes.
     pub is_full: bool,
+    /// True if an operator has cordoned the data dir: see [`Admin::set_data_dir_cordoned`].
+    pub is_cordoned: bool,
     /// Why the data dir is offline. `None` if it is in use.
     pub error: Option<String>,
+}
+
+impl DataDirCheck {
+    /// Returns whether new logs can go to the data dir: it is neither offline, full nor cordoned.
+    pub fn takes_logs(&self) -> bool {
+        self.error.is_none() && !self.is_full && !self.is_cordoned
+    }
 }
 
 impl Admin {
@@ -125,6 +134,7 @@ impl From<v1::LogDir> for DataDirCheck {
             free_bytes: wire.usable_bytes,
             total_bytes: wire.total_bytes,
             is_full: wire.is_full,
+            is_cordoned: wire.is_cordoned,
             error: wire.error.map(|error| error.message),
         }
     }

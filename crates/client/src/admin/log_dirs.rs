@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use highwater_protocol::{topic_id_bytes, v1};
 use highwater_types::{BrokerId, PartitionId, TopicId, TopicPartition};
 
-use super::{Admin, admin_client};
+use super::{Admin, DataDirCheck, admin_client};
 use crate::AdminError;
 
 /// The data dir in which a broker keeps a replica.
@@ -24,7 +24,66 @@ pub struct ReplicaPlace {
     pub is_future: bool,
 }
 
+/// A data dir of a broker, with its logs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataDirContents {
+    /// The path, the free space and the state of the data dir.
+    pub state: DataDirCheck,
+    /// The number of logs that are here or on their way here. It includes logs that are not open, which the maps lack.
+    pub log_count: u64,
+    /// The logs that are in use here, with their sizes in bytes.
+    pub logs: BTreeMap<TopicPartition, u64>,
+    /// The logs that are being copied here from another data dir, with the bytes that have been copied.
+    pub future_logs: BTreeMap<TopicPartition, u64>,
+}
+
+impl From<v1::LogDir> for DataDirContents {
+    fn from(wire: v1::LogDir) -> Self {
+        let sizes = |is_future: bool| {
+            let replicas = wire.replicas.iter().filter(|replica| replica.is_future == is_future);
+            replicas.filter_map(|replica| Some((partition_of(replica)?, replica.size_bytes))).collect()
+        };
+        Self { log_count: wire.log_count, logs: sizes(false), future_logs: sizes(true), state: wire.into() }
+    }
+}
+
+fn partition_of(replica: &v1::LogDirReplica) -> Option<TopicPartition> {
+    Some(TopicPartition::new(TopicId::from_slice(&replica.topic_id)?, PartitionId::new(replica.partition)))
+}
+
 impl Admin {
+    /// Cordons a data dir of a broker, or uncordons it (KIP-1066). A cordoned data dir keeps its logs, and gets no new
+    /// ones, also after a restart. Cordoning fails if the broker is down, or has no other data dir that takes logs.
+    pub async fn set_data_dir_cordoned(
+        &self,
+        broker: BrokerId,
+        data_dir: &str,
+        cordoned: bool,
+    ) -> Result<(), AdminError> {
+        let request =
+            v1::SetDataDirCordonedRequest { broker_id: broker.get(), data_dir: data_dir.to_owned(), cordoned };
+        let send = |channel| {
+            let request = request.clone();
+            async move { admin_client(channel).set_data_dir_cordoned(request).await }
+        };
+        let what = if cordoned { "cordon" } else { "uncordon" };
+        self.call_repeatable(&format!("{what} {data_dir} of broker {broker}"), send).await.map(drop)
+    }
+
+    /// Returns the data dirs of one broker. Fails if that broker does not respond.
+    pub async fn data_dirs(&self, broker: BrokerId) -> Result<Vec<DataDirContents>, AdminError> {
+        let what = format!("describe the data directories of broker {broker}");
+        let send = |channel| async move {
+            let request = v1::DescribeLogDirsRequest { brokers: vec![broker.get()], without_replicas: false };
+            admin_client(channel).describe_log_dirs(request).await
+        };
+        let described = self.call_read_only(&what, send).await?.brokers.pop().unwrap_or_default();
+        match &described.error {
+            Some(error) => Err(AdminError::from_wire(&what, error)),
+            None => Ok(described.dirs.into_iter().map(DataDirContents::from).collect()),
+        }
+    }
+
     /// Has a broker move its replica of a partition to another one of its data dirs. Returns before the replica has moved:
     /// [`replica_places`](Self::replica_places) shows how far it is.
     pub async fn move_log(
@@ -79,8 +138,7 @@ fn sizes_of_all(answer: &v1::DescribeLogDirsResponse) -> BTreeMap<(BrokerId, Top
     let mut sizes = BTreeMap::new();
     for broker in &answer.brokers {
         for replica in broker.dirs.iter().flat_map(|dir| &dir.replicas).filter(|it| !it.is_future) {
-            let Some(topic) = TopicId::from_slice(&replica.topic_id) else { continue };
-            let partition = TopicPartition::new(topic, PartitionId::new(replica.partition));
+            let Some(partition) = partition_of(replica) else { continue };
             sizes.insert((BrokerId::new(broker.broker_id), partition), replica.size_bytes);
         }
     }

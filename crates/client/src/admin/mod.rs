@@ -24,7 +24,7 @@ pub use insight::{
     TopicActivity,
 };
 pub use lag::PartitionLag;
-pub use log_dirs::ReplicaPlace;
+pub use log_dirs::{DataDirContents, ReplicaPlace};
 pub use reassignments::{MovePlan, MovingPartition, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};
 

@@ -24,7 +24,7 @@ pub struct ReplicaMove {
 /// Moves that the cluster proposes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovePlan {
-    /// The moves. Nothing is moved before they are given to [`Admin::move_replicas`].
+    /// The moves. Nothing is moved before they are given to [`Admin::move_as_planned`].
     pub moves: Vec<ReplicaMove>,
     /// The names of partitions, such as `orders-3`, that have to keep replicas on the brokers to be removed. Too few
     /// other brokers can take them.
@@ -46,6 +46,10 @@ pub struct MovingPartition {
     pub removing: Vec<BrokerId>,
     /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
+    /// The replicas that the move needs, and that can't catch up: their brokers are out of service, or can't use the log.
+    pub blocked_by: Vec<BrokerId>,
+    /// True if the leader's log is corrupt, or its disk is full or has failed. New replicas may be unable to copy all of it.
+    pub is_leader_unusable: bool,
     /// Why the replicas are being moved.
     pub reason: MoveReason,
 }
@@ -56,7 +60,12 @@ impl MovingPartition {
         self.replicas.iter().copied().filter(|broker| !self.removing.contains(broker)).collect()
     }
 
-    /// Returns the brokers for which the move waits: they should have a replica, and are not in sync.
+    /// Returns the brokers that had the replicas before the move, and keep them if it is cancelled.
+    pub fn original(&self) -> Vec<BrokerId> {
+        self.replicas.iter().copied().filter(|broker| !self.adding.contains(broker)).collect()
+    }
+
+    /// Returns the brokers that should have a replica, and are not in sync. The move waits for the new ones among them.
     pub fn catching_up(&self) -> Vec<BrokerId> {
         self.target().into_iter().filter(|broker| !self.isr.contains(broker)).collect()
     }
@@ -72,8 +81,10 @@ impl Admin {
         self.begin_moves(moves, false).await
     }
 
-    /// Begins moves that the cluster has planned, as [`Admin::move_replicas`] does. A move to a broker that was drained
-    /// after the plan was made is refused with [`ErrorCode::Conflict`](crate::ErrorCode::Conflict).
+    /// Begins moves that the cluster has planned, as [`Admin::move_replicas`] does. A move is rejected with
+    /// [`ErrorCode::Conflict`](crate::ErrorCode::Conflict) if its partition does not have the replicas
+    /// [`from`](ReplicaMove::from) any more, or if a broker that would get a new replica is drained or out of service.
+    /// Plan again in that case.
     pub async fn move_as_planned(&self, moves: &[ReplicaMove]) -> Result<Vec<Result<(), AdminError>>, AdminError> {
         self.begin_moves(moves, true).await
     }
@@ -81,15 +92,17 @@ impl Admin {
     async fn begin_moves(
         &self,
         moves: &[ReplicaMove],
-        refuse_drained: bool,
+        is_planned: bool,
     ) -> Result<Vec<Result<(), AdminError>>, AdminError> {
         let what = "move replicas";
         let target = |it: &ReplicaMove| {
             let replicas = it.to.iter().map(|broker| broker.get()).collect();
-            reassignment(it.partition, Some(v1::ReplicaAssignment { replicas }), it.reason)
+            let planned_from =
+                if is_planned { it.from.iter().map(|broker| broker.get()).collect() } else { Vec::new() };
+            let unconditional = reassignment(it.partition, Some(v1::ReplicaAssignment { replicas }), it.reason);
+            v1::PartitionReassignment { planned_from, ..unconditional }
         };
-        let partitions = moves.iter().map(target).collect();
-        let request = v1::ReassignPartitionsRequest { refuse_drained, ..reassign_request(partitions) };
+        let request = reassign_request(moves.iter().map(target).collect());
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).reassign_partitions(request).await }
@@ -124,6 +137,8 @@ impl Admin {
                 adding: brokers(it.adding),
                 removing: brokers(it.removing),
                 isr: brokers(it.isr),
+                blocked_by: brokers(it.blocked_by),
+                is_leader_unusable: it.is_leader_unusable,
             })
         };
         answer.partitions.into_iter().map(moving).collect()
@@ -172,7 +187,8 @@ impl Admin {
         self.call_repeatable(&format!("{what} broker {broker}"), send).await.map(drop)
     }
 
-    /// Removes a broker from the list of brokers. The broker must have stopped, and must have no replicas.
+    /// Removes a broker from the list of brokers. The broker must have stopped, and must have no replicas. If it
+    /// restarts with its old data directories, it registers as drained.
     pub async fn unregister_broker(&self, broker: BrokerId) -> Result<(), AdminError> {
         let request = v1::UnregisterBrokerRequest { broker_id: broker.get() };
         let send = |channel| async move { admin_client(channel).unregister_broker(request).await };
@@ -190,11 +206,12 @@ fn reassignment(
         partition: partition.partition.get(),
         target,
         reason: v1::MoveReason::from(reason).into(),
+        planned_from: Vec::new(),
     }
 }
 
 fn reassign_request(partitions: Vec<v1::PartitionReassignment>) -> v1::ReassignPartitionsRequest {
-    v1::ReassignPartitionsRequest { partitions, allow_replication_factor_change: true, refuse_drained: false }
+    v1::ReassignPartitionsRequest { partitions, allow_replication_factor_change: true }
 }
 
 fn results(what: &str, answer: &v1::ReassignPartitionsResponse) -> Vec<Result<(), AdminError>> {
@@ -229,6 +246,8 @@ mod tests {
             adding: ids(&[4]),
             removing: ids(&[1]),
             isr: ids(&[3]),
+            blocked_by: Vec::new(),
+            is_leader_unusable: false,
             reason: MoveReason::Requested,
         };
         assert_eq!((moving.target(), moving.catching_up()), (ids(&[2, 4, 3]), ids(&[2, 4])));

@@ -30,15 +30,14 @@ impl Balancing {
             tracing::warn!(%why, "no replicas move to balance the cluster");
         }
         moves.iter().for_each(|it| log_move(image, it));
-        let reasons = moves.iter().map(|it| (it.planned.partition, it.planned.reason)).collect();
+        let planned = moves.iter().map(|it| it.planned.basis()).collect();
         let partitions: Vec<_> = moves.into_iter().map(|it| (it.planned.partition, Some(it.planned.to))).collect();
         let has_moves = !partitions.is_empty();
         has_moves.then_some(Command::ReassignPartitions {
             partitions,
             // If a move goes back because it can't end, it may have been one that changed the number of replicas.
             allow_replication_factor_change: true,
-            refuse_drained: true,
-            reasons,
+            planned,
         })
     }
 }

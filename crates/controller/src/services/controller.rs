@@ -117,6 +117,7 @@ fn is_administrative(command: &Command) -> bool {
             | Command::ElectLeaders { .. }
             | Command::ReassignPartitions { .. }
             | Command::SetBrokerDrained { .. }
+            | Command::SetDataDirCordoned { .. }
             | Command::UnregisterBroker { .. }
             | Command::AllocateProducerIds { .. }
             | Command::CreateAcls { .. }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{BrokerState, ClusterImage};
+use highwater_metadata::{BrokerState, ClusterImage, CommandError};
 use highwater_protocol::internal::broker_message::Message as FromBroker;
 use highwater_protocol::internal::controller_message::Message as ToBroker;
 use highwater_protocol::internal::{BrokerMessage, ControllerMessage, HeartbeatAck, MetadataDelta};
@@ -154,7 +154,7 @@ impl BrokerSession {
                         "broker {broker} is at epoch {newest} now, and this stream is of its epoch {epoch}: another \
                          process has taken over"
                     ),
-                    None => format!("broker {broker} was unregistered; start it again if it is still needed"),
+                    None => CommandError::BrokerRemoved { broker }.to_string(),
                 };
                 Err(SessionEnded(Some(v1::Error::new(ErrorCode::StaleBrokerEpoch, message))))
             }

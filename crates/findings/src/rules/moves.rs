@@ -17,6 +17,8 @@ struct StuckMove<'a> {
     topic: &'a TopicState,
     partitions: usize,
     causes: Causes,
+    /// A leader can't read all of its log, although it has space.
+    has_unreadable_leader: bool,
 }
 
 pub(super) fn find(scan: &Scan<'_>) -> Vec<Finding> {
@@ -34,37 +36,75 @@ pub(super) fn find(scan: &Scan<'_>) -> Vec<Finding> {
 fn stuck_move<'a>(scan: &Scan<'a>, partitions: &[PartitionOfTopic<'a>]) -> Option<StuckMove<'a>> {
     let mut stuck = 0;
     let mut causes: Vec<(Absence, BrokerId)> = Vec::new();
+    let topic = partitions.first()?.topic;
+    let min_insync_replicas = topic.config().min_insync_replicas as usize;
+    let mut has_unreadable_leader = false;
     for partition in partitions {
         let before = causes.len();
-        causes.extend(obstacles(scan, partition));
+        let leader = unreadable_leader(scan, partition);
+        has_unreadable_leader |= leader.is_some();
+        causes.extend(leader);
+        causes.extend(obstacles(scan, partition, min_insync_replicas));
         stuck += usize::from(causes.len() > before);
     }
-    let topic = partitions.first()?.topic;
-    (stuck > 0).then(|| StuckMove { topic, partitions: stuck, causes: causes.into_iter().collect() })
+    (stuck > 0).then(|| StuckMove {
+        topic,
+        partitions: stuck,
+        causes: causes.into_iter().collect(),
+        has_unreadable_leader,
+    })
 }
 
-/// Returns the new replicas that can't catch up, with the reason.
-fn obstacles(scan: &Scan<'_>, partition: &PartitionOfTopic<'_>) -> Vec<(Absence, BrokerId)> {
-    let state = partition.state;
-    let to_join = state.adding.iter().filter(|broker| !state.isr.contains(broker) && !state.removing.contains(broker));
-    let obstacle = |broker: &BrokerId| match scan.absence(partition, *broker) {
-        Absence::CatchingUp | Absence::Starting | Absence::ShuttingDown | Absence::Unknown => None,
-        absence => Some((absence, *broker)),
+/// Returns the replicas that the move needs and that can't catch up, with the reason.
+fn obstacles(
+    scan: &Scan<'_>,
+    partition: &PartitionOfTopic<'_>,
+    min_insync_replicas: usize,
+) -> Vec<(Absence, BrokerId)> {
+    let can_catch_up = |broker: BrokerId| {
+        partition.state.isr.contains(&broker)
+            || matches!(
+                scan.absence(partition, broker),
+                Absence::CatchingUp | Absence::Starting | Absence::ShuttingDown | Absence::Unknown
+            )
     };
-    to_join.filter_map(obstacle).collect()
+    let awaited = partition.state.move_waits_for(min_insync_replicas, can_catch_up);
+    awaited.into_iter().map(|broker| (scan.absence(partition, broker), broker)).collect()
+}
+
+/// Returns the leader if its log is corrupt or its disk has failed, and no new replica is known to catch up. A leader with
+/// a full disk still serves its log.
+fn unreadable_leader(scan: &Scan<'_>, partition: &PartitionOfTopic<'_>) -> Option<(Absence, BrokerId)> {
+    let leader = partition.state.leader.filter(|leader| partition.state.unusable.contains(leader))?;
+    let catches_up = |broker: &BrokerId| {
+        let lagging = scan.lagging.get(&(partition.id_with_topic(), *broker));
+        lagging.and_then(|lagging| lagging.closing_per_second).is_some_and(|records| records > 0.0)
+    };
+    let absence = scan.absence(partition, leader);
+    let is_unreadable = matches!(absence, Absence::Unusable | Absence::DiskOffline);
+    (is_unreadable && !partition.state.adding.iter().any(catches_up)).then_some((absence, leader))
 }
 
 fn describe(report: &ClusterReport, stuck: &StuckMove<'_>) -> Finding {
     let name = &stuck.topic.name;
     let partitions = count(stuck.partitions, "partition");
     let subjects = stuck.causes.brokers().into_iter().map(Subject::Broker);
+    let mut advice = format!("{} Or cancel the move.", stuck.causes.advice(false));
+    let mut commands = vec![commands::MOVES.to_owned(), commands::cancel_moves(name)];
+    if stuck.has_unreadable_leader {
+        advice.push_str(
+            " If records of the only replica are corrupt, allow unclean elections until the move has ended. Just these \
+             records are then lost.",
+        );
+        commands.push(commands::allow_unclean_elections(name));
+    }
     Finding {
         subjects: [Subject::Topic(name.clone())].into_iter().chain(subjects).collect(),
         what: format!("`{name}`: the move of {partitions} to other brokers makes no progress."),
         since: began_at(report, stuck.topic),
         why: format!("The reason is that {}. Clients use the old replicas meanwhile.", stuck.causes.text()),
-        advice: format!("{} Or cancel the move.", stuck.causes.advice(false)),
-        commands: vec![commands::MOVES.to_owned(), commands::cancel_moves(name)],
+        advice,
+        commands,
         ..MOVE_STUCK.finding()
     }
 }

@@ -191,3 +191,33 @@ fn a_move_to_a_broker_that_is_down_makes_no_progress() {
     assert_eq!(texts.last().unwrap(), expected);
     assert!(texts.len() == 2 && texts[0].starts_with("broker_stopped: Broker 4 is stopped"), "{texts:#?}");
 }
+
+fn stuck_move(scene: &Scene) -> Option<String> {
+    scene.texts().into_iter().find(|text| text.starts_with("move_stuck"))
+}
+
+#[test]
+fn a_dead_replica_that_stays_makes_a_move_stuck_only_if_the_move_needs_it() {
+    let mut scene = Scene::new(4, &[("orders", &[&[1, 2, 3]])]);
+    let partition = &mut scene.topic("orders").partitions[0];
+    (partition.replicas, partition.adding, partition.removing) = (vec![b(4), b(2), b(3), b(1)], vec![b(4)], vec![b(1)]);
+    scene.fence(3, FenceCause::Stopped, ago(300));
+    assert_eq!(stuck_move(&scene), None);
+    scene.topic("orders").configs.insert("min.insync.replicas".to_owned(), "3".to_owned());
+    assert!(stuck_move(&scene).unwrap().contains("broker 3 is down"));
+}
+
+#[test]
+fn a_move_from_a_corrupt_only_replica_is_stuck_and_the_advice_names_a_way_out() {
+    let mut scene = Scene::new(2, &[("orders", &[&[1]])]);
+    let partition = &mut scene.topic("orders").partitions[0];
+    (partition.replicas, partition.adding, partition.removing) = (vec![b(2), b(1)], vec![b(2)], vec![b(1)]);
+    partition.unusable = vec![b(1)];
+    let text = stuck_move(&scene).unwrap();
+    assert!(
+        text.contains("broker 1 can't use its copy") && text.contains("unclean.leader.election=balanced"),
+        "{text}"
+    );
+    scene.broker(1).data_dirs[0].is_full = true;
+    assert_eq!(stuck_move(&scene), None, "a full disk can be read");
+}

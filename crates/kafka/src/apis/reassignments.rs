@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_broker::requests::{MovingPartition, ReassignmentRules, ReplicaTargets};
+use highwater_broker::requests::{MovingPartition, ReplicaTargets};
 use highwater_types::{BrokerId, PartitionId, TopicId, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_partition_reassignments_request::ReassignablePartition;
@@ -58,8 +58,7 @@ impl Handler for AlterPartitionReassignments {
         let admin = &call.listener.api.admin;
         let caller = call.caller();
         // Kafka knows no drained brokers, so its clients can choose every broker.
-        let rules = ReassignmentRules { allow_replication_factor_change: allows_change, refuse_drained: false };
-        let moved = admin.reassign_partitions(&caller, targets, Vec::new(), rules);
+        let moved = admin.reassign_partitions(&caller, targets, Vec::new(), allows_change);
         let moved = Deadline::after_ms(request.timeout_ms).wait_for(moved).await;
         let (code, message) = code_and_message(&moved);
         let mut response = AlterPartitionReassignmentsResponse::default()
@@ -174,6 +173,8 @@ mod tests {
             adding: ids(&[3]),
             removing: ids(&[1]),
             isr: ids(&[2, 1]),
+            blocked_by: Vec::new(),
+            is_leader_unusable: false,
             reason: highwater_types::MoveReason::Requested,
         }
     }

@@ -55,6 +55,10 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     if let Some(found) = registration.cluster_id.as_ref().filter(|found| **found != image.cluster_id) {
         return Err(CommandError::WrongCluster { broker, found: found.clone(), cluster: image.cluster_id.clone() });
     }
+    let removed = image.removed_brokers.get(&broker);
+    if removed == Some(&registration.incarnation) {
+        return Err(CommandError::BrokerRemoved { broker });
+    }
     let restored = restored::find_new_restores(image, registration)?;
     let response = |broker_epoch| CommandResponse::Registered { broker_epoch, cluster_id: image.cluster_id.clone() };
     let known = image.broker(broker);
@@ -81,7 +85,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         rack: registration.rack.clone(),
         fenced: true,
         shutting_down: false,
-        drained: known.is_some_and(|known| known.drained),
+        drained: known.map_or(removed.is_some() && registration.cluster_id.is_some(), |known| known.drained),
         served_epoch: known.map_or(BrokerEpoch::NONE, |known| known.served_epoch),
         data_dir_lock: registration.data_dir_lock.clone(),
         changed_at: None,
@@ -189,6 +193,19 @@ pub(super) fn set_broker_drained(
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
+/// Cordons a data directory, or uncordons it. The controllers don't know the paths of a broker, so the sender checks them.
+pub(super) fn set_data_dir_cordoned(
+    image: &ClusterImage,
+    broker: BrokerId,
+    path: &str,
+    cordoned: bool,
+) -> Result<Decision, CommandError> {
+    image.broker(broker).ok_or(CommandError::UnknownBroker { broker })?;
+    let changes = image.is_cordoned(broker, path) != cordoned;
+    let record = changes.then(|| Record::DataDirCordoned { broker, path: path.to_owned(), cordoned });
+    Ok(Decision::new(record.into_iter().collect(), CommandResponse::Done))
+}
+
 /// Changes how fast replicas are moved. Removing a throttle that does not exist changes nothing, because Kafka's tools do
 /// so after each move.
 pub(super) fn alter_move_throttles(image: &ClusterImage, changes: &[ThrottleChange]) -> Result<Decision, CommandError> {
@@ -202,8 +219,8 @@ pub(super) fn alter_move_throttles(image: &ClusterImage, changes: &[ThrottleChan
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// Removes a broker from the cluster. It has to be out of service, and its replicas have to be moved away before. If
-/// its process starts again, it registers anew.
+/// Removes a broker from the cluster. It has to be out of service, and its replicas have to be moved away before. The
+/// image remembers the removal ([`ClusterImage::removed_brokers`]).
 pub(super) fn unregister_broker(image: &ClusterImage, broker: BrokerId) -> Result<Decision, CommandError> {
     let known = image.broker(broker).ok_or(CommandError::UnknownBroker { broker })?;
     if !known.fenced {

@@ -142,9 +142,11 @@ fn decide_command(
         Command::AlterPartitions { broker, broker_epoch, partitions } => {
             partitions::alter_partitions(image, *broker, *broker_epoch, partitions)
         }
-        Command::ReassignPartitions { partitions, allow_replication_factor_change, refuse_drained, reasons } => {
-            let allows_change = *allow_replication_factor_change;
-            Ok(reassign::reassign_partitions(image, partitions, reasons, allows_change, *refuse_drained))
+        Command::ReassignPartitions { partitions, allow_replication_factor_change, planned } => {
+            Ok(reassign::reassign_partitions(image, partitions, planned, *allow_replication_factor_change))
+        }
+        Command::SetDataDirCordoned { broker, path, cordoned } => {
+            brokers::set_data_dir_cordoned(image, *broker, path, *cordoned)
         }
         Command::SetBrokerDrained { broker, drained } => brokers::set_broker_drained(image, *broker, *drained),
         Command::UnregisterBroker { broker } => brokers::unregister_broker(image, *broker),

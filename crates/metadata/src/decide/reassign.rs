@@ -1,7 +1,8 @@
 //! Moves replicas to other brokers, and cancels such moves (KIP-455).
 //!
 //! A move begins by adding the new replicas to the old ones. The new ones copy the log like any follower. Once all of
-//! them are in sync, [`election`](crate::election) lets the old ones go.
+//! them are in sync, [`election`](crate::election) lets the old ones go. [`move_end`](crate::move_end) says when a
+//! move also waits for the replicas that stay.
 //!
 //! **Example**: a partition with the replicas 1 and 2 moves to brokers 2 and 3.
 //!
@@ -21,7 +22,7 @@ use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
 use super::topics::REPLICATION_FACTOR_MAX;
 use super::{Brokers, Decision};
-use crate::command::CommandResponse;
+use crate::command::{CommandResponse, PlanBasis};
 use crate::election::{CopyChanges, with_new_partition_epoch};
 use crate::error::CommandError;
 use crate::image::{BrokerState, ClusterImage, TopicState};
@@ -29,19 +30,14 @@ use crate::partition_state::{Newcomer, PartitionState};
 use crate::record::Record;
 
 /// Begins, replaces or cancels the moves of several partitions. Each is accepted or refused by itself.
-///
-/// With `refuse_drained`, no partition gets a new replica on a drained broker. **Example**: two operators remove brokers 4
-/// and 5 at the same time. Each of them first drains a broker, and then plans where its replicas go. The first one has
-/// planned moves to broker 5 before that was drained. These are refused, and planned again.
 pub(super) fn reassign_partitions(
     image: &ClusterImage,
     partitions: &[(TopicPartition, Option<Vec<BrokerId>>)],
-    reasons: &[(TopicPartition, MoveReason)],
+    planned: &[PlanBasis],
     allow_replication_factor_change: bool,
-    refuse_drained: bool,
 ) -> Decision {
     let brokers = Brokers::unchanged(image);
-    let reasons: BTreeMap<TopicPartition, MoveReason> = reasons.iter().copied().collect();
+    let bases: BTreeMap<TopicPartition, &PlanBasis> = planned.iter().map(|basis| (basis.partition, basis)).collect();
     let mut room = RoomForPartitions::new(image);
     let mut records = Vec::new();
     let mut results = Vec::with_capacity(partitions.len());
@@ -55,11 +51,13 @@ pub(super) fn reassign_partitions(
             }
             let next = match target {
                 Some(target) => {
-                    check_target(image, old, target, allow_replication_factor_change).map_err(refuse)?;
-                    if let Some(broker) = find_new_drained(image, old, target).filter(|_| refuse_drained) {
-                        return Err(CommandError::DrainedSince { partition, broker });
+                    let basis = bases.get(&partition);
+                    if let Some(basis) = basis {
+                        check_plan(image, old, target, basis)
+                            .map_err(|why| CommandError::OutdatedPlan { partition, why })?;
                     }
-                    let reason = reasons.get(&partition).copied().unwrap_or(MoveReason::Requested);
+                    check_target(image, old, target, allow_replication_factor_change).map_err(refuse)?;
+                    let reason = basis.map_or(MoveReason::Requested, |basis| basis.reason);
                     let next = begin_move(image, old, target, reason);
                     room.take(&next.replicas, &old.replicas).map_err(refuse)?;
                     next
@@ -127,10 +125,28 @@ fn check_target(
     Ok(())
 }
 
-/// Returns a drained broker that would get a replica of the partition.
-fn find_new_drained(image: &ClusterImage, old: &PartitionState, target: &[BrokerId]) -> Option<BrokerId> {
-    let is_drained = |broker: &BrokerId| image.broker(*broker).is_some_and(|state| state.drained);
-    target.iter().copied().find(|broker| !old.replicas.contains(broker) && is_drained(broker))
+/// Checks that a planned move still fits the cluster. Returns what has changed since the plan was made. A move that has
+/// begun or ended already passes, so that a request can be retried.
+///
+/// **Example**: a plan moves the only replica from broker 4 to broker 1. Before its turn comes, an operator gives the
+/// partition the replicas 1, 2 and 3. The planned move would delete two of them.
+///
+/// **Example**: two operators remove brokers 4 and 5 at the same time. The first one has planned moves to broker 5 before
+/// that was drained.
+fn check_plan(
+    image: &ClusterImage,
+    old: &PartitionState,
+    target: &[BrokerId],
+    basis: &PlanBasis,
+) -> Result<(), String> {
+    let current = old.target_replicas();
+    if current != basis.replicas && current != target {
+        return Err("its replicas have changed since the plan was made".to_owned());
+    }
+    match target.iter().find(|broker| !old.replicas.contains(broker) && !image.takes_load(**broker)) {
+        Some(broker) => Err(format!("broker {broker} is drained or out of service")),
+        None => Ok(()),
+    }
 }
 
 /// Returns the partition with the replicas of `target` and those that are let go later.

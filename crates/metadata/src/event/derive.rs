@@ -24,6 +24,9 @@ pub(crate) fn derive_events(image: &ClusterImage, record: &Record) -> Vec<Event>
 
 fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
     let (at, kind) = match record {
+        Record::BrokerRegistered { broker } if broker.drained && image.removed_brokers.contains_key(&broker.id) => {
+            (broker.changed_at, EventKind::BrokerDrained { broker: broker.id, drained: true })
+        }
         Record::BrokerRegistered { broker } => {
             // A broker that is fenced already has an event for that.
             image.broker(broker.id).filter(|old| !old.fenced)?;

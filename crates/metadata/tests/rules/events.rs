@@ -61,11 +61,11 @@ fn reassign(cluster: &mut Cluster, target: Option<&[u32]>) {
 
 /// `reason` is that of a plan, if one has proposed the move.
 fn reassign_for(cluster: &mut Cluster, partition: TopicPartition, target: Option<&[u32]>, reason: Option<MoveReason>) {
+    let replicas = cluster.image.partition(partition).unwrap().target_replicas();
     let command = Command::ReassignPartitions {
         partitions: vec![(partition, target.map(ids))],
         allow_replication_factor_change: true,
-        refuse_drained: false,
-        reasons: reason.map(|reason| (partition, reason)).into_iter().collect(),
+        planned: reason.map(|reason| PlanBasis { partition, replicas, reason }).into_iter().collect(),
     };
     cluster.run(&command).unwrap();
 }

@@ -227,8 +227,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             Command::ReassignPartitions {
                 partitions: of.map(|(_, (tp, _))| (tp, (replicas > 0).then(target))).collect(),
                 allow_replication_factor_change: true,
-                refuse_drained: false,
-                reasons: Vec::new(),
+                planned: Vec::new(),
             }
         }
         Step::Drain(id, drained) => Command::SetBrokerDrained { broker: b(id), drained },
@@ -363,6 +362,11 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
                     if broker == gone && (lost.contains(&tp) || doubtful.contains(&tp)));
             assert!(new.isr.len() >= min || is_distrusted || was_unclean || was_restored, "{gone} {old:?} {new:?}");
             assert!(new.isr.len() >= min || new.last_known_elr.contains(gone), "{gone} {old:?} {new:?}");
+        }
+        // A move ends only with all new replicas in sync, and with enough in-sync replicas for writes.
+        if old.is_moving() && !new.is_moving() && !matches!(command, Command::ReassignPartitions { .. }) {
+            assert!(new.replicas.iter().all(|id| new.isr.contains(id) || !old.adding.contains(id)), "{old:?} {new:?}");
+            assert!(new.isr.len() >= min, "{old:?} {new:?}");
         }
         // A replica becomes a copy only by joining the ISR, or if its broker gets the disk back on which it was one.
         for joined in new.elr.iter().chain(&new.isr) {

@@ -15,13 +15,23 @@ fn reassign(cluster: &mut Cluster, target: Option<&[u32]>) -> Result<(), Command
 }
 
 fn reassign_with(cluster: &mut Cluster, target: Option<&[u32]>, allow_change: bool) -> Result<(), CommandError> {
+    send_reassignment(cluster, target, allow_change, Vec::new())
+}
+
+/// Begins a move that was planned when the partition had the replicas `from`.
+fn move_as_planned(cluster: &mut Cluster, from: &[u32], to: &[u32]) -> Result<(), CommandError> {
+    let basis = PlanBasis { partition: cluster.topic_partition(), replicas: ids(from), reason: MoveReason::Removal };
+    send_reassignment(cluster, Some(to), true, vec![basis])
+}
+
+fn send_reassignment(
+    cluster: &mut Cluster,
+    target: Option<&[u32]>,
+    allow_replication_factor_change: bool,
+    planned: Vec<PlanBasis>,
+) -> Result<(), CommandError> {
     let partitions = vec![(cluster.topic_partition(), target.map(ids))];
-    let command = Command::ReassignPartitions {
-        partitions,
-        allow_replication_factor_change: allow_change,
-        refuse_drained: false,
-        reasons: Vec::new(),
-    };
+    let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, planned };
     match cluster.run(&command).unwrap() {
         CommandResponse::PartitionsReassigned { mut partitions } => partitions.remove(0).1,
         other => panic!("{other:?}"),
@@ -139,23 +149,129 @@ fn a_planned_move_to_a_broker_that_was_drained_since_is_refused() {
     let mut cluster = cluster(4, &[1, 2]);
     cluster.run(&Command::SetBrokerDrained { broker: b(2), drained: true }).unwrap();
     cluster.run(&Command::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
-    let mut carry_out = |target: &[u32]| {
-        let partitions = vec![(cluster.topic_partition(), Some(ids(target)))];
-        let command = Command::ReassignPartitions {
-            partitions,
-            allow_replication_factor_change: false,
-            refuse_drained: true,
-            reasons: Vec::new(),
-        };
-        match cluster.run(&command).unwrap() {
-            CommandResponse::PartitionsReassigned { mut partitions } => partitions.remove(0).1,
-            other => panic!("{other:?}"),
-        }
-    };
-    let refused = carry_out(&[3, 2]).unwrap_err();
-    assert!(matches!(refused, CommandError::DrainedSince { broker, .. } if broker == b(3)), "{refused}");
-    carry_out(&[4, 2]).unwrap();
+    let rejected = move_as_planned(&mut cluster, &[1, 2], &[3, 2]).unwrap_err();
+    assert!(rejected.code() == ErrorCode::Conflict && rejected.to_string().contains("broker 3"), "{rejected}");
+    move_as_planned(&mut cluster, &[1, 2], &[4, 2]).unwrap();
     assert_eq!(cluster.partition().target_replicas(), ids(&[4, 2]), "broker 2 keeps the replica that it has");
+}
+
+#[test]
+fn a_planned_move_is_rejected_if_the_replicas_have_changed_since_the_plan() {
+    let mut cluster = cluster(4, &[4]);
+    reassign(&mut cluster, Some(&[1, 2, 3])).unwrap();
+    let moving = cluster.partition().clone();
+    assert_eq!(move_as_planned(&mut cluster, &[4], &[1]).unwrap_err().code(), ErrorCode::Conflict);
+    assert_eq!(cluster.partition(), &moving);
+    end_move_with(&mut cluster, &[4, 1, 2, 3]);
+    assert_eq!(move_as_planned(&mut cluster, &[4], &[1]).unwrap_err().code(), ErrorCode::Conflict);
+    assert_eq!(cluster.partition().replicas, ids(&[1, 2, 3]));
+}
+
+#[test]
+fn a_planned_move_can_be_retried_and_does_not_go_to_a_broker_that_is_down() {
+    let mut cluster = cluster(3, &[1]);
+    cluster.fence(3);
+    assert_eq!(move_as_planned(&mut cluster, &[1], &[3]).unwrap_err().code(), ErrorCode::Conflict);
+    move_as_planned(&mut cluster, &[1], &[2]).unwrap();
+    let moving = cluster.partition().clone();
+    move_as_planned(&mut cluster, &[1], &[2]).unwrap();
+    assert_eq!(cluster.partition(), &moving);
+}
+
+fn blockers(cluster: &Cluster) -> Vec<BrokerId> {
+    cluster.image.move_blockers(cluster.image.topic_by_name("t").unwrap(), cluster.partition())
+}
+
+#[test]
+fn a_move_does_not_wait_for_a_dead_replica_that_stays() {
+    let mut cluster = cluster(5, &[1, 4, 5]);
+    cluster.fence(4);
+    cluster.fence(5);
+    reassign(&mut cluster, Some(&[1, 5, 2])).unwrap();
+    assert!(cluster.partition().is_moving() && blockers(&cluster).is_empty());
+    end_move_with(&mut cluster, &[1, 2]);
+    let state = cluster.partition();
+    assert_eq!((&state.replicas, &state.isr, state.leader), (&ids(&[1, 5, 2]), &ids(&[1, 2]), Some(b(1))));
+}
+
+#[test]
+fn a_move_does_not_end_with_fewer_than_min_insync_replicas() {
+    let mut cluster = Cluster::new(5);
+    cluster.create("t", vec![ids(&[1, 4, 5])], &[("min.insync.replicas", "3")]).unwrap();
+    cluster.fence(5);
+    reassign(&mut cluster, Some(&[1, 5, 2])).unwrap();
+    cluster.set_isr(&[1, 4, 2]);
+    assert!(cluster.partition().is_moving());
+    assert_eq!(blockers(&cluster), ids(&[5]));
+    // The removal of the dead broker replaces the move.
+    move_as_planned(&mut cluster, &[1, 5, 2], &[1, 2, 3]).unwrap();
+    end_move_with(&mut cluster, &[1, 4, 2, 3]);
+}
+
+#[test]
+fn a_move_to_fewer_replicas_waits_for_all_that_stay() {
+    let mut cluster = Cluster::new(3);
+    cluster.create("t", vec![ids(&[1, 2, 3])], &[("min.insync.replicas", "1")]).unwrap();
+    cluster.fence(3);
+    reassign(&mut cluster, Some(&[1, 3])).unwrap();
+    assert_eq!((&cluster.partition().isr, blockers(&cluster)), (&ids(&[1, 2]), ids(&[3])));
+}
+
+#[test]
+fn a_removal_is_planned_again_if_the_broker_of_a_new_replica_dies() {
+    let mut cluster = cluster(3, &[1]);
+    let plan = |cluster: &Cluster| plan_removal(&cluster.image, &cluster.disks, &BTreeSet::from([b(1)]));
+    move_as_planned(&mut cluster, &[1], &[2]).unwrap();
+    assert_eq!(plan(&cluster), ReassignmentPlan::default());
+    cluster.fence(2);
+    let moves = plan(&cluster).moves;
+    assert_eq!((moves.len(), &moves[0].from, &moves[0].to), (1, &ids(&[2]), &ids(&[3])));
+    cluster.fence(3);
+    assert_eq!(plan(&cluster), ReassignmentPlan::default(), "without another broker, the move waits");
+}
+
+#[test]
+fn a_removed_broker_returns_drained_unless_its_data_dirs_are_empty() {
+    let mut cluster = Cluster::new(2);
+    let remove = |cluster: &mut Cluster| {
+        cluster.fence(2);
+        cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+        cluster.image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+    };
+    remove(&mut cluster);
+    cluster.restart_unclean(2);
+    assert!(cluster.image.is_active(b(2)) && !cluster.image.takes_load(b(2)));
+    remove(&mut cluster);
+    cluster.register(2, None, false).unwrap();
+    cluster.restart_unclean(2);
+    assert!(cluster.image.takes_load(b(2)) && cluster.image.removed_brokers.is_empty());
+}
+
+#[test]
+fn a_process_that_was_frozen_during_its_removal_does_not_register_again() {
+    let mut cluster = Cluster::new(1);
+    let register = Command::RegisterBroker(cluster.registration(2, None, true));
+    cluster.run(&register).unwrap();
+    cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    assert_eq!(cluster.run(&register), Err(CommandError::BrokerRemoved { broker: b(2) }));
+    assert_eq!(cluster.image.broker(b(2)), None);
+}
+
+#[test]
+fn a_data_dir_stays_cordoned_across_restarts_until_it_is_uncordoned_or_its_broker_is_removed() {
+    let mut cluster = Cluster::new(2);
+    let set = |id, cordoned| Command::SetDataDirCordoned { broker: b(id), path: "/a".to_owned(), cordoned };
+    assert_eq!(cluster.run(&set(3, true)), Err(CommandError::UnknownBroker { broker: b(3) }));
+    for id in [1, 2] {
+        cluster.run(&set(id, true)).unwrap();
+        cluster.fence(id);
+    }
+    cluster.restart_unclean(1);
+    let image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+    assert!(image.is_cordoned(b(1), "/a") && !image.is_cordoned(b(1), "/b"));
+    cluster.run(&set(1, false)).unwrap();
+    cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    assert!(cluster.image.cordoned_data_dirs.is_empty());
 }
 
 #[test]

@@ -201,8 +201,7 @@ fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
     let reassign = |replicas: &[u32]| Command::ReassignPartitions {
         partitions: vec![(partition, Some(ids(replicas)))],
         allow_replication_factor_change: true,
-        refuse_drained: false,
-        reasons: Vec::new(),
+        planned: Vec::new(),
     };
     test.cluster.run(&reassign(&[1])).unwrap();
     test.cluster.run(&reassign(&[3])).unwrap();

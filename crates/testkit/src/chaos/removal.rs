@@ -38,7 +38,7 @@ impl Removal {
             if !is_in_service {
                 return Ok(Some("the broker has not joined again".to_owned()));
             }
-            return Ok(briefly(begin_balancing(&admin)).await.err());
+            return Ok(briefly(begin_balancing(&admin, self.broker)).await.err());
         }
         match briefly(move_replicas_away(&admin, self.broker)).await {
             Ok(0) => {}
@@ -76,8 +76,9 @@ async fn move_replicas_away(admin: &Admin, broker: BrokerId) -> Result<usize, Ad
     Ok(plan.moves.len() + plan.impossible.len() + moving)
 }
 
-/// Begins the moves that even out the cluster.
-async fn begin_balancing(admin: &Admin) -> Result<(), AdminError> {
+/// Undrains the broker that has returned with its old data dir, and begins the moves that even out the cluster.
+async fn begin_balancing(admin: &Admin, returned: BrokerId) -> Result<(), AdminError> {
+    admin.set_broker_drained(returned, false).await?;
     let plan = admin.plan_balance().await?;
     if plan.moves.is_empty() {
         return Ok(());

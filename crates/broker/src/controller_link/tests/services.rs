@@ -441,6 +441,7 @@ async fn moves_of_replicas_are_planned_begun_listed_and_cancelled() {
             partition: 0,
             target,
             reason: moves[0].reason,
+            planned_from: moves[0].replicas.clone(),
         };
         let request = ReassignPartitionsRequest { partitions: vec![partition], ..Default::default() };
         admin.reassign_partitions(Request::new(request))
@@ -453,6 +454,8 @@ async fn moves_of_replicas_are_planned_begun_listed_and_cancelled() {
     assert_eq!((listed.len(), &listed[0].topic), (1, &moves[0].topic));
     assert_eq!([&listed[0].replicas, &listed[0].adding, &listed[0].removing], [&vec![2, 1], &vec![2], &vec![1]]);
     assert_eq!(listed[0].reason(), highwater_protocol::v1::MoveReason::Load, "the move has the reason of its plan");
+    let outdated = within(change(Some(vec![1, 2]))).await.unwrap().into_inner().partitions[0].error.clone();
+    assert_eq!(outdated.unwrap().error_code(), ErrorCode::Conflict, "the plan began with other replicas");
 
     let cancelled = within(change(None)).await.unwrap().into_inner();
     assert_eq!(cancelled.partitions[0].error, None);

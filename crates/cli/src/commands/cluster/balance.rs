@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use highwater_client::{Admin, BrokerCheck, BrokerId, BrokerStanding, ReplicaMove};
 
-use super::carry_out::{AtOnceArgs, carry_out};
-use super::leaderless::name_some;
+use super::carry_out::{AtOnceArgs, MoveGoal, carry_out};
 use super::moves::plan_table;
 use super::space::check_space;
+use super::stalls::name_some;
 use crate::args::{ConfirmArgs, ConnectArgs};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
@@ -74,7 +74,7 @@ impl Balance {
         if self.dry_run {
             return Ok(());
         }
-        let count = carry_out(&admin, moves, &[], self.limit).await?;
+        let count = carry_out(&admin, MoveGoal::Balance, moves, self.limit).await?;
         print_line(format!("{count} partition(s) changed; the replicas and leaders are spread evenly"))
     }
 }
@@ -136,18 +136,8 @@ impl RemoveBroker {
     }
 
     /// Carries out `moves`, and further plans until the broker has no replicas.
-    async fn move_all_away(&self, admin: &Admin, broker: BrokerId, mut moves: Vec<ReplicaMove>) -> Outcome {
-        let mut count = 0;
-        loop {
-            let mut under_way = admin.moving_partitions().await?;
-            under_way.retain(|it| it.removing.contains(&broker));
-            count += carry_out(admin, moves, &under_way, self.limit).await?;
-            // Some moves are left if other brokers were drained meanwhile.
-            moves = plan_removal(admin, broker, false).await?;
-            if moves.is_empty() {
-                break;
-            }
-        }
+    async fn move_all_away(&self, admin: &Admin, broker: BrokerId, moves: Vec<ReplicaMove>) -> Outcome {
+        let count = carry_out(admin, MoveGoal::Remove(broker), moves, self.limit).await?;
         if count == 0 {
             return Ok(());
         }
@@ -179,7 +169,7 @@ async fn find_progress(admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgre
 
 /// Plans how to move all replicas away from a broker. Fails if other brokers can't take them. With `shows`, prints the
 /// plan.
-async fn plan_removal(admin: &Admin, broker: BrokerId, shows: bool) -> Outcome<Vec<ReplicaMove>> {
+pub async fn plan_removal(admin: &Admin, broker: BrokerId, shows: bool) -> Outcome<Vec<ReplicaMove>> {
     let plan = admin.plan_removal(&[broker]).await?;
     if shows && !plan.moves.is_empty() {
         print_line(plan_table(&plan.moves))?;

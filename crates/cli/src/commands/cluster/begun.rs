@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::{Admin, BrokerId, ErrorCode, MovingPartition, ReplicaMove, TopicMetadata, TopicPartition};
 
-use super::leaderless::name_some;
+use super::stalls::name_some;
 use crate::failure::{Failure, Outcome};
 
 /// A move that has begun.
@@ -19,8 +19,8 @@ struct BegunMove {
 #[derive(Default)]
 pub struct BegunMoves {
     moves: BTreeMap<TopicPartition, BegunMove>,
-    /// The number of moves that have ended and were not cancelled.
-    ended: usize,
+    /// The partitions whose moves have ended and were not cancelled.
+    ended: BTreeSet<TopicPartition>,
     /// The names of the partitions whose moves were cancelled.
     cancelled: Vec<String>,
 }
@@ -32,7 +32,7 @@ impl BegunMoves {
     }
 
     pub fn add_moving(&mut self, it: &MovingPartition) {
-        let original = it.replicas.iter().copied().filter(|broker| !it.adding.contains(broker)).collect();
+        let original = it.original().into_iter().collect();
         let target = it.target().into_iter().collect();
         self.moves.insert(it.partition, BegunMove { topic: it.topic.clone(), original, target });
     }
@@ -46,9 +46,9 @@ impl BegunMoves {
         self.moves.keys().copied()
     }
 
-    /// Returns the number of moves that have ended and were not cancelled.
-    pub const fn ended(&self) -> usize {
-        self.ended
+    /// Returns the number of partitions whose moves have ended and were not cancelled.
+    pub fn ended(&self) -> usize {
+        self.ended.len()
     }
 
     /// Asks the cluster which moves have ended, and returns those that go on. Fails if one was cancelled.
@@ -89,7 +89,7 @@ impl BegunMoves {
         let replicas: Option<BTreeSet<BrokerId>> = state.map(|it| it.replicas.iter().copied().collect());
         match replicas.is_some_and(|replicas| replicas == begun.original && replicas != begun.target) {
             true => self.cancelled.push(format!("{}-{}", begun.topic, partition.partition)),
-            false => self.ended += 1,
+            false => _ = self.ended.insert(partition),
         }
     }
 }

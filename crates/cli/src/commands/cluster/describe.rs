@@ -71,13 +71,14 @@ struct DataDirOut {
     free_bytes: u64,
     total_bytes: u64,
     is_full: bool,
+    is_cordoned: bool,
     error: Option<String>,
 }
 
 impl From<DataDirCheck> for DataDirOut {
     fn from(dir: DataDirCheck) -> Self {
-        let DataDirCheck { path, free_bytes, total_bytes, is_full, error } = dir;
-        Self { path, free_bytes, total_bytes, is_full, error }
+        let DataDirCheck { path, free_bytes, total_bytes, is_full, is_cordoned, error } = dir;
+        Self { path, free_bytes, total_bytes, is_full, is_cordoned, error }
     }
 }
 
@@ -210,6 +211,7 @@ fn disks_text(dirs: &[DataDirOut]) -> String {
         match (&dir.error, dir.is_full) {
             (Some(_), _) => format!("{} is offline", dir.path),
             (None, true) => format!("{space} (full)"),
+            (None, false) if dir.is_cordoned => format!("{space} ({} is cordoned)", dir.path),
             (None, false) => space,
         }
     };
@@ -241,6 +243,7 @@ mod tests {
             free_bytes: 1 << 30,
             total_bytes: 50 << 30,
             is_full,
+            is_cordoned: false,
             error: None,
         };
         let mut cluster = ClusterOut {

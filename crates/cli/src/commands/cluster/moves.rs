@@ -148,6 +148,8 @@ mod tests {
             adding: ids(&[4]),
             removing: ids(&[1]),
             isr: ids(&[1, 2]),
+            blocked_by: Vec::new(),
+            is_leader_unusable: false,
             reason: MoveReason::Racks,
         };
         let sizes = [(1, 2048), (2, 2048), (4, 512)].map(|(id, size)| ((BrokerId::new(id), moving.partition), size));

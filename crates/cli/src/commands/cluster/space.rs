@@ -35,7 +35,7 @@ fn find_lacks_of_space(moves: &[ReplicaMove], sizes: &ReplicaSizes, brokers: &[B
     }
     let lack = |(broker, needed): (BrokerId, u64)| {
         let dirs = &brokers.iter().find(|check| check.id == broker)?.data_dirs;
-        let usable = dirs.iter().filter(|dir| !dir.is_full && dir.error.is_none());
+        let usable = dirs.iter().filter(|dir| dir.takes_logs());
         let free: u64 = usable.map(|dir| dir.free_bytes).sum();
         // A broker without a usable data dir can't take an empty replica either.
         let has_space = dirs.is_empty() || free > needed;
@@ -52,7 +52,14 @@ mod tests {
     use super::*;
 
     fn broker(id: u32, free_bytes: u64, is_full: bool) -> BrokerCheck {
-        let dir = DataDirCheck { path: "/d".to_owned(), free_bytes, total_bytes: 1 << 20, is_full, error: None };
+        let dir = DataDirCheck {
+            path: "/d".to_owned(),
+            free_bytes,
+            total_bytes: 1 << 20,
+            is_full,
+            is_cordoned: false,
+            error: None,
+        };
         BrokerCheck {
             id: BrokerId::new(id),
             standing: BrokerStanding::InService,

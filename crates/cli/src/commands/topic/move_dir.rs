@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{BrokerId, PartitionId, ReplicaPlace, TopicPartition};
+use tokio::time::Instant;
 
 use crate::args::ConnectArgs;
+use crate::commands::cluster::OBSTACLE_TIMEOUT;
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
 
@@ -49,10 +51,19 @@ impl MoveDir {
         let topic = admin.describe_topic(&self.name).await?.id;
         let (broker, partition) = (BrokerId::new(self.broker), PartitionId::new(self.partition));
         admin.move_log(broker, TopicPartition::new(topic, partition), &self.to).await?;
+        let mut seen_at = Instant::now();
         loop {
             let mut places = admin.replica_places(topic).await?;
             places.retain(|it| it.broker == broker && it.partition == partition);
             let (name, to) = (&self.name, &self.to);
+            if !places.is_empty() {
+                seen_at = Instant::now();
+            } else if seen_at.elapsed() >= OBSTACLE_TIMEOUT {
+                return Err(Failure::failed(format!(
+                    "broker {broker} does not list {name}/{partition} any more: it is down, can't open the log, or has \
+                     no replica now; `highwater explain broker {broker}` says more"
+                )));
+            }
             match progress(&places, Path::new(to)) {
                 MoveProgress::Arrived => {
                     return print_line(format!("{name}/{partition} of broker {broker} is in {to}"));

@@ -508,6 +508,7 @@ unscripted! {
     list_reassignments(v1::ListReassignmentsRequest) -> v1::ListReassignmentsResponse;
     plan_reassignments(v1::PlanReassignmentsRequest) -> v1::PlanReassignmentsResponse;
     set_broker_drained(v1::SetBrokerDrainedRequest) -> v1::SetBrokerDrainedResponse;
+    set_data_dir_cordoned(v1::SetDataDirCordonedRequest) -> v1::SetDataDirCordonedResponse;
     unregister_broker(v1::UnregisterBrokerRequest) -> v1::UnregisterBrokerResponse;
 }
 

@@ -13,12 +13,7 @@ fn targets(moves: &[BalanceMove]) -> Vec<(TopicPartition, Option<Vec<BrokerId>>)
 /// Begins moves, as the active controller and operators do. `None` cancels the move of a partition.
 fn reassign(cluster: &mut Cluster, partitions: Vec<(TopicPartition, Option<Vec<BrokerId>>)>) {
     let allow_replication_factor_change = true;
-    let command = Command::ReassignPartitions {
-        partitions,
-        allow_replication_factor_change,
-        refuse_drained: true,
-        reasons: Vec::new(),
-    };
+    let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, planned: Vec::new() };
     let CommandResponse::PartitionsReassigned { partitions } = cluster.run(&command).unwrap() else { panic!() };
     assert!(partitions.iter().all(|(_, result)| result.is_ok()), "{partitions:?}");
 }
