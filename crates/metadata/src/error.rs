@@ -29,6 +29,12 @@ pub enum CommandError {
     )]
     DuplicateRegistration { broker: BrokerId, broker_epoch: BrokerEpoch },
     #[error(
+        "this process ran at the same time as broker {broker}, with other data dirs, so the id stays reserved for that \
+         broker; set another broker.id, or to replace the broker, start this process again {wait_s} s after it has \
+         stopped"
+    )]
+    BrokerIdReserved { broker: BrokerId, wait_s: u64 },
+    #[error(
         "the cluster has feature level {level}, and the build of broker {broker} supports only level {supported}: \
          start the broker with a newer build"
     )]
@@ -137,7 +143,9 @@ impl CommandError {
             | Self::InvalidRequest { .. }
             | Self::BrokerInUse { .. } => ErrorCode::InvalidRequest,
             Self::OtherMetadata { .. } => ErrorCode::LogTruncated,
-            Self::DuplicateRegistration { .. } => ErrorCode::DuplicateBrokerRegistration,
+            Self::DuplicateRegistration { .. } | Self::BrokerIdReserved { .. } => {
+                ErrorCode::DuplicateBrokerRegistration
+            }
             Self::UnknownBroker { .. } => ErrorCode::UnknownBroker,
             Self::StaleBrokerEpoch { .. } | Self::BrokerRemoved { .. } => ErrorCode::StaleBrokerEpoch,
             Self::NoProducerIds => ErrorCode::Unsupported,

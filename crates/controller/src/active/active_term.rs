@@ -15,6 +15,7 @@ use super::links::LeaderLinks;
 use super::pauses::PauseDetector;
 use super::probe::PortProbes;
 use super::queue::{AppliedCommand, Heartbeat, Proposal, SessionEvent, StorageReport, outcome_unknown};
+use super::rivals::Rivals;
 use super::sessions::LivenessTracker;
 use super::{ActiveLoop, Role, not_active};
 use crate::raft::MetadataChange;
@@ -39,6 +40,7 @@ pub(super) struct ActiveTerm {
     /// The metadata record that begins this term is committed.
     term_has_begun: bool,
     sessions: LivenessTracker,
+    rivals: Rivals,
     links: LeaderLinks,
     balancing: Balancing,
     probes: PortProbes,
@@ -64,6 +66,7 @@ impl ActiveTerm {
             image,
             term_has_begun: false,
             sessions,
+            rivals: Rivals::new(config.session_timeout() / 4),
             links: LeaderLinks::default(),
             balancing: Balancing::default(),
             probes,
@@ -202,6 +205,9 @@ impl ActiveTerm {
         };
         let Heartbeat { metadata_version, wants_shutdown, log_ends, storage, unreachable, later_epochs, .. } =
             heartbeat;
+        if !wants_shutdown {
+            self.rivals.on_heartbeat(broker, Instant::now());
+        }
         self.update_links(broker, unreachable);
         // The report of damaged replicas has to come before the command that unfences the broker.
         if self.sessions.update_storage_report(broker, &storage) {
@@ -336,8 +342,9 @@ impl ActiveTerm {
         loop {
             for proposal in waiting.drain(..) {
                 let seed = controller.entropy.next_u64();
-                let result = decide_with(&image, inputs, &proposal.command, seed)
-                    .map_err(|error| v1::Error::new(error.code(), error.to_string()));
+                let result = decide_with(&image, inputs, &proposal.command, seed);
+                let result = self.rivals.review(&proposal.command, result, Instant::now());
+                let result = result.map_err(|error| v1::Error::new(error.code(), error.to_string()));
                 let result = result.and_then(|decision| {
                     // The record that begins this term goes into the same entry as the first other records.
                     let begins = !term_has_begun && !decision.records.is_empty();

@@ -16,6 +16,7 @@ mod links;
 mod pauses;
 mod probe;
 mod queue;
+mod rivals;
 mod sessions;
 
 use std::sync::Arc;
