@@ -4,8 +4,8 @@
 //! - A partition is identified by its topic id, never by the topic's name (T21).
 //! - Metadata images are applied one after the other. Roles change before new logs are opened, so that a failover does
 //!   not wait for a disk.
-//! - A folder is deleted only if the metadata names its topic as deleted, or names other replicas of the partition
-//!   (`moved.rs`). The folders of a topic that is merely missing from the metadata stay (T43, T52).
+//! - A folder is deleted only if the metadata names its topic as deleted, or another broker leads the partition and has
+//!   its records (`moved.rs`). All other folders stay (`unknown.rs`; T43, T52).
 
 mod closing;
 mod copies;
@@ -15,6 +15,7 @@ mod known_metadata;
 mod last_run;
 mod log_moves;
 mod moved;
+mod recovery_report;
 mod reopen;
 mod space;
 mod unknown;
@@ -33,10 +34,12 @@ use highwater_replication::{AliveBrokers, PartitionView};
 use highwater_security::Operation;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
-    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, OpenError, OpenedDataDir, RecoveryReport,
+    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, LogOrigin, OpenError, OpenedDataDir,
     finish_interrupted_copies, is_shortage, run_on,
 };
-use highwater_types::{BrokerId, MetadataVersion, TopicConfig, TopicId, TopicPartition, is_internal_topic};
+use highwater_types::{
+    BrokerId, LeaderEpoch, MetadataVersion, TopicConfig, TopicId, TopicPartition, is_internal_topic,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -54,6 +57,9 @@ use copies::{CopyReport, FoundAtStart};
 use dir_choice::dir_for_new_log;
 use known_metadata::MetadataMemory;
 use log_moves::{LogMoves, UNDECIDED};
+use moved::Disposal;
+use recovery_report::log_recovery_report;
+use unknown::KeptLog;
 
 /// Interval at which a stopping broker checks if producers still wait for an answer.
 const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
@@ -87,6 +93,10 @@ pub struct Partitions {
     folder_work: TaskTracker,
     /// Partitions that were moved away, and whose folders are not deleted yet.
     being_deleted: Arc<Mutex<BTreeSet<TopicPartition>>>,
+    /// When each log in `map` was created. Logs that wait to be opened again may have no entry.
+    origins: Mutex<BTreeMap<TopicPartition, LogOrigin>>,
+    /// The closed logs of partitions of which this broker is not a replica.
+    kept: Mutex<BTreeMap<TopicPartition, KeptLog>>,
     known_metadata: Arc<MetadataMemory>,
     log_moves: LogMoves,
 }
@@ -160,6 +170,8 @@ impl Partitions {
             large_batches: AddressTurns::new(1),
             folder_work: TaskTracker::new(),
             being_deleted: Arc::default(),
+            origins: Mutex::default(),
+            kept: Mutex::default(),
             known_metadata,
             log_moves: LogMoves::default(),
         };
@@ -182,7 +194,7 @@ impl Partitions {
         let count = found.len();
         // The topics' configurations come with the first metadata image.
         let config = TopicConfig::default();
-        let opens = found.into_iter().map(|(tp, dir)| self.open_log(tp, &self.dirs[dir], &config));
+        let opens = found.into_iter().map(|(tp, dir)| self.open_log(tp, &self.dirs[dir], &config, LeaderEpoch::NONE));
         let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
         self.change_map(|map| map.extend(opened.into_iter().map(|partition| (partition.tp(), partition))));
         if count > 0 {
@@ -190,7 +202,14 @@ impl Partitions {
         }
     }
 
-    async fn open_log(&self, tp: TopicPartition, dir: &DirWithFlusher, config: &TopicConfig) -> Arc<Partition> {
+    /// Opens a partition's log, or creates it in `leader_epoch`.
+    async fn open_log(
+        &self,
+        tp: TopicPartition,
+        dir: &DirWithFlusher,
+        config: &TopicConfig,
+        leader_epoch: LeaderEpoch,
+    ) -> Arc<Partition> {
         if self.is_being_deleted(tp) {
             self.reopen_later(tp);
             let why = "an earlier copy of the partition is being deleted";
@@ -200,13 +219,14 @@ impl Partitions {
             return Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), UNDECIDED);
         }
         let log_config = self.log_config.clone().with_topic(config);
-        let opened = dir.data_dir.open_log(tp, log_config, self.context.clock.timestamp()).await;
+        let opened = dir.data_dir.open_log_in_epoch(tp, leader_epoch, log_config, self.context.clock.timestamp()).await;
         let flusher = dir.flusher.lock();
         let unusable = |why: &str| Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
         match (opened, &*flusher) {
             (Ok((log, report)), Some(flusher)) => {
                 log_recovery_report(tp, &report);
                 self.note_log_at_start(tp, Some(&report));
+                self.origins.lock().insert(tp, report.origin.unwrap_or(LogOrigin::OLDEST));
                 if log.doubt().is_some() {
                     self.doubtful.lock().insert(tp);
                 }
@@ -219,9 +239,13 @@ impl Partitions {
                     "the log of this partition can't be opened, so this replica is out of service"
                 );
                 self.note_log_at_start(tp, None);
+                let mut origin = dir.data_dir.origin(tp);
                 if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
                     self.reopen_later(tp);
+                } else {
+                    origin.get_or_insert(LogOrigin::OLDEST);
                 }
+                self.origins.lock().extend(origin.map(|origin| (tp, origin)));
                 unusable(&error.to_string())
             }
         }
@@ -331,7 +355,6 @@ impl Partitions {
         let mut to_open = Vec::new();
         let mut to_drop = Vec::new();
         let mut outdated = Vec::new();
-        let mut newcomers = Vec::new();
         for id in topics {
             let topic = image.topic(id);
             if let Some(topic) = topic {
@@ -344,15 +367,12 @@ impl Partitions {
                     let alive = Arc::clone(&alive);
                     let assignment = Assignment { view, config, internal, alive };
                     match map.get(&tp) {
-                        Some(partition) if self.is_from_earlier_time(partition, &before, state) => {
-                            outdated.push(Arc::clone(partition));
+                        Some(partition) if self.must_begin_empty(tp, image) => {
+                            outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, state)));
                             to_open.push((tp, assignment));
                         }
                         Some(partition) => partition.assign(&assignment),
-                        None => {
-                            newcomers.extend(state.newcomer(self.context.me).map(|_| tp));
-                            to_open.push((tp, assignment));
-                        }
+                        None => to_open.push((tp, assignment)),
                     }
                 }
             }
@@ -364,8 +384,8 @@ impl Partitions {
                 ..=TopicPartition::new(id, highwater_types::PartitionId::new(u32::MAX));
             to_drop.extend(map.range(all).map(|(tp, _)| *tp).filter(gone));
         }
-        self.delete_copies(outdated);
-        self.set_old_folders_aside(&newcomers).await;
+        self.remove_logs(outdated);
+        self.review_kept_logs(image).await;
         self.open_assigned(image, to_open).await;
         self.drop_partitions(&to_drop, &before, image);
         self.image.send_replace(Arc::clone(image));
@@ -385,7 +405,7 @@ impl Partitions {
             placed.push((tp, index, assignment));
         }
         let opens = placed.into_iter().map(|(tp, index, assignment)| async move {
-            (self.open_log(tp, &self.dirs[index], &assignment.config).await, assignment)
+            (self.open_replica(tp, &self.dirs[index], &assignment, image).await, assignment)
         });
         let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
         for (partition, assignment) in &opened {
@@ -402,15 +422,16 @@ impl Partitions {
         }
         let map = self.all();
         self.change_map(|map| gone.iter().for_each(|tp| _ = map.remove(tp)));
+        gone.iter().for_each(|tp| _ = self.origins.lock().remove(tp));
         let topics: BTreeSet<TopicId> = gone.iter().map(|tp| tp.topic).collect();
         let deleted: BTreeSet<TopicId> = topics.into_iter().filter(|topic| image.was_deleted(*topic)).collect();
         let gone = gone.iter().filter_map(|tp| map.get(tp)).cloned();
         let (deleted, others): (Vec<_>, Vec<_>) = gone.partition(|partition| deleted.contains(&partition.tp().topic));
-        let (moved, unknown): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|partition| self.was_moved_away(partition, before, image));
-        self.delete_copies(moved);
-        unknown.iter().for_each(|partition| partition.retire(false));
-        self.keep_unknown(&unknown);
+        self.release_logs(others, before, image);
+        self.delete_logs_of_deleted_topics(deleted);
+    }
+
+    fn delete_logs_of_deleted_topics(&self, deleted: Vec<Arc<Partition>>) {
         for partition in deleted {
             let tp = partition.tp();
             partition.retire(true);
@@ -451,7 +472,8 @@ impl Partitions {
         let image = self.image();
         let map = self.all();
         let awaited = image.awaited_log_ends(self.context.me);
-        awaited.iter().filter_map(|tp| map.get(tp)?.log_end_to_report()).collect()
+        let end_of = |tp| map.get(&tp).map_or_else(|| self.kept_log_end(tp), |partition| partition.log_end_to_report());
+        awaited.into_iter().filter_map(end_of).collect()
     }
 
     /// Resolves when no producer waits any more to hear if its records are committed.
@@ -476,36 +498,11 @@ impl Partitions {
     }
 }
 
-fn log_recovery_report(tp: TopicPartition, report: &RecoveryReport) {
-    if !report.damage.is_empty() {
-        tracing::error!(
-            partition = %tp, damage = ?report.damage,
-            "records that were synced are damaged; they are fetched from another replica"
-        );
-    } else if report.good_after_cut {
-        tracing::error!(
-            partition = %tp, cut_bytes = report.cut_bytes, cut_because = ?report.cut_because,
-            "the log was truncated at a damaged batch after an unclean stop, and sound batches followed it. Records \
-             that were synced may be missing, so this replica does not count as a full copy until it has caught up \
-             with the leader"
-        );
-    } else if report.cut_bytes > 0 {
-        tracing::warn!(
-            partition = %tp, cut_bytes = report.cut_bytes, cut_because = ?report.cut_because,
-            "removed an incomplete end of the log, which was never synced"
-        );
-    } else if !report.clean && !report.created {
-        tracing::debug!(
-            partition = %tp, scanned_bytes = report.scanned_bytes,
-            "recovered the log after an unclean stop; nothing was missing"
-        );
-    }
-}
-
 fn partition_view(state: &PartitionState) -> PartitionView {
     PartitionView {
         replicas: state.replicas.clone(),
         replication_factor: state.replication_factor(),
+        is_moving: state.is_moving(),
         isr: state.isr.clone(),
         elr: state.elr.clone(),
         unusable: state.unusable.clone(),

@@ -104,6 +104,18 @@ pub struct PartitionLogEnd {
     pub log_end_offset: Offset,
 }
 
+impl PartitionLogEnd {
+    /// Returns the report of a broker that has no log of the partition (see [`crate::LogSearch`]). Its offset is -1.
+    pub const fn without_log(partition: TopicPartition) -> Self {
+        Self { partition, last_epoch: LeaderEpoch::NONE, log_end_offset: Offset::new(-1) }
+    }
+
+    /// Returns whether the broker has a log of the partition, which may be empty.
+    pub fn has_log(&self) -> bool {
+        self.log_end_offset >= Offset::ZERO
+    }
+}
+
 /// The kind of election that is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -50,7 +50,7 @@ pub struct DataDirsFound {
 pub enum CopyVerdict {
     /// The copy is as the controllers know it: there is nothing to report.
     AsKnown,
-    /// The controllers count on a copy that is not on the disk.
+    /// The controllers count on a copy that is not on the disk, or the disk has an older log in its place.
     Lost,
     /// The controllers count the copy as lost, and it is back with all that it had when it last counted.
     Returned,
@@ -73,9 +73,11 @@ impl DataDirsFound {
                 let is_gone = self.are_complete && lost.served_epoch == self.broker_served;
                 if is_gone && lost.served_epoch != BrokerEpoch::NONE { CopyVerdict::Lost } else { CopyVerdict::AsKnown }
             }
-            (None, _) if !counts => CopyVerdict::AsKnown,
-            (None, CopyFound::Nothing) if mutation::is_on(Mutation::EmptyFolderIsComplete) => CopyVerdict::AsKnown,
+            (None, CopyFound::Nothing) if !counts || mutation::is_on(Mutation::EmptyFolderIsComplete) => {
+                CopyVerdict::AsKnown
+            }
             (None, CopyFound::Nothing) => CopyVerdict::Lost,
+            // An older disk matters outside the ISR too: compaction has relied on what the replica once had.
             (None, CopyFound::Log { data_dir_served, .. }) => {
                 if data_dir_served < self.broker_served && !mutation::is_on(Mutation::OldDiskIsNewest) {
                     CopyVerdict::Lost
@@ -119,8 +121,10 @@ mod tests {
     /// run.
     fn verdict(broker_served: i64, lost_after: Option<i64>, copy: CopyFound) -> CopyVerdict {
         let mut state = PartitionState::new(vec![ME], vec![ME]);
-        state.storage_lost =
-            lost_after.map(|epoch| LostStorage { broker: ME, served_epoch: run(epoch) }).into_iter().collect();
+        state.storage_lost = lost_after
+            .map(|epoch| LostStorage { broker: ME, served_epoch: run(epoch), found_in: run(epoch + 1) })
+            .into_iter()
+            .collect();
         DataDirsFound { broker_served: run(broker_served), are_complete: true }.judge(ME, &state, copy)
     }
 
@@ -132,6 +136,7 @@ mod tests {
         let state = PartitionState::new(vec![ME, BrokerId::new(2)], vec![BrokerId::new(2)]);
         let found = DataDirsFound { broker_served: run(5), are_complete: true };
         assert_eq!(found.judge(ME, &state, CopyFound::Nothing), CopyVerdict::AsKnown, "nobody counts on it");
+        assert_eq!(found.judge(ME, &state, log(3, 2)), CopyVerdict::Lost, "an older log must not be continued");
     }
 
     #[test]

@@ -26,7 +26,7 @@
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, UncleanElection};
 
-use crate::partition_state::{PartitionState, ReplicaLogEnd, UncleanReport};
+use crate::partition_state::{Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
 
 /// The state of the brokers and the topic's configuration, as far as an election depends on them.
 pub(crate) struct ElectionRules<'a> {
@@ -110,6 +110,7 @@ pub(crate) fn decide_leadership(
         next.leader_epoch = next.leader_epoch.next();
     }
     if leader.is_some() {
+        end_log_search(&mut next);
         next.log_ends.clear();
         next.unclean_asked = false;
     }
@@ -118,6 +119,24 @@ pub(crate) fn decide_leadership(
         next.unclean = Some(UncleanReport { leader_epoch: next.leader_epoch, ..report });
     }
     with_new_partition_epoch(old, next)
+}
+
+/// Ends the search for logs after a restore of the metadata, if there is one. Call it once the partition has a leader.
+///
+/// In the lost history a replica may have been moved away while its broker was down. Then its log is outdated (see
+/// [`Newcomer`]), and ends in an earlier leader epoch than the logs that were written to after the move. So each
+/// replica whose log does not end in the same epoch as the leader's begins with an empty log.
+fn end_log_search(next: &mut PartitionState) {
+    if next.log_search.take().is_none() {
+        return;
+    }
+    let last_epoch = |broker| next.log_ends.iter().find(|end| end.broker == broker).map(|end| end.last_epoch);
+    let outdated =
+        replicas_where(next, |b| !next.isr.contains(&b) && last_epoch(b) != next.leader.and_then(last_epoch));
+    let leader_epoch = next.leader_epoch;
+    next.last_known_elr.retain(|b| !outdated.contains(b));
+    next.newcomers.retain(|newcomer| !outdated.contains(&newcomer.broker));
+    next.newcomers.extend(outdated.into_iter().map(|broker| Newcomer { broker, leader_epoch }));
 }
 
 /// Returns `next` with a new partition epoch if it differs from `old`, and `None` if it does not (T13: proposals that
@@ -318,10 +337,11 @@ fn only_doubtful_copies_are_left(state: &PartitionState) -> bool {
 /// long as they are not in sync, because their logs may be empty.
 ///
 /// A log is gone for good if its files were removed from disks that are there, or were never written before the power
-/// was lost. A missing data dir is another matter: an administrator may mount it again.
+/// was lost. A missing data dir is another matter: an administrator may mount it again. So is a restore of the
+/// metadata: the replicas may have deleted their logs because the partition was moved to brokers that are not known.
 fn every_log_is_gone(state: &PartitionState) -> bool {
     let is_gone = |b: &BrokerId| state.lost_storage(*b).is_some_and(|lost| lost.served_epoch == BrokerEpoch::NONE);
-    state.replicas.iter().all(|b| is_gone(b) || state.is_expendable(*b))
+    state.log_search.is_none() && state.replicas.iter().all(|b| is_gone(b) || state.is_expendable(*b))
 }
 
 /// Holds an unclean election (T19): chooses the replica whose log goes furthest, by the leader epoch of the last record
@@ -352,6 +372,10 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
     if policy != UncleanElection::Proactive && offline.last_known_elr.iter().any(may_have_more) {
         return None;
     }
+    let is_awaited = |b: &BrokerId| policy != UncleanElection::Proactive || (rules.active)(*b);
+    if !offline.unclean_asked && offline.unheard_brokers().iter().any(is_awaited) {
+        return None;
+    }
     let end_of = |b: BrokerId| offline.log_ends.iter().find(|end| end.broker == b).copied();
     let candidates = unclean_candidates(offline, policy, rules.active);
     // Every candidate has to say where its log ends before one is chosen.
@@ -360,7 +384,7 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
     // If logs are equal, the first in the order of the replicas is chosen.
     let chosen = ends.into_iter().reduce(|best, end| if rank(end) > rank(best) { end } else { best })?;
     let others = offline.log_ends.iter().copied().filter(|end| end.broker != chosen.broker).collect();
-    let copies = offline.elr.iter().chain(&offline.last_known_elr).copied();
+    let copies = offline.elr.iter().chain(&offline.last_known_elr).chain(offline.unheard_brokers()).copied();
     let not_heard = copies.filter(|b| end_of(*b).is_none()).collect();
     Some(UncleanReport { leader_epoch: offline.leader_epoch, chosen, others, not_heard })
 }

@@ -12,7 +12,7 @@
 //!    reached version 300: the two histories fork at version 200.
 //! 5. Another broker has seen version 180 of term B. That is a part of the controllers' history.
 
-use highwater_types::MetadataVersion;
+use highwater_types::{BrokerId, MetadataVersion};
 use serde::{Deserialize, Serialize};
 
 use crate::image::{ClusterImage, JsonError};
@@ -22,6 +22,10 @@ use crate::image::{ClusterImage, JsonError};
 const TERMS_MAX: usize = 256;
 /// The number of terms in a [`MetadataHistory`], which brokers send and write to their data dirs.
 const TERMS_STATED_MAX: usize = 64;
+/// The number of brokers in a [`MetadataHistory`]. A history has to fit into 4 KiB as JSON, so every
+/// [`BROKERS_PER_TERM`] brokers take the place of one term.
+const BROKERS_STATED_MAX: usize = 200;
+const BROKERS_PER_TERM: usize = 4;
 
 /// The time in which one controller was the active one without interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +43,10 @@ pub struct MetadataHistory {
     /// [`ClusterImage::restorations`] at that version.
     pub restorations: u32,
     pub terms: Vec<MetadataTerm>,
+    /// The brokers that were registered at that version; of more than 200, those with the highest ids. After a restore
+    /// of the metadata, any of them may have the logs of a partition.
+    #[serde(default)]
+    pub brokers: Vec<BrokerId>,
 }
 
 impl MetadataHistory {
@@ -55,9 +63,10 @@ impl MetadataHistory {
 impl ClusterImage {
     /// Returns the history that led to this image, with as many terms as another image needs to find the fork.
     pub fn history(&self) -> MetadataHistory {
-        let skipped = self.terms.len().saturating_sub(TERMS_STATED_MAX);
+        let brokers: Vec<BrokerId> = self.brokers.keys().rev().take(BROKERS_STATED_MAX).copied().collect();
+        let skipped = self.terms.len().saturating_sub(TERMS_STATED_MAX - brokers.len() / BROKERS_PER_TERM);
         let terms = self.terms[skipped..].to_vec();
-        MetadataHistory { version: self.version, restorations: self.restorations, terms }
+        MetadataHistory { version: self.version, restorations: self.restorations, terms, brokers }
     }
 
     /// Returns the version at which `known` leaves the history of this image; `None` if `known` is a part of it.

@@ -387,10 +387,13 @@ impl ClusterImage {
     pub fn awaits_log_end(&self, tp: TopicPartition, broker: BrokerId) -> bool {
         let Some(topic) = self.topics.get(&tp.topic) else { return false };
         let Some(state) = topic.partition(tp.partition) else { return false };
-        state.replicas.contains(&broker)
-            && self.is_active(broker)
-            && !state.log_ends.iter().any(|end| end.broker == broker)
-            && crate::election::allows_unclean_election(state, topic.config().unclean_election, &|b| self.is_active(b))
+        let is_awaited_replica = || {
+            let policy = topic.config().unclean_election;
+            state.replicas.contains(&broker)
+                && !state.log_ends.iter().any(|end| end.broker == broker)
+                && crate::election::allows_unclean_election(state, policy, &|b| self.is_active(b))
+        };
+        self.is_active(broker) && (state.unheard_brokers().contains(&broker) || is_awaited_replica())
     }
 
     /// Returns every partition whose unclean election waits for this broker.

@@ -40,6 +40,7 @@ mod event;
 mod features;
 mod history;
 mod image;
+mod local_log;
 mod move_end;
 mod partition_state;
 mod placement;
@@ -72,7 +73,8 @@ pub use image::{
     BrokerEpochCounter, BrokerStanding, BrokerState, ClusterImage, ControllerState, DEFAULT_LISTENER, JsonError,
     NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
-pub use partition_state::{LostStorage, Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
+pub use local_log::LogExtent;
+pub use partition_state::{LogSearch, LostStorage, Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};
 pub use record::{Record, ReplayError};

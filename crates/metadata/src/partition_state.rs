@@ -20,7 +20,7 @@ pub struct PartitionState {
     /// The reason for the current move. Unknown if there is no move.
     #[serde(default, skip_serializing_if = "MoveReason::is_unknown")]
     pub move_reason: MoveReason,
-    /// Replicas that have joined no ISR since a move has brought them.
+    /// Replicas that must begin with an empty log, and have joined no ISR since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newcomers: Vec<Newcomer>,
     pub isr: Vec<BrokerId>,
@@ -65,6 +65,9 @@ pub struct PartitionState {
     /// The log ends that were reported for an unclean election; empty while the partition has a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_ends: Vec<ReplicaLogEnd>,
+    /// Set from a restore of the metadata until the partition has a leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_search: Option<LogSearch>,
     /// The report of the last unclean election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unclean: Option<UncleanReport>,
@@ -108,6 +111,7 @@ impl PartitionState {
             doubtful: Vec::new(),
             unclean_asked: false,
             log_ends: Vec::new(),
+            log_search: None,
             unclean: None,
             changed_at: None,
             moved_at: None,
@@ -211,13 +215,19 @@ impl PartitionState {
         self.storage_lost.iter().find(|lost| lost.broker == broker)
     }
 
+    /// Returns the brokers that the [`LogSearch`] still waits for; empty if there is no search.
+    pub fn unheard_brokers(&self) -> &[BrokerId] {
+        self.log_search.as_ref().map_or(&[], |search| &search.unheard)
+    }
+
     pub fn is_offline(&self) -> bool {
         self.leader.is_none()
     }
 }
 
 /// A replica that has joined no ISR since a move has brought it. It starts with an empty log, even if its broker still
-/// has one from an earlier time as a replica.
+/// has one from an earlier time as a replica. After a restore of the metadata, a replica that may have been moved away
+/// in the lost history is a newcomer too.
 ///
 /// Example: broker 3 is down while a partition moves from it to broker 4, and back to it. In between a key is deleted,
 /// and compaction removes the key's tombstone from the other logs. If broker 3 went on with its old log, the deleted
@@ -225,45 +235,31 @@ impl PartitionState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Newcomer {
     pub broker: BrokerId,
-    /// The epoch of its broker when it became a replica. A log that was created in a later run is not older than the
-    /// move.
-    pub broker_epoch: BrokerEpoch,
-    /// The partition's leader epoch when it became a replica. It tells two such times apart, because each replica that
-    /// leaves begins a new leader epoch.
+    /// The partition's leader epoch when it became a replica. Each replica that leaves begins a new leader epoch. So a
+    /// log from an earlier time as a replica was created in an earlier leader epoch.
     pub leader_epoch: LeaderEpoch,
 }
 
 /// A replica whose copy is not on the disks that its broker has now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "LostStorageFormat")]
 pub struct LostStorage {
     pub broker: BrokerId,
     /// The last broker epoch in which the copy was in service. If a data dir says the same of itself, it still has the
     /// copy, and brings it back. [`BrokerEpoch::NONE`]: the copy was removed from a disk that is there, and can't come
     /// back.
     pub served_epoch: BrokerEpoch,
+    /// The broker epoch in which the loss was found. A log that was created in an earlier one does not replace the
+    /// copy: it is from an older disk.
+    pub found_in: BrokerEpoch,
 }
 
-/// The formats of a [`LostStorage`] in records and snapshots.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum LostStorageFormat {
-    Known {
-        broker: BrokerId,
-        served_epoch: BrokerEpoch,
-    },
-    /// The first format, without an epoch. The copy counts again only after it has joined the ISR, and does not count
-    /// as gone for good.
-    Broker(BrokerId),
-}
-
-impl From<LostStorageFormat> for LostStorage {
-    fn from(format: LostStorageFormat) -> Self {
-        match format {
-            LostStorageFormat::Known { broker, served_epoch } => Self { broker, served_epoch },
-            LostStorageFormat::Broker(broker) => Self { broker, served_epoch: BrokerEpoch::new(0) },
-        }
-    }
+/// The search for a partition's logs after a restore of the metadata. The partition may have moved since the backup was
+/// taken, so every broker of the cluster reports whether it has a log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogSearch {
+    /// The brokers outside the restored replicas that have not reported yet, in ascending order. Those that joined the
+    /// cluster after the backup are listed before they have registered again.
+    pub unheard: Vec<BrokerId>,
 }
 
 /// The end of one replica's log.

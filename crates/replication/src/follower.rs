@@ -112,6 +112,11 @@ impl Follower {
         self.view.isr.contains(&self.me).then_some(self.high_watermark)
     }
 
+    /// Returns whether this replica has to fsync what it fetches: see [`PartitionView::must_sync_to_join`].
+    pub fn must_sync_to_join(&self) -> bool {
+        self.view.must_sync_to_join(self.me)
+    }
+
     /// Returns whether the leader has committed records up to `offset`, which is beyond the end of the log here. If so,
     /// a consumer that fetches from `offset` has to wait until this replica has them. If not, the offset is out of
     /// range (KIP-392).

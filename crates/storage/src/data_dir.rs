@@ -17,14 +17,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use highwater_types::{BrokerEpoch, BrokerId, TimestampMs, TopicPartition};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TimestampMs, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::config::LogConfig;
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
 use crate::log::{Log, LogOpenOptions};
-use crate::log_folder;
+use crate::log_folder::{self, LogOrigin};
 use crate::recovery::RecoveryReport;
 use crate::slot_file::SlotFile;
 use crate::status::DirStatus;
@@ -320,27 +320,31 @@ impl DataDir {
         self.disk.exists(&self.partition_path(partition))
     }
 
-    /// Opens or creates a partition's log. Recovery runs on the disk's threads.
+    /// Opens or creates a partition's log, as [`DataDir::open_log_in_epoch`] does if no leader epoch is known.
     pub async fn open_log(
         self: &Arc<Self>,
         partition: TopicPartition,
         config: LogConfig,
         now: TimestampMs,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let this = self.clone();
-        let path = self.partition_path(partition);
-        let opened = disk::run_on(&*self.disk, move || this.open_log_blocking(partition, config, now)).await;
-        opened.unwrap_or_else(|source| Err(OpenError::Io { path, source }))
+        self.open_log_in_epoch(partition, LeaderEpoch::NONE, config, now).await
     }
 
-    /// Does the same as [`DataDir::open_log`], on the calling thread.
-    pub fn open_log_blocking(
-        &self,
+    /// Opens or creates a partition's log. A new log stores `leader_epoch` in its [`LogOrigin`]. Recovery runs on the
+    /// disk's threads.
+    pub async fn open_log_in_epoch(
+        self: &Arc<Self>,
         partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
         config: LogConfig,
         now: TimestampMs,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        self.open_log_as(partition, config, now, self.was_clean)
+        let this = self.clone();
+        let path = self.partition_path(partition);
+        let origin = self.present_run.get().map(|run| LogOrigin { run: *run, leader_epoch });
+        let options = LogOpenOptions { clean: self.was_clean, origin };
+        let opened = disk::run_on(&*self.disk, move || this.open_log_with(partition, config, options, now)).await;
+        opened.unwrap_or_else(|source| Err(OpenError::Io { path, source }))
     }
 
     /// Opens a log that this process has closed in order a moment ago. Blocks.
@@ -350,24 +354,23 @@ impl DataDir {
         config: LogConfig,
         now: TimestampMs,
     ) -> Result<Log, OpenError> {
-        self.open_log_as(partition, config, now, true).map(|(log, _)| log)
+        self.open_log_with(partition, config, LogOpenOptions { clean: true, origin: None }, now).map(|(log, _)| log)
     }
 
-    fn open_log_as(
+    fn open_log_with(
         &self,
         partition: TopicPartition,
         config: LogConfig,
+        options: LogOpenOptions,
         now: TimestampMs,
-        clean: bool,
     ) -> Result<(Log, RecoveryReport), OpenError> {
         let config = LogConfig { status: self.status.clone(), ..config };
-        let options = LogOpenOptions { clean, run: self.present_run.get().copied() };
         Log::open(self.disk.clone(), &self.partition_path(partition), partition, config, options, now)
     }
 
-    /// Returns the run of the broker in which a partition's folder was created; `None`: not known.
-    pub fn created_in(&self, partition: TopicPartition) -> Option<BrokerEpoch> {
-        log_folder::created_in(&*self.disk, &self.partition_path(partition), partition)
+    /// Returns when a partition's folder was created; `None`: not known.
+    pub fn origin(&self, partition: TopicPartition) -> Option<LogOrigin> {
+        log_folder::origin(&*self.disk, &self.partition_path(partition), partition)
     }
 
     /// Renames a partition's folder, so that it is not found any more, and returns its new path. The partition's log

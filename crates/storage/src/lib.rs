@@ -63,6 +63,7 @@ pub use log::{
     LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RestoredFiles, SyncJob, TimestampFound,
     TimestampSearch,
 };
+pub use log_folder::LogOrigin;
 pub use producers::{
     AbortedTransaction, BATCHES_KEPT, DuplicateOf, OngoingTransaction, ProducerDescription, ProducerStateError,
     ProducerStates, SequenceCheck,

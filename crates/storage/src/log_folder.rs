@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
-use highwater_types::{BrokerEpoch, Offset, TopicPartition};
+use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, TopicPartition};
 
 use crate::disk::{self, Disk, OpenMode};
 use crate::error::OpenError;
@@ -13,64 +13,81 @@ use crate::{index, segment, time_index};
 /// The file that says which partition the folder belongs to (T21).
 pub(crate) const TOPIC_ID_FILE: &str = "topic-id";
 
-/// The partition that a folder belongs to, and the run of the broker that created the folder (`None`: not known).
+/// When a log was created. The broker tells by it whether the log is outdated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogOrigin {
+    /// The broker epoch of the broker's run.
+    pub run: BrokerEpoch,
+    /// The partition's leader epoch, as the broker knew it.
+    pub leader_epoch: LeaderEpoch,
+}
+
+impl LogOrigin {
+    /// The origin of a log that counts as older than any other.
+    pub const OLDEST: Self = Self { run: BrokerEpoch::NONE, leader_epoch: LeaderEpoch::NONE };
+}
+
+/// The partition that a folder belongs to, and when the folder was created (`None`: not known).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FolderOwner {
     pub(crate) partition: TopicPartition,
-    pub(crate) created_in: Option<BrokerEpoch>,
+    pub(crate) origin: Option<LogOrigin>,
 }
 
 impl FolderOwner {
-    /// Returns one line with the partition, and one with the broker epoch, if that is known.
+    /// Returns one line with the partition. If the origin is known, one line each follows with its two epochs.
     fn encode(self) -> String {
-        let run = self.created_in.map(|run| format!("{run}\n"));
-        format!("{}\n{}", self.partition, run.unwrap_or_default())
+        let origin = self.origin.map(|origin| format!("{}\n{}\n", origin.run, origin.leader_epoch));
+        format!("{}\n{}", self.partition, origin.unwrap_or_default())
     }
 }
 
-/// Returns the run of the broker that created the folder, if the folder belongs to `partition` and still says it.
-pub(crate) fn created_in(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> Option<BrokerEpoch> {
+/// Returns when the folder was created, if the folder belongs to `partition` and still says it.
+pub(crate) fn origin(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> Option<LogOrigin> {
     let found = disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096).ok()??;
-    parse_run(found.strip_prefix(format!("{partition}\n").as_bytes())?)
+    parse_origin(found.strip_prefix(format!("{partition}\n").as_bytes())?)
 }
 
-/// Parses what follows the line with the partition. Folders of the first format have nothing there. They are older than
-/// any run that was written down.
-fn parse_run(line: &[u8]) -> Option<BrokerEpoch> {
-    if line.is_empty() {
-        return Some(BrokerEpoch::NONE);
+/// Parses what follows the line with the partition. A missing epoch counts as older than any that was written down.
+fn parse_origin(lines: &[u8]) -> Option<LogOrigin> {
+    if lines.is_empty() {
+        return Some(LogOrigin::OLDEST);
     }
-    str::from_utf8(line).ok()?.strip_suffix('\n')?.parse().ok().map(BrokerEpoch::new)
+    let (run, rest) = str::from_utf8(lines).ok()?.split_once('\n')?;
+    let leader_epoch = rest.strip_suffix('\n').and_then(|epoch| epoch.parse().ok());
+    Some(LogOrigin {
+        run: BrokerEpoch::new(run.parse().ok()?),
+        leader_epoch: leader_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch::new),
+    })
 }
 
-/// Marks a new folder as `owner`'s. Fails if the folder belongs to another partition. Returns the run in which it was
-/// created.
-pub(crate) fn claim_folder(disk: &dyn Disk, dir: &Path, owner: FolderOwner) -> Result<Option<BrokerEpoch>, OpenError> {
+/// Marks a new folder as `owner`'s. Fails if the folder belongs to another partition. Returns when it was created.
+pub(crate) fn claim_folder(disk: &dyn Disk, dir: &Path, owner: FolderOwner) -> Result<Option<LogOrigin>, OpenError> {
     let path = dir.join(TOPIC_ID_FILE);
     let io = |source| OpenError::Io { path: path.clone(), source };
     let expected = format!("{}\n", owner.partition);
     let created = owner.encode();
     let found = disk::read_small_file(disk, &path, 4096).map_err(io)?.unwrap_or_default();
-    if let Some(run) = found.strip_prefix(expected.as_bytes()) {
-        return Ok(parse_run(run));
+    if let Some(origin) = found.strip_prefix(expected.as_bytes()) {
+        return Ok(parse_origin(origin));
     }
     // A crash right after the file was created can leave a part of its content, with zeroes in between. Then it is
     // written again.
     let is_part = |(found, expected): (&u8, u8)| *found == 0 || *found == expected;
     if found.iter().zip(expected.bytes()).all(is_part)
-        && found.iter().skip(expected.len()).all(|byte| is_run_byte(*byte))
+        && found.iter().skip(expected.len()).all(|byte| is_origin_byte(*byte))
     {
         let file = disk.open(&path, OpenMode::Create).map_err(io)?;
         file.truncate(0).map_err(io)?;
         file.write_at(0, &[IoSlice::new(created.as_bytes())]).map_err(io)?;
-        return Ok(owner.created_in);
+        return Ok(owner.origin);
     }
     let found = String::from_utf8_lossy(&found).trim().to_owned();
     Err(OpenError::WrongPartition { path: dir.to_owned(), expected: owner.partition, found })
 }
 
-fn is_run_byte(byte: u8) -> bool {
-    byte == 0 || byte == b'\n' || byte.is_ascii_digit()
+fn is_origin_byte(byte: u8) -> bool {
+    byte == 0 || byte == b'\n' || byte == b'-' || byte.is_ascii_digit()
 }
 
 /// Returns the base offset that is the name of a segment's file, if the file has this extension.

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use highwater_record::EpochHistory;
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, TimestampMs, TopicPartition};
+use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 use crate::checkpoint::{Checkpoint, CheckpointFile};
 use crate::compaction;
@@ -36,7 +36,7 @@ use crate::epoch_file::EpochFile;
 use crate::error::{DamagedRange, OpenError};
 use crate::index;
 use crate::log::{LogOpenOptions, RecoveredLog, remove_files};
-use crate::log_folder::{FolderOwner, claim_folder, segment_base_offsets};
+use crate::log_folder::{FolderOwner, LogOrigin, claim_folder, segment_base_offsets};
 use crate::scan::{Fault, Scanned, Scanner, for_each_header};
 use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment};
 use crate::time_index;
@@ -49,8 +49,8 @@ pub struct RecoveryReport {
     pub clean: bool,
     /// The folder had no segment and no checkpoint. So the log is new, or its files were removed.
     pub created: bool,
-    /// The broker epoch of the run in which the log was created; `None`: not known.
-    pub created_in: Option<BrokerEpoch>,
+    /// When the log was created; `None`: not known.
+    pub origin: Option<LogOrigin>,
     pub recovery_point: Offset,
     /// The size of the batches that were read, in bytes.
     pub scanned_bytes: u64,
@@ -116,7 +116,7 @@ pub(crate) fn recover(
         move |source| OpenError::Io { path, source }
     };
     disk.create_dir_all(dir).map_err(at(dir))?;
-    let created_in = claim_folder(disk, dir, FolderOwner { partition, created_in: options.run })?;
+    let origin = claim_folder(disk, dir, FolderOwner { partition, origin: options.origin })?;
     let (checkpoint_file, found) = CheckpointFile::open(disk, dir).map_err(at(dir))?;
     let (mut epoch_file, replayed) = EpochFile::open(disk, dir).map_err(at(dir))?;
     compaction::recover_interrupted_swaps(disk, dir).map_err(at(dir))?;
@@ -138,7 +138,7 @@ pub(crate) fn recover(
         unsynced_indexes: Vec::new(),
     };
     recovery.report.created = found.is_none() && bases.is_empty();
-    recovery.report.created_in = created_in;
+    recovery.report.origin = origin;
     recovery.report.recovery_point = checkpoint.recovery_point;
 
     let must_rebuild_epochs = replayed.damaged || recovery.lacks_synced_epochs();

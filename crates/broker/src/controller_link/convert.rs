@@ -52,7 +52,8 @@ fn history_to_wire(history: MetadataHistory) -> internal::MetadataHistory {
     let terms = history.terms.iter().map(|term| internal::MetadataTerm { after: term.after.get(), id: term.id });
     let version = history.version.get();
     let restorations = history.restorations;
-    internal::MetadataHistory { version, restorations, terms: terms.collect() }
+    let brokers = history.brokers.iter().map(|broker| broker.get()).collect();
+    internal::MetadataHistory { version, restorations, terms: terms.collect(), brokers }
 }
 
 pub(super) fn disks_to_wire(disks: &BrokerDisks) -> internal::BrokerDisks {

@@ -197,7 +197,8 @@ impl LockedState {
         batches: &[Batch],
         wakeups: &mut DeferredWakeups,
     ) -> Result<AppliedResponse, PartitionError> {
-        let must_sync = self.must_sync();
+        let must_sync =
+            self.must_sync() || matches!(&self.role, Role::Follower(follower) if follower.must_sync_to_join());
         let Storage::Open(log) = &mut self.storage else { return Err(PartitionError::ShuttingDown) };
         let mut applied = AppliedResponse { appended: false, truncated: false, log_end: log.end_offset() };
         let mut adopted = None;

@@ -103,6 +103,9 @@ impl LockedState {
         }
         self.view = Some(view.clone());
         self.note_whether_needed(partition);
+        if view.must_sync_to_join(partition.context.me) {
+            wakeups.request_flush();
+        }
         match (view.leader, &mut self.role) {
             (Some(id), Role::Leader(leader))
                 if id == partition.context.me && leader.leader_epoch() == view.leader_epoch =>

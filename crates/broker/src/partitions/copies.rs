@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LostStorage, PartitionState};
 use highwater_storage::{DataDir, DataDirError, RecoveryReport, ServiceRun, run_on};
-use highwater_types::{BrokerEpoch, TopicConfig, TopicPartition};
+use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
 
 use super::closing::close_in_order;
 use super::{DirWithFlusher, Partitions};
@@ -44,7 +44,7 @@ impl Partitions {
         if let Some(found) = &mut *self.found_at_start.lock()
             && report.is_none_or(|report| !report.created)
         {
-            found.logs.insert(tp, report.and_then(|report| report.created_in));
+            found.logs.insert(tp, report.and_then(|report| report.origin).map(|origin| origin.run));
         }
     }
 
@@ -144,7 +144,7 @@ impl Partitions {
             // Both folders stay.
             let (Some(state), Some(open)) = (image.partition(tp), self.all().get(&tp).cloned()) else { continue };
             let dir = &self.dirs[index];
-            let created_in = dir.data_dir.created_in(tp);
+            let created_in = dir.data_dir.origin(tp).map(|origin| origin.run);
             let second = CopyFound::Log { data_dir_served: served[index].broker_epoch, created_in };
             let mut first = CopyFound::Nothing;
             found(&mut |found| first = self.copy_found(&open, served, &found.logs));
@@ -156,13 +156,24 @@ impl Partitions {
             close_in_order(&open).await;
             set_aside(&open.dir(), tp).await;
             found(&mut |found| _ = found.logs.remove(&tp));
-            let chosen = self.open_log(tp, dir, &TopicConfig::default()).await;
+            let chosen = self.open_log(tp, dir, &TopicConfig::default(), LeaderEpoch::NONE).await;
             self.change_map(|map| _ = map.insert(tp, chosen));
         }
     }
 
     pub(super) fn index_of(&self, data_dir: &Arc<DataDir>) -> Option<usize> {
         self.dirs.iter().position(|dir| Arc::ptr_eq(&dir.data_dir, data_dir))
+    }
+
+    /// Returns whether this broker's log of a partition is from an older disk. `created_in` is the run that created it.
+    ///
+    /// Until the controllers have this broker's report, only the report says so. The log must not be continued in that
+    /// time either, because its fetches would let it join the ISR.
+    pub(super) fn is_from_older_disk(&self, tp: TopicPartition, created_in: BrokerEpoch, image: &ClusterImage) -> bool {
+        let (Some(me), Some(state)) = (image.broker(self.context.me), image.partition(tp)) else { return false };
+        let report = self.copies.lock();
+        let is_being_reported = me.fenced && report.lost.contains(&tp) && created_in < me.broker_epoch;
+        is_being_reported || (state.predates_loss(me.id, created_in) && !report.returned.contains(&tp))
     }
 
     /// Removes from the reports what the controllers know already, as `image` shows.

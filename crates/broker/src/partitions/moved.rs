@@ -1,65 +1,83 @@
-//! Deletes copies of partitions that were moved to other brokers (KIP-455).
+//! Removes logs that are not needed any more: those of partitions that were moved to other brokers (KIP-455), and
+//! outdated ones, which a replica must not continue. The rules are those of [`PartitionState::leader_supersedes`] and
+//! the functions beside it.
 //!
 //! **Invariants**
-//! - A copy is deleted only if the metadata has its partition, and names other replicas. A log with a later leader
-//!   epoch than the metadata stays: then the metadata is older than the log.
-//! - A partition that comes back to this broker begins with an empty log, and only after the old folder is gone. The
-//!   old log may have records whose deletion left no trace in the other logs (see [`highwater_metadata::Newcomer`]).
+//! - A log is removed only while another broker leads its partition. Until then it may be the last one.
+//! - An outdated log never fetches. A new log takes its place, and only after the old folder is gone.
 //!
-//! A copy is deleted by a durable rename. If the broker is killed before that, it finds the whole log at its next
-//! start, compares it with the metadata again, and deletes it then.
+//! A log is removed by a durable rename. If the broker is killed before that, it finds the whole log at its next start,
+//! compares it with the metadata again, and removes it then.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, PartitionState};
-use highwater_types::{MetadataVersion, TopicPartition};
+use highwater_metadata::{ClusterImage, LogExtent, PartitionState};
+use highwater_storage::DataDirError;
+use highwater_types::{LeaderEpoch, TopicPartition};
 
-use super::Partitions;
 use super::closing::close_in_order;
-use crate::partition::Partition;
+use super::{DirWithFlusher, Partitions};
+use crate::partition::{Assignment, Partition};
 
 /// A folder that can't be deleted is tried again, because the process may only lack file descriptors. The broker's end
 /// waits for the last attempt.
 const DELETIONS_MAX: usize = 10;
 const DELETION_PAUSE: Duration = Duration::from_secs(1);
 
+/// What becomes of the directory of a log that is removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disposal {
+    Delete,
+    /// The directory is renamed, because it may have records that the leader lacks.
+    SetAside,
+}
+
+impl Disposal {
+    pub(super) fn of_outdated(partition: &Partition, state: &PartitionState) -> Self {
+        if state.leader_supersedes(extent_of(partition)) { Self::Delete } else { Self::SetAside }
+    }
+}
+
+pub(super) fn extent_of(partition: &Partition) -> LogExtent {
+    LogExtent {
+        latest_epoch: partition.latest_epoch().unwrap_or(LeaderEpoch::NONE),
+        end: partition.positions().ok().map(|(offsets, _)| offsets.end),
+    }
+}
+
 impl Partitions {
-    /// Returns whether the partition was moved away from this broker, so that its copy here can be deleted. `before` is
-    /// the image that was applied last.
-    ///
-    /// At its first image, a broker can't tell when it stopped being a replica. If the metadata was ever restored from
-    /// an older copy, the copy may be from before this broker became one. Then the folder stays.
-    pub(super) fn was_moved_away(&self, partition: &Partition, before: &ClusterImage, image: &ClusterImage) -> bool {
+    /// Returns whether this broker's log of the partition is outdated, and has to be replaced by an empty one now.
+    pub(super) fn must_begin_empty(&self, tp: TopicPartition, image: &ClusterImage) -> bool {
         let me = self.context.me;
-        let Some(state) = image.partition(partition.tp()) else { return false };
-        let was_replica = before.partition(partition.tp()).is_some_and(|state| state.replicas.contains(&me));
-        // Each replica that leaves begins a new leader epoch.
-        let log_is_older = partition.latest_epoch().is_none_or(|latest| latest < state.leader_epoch);
-        !state.replicas.contains(&me) && log_is_older && (was_replica || image.restored_at.is_empty())
+        let Some(state) = image.partition(tp) else { return false };
+        let Some(origin) = self.origins.lock().get(&tp).copied() else { return false };
+        state.leader.is_some_and(|leader| leader != me)
+            && (state.predates_replica(me, origin.leader_epoch) || self.is_from_older_disk(tp, origin.run, image))
     }
 
-    /// Returns whether the log is from an earlier time in which this broker was a replica. `state` is the newest
-    /// decision of the controllers, and `before` is the image that was applied last.
-    pub(super) fn is_from_earlier_time(
+    /// Opens or creates the log of a replica. An outdated log is set aside: its directory is only there because the
+    /// metadata never proved that nobody needs it.
+    pub(super) async fn open_replica(
         &self,
-        partition: &Partition,
-        before: &ClusterImage,
-        state: &PartitionState,
-    ) -> bool {
-        let tp = partition.tp();
-        let Some(newcomer) = state.newcomer(self.context.me) else { return false };
-        if self.is_being_deleted(tp) {
-            // The earlier log is on its way out, and the new one is not open yet.
-            return false;
+        tp: TopicPartition,
+        dir: &DirWithFlusher,
+        assignment: &Assignment,
+        image: &ClusterImage,
+    ) -> Arc<Partition> {
+        let open = || self.open_log(tp, dir, &assignment.config, assignment.view.leader_epoch);
+        let is_left_over = dir.data_dir.has_partition(tp);
+        let partition = open().await;
+        if !is_left_over || !self.must_begin_empty(tp, image) {
+            return partition;
         }
-        if before.version == MetadataVersion::ZERO {
-            // The broker left the partition in an earlier leader epoch than the one in which it came back. So a log with
-            // records of the later one was begun since, also if it was created in the same run.
-            let log_is_older = partition.latest_epoch().is_none_or(|latest| latest < newcomer.leader_epoch);
-            return log_is_older && partition.dir().created_in(tp).is_none_or(|run| run <= newcomer.broker_epoch);
-        }
-        before.partition(tp).and_then(|state| state.newcomer(self.context.me)) != Some(newcomer)
+        let disposal = if extent_of(&partition).latest_epoch == LeaderEpoch::NONE && !partition.is_unopened() {
+            Disposal::Delete
+        } else {
+            Disposal::SetAside
+        };
+        self.remove_logs(vec![(partition, disposal)]);
+        open().await
     }
 
     /// Returns whether an earlier copy of the partition is being deleted. No log can take its place until that is done.
@@ -67,16 +85,17 @@ impl Partitions {
         self.being_deleted.lock().contains(&tp)
     }
 
-    /// Ends these partitions, and deletes their folders in the background.
-    pub(super) fn delete_copies(&self, partitions: Vec<Arc<Partition>>) {
-        if partitions.is_empty() {
+    /// Ends these partitions, and removes their folders in the background.
+    pub(super) fn remove_logs(&self, logs: Vec<(Arc<Partition>, Disposal)>) {
+        if logs.is_empty() {
             return;
         }
-        self.change_map(|map| partitions.iter().for_each(|partition| _ = map.remove(&partition.tp())));
-        for partition in partitions {
+        self.change_map(|map| logs.iter().for_each(|(partition, _)| _ = map.remove(&partition.tp())));
+        for (partition, disposal) in logs {
             let tp = partition.tp();
             partition.retire(false);
             self.to_reopen.lock().remove(&tp);
+            self.origins.lock().remove(&tp);
             if !self.being_deleted.lock().insert(tp) {
                 // The partition came back and was moved away again, before its first folder was gone. It has no other.
                 continue;
@@ -89,55 +108,47 @@ impl Partitions {
                 if !partition.is_unopened() {
                     close_in_order(&partition).await;
                 }
-                if delete_folder(&partition).await {
+                if remove_folder(&partition, disposal).await {
                     being_deleted.lock().remove(&tp);
-                    // If the partition has come back meanwhile, its new log can be opened now.
+                    // If this broker is a replica, its new log can be opened now.
                     context.unusable.notify_one();
                 }
             });
         }
     }
-
-    /// Renames folders that are left of partitions that begin anew here. Such a folder stayed because the metadata did
-    /// not prove that nobody needs it.
-    pub(super) async fn set_old_folders_aside(&self, newcomers: &[TopicPartition]) {
-        let mut left = Vec::new();
-        for tp in newcomers.iter().filter(|tp| !self.is_being_deleted(**tp)) {
-            let dirs = self.data_dirs().filter(|dir| dir.has_partition(*tp));
-            left.extend(dirs.map(|dir| (*tp, Arc::clone(dir))));
-        }
-        for (tp, dir) in left {
-            match dir.set_aside(tp).await {
-                Ok(path) => tracing::warn!(
-                    partition = %tp, path = %path.display(),
-                    "an earlier copy of this partition was set aside: this broker has become a replica anew, and \
-                     begins with an empty log"
-                ),
-                Err(error) => dir.status().take_offline(&error.to_string()),
-            }
-        }
-    }
 }
 
-/// Deletes the folder of a partition whose log is closed. Returns whether it is gone.
-async fn delete_folder(partition: &Partition) -> bool {
-    let tp = partition.tp();
+/// Removes the folder of a partition whose log is closed. Returns whether it is gone.
+async fn remove_folder(partition: &Partition, disposal: Disposal) -> bool {
     for attempt in 1..=DELETIONS_MAX {
-        match partition.dir().delete_partition(tp).await {
-            Ok(()) => {
-                tracing::info!(
-                    partition = %tp,
-                    "deleted this broker's copy of a partition that was moved to other brokers"
-                );
-                return true;
-            }
+        match try_remove_folder(partition, disposal).await {
+            Ok(()) => return true,
             Err(error) if attempt == DELETIONS_MAX => tracing::error!(
-                partition = %tp, %error,
-                "the folder of a partition that was moved to other brokers could not be removed; the next start of \
-                 the broker tries again"
+                partition = %partition.tp(), %error,
+                "the directory of a log that is outdated or was moved to other brokers could not be removed; the next \
+                 start of the broker tries again"
             ),
             Err(_) => tokio::time::sleep(DELETION_PAUSE).await,
         }
     }
     false
+}
+
+async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<(), DataDirError> {
+    let (tp, dir) = (partition.tp(), partition.dir());
+    if disposal == Disposal::SetAside && dir.has_partition(tp) {
+        let path = dir.set_aside(tp).await?;
+        tracing::warn!(
+            partition = %tp, path = %path.display(),
+            "an outdated log was set aside, because it may have records that the leader lacks; this replica begins \
+             with an empty log"
+        );
+    } else {
+        dir.delete_partition(tp).await?;
+        tracing::info!(
+            partition = %tp,
+            "deleted this broker's copy of a partition that was moved to other brokers, or whose log was outdated"
+        );
+    }
+    Ok(())
 }

@@ -46,7 +46,7 @@ impl Partitions {
                 continue;
             }
             self.to_reopen.lock().remove(&tp);
-            let partition = self.open_log(tp, dir, &assignment.config).await;
+            let partition = self.open_replica(tp, dir, &assignment, &image).await;
             before.retire(false);
             partition.assign(&assignment);
             tracing::info!(

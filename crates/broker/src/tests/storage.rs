@@ -185,7 +185,7 @@ async fn t52_a_replica_without_its_folder_is_reported_as_lost() {
 
 /// Describes the loss of this broker's storage, which was last in service in `served_epoch`.
 fn lost_after(served_epoch: BrokerEpoch) -> LostStorage {
-    LostStorage { broker: broker(ME), served_epoch }
+    LostStorage { broker: broker(ME), served_epoch, found_in: served_epoch.next() }
 }
 
 /// Starts a broker, appends a record to a partition, kills the broker, and starts it again. `change` changes the disk

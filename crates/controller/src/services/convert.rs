@@ -25,6 +25,8 @@ const LISTENERS_MAX: usize = 32;
 const HISTORIES_MAX: usize = 1_000;
 /// The most terms of active controllers in one history.
 const TERMS_MAX: usize = 1_000;
+/// The most brokers in one history.
+const BROKERS_MAX: usize = 1_000;
 
 pub(super) fn registration(message: RegisterBroker) -> Result<Registration> {
     let incarnation = IncarnationId::from_slice(&message.incarnation_id).filter(|id| !id.is_nil());
@@ -48,7 +50,9 @@ pub(super) fn registration(message: RegisterBroker) -> Result<Registration> {
 }
 
 fn known_metadata(known: Vec<internal::MetadataHistory>, in_use: bool) -> Result<KnownMetadata> {
-    if known.len() > HISTORIES_MAX || known.iter().any(|history| history.terms.len() > TERMS_MAX) {
+    let is_too_long =
+        |history: &internal::MetadataHistory| history.terms.len() > TERMS_MAX || history.brokers.len() > BROKERS_MAX;
+    if known.len() > HISTORIES_MAX || known.iter().any(is_too_long) {
         return Err(ProtocolError::Value { field: "known_metadata", value: known.len() as i64 });
     }
     let term = |term: internal::MetadataTerm| MetadataTerm { after: MetadataVersion::new(term.after), id: term.id };
@@ -56,6 +60,7 @@ fn known_metadata(known: Vec<internal::MetadataHistory>, in_use: bool) -> Result
         version: MetadataVersion::new(history.version),
         restorations: history.restorations,
         terms: history.terms.into_iter().map(term).collect(),
+        brokers: history.brokers.into_iter().map(BrokerId::new).collect(),
     });
     if !in_use {
         return Ok(KnownMetadata::Remembered(known.collect()));

@@ -1,6 +1,6 @@
 //! Partitions that clients can't use as they should, and the brokers that cause it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_metadata::{EventKind, LeaderCause, TopicState};
 use highwater_types::{BrokerId, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs, TopicName};
@@ -149,6 +149,13 @@ fn copies_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
         "{start}If a disk is missing, mount it, and start its broker again. Otherwise go on with the longest copy that \
          is left: records that only other copies had are lost for good."
     );
+    let unheard = affected.partitions.iter().flat_map(|partition| partition.state.unheard_brokers());
+    let unheard: BTreeSet<BrokerId> = unheard.copied().collect();
+    if !unheard.is_empty() {
+        let unheard = brokers(&unheard);
+        finding.why += &format!(" The metadata was restored from a backup, and replicas may have moved to {unheard}.");
+        finding.advice = format!("Start {unheard}. {}", finding.advice);
+    }
     finding.commands.push(commands::elect_unclean_leaders(&affected.topic.name));
     finding
 }

@@ -52,7 +52,8 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
     partition.leader = None;
     partition.changed_at = Some(ago(600));
     partition.last_known_elr = vec![b(2), b(3)];
-    partition.storage_lost = vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::new(1) }];
+    partition.storage_lost =
+        vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) }];
     partition.doubtful = vec![b(3)];
     scene.assert_finds(
         "copies_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \
@@ -220,4 +221,27 @@ fn a_move_from_a_corrupt_only_replica_is_stuck_and_the_advice_names_a_way_out() 
     );
     scene.broker(1).data_dirs[0].is_full = true;
     assert_eq!(stuck_move(&scene), None, "a full disk can be read");
+}
+
+#[test]
+fn after_a_restore_of_the_metadata_the_brokers_that_may_have_the_logs_are_named() {
+    let mut scene = Scene::new(3, &[("logs", &[&[2], &[1]])]);
+    let partition = &mut scene.topic("logs").partitions[0];
+    partition.isr.clear();
+    partition.leader = None;
+    partition.changed_at = Some(ago(600));
+    partition.last_known_elr = vec![b(2)];
+    partition.storage_lost =
+        vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::NONE, found_in: BrokerEpoch::new(2) }];
+    partition.log_search = Some(highwater_metadata::LogSearch { unheard: vec![b(4)] });
+    scene.assert_finds(
+        "copies_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \
+         copy is left that has all records for certain: broker 2 has lost its copy. The metadata was restored from a \
+         backup, and replicas may have moved to broker 4. Start broker 4. If a disk is missing, mount it, and start its \
+         broker again. Otherwise go on with the longest copy that is left: records that only other copies had are lost \
+         for good.\n  \
+         highwater explain broker 2\n  \
+         highwater topic describe logs\n  \
+         highwater topic elect-leaders logs --unclean",
+    );
 }

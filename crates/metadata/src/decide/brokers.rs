@@ -99,12 +99,14 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         && known.is_some_and(|known| [known.broker_epoch, known.served_epoch].contains(&closed_in));
     let mut records = restored.as_ref().map_or_else(Vec::new, |found| found.records(image));
     records.push(Record::BrokerRegistered { broker: state.clone() });
+    let to_search = restored::brokers_to_search(image, registration, restored.is_some());
     records.extend(Brokers::with_change(image, &state).decide_leadership_where(|_, topic, next| {
         if let Some(restored) = &restored {
-            return Some(restored.distrust_copies(next));
+            return Some(restored.distrust_copies(next, &to_search));
         }
+        let is_searching = restored::extend_search(next, &to_search);
         if !next.replicas.contains(&broker) {
-            return None;
+            return is_searching.then_some(CopyChanges::NONE);
         }
         let is_synced = topic.config().durability == Durability::Sync && !next.unsynced.contains(&broker);
         let kept = !storage_is_new && (was_clean || is_synced);
@@ -114,7 +116,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         if storage_is_new && next.lost_storage(broker).is_none() {
             let is_gone = mutation::is_on(Mutation::MissingDiskIsGone);
             let served_epoch = if is_gone { BrokerEpoch::NONE } else { state.served_epoch };
-            next.storage_lost.push(LostStorage { broker, served_epoch });
+            next.storage_lost.push(LostStorage { broker, served_epoch, found_in: state.broker_epoch });
         }
         // These reports are from the run before. The new process reports its damaged data again before it is unfenced.
         next.unusable.retain(|b| *b != broker);
@@ -265,5 +267,8 @@ fn change_broker(image: &ClusterImage, state: BrokerState, reason: Option<FenceR
 /// Decides the leadership of every partition of which the broker has a replica, once its state is `changed`.
 fn decide_leadership_of_replicas(image: &ClusterImage, changed: &BrokerState) -> Vec<Record> {
     let brokers = Brokers::with_change(image, changed);
-    brokers.decide_leadership_where(|_, _, next| next.replicas.contains(&changed.id).then_some(CopyChanges::NONE))
+    brokers.decide_leadership_where(|_, _, next| {
+        let is_involved = next.replicas.contains(&changed.id) || next.unheard_brokers().contains(&changed.id);
+        is_involved.then_some(CopyChanges::NONE)
+    })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, TopicPartition};
 
-use super::{Brokers, Decision, check_broker_epoch};
+use super::{Brokers, Decision, check_broker_epoch, restored};
 use crate::command::{AlterPartition, AlteredPartition, CommandResponse, IsrMember, PartitionLogEnd};
 use crate::election::CopyChanges;
 use crate::error::{CommandError, Ineligible};
@@ -165,7 +165,12 @@ pub(super) fn report_log_ends(
         let Some(old) = topic.partition(end.partition.partition) else { continue };
         let config = topic.config();
         let mut next = old.clone();
-        next.log_ends.push(ReplicaLogEnd { broker, last_epoch: end.last_epoch, log_end_offset: end.log_end_offset });
+        restored::note_search_result(&mut next, broker, end.has_log());
+        if end.has_log() {
+            let PartitionLogEnd { last_epoch, log_end_offset, .. } = *end;
+            next.log_ends.retain(|known| known.broker != broker);
+            next.log_ends.push(ReplicaLogEnd { broker, last_epoch, log_end_offset });
+        }
         let min_insync = config.min_insync_replicas as usize;
         let settled =
             brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, min_insync, config.unclean_election);
@@ -229,7 +234,7 @@ pub(super) fn report_unusable(
             next.unopened.push(broker);
         }
         if is_newly_lost {
-            next.storage_lost.push(LostStorage { broker, served_epoch: lost_after });
+            next.storage_lost.push(LostStorage { broker, served_epoch: lost_after, found_in: broker_epoch });
         }
         if is_newly_doubtful && !next.doubtful.contains(&broker) {
             next.doubtful.push(broker);

@@ -168,7 +168,7 @@ fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], r
     }
     let leader_epoch = old.leader_epoch;
     let added = target.iter().filter(|b| !old.replicas.contains(b)).filter_map(|b| image.broker(*b));
-    let newcomer = |state: &BrokerState| Newcomer { broker: state.id, broker_epoch: state.broker_epoch, leader_epoch };
+    let newcomer = |state: &BrokerState| Newcomer { broker: state.id, leader_epoch };
     if !mutation::is_on(Mutation::OldCopyGoesOn) {
         next.newcomers.extend(added.map(newcomer));
     }

@@ -9,18 +9,27 @@
 //! **Example**: in the copy, broker 1 leads a partition in epoch 4, and brokers 1, 2 and 3 are in sync. After the copy
 //! was made, broker 2 led in epoch 8, with itself as the whole ISR. Without distrust broker 1 would lead again, in
 //! epoch 5, and broker 2 would truncate records that it has acknowledged.
+//!
+//! The partition may also have moved to other brokers. So all other brokers report whether they have a log
+//! ([`LogSearch`]), also those that only the lost history knows. Each one that has a log becomes a replica, until the
+//! restored replicas are in sync again.
+//!
+//! **Example**: in the copy, the replicas are 1 and 2. Later brokers 3 and 4 joined, and the partition moved to them.
+//! Broker 1 registers first, and its data dir remembers brokers 1 to 4. Brokers 1 and 2 have no log, and the election
+//! waits for 3 and 4. Then the replicas are 1, 2, 3 and 4, and broker 3 leads. Once 1 and 2 have copied the log, 3 and
+//! 4 are let go, as at the end of any move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MetadataVersion, ProducerId, TopicPartition};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MetadataVersion, MoveReason, ProducerId, TopicPartition};
 
 use super::{Brokers, Decision, check_broker_epoch};
 use crate::command::{CommandResponse, KnownMetadata, Registration};
 use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::image::ClusterImage;
-use crate::partition_state::PartitionState;
+use crate::partition_state::{LogSearch, PartitionState};
 use crate::record::Record;
 
 /// The leader epochs that a restore skips. No partition had as many leaders between the copy and its restore.
@@ -95,9 +104,61 @@ impl NewRestores {
         BrokerEpoch::new(skip_numbers(image.next_broker_epoch.0.get(), BROKER_EPOCHS_SKIPPED, self.uncounted))
     }
 
-    /// Distrusts all copies of a partition: each replica has to report its log end before one of them leads.
-    pub(super) fn distrust_copies(&self, state: &mut PartitionState) -> CopyChanges {
+    /// Distrusts all copies of a partition: each replica has to report its log end before one of them leads, and so do
+    /// the brokers in `to_search`.
+    pub(super) fn distrust_copies(&self, state: &mut PartitionState, to_search: &BTreeSet<BrokerId>) -> CopyChanges {
+        state.log_search.get_or_insert_default();
+        extend_search(state, to_search);
         distrust_copies(state, self.uncounted)
+    }
+}
+
+/// Returns the brokers that the searches for logs have to ask because of this registration. The registration that
+/// proves a restore names all brokers of both histories. A later one adds those that no earlier one may have known.
+pub(super) fn brokers_to_search(
+    image: &ClusterImage,
+    registration: &Registration,
+    proves_restore: bool,
+) -> BTreeSet<BrokerId> {
+    let KnownMetadata::Remembered(remembered) = &registration.known_metadata else { return BTreeSet::new() };
+    let lost_histories = remembered.iter().filter(|known| image.fork(known).is_some());
+    let named = lost_histories.flat_map(|known| known.brokers.iter().copied().chain([registration.broker]));
+    if proves_restore {
+        named.chain(image.brokers.keys().copied()).collect()
+    } else {
+        named.filter(|broker| *broker == registration.broker || image.broker(*broker).is_none()).collect()
+    }
+}
+
+/// Adds those of `brokers` that are not replicas to the partition's search for logs. Returns whether there is a search.
+pub(super) fn extend_search(state: &mut PartitionState, brokers: &BTreeSet<BrokerId>) -> bool {
+    let Some(LogSearch { unheard }) = &mut state.log_search else { return false };
+    unheard.extend(brokers.iter().filter(|broker| !state.replicas.contains(broker)));
+    unheard.sort_unstable();
+    unheard.dedup();
+    true
+}
+
+/// Takes the report of a broker that the search for logs waits for. With a log, the broker becomes a candidate of the
+/// election, like the restored replicas. Has no effect for other brokers.
+pub(super) fn note_search_result(state: &mut PartitionState, broker: BrokerId, has_log: bool) {
+    let Some(search) = state.log_search.as_mut().filter(|search| search.unheard.contains(&broker)) else { return };
+    search.unheard.retain(|unheard| *unheard != broker);
+    if !has_log {
+        return;
+    }
+    if !state.replicas.contains(&broker) {
+        for list in [&mut state.replicas, &mut state.adding, &mut state.removing] {
+            list.push(broker);
+        }
+        if state.move_reason.is_unknown() {
+            state.move_reason = MoveReason::Requested;
+        }
+    }
+    for list in [&mut state.last_known_elr, &mut state.doubtful] {
+        if !list.contains(&broker) {
+            list.push(broker);
+        }
     }
 }
 

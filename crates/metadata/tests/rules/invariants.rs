@@ -162,7 +162,12 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
         Step::RegisterAfterRestore(broker) => {
             let version = image.version;
             let terms = vec![MetadataTerm { after: version, id: 1 }];
-            let known = MetadataHistory { version: version.plus(3), restorations: image.restorations, terms };
+            let known = MetadataHistory {
+                version: version.plus(3),
+                restorations: image.restorations,
+                terms,
+                brokers: Vec::new(),
+            };
             let register = Step::Register { broker, clean: true, had_storage: true, same_lock: false };
             let Some(Command::RegisterBroker(registration)) = command(image, &register, incarnation) else {
                 return None;
@@ -245,7 +250,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             broker: b(broker),
             broker_epoch: epoch(broker),
             ends: image
-                .partitions_of(b(broker))
+                .partitions()
                 .map(|(partition, _)| PartitionLogEnd {
                     partition,
                     last_epoch: LeaderEpoch::new(last),
@@ -278,7 +283,9 @@ fn check(image: &ClusterImage) {
         }
         let lost = p.storage_lost.iter().map(|lost| lost.broker).collect();
         let newcomers: Vec<BrokerId> = p.newcomers.iter().map(|newcomer| newcomer.broker).collect();
-        assert!(newcomers.iter().all(|id| p.adding.contains(id) && !p.isr.contains(id)), "{p:?}");
+        let may_be_new = |id: &BrokerId| p.adding.contains(id) || (image.restorations > 0 && p.replicas.contains(id));
+        assert!(newcomers.iter().all(|id| may_be_new(id) && !p.isr.contains(id)), "{p:?}");
+        assert!(p.leader.is_none() || p.log_search.is_none(), "{p:?}");
         assert!(p.replicas.ends_with(&p.removing) && !p.original_replicas().is_empty(), "{p:?}");
         assert_eq!(
             p.move_reason.is_unknown(),

@@ -11,6 +11,7 @@ mod events;
 mod features;
 mod history;
 mod invariants;
+mod log_search;
 mod partitions;
 mod placement;
 mod reassign;

@@ -266,19 +266,6 @@ fn each_cluster_counts_its_producer_ids_in_a_range_of_its_own() {
     assert!(ids.iter().all(|id| id % (1 << 40) == 0 && (1 << 40..1 << 53).contains(id)), "{ids:?}");
 }
 
-/// The first format had only the ids of brokers. Logs and snapshots can still contain it.
-#[test]
-fn a_lost_copy_is_read_in_the_first_format_too() {
-    let mut state = PartitionState::new(ids(&[1, 2]), ids(&[1]));
-    state.storage_lost = vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::new(7) }];
-    let json = serde_json::to_string(&state).unwrap();
-    assert_eq!(serde_json::from_str::<PartitionState>(&json).unwrap(), state);
-    let first_format = json.replace("[{\"broker\":2,\"served_epoch\":7}]", "[2]");
-    assert_ne!(first_format, json);
-    let read: PartitionState = serde_json::from_str(&first_format).unwrap();
-    assert_eq!(read.storage_lost, [LostStorage { broker: b(2), served_epoch: BrokerEpoch::new(0) }]);
-}
-
 #[test]
 fn records_tolerate_fields_of_newer_versions() {
     let json = br#"{"type":"topic_deleted","topic":"000000000000000000000000000000aa","by":"newer"}"#;

@@ -311,7 +311,7 @@ pub fn a_replica_that_comes_back_is_a_newcomer_until_it_is_in_sync() {
     reassign(&mut cluster, None).unwrap();
     reassign(&mut cluster, Some(&[2, 3])).unwrap();
     let second = *cluster.partition().newcomer(b(3)).unwrap();
-    assert!(second.leader_epoch > first.leader_epoch && second.broker_epoch == cluster.epoch(3));
+    assert!(second.leader_epoch > first.leader_epoch);
     reassign(&mut cluster, Some(&[2, 3, 1])).unwrap();
     assert_eq!(cluster.partition().newcomers, [second], "brokers 1 and 2 have been replicas all the time");
     cluster.set_isr(&[1, 2, 3]);

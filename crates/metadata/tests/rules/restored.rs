@@ -8,15 +8,15 @@ use highwater_types::*;
 use proptest::prelude::*;
 
 /// A cluster whose brokers' data dirs remember the metadata that they have seen.
-struct ClusterWithDataDirs {
-    cluster: Cluster,
-    known: BTreeMap<u32, MetadataHistory>,
+pub struct ClusterWithDataDirs {
+    pub cluster: Cluster,
+    pub known: BTreeMap<u32, MetadataHistory>,
     terms: u64,
 }
 
 impl ClusterWithDataDirs {
     /// Three brokers, with a topic on all of them.
-    fn new(configs: &[(&str, &str)]) -> Self {
+    pub fn new(configs: &[(&str, &str)]) -> Self {
         let mut this = Self { cluster: Cluster::with_topic(3, configs), known: BTreeMap::new(), terms: 0 };
         this.begin_term();
         this
@@ -29,26 +29,32 @@ impl ClusterWithDataDirs {
     }
 
     /// Shows the present version of the metadata to every broker in service.
-    fn show_metadata(&mut self) {
+    pub fn show_metadata(&mut self) {
         let image = &self.cluster.image;
         let active = image.brokers.values().filter(|broker| broker.is_active());
         self.known.extend(active.map(|broker| (broker.id.get(), image.history())));
     }
 
     /// Restores the controllers from `copy`. All brokers have stopped.
-    fn restore(&mut self, copy: &ClusterImage) {
+    pub fn restore(&mut self, copy: &ClusterImage) {
         self.cluster.image = copy.clone();
         self.terms += 1;
         self.cluster.image.replay(&Record::TermBegan { id: self.terms, controller: None, at: None }).unwrap();
         (1..=3).rev().for_each(|id| self.cluster.fence(id));
     }
 
-    fn register(&mut self, id: u32) {
+    pub fn register(&mut self, id: u32) {
         let mut registration = self.cluster.registration(id, None, true);
         registration.known_metadata = KnownMetadata::Remembered(self.known.get(&id).cloned().into_iter().collect());
         self.cluster.run(&Command::RegisterBroker(registration)).unwrap();
         self.cluster.unfence(id);
         self.show_metadata();
+    }
+
+    pub fn report_no_log(&mut self, id: u32) {
+        let ends = vec![PartitionLogEnd::without_log(self.cluster.topic_partition())];
+        let broker_epoch = self.cluster.epoch(id);
+        self.cluster.run(&Command::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
     }
 }
 
@@ -215,6 +221,8 @@ fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
     test.register(3);
     assert_eq!(test.cluster.partition().newcomers, []);
     test.register(1);
+    test.register(2);
+    test.report_no_log(2);
     test.cluster.report_end(3, 0, 10);
     test.cluster.report_end(1, -1, 0);
     assert_eq!(test.cluster.leader(), Some(3));

@@ -155,6 +155,7 @@ impl Leader {
             return Ok(FetchOutcome { diverging: Some(diverging), effects: Effects::default() });
         }
         progress.acknowledge(fetch, self.log.end, self.config.durability, self.now);
+        progress.compare_with_high_watermark(self.high_watermark);
         // A member of the ISR that lacks committed records has lost what it acknowledged. It must leave the ISR at
         // once, so that it can't be elected.
         let has_lost_records = fetch.fetch_offset < self.high_watermark && self.view.isr.contains(&follower);

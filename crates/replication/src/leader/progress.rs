@@ -54,6 +54,8 @@ pub(super) struct FollowerProgress {
     /// The follower's stream is open, as far as is known. While it is, the last acknowledgement holds, even if nothing
     /// follows it.
     is_stream_open: bool,
+    /// The end of the follower's log when it reached the high watermark. `None` while it lacks committed records.
+    reached_at: Option<Offset>,
 }
 
 impl FollowerProgress {
@@ -66,6 +68,7 @@ impl FollowerProgress {
             caught_up_at,
             mark: None,
             is_stream_open: false,
+            reached_at: None,
         }
     }
 
@@ -108,6 +111,18 @@ impl FollowerProgress {
         self.update_caught_up_at(leader_end, durability, now);
     }
 
+    /// Notes whether the follower's last fetch has reached the high watermark.
+    pub(super) fn compare_with_high_watermark(&mut self, high_watermark: Offset) {
+        let log_end = self.acknowledged(Durability::Replicated).filter(|end| *end >= high_watermark);
+        self.reached_at = log_end.map(|end| self.reached_at.unwrap_or(end));
+    }
+
+    /// Returns whether the follower has fsynced all that it had when it reached the high watermark. Later records do
+    /// not count, because under constant load some are always waiting for the next fsync.
+    pub(super) fn has_synced_backlog(&self) -> bool {
+        self.acknowledged.is_some_and(|a| a.durable >= self.reached_at.unwrap_or(a.log_end))
+    }
+
     /// Notes that the leader's log has grown from `before` to `end`. A follower that had everything up to `before` was
     /// caught up until now.
     pub(super) fn on_leader_append(&mut self, before: Offset, end: Offset, durability: Durability, now: Duration) {
@@ -132,6 +147,7 @@ impl FollowerProgress {
     }
 
     pub(super) fn treat_as_behind(&mut self) {
+        self.reached_at = None;
         self.caught_up_at = None;
         self.mark = None;
     }

@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 use highwater_record::EpochHistory;
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, TimestampMs, TopicPartition};
+use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 use crate::cache::AppendCache;
 use crate::checkpoint::CheckpointFile;
@@ -48,6 +48,7 @@ use crate::config::LogConfig;
 use crate::disk::{self, Disk};
 use crate::epoch_file::{EpochFile, EpochRecord};
 use crate::error::{AppendError, DamagedRange, LogError, OpenError};
+use crate::log_folder::LogOrigin;
 use crate::recovery::{self, RecoveryReport};
 use crate::segment::{ActiveSegment, SealedSegment};
 use compact::CompactionState;
@@ -60,8 +61,8 @@ pub struct LogOpenOptions {
     /// The data dir was shut down cleanly. If the log's checkpoint also says that the log was closed, the log is opened
     /// without a scan.
     pub clean: bool,
-    /// The broker epoch of the present run of the broker. A log that is created now stores it. `None`: not known yet.
-    pub run: Option<BrokerEpoch>,
+    /// The origin that the log stores if it is created now. `None`: not known yet.
+    pub origin: Option<LogOrigin>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,8 +81,8 @@ pub struct Log {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
     partition: TopicPartition,
-    /// The run of the broker in which the log was created: see [`RecoveryReport::created_in`].
-    created_in: Option<BrokerEpoch>,
+    /// When the log was created: see [`RecoveryReport::origin`].
+    origin: Option<LogOrigin>,
     config: LogConfig,
     sealed: VecDeque<SealedSegment>,
     active: ActiveSegment,
@@ -152,7 +153,7 @@ impl Log {
             disk,
             dir,
             partition,
-            created_in: report.created_in,
+            origin: report.origin,
             config,
             sealed: recovered.sealed,
             active: recovered.active,

@@ -144,7 +144,7 @@ impl Log {
         let state = self.state_to_checkpoint();
         self.checkpoint = CheckpointFile::open(&*disk, &dir)?.0;
         self.checkpoint.write_durably(&*disk, state)?;
-        restore_owner(&*disk, &dir, FolderOwner { partition: self.partition, created_in: self.created_in })?;
+        restore_owner(&*disk, &dir, FolderOwner { partition: self.partition, origin: self.origin })?;
         self.epoch_file = EpochFile::open(&*disk, &dir)?.0.rewrite(&*disk, &self.epochs)?;
         sync_folder_and_parent(&*disk, &dir)?;
         let mut restored = RestoredFiles::default();

@@ -195,6 +195,7 @@ fn known_metadata(register: &RegisterBroker) -> KnownMetadata {
         version: MetadataVersion::new(history.version),
         restorations: history.restorations,
         terms: history.terms.iter().map(term).collect(),
+        brokers: history.brokers.iter().copied().map(BrokerId::new).collect(),
     });
     if register.metadata_in_use {
         KnownMetadata::InUse(known.next().unwrap())
