@@ -1,6 +1,7 @@
 //! Decides which replicas a move has to wait for (KIP-455, KAFKA-19975).
 //!
-//! A move always waits for its new replicas. It waits for a replica that stays only in two cases:
+//! A move always waits for its new replicas, also for those that begin with an empty log after a restore of the
+//! metadata. It waits for another replica that stays only in two cases:
 //!
 //! - The move lowers the replication factor. Otherwise each replica that leaves is replaced by one that is in sync, so
 //!   the ISR is not smaller than without the move.
@@ -28,7 +29,7 @@ impl PartitionState {
         let mut missing: Vec<BrokerId> = target.iter().copied().filter(|broker| !is_ready(*broker)).collect();
         let lowers_replication_factor = target.len() < self.replication_factor();
         if !lowers_replication_factor && target.len() - missing.len() >= min_insync_replicas.max(1) {
-            missing.retain(|broker| self.adding.contains(broker));
+            missing.retain(|broker| self.adding.contains(broker) || self.newcomer(*broker).is_some());
         }
         missing
     }

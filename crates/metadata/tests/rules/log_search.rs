@@ -42,6 +42,8 @@ fn t53_after_a_restore_the_longest_log_leads_although_the_metadata_does_not_name
         test.cluster.report_end(5, 2, 100);
         assert_eq!(test.cluster.leader(), Some(5));
         test.cluster.set_isr(&[5]);
+        test.cluster.set_isr(&[1, 2, 5]);
+        assert!(test.cluster.partition().is_moving(), "the logs that were found stay until 3 has the records too");
         test.cluster.propose(test.cluster.proposal(&[1, 2, 3, 5])).unwrap_err();
         assert_eq!(test.cluster.partition().replicas, ids(&[1, 2, 3]), "the restored replicas have the records again");
     }
