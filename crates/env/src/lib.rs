@@ -24,7 +24,7 @@ pub use clock::{SystemClock, WallClock};
 pub use entropy::{Entropy, OsEntropy, SeededEntropy};
 pub use fair_slots::{FairSlots, Slot};
 pub use first_bytes::{ClientProtocol, FIRST_BYTES, refuse_http1};
-pub use log_limiter::LogLimiter;
+pub use log_limiter::{KeyedLogLimiter, LogLimiter};
 pub use net::{
     BoxedIo, CertificateNames, Io, Listener, ListenerRole, NODE_AGENT, Net, Peer, TcpNet, channel, foreign_channel,
     incoming, node_channel,
