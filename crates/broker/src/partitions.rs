@@ -93,6 +93,8 @@ pub struct Partitions {
     folder_work: TaskTracker,
     /// Partitions that were moved away, and whose folders are not deleted yet.
     being_deleted: Arc<Mutex<BTreeSet<TopicPartition>>>,
+    /// Outdated logs that were renamed, and are deleted later.
+    replaced: Arc<Mutex<Vec<moved::ReplacedLog>>>,
     /// When each log in `map` was created. Logs that wait to be opened again may have no entry.
     origins: Mutex<BTreeMap<TopicPartition, LogOrigin>>,
     /// The closed logs of partitions of which this broker is not a replica.
@@ -170,6 +172,7 @@ impl Partitions {
             large_batches: AddressTurns::new(1),
             folder_work: TaskTracker::new(),
             being_deleted: Arc::default(),
+            replaced: Arc::default(),
             origins: Mutex::default(),
             kept: Mutex::default(),
             known_metadata,

@@ -385,6 +385,12 @@ impl DataDir {
             .map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
     }
 
+    /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
+    pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
+        let disk = self.disk.clone();
+        disk::run_on(&*self.disk, move || disk.remove_dir_all(&path)).await.and_then(|done| done)
+    }
+
     /// Deletes a partition's folder. It is durably gone when this returns. The partition's log must not be in use.
     pub async fn delete_partition(&self, partition: TopicPartition) -> Result<(), DataDirError> {
         let path = self.partition_path(partition);

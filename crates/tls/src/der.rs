@@ -1,5 +1,6 @@
 //! Reads DER, the encoding of certificates (ITU-T X.690).
 
+pub(crate) const BIT_STRING: u8 = 0x03;
 pub(crate) const BOOLEAN: u8 = 0x01;
 pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const OBJECT_IDENTIFIER: u8 = 0x06;

@@ -20,7 +20,7 @@ pub enum ReloadOutcome {
     /// One of the new files can't be used. New connections use the previous contents of all files.
     Refused {
         error: TlsFileError,
-        /// The previous call has returned the same error, so it needs no new line in the log.
+        /// The previous call has returned the same error for the same files, so it needs no new line in the log.
         repeated: bool,
     },
 }
@@ -44,15 +44,15 @@ pub(crate) struct Credentials<S: Source> {
 struct LastReload {
     /// The files from which the current configurations were built.
     contents: Contents,
-    /// The text of the error that the last reload returned.
-    error: Option<String>,
+    /// The text of the error that the last reload returned, and the files if they could be read.
+    rejected: Option<(String, Option<Contents>)>,
 }
 
 impl<S: Source> Credentials<S> {
     pub fn load(source: S) -> Result<Self, TlsFileError> {
         let contents = Contents::read(source.paths())?;
         let current = watch::Sender::new(Arc::new(source.build(&contents, None)?));
-        Ok(Self { source, current, last_reload: Mutex::new(LastReload { contents, error: None }) })
+        Ok(Self { source, current, last_reload: Mutex::new(LastReload { contents, rejected: None }) })
     }
 
     pub fn current(&self) -> Arc<S::Configs> {
@@ -66,21 +66,20 @@ impl<S: Source> Credentials<S> {
 
     pub fn reload(&self) -> ReloadOutcome {
         let mut last = self.last_reload.lock();
-        let previous_error = last.error.take();
-        self.replace_if_changed(&mut last.contents).unwrap_or_else(|error| {
-            last.error = Some(error.to_string());
-            ReloadOutcome::Refused { error, repeated: last.error == previous_error }
-        })
-    }
-
-    fn replace_if_changed(&self, in_use: &mut Contents) -> Result<ReloadOutcome, TlsFileError> {
-        let contents = Contents::read(self.source.paths())?;
-        if contents == *in_use {
-            return Ok(ReloadOutcome::Unchanged);
-        }
-        let configs = self.source.build(&contents, Some(&self.current()))?;
-        self.current.send_replace(Arc::new(configs));
-        *in_use = contents;
-        Ok(ReloadOutcome::Replaced)
+        let previous = last.rejected.take();
+        let (error, contents) = match Contents::read(self.source.paths()) {
+            Ok(contents) if contents == last.contents => return ReloadOutcome::Unchanged,
+            Ok(contents) => match self.source.build(&contents, Some(&self.current())) {
+                Ok(configs) => {
+                    self.current.send_replace(Arc::new(configs));
+                    last.contents = contents;
+                    return ReloadOutcome::Replaced;
+                }
+                Err(error) => (error, Some(contents)),
+            },
+            Err(error) => (error, None),
+        };
+        last.rejected = Some((error.to_string(), contents));
+        ReloadOutcome::Refused { error, repeated: last.rejected == previous }
     }
 }

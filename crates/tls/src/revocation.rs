@@ -6,12 +6,14 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use rustls::pki_types::CertificateRevocationListDer;
+use rustls::RootCertStore;
+use rustls::pki_types::{CertificateRevocationListDer, TrustAnchor};
 use rustls::server::VerifierBuilderError;
 use time::OffsetDateTime;
 
 use crate::certificate::parse_time;
-use crate::der::{BOOLEAN, Der, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE};
+use crate::credentials::provider;
+use crate::der::{BIT_STRING, BOOLEAN, Der, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE};
 use crate::distinguished_name;
 use crate::files::{Contents, TlsFileError};
 
@@ -29,12 +31,13 @@ pub(crate) struct RevocationLists {
 
 impl RevocationLists {
     /// Parses the lists in a file. Without a file there are none. Fails if it is ambiguous which list of a CA is the
-    /// newest.
-    pub fn load(contents: &Contents, path: Option<&PathBuf>) -> Result<Self, TlsFileError> {
+    /// newest, or if one of `cas` has the name of a list's issuer and has not signed the list. rustls finds a list by that
+    /// name alone, and would reject every certificate of that CA.
+    pub fn load(contents: &Contents, path: Option<&PathBuf>, cas: &RootCertStore) -> Result<Self, TlsFileError> {
         let Some(path) = path else { return Ok(Self::default()) };
         let all = contents.parse(path, "certificate revocation list")?;
-        let lists =
-            newest_lists(&all).map_err(|problem| TlsFileError::BadRevocationList { path: path.clone(), problem })?;
+        let lists = newest_lists(&all, cas)
+            .map_err(|problem| TlsFileError::BadRevocationList { path: path.clone(), problem })?;
         Ok(Self { lists, path: path.clone() })
     }
 
@@ -86,6 +89,21 @@ impl<'a> List<'a> {
         Some(list)
     }
 
+    /// Verifies the list's signature. Returns `None` if the list or the key is malformed.
+    fn is_signed_by(&self, ca: &TrustAnchor<'_>) -> Option<bool> {
+        let mut list = Der(Der(self.der).expect(SEQUENCE)?);
+        let (signed, signed_with) = (list.read()?.encoded, list.expect(SEQUENCE)?);
+        let mut key_info = Der(&ca.subject_public_key_info);
+        let key_type = key_info.expect(SEQUENCE)?;
+        // The first byte of a bit string counts its unused bits.
+        let (signature, key) = (list.expect(BIT_STRING)?.get(1..)?, key_info.expect(BIT_STRING)?.get(1..)?);
+        Some(provider().signature_verification_algorithms.all.iter().any(|algorithm| {
+            algorithm.signature_alg_id().as_ref() == signed_with
+                && algorithm.public_key_alg_id().as_ref() == key_type
+                && algorithm.verify_signature(key, signed, signature).is_ok()
+        }))
+    }
+
     fn version(&self) -> (OffsetDateTime, Option<(usize, &'a [u8])>) {
         (self.this_update, self.number)
     }
@@ -98,9 +116,19 @@ impl<'a> List<'a> {
 /// Returns the newest list of each CA and scope, the newest first.
 fn newest_lists(
     all: &[CertificateRevocationListDer<'_>],
+    cas: &RootCertStore,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
     let lists: Option<Vec<List<'_>>> = all.iter().map(|der| List::parse(der)).collect();
     let mut lists = lists.ok_or("a list is malformed")?;
+    for list in &lists {
+        if cas.roots.iter().any(|ca| *ca.subject == *list.issuer && list.is_signed_by(ca) != Some(true)) {
+            return Err(format!(
+                "a list of {} is not signed by the key of each trusted CA with that name; remove the list if another \
+                 CA has signed it, and give a new CA another name than the one that it replaces",
+                list.issuer_name()
+            ));
+        }
+    }
     lists.sort_by_key(|list| Reverse(list.version()));
     let mut newest: Vec<List<'_>> = Vec::new();
     for list in lists {

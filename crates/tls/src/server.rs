@@ -170,9 +170,14 @@ impl Builder<'_> {
     fn add_nodes(&mut self, cluster: &ClusterTls) -> Result<(), TlsFileError> {
         let own = self.own_certificate(&ListenerId::Nodes, &cluster.own, &cluster.advertised)?;
         let cas = self.files.cas(&cluster.ca)?;
-        let revoked = RevocationLists::load(self.files, cluster.revocation_lists.as_ref())?;
+        let revoked = RevocationLists::load(self.files, cluster.revocation_lists.as_ref(), &cas.roots)?;
         let clients = client_verifier(&cas.roots, &revoked, true)?;
-        own.check_for_nodes(&cas.roots, &cluster.ca, &*clients)?;
+        let in_use = self.in_use.and_then(|in_use| in_use.listeners.get(&ListenerId::Nodes));
+        let has_expired_in_use = in_use.is_some_and(|in_use| in_use.own.key.cert == own.key.cert)
+            && own.period.not_after < time::OffsetDateTime::now_utc();
+        if !has_expired_in_use {
+            own.check_for_nodes(&cas.roots, &cluster.ca, &*clients)?;
+        }
         self.built.certificates.push(cas.period.describe("cluster_ca", &cluster.ca));
         self.built.node_verifier = Some(server_verifier(Arc::clone(&cas.roots), &revoked)?);
         self.built.client_verifiers.insert(ListenerId::Nodes, Arc::clone(&clients));
@@ -190,7 +195,7 @@ impl Builder<'_> {
             ClientAuth::None => None,
             ClientAuth::Requested { ca, revocation_lists } | ClientAuth::Required { ca, revocation_lists } => {
                 let cas = self.files.cas(ca)?;
-                let revoked = RevocationLists::load(self.files, revocation_lists.as_ref())?;
+                let revoked = RevocationLists::load(self.files, revocation_lists.as_ref(), &cas.roots)?;
                 self.built.certificates.push(cas.period.describe(&format!("client_ca:{name}"), ca));
                 Some(client_verifier(&cas.roots, &revoked, required)?)
             }

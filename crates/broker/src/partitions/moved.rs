@@ -5,15 +5,18 @@
 //! **Invariants**
 //! - A log is removed only while another broker leads its partition. Until then it may be the last one.
 //! - An outdated log never fetches. A new log takes its place, and only after the old folder is gone.
+//! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and is
+//!   deleted once the new log has received records or is in sync. If the broker stops before that, it stays renamed.
 //!
 //! A log is removed by a durable rename. If the broker is killed before that, it finds the whole log at its next start,
 //! compares it with the metadata again, and removes it then.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, LogExtent, PartitionState};
-use highwater_storage::DataDirError;
+use highwater_storage::{DataDir, DataDirError};
 use highwater_types::{LeaderEpoch, TopicPartition};
 
 use super::closing::close_in_order;
@@ -31,11 +34,22 @@ pub(super) enum Disposal {
     Delete,
     /// The directory is renamed, because it may have records that the leader lacks.
     SetAside,
+    /// The directory is renamed, and deleted once the leader has proved to be alive. The log has this extent.
+    Replace(LogExtent),
+}
+
+/// The renamed directory of an outdated log, until the log that replaces it has heard from the leader.
+pub(super) struct ReplacedLog {
+    tp: TopicPartition,
+    extent: LogExtent,
+    dir: Arc<DataDir>,
+    path: PathBuf,
 }
 
 impl Disposal {
     pub(super) fn of_outdated(partition: &Partition, state: &PartitionState) -> Self {
-        if state.leader_supersedes(extent_of(partition)) { Self::Delete } else { Self::SetAside }
+        let extent = extent_of(partition);
+        if state.leader_supersedes(extent) { Self::Replace(extent) } else { Self::SetAside }
     }
 }
 
@@ -85,6 +99,33 @@ impl Partitions {
         self.being_deleted.lock().contains(&tp)
     }
 
+    /// Deletes the outdated logs whose replacements have heard from the leader, and those of deleted topics. Call it
+    /// regularly.
+    pub(crate) fn delete_replaced_logs(&self) {
+        let pending = std::mem::take(&mut *self.replaced.lock());
+        for log in pending {
+            if self.may_be_needed(&log) {
+                self.replaced.lock().push(log);
+                continue;
+            }
+            self.folder_work.spawn(async move {
+                let ReplacedLog { tp, dir, path, .. } = log;
+                if let Err(error) = dir.delete_set_aside(path.clone()).await {
+                    let path = path.display();
+                    tracing::warn!(partition = %tp, %path, %error, "can't delete an outdated log; remove it by hand");
+                }
+            });
+        }
+    }
+
+    fn may_be_needed(&self, log: &ReplacedLog) -> bool {
+        let image = self.image();
+        let Some(state) = image.partition(log.tp) else { return false };
+        let new_log = self.all().get(&log.tp).and_then(|partition| partition.positions().ok());
+        let has_fetched = new_log.is_some_and(|(offsets, _)| offsets.end > offsets.start);
+        !(state.leader_supersedes(log.extent) && (has_fetched || state.isr.contains(&self.context.me)))
+    }
+
     /// Ends these partitions, and removes their folders in the background.
     pub(super) fn remove_logs(&self, logs: Vec<(Arc<Partition>, Disposal)>) {
         if logs.is_empty() {
@@ -101,6 +142,7 @@ impl Partitions {
                 continue;
             }
             let being_deleted = Arc::clone(&self.being_deleted);
+            let replaced = Arc::clone(&self.replaced);
             let context = Arc::clone(&self.context);
             self.folder_work.spawn(async move {
                 // Work that still writes to the old folder must not go on in a new one of the same name.
@@ -108,7 +150,8 @@ impl Partitions {
                 if !partition.is_unopened() {
                     close_in_order(&partition).await;
                 }
-                if remove_folder(&partition, disposal).await {
+                if let Some(renamed) = remove_folder(&partition, disposal).await {
+                    replaced.lock().extend(renamed);
                     being_deleted.lock().remove(&tp);
                     // If this broker is a replica, its new log can be opened now.
                     context.unusable.notify_one();
@@ -118,11 +161,12 @@ impl Partitions {
     }
 }
 
-/// Removes the folder of a partition whose log is closed. Returns whether it is gone.
-async fn remove_folder(partition: &Partition, disposal: Disposal) -> bool {
+/// Removes the folder of a partition whose log is closed. Returns `None` if it is still there, and otherwise what is
+/// left to delete later.
+async fn remove_folder(partition: &Partition, disposal: Disposal) -> Option<Option<ReplacedLog>> {
     for attempt in 1..=DELETIONS_MAX {
         match try_remove_folder(partition, disposal).await {
-            Ok(()) => return true,
+            Ok(renamed) => return Some(renamed),
             Err(error) if attempt == DELETIONS_MAX => tracing::error!(
                 partition = %partition.tp(), %error,
                 "the directory of a log that is outdated or was moved to other brokers could not be removed; the next \
@@ -131,11 +175,21 @@ async fn remove_folder(partition: &Partition, disposal: Disposal) -> bool {
             Err(_) => tokio::time::sleep(DELETION_PAUSE).await,
         }
     }
-    false
+    None
 }
 
-async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<(), DataDirError> {
+async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
     let (tp, dir) = (partition.tp(), partition.dir());
+    if let Disposal::Replace(extent) = disposal
+        && dir.has_partition(tp)
+    {
+        let path = dir.set_aside(tp).await?;
+        tracing::info!(
+            partition = %tp, path = %path.display(),
+            "an outdated log was set aside until the leader responds; this replica begins with an empty log"
+        );
+        return Ok(Some(ReplacedLog { tp, extent, dir, path }));
+    }
     if disposal == Disposal::SetAside && dir.has_partition(tp) {
         let path = dir.set_aside(tp).await?;
         tracing::warn!(
@@ -150,5 +204,5 @@ async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<
             "deleted this broker's copy of a partition that was moved to other brokers, or whose log was outdated"
         );
     }
-    Ok(())
+    Ok(None)
 }

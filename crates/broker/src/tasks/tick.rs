@@ -20,6 +20,7 @@ pub(super) async fn run(core: Arc<Core>) {
         interval.tick().await;
         core.copying.observe(producer_load(&core));
         for_each_partition(&core, |partition| partition.tick()).await;
+        core.partitions.delete_replaced_logs();
     }
 }
 

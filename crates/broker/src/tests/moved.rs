@@ -299,6 +299,19 @@ async fn t52_a_log_from_an_older_disk_is_not_continued() {
     assert_eq!(test.log_end(tp), 1, "the new log stays");
 }
 
+/// The leader that the metadata names may have died with its disk.
+#[tokio::test]
+async fn t52_a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_responded() {
+    let (test, tp) = start_on_older_disk(|_| {}).await;
+    wait_until_reopened(&test, tp).await;
+    let dir = test.partition(tp).dir();
+    let is_kept = || dir.disk().exists(&dir.path().join(format!("{tp}.aside")));
+    assert!(is_kept());
+    send_first_record(&test, tp);
+    test.core.partitions.delete_replaced_logs();
+    eventually(|| !is_kept()).await;
+}
+
 #[tokio::test]
 async fn t52_a_log_from_an_older_disk_stays_until_another_broker_leads() {
     let (mut test, tp) = start_on_older_disk(lose_leader).await;

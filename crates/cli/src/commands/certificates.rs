@@ -132,7 +132,9 @@ impl Certificates {
         if files.certificate.exists() {
             return Authority::load(&files).map_err(Failure::failed);
         }
-        let (authority, issued) = Authority::create(subject, AUTHORITY_DAYS).map_err(Failure::failed)?;
+        // A revocation list names its CA, so a CA needs another name than the one that it replaces.
+        let subject = format!("{subject} {:08x}", highwater_env::Env::real().entropy.next_u64() >> 32);
+        let (authority, issued) = Authority::create(&subject, AUTHORITY_DAYS).map_err(Failure::failed)?;
         self.write(name, &issued)?;
         Ok(authority)
     }

@@ -86,6 +86,21 @@ async fn revocation_lists_in_an_unknown_order_or_without_a_number_are_rejected()
     assert!(error.contains("the list of CN=Old has no CRL number") && error.contains("set crlnumber"), "{error}");
 }
 
+#[tokio::test]
+async fn a_list_of_another_ca_with_the_same_name_is_rejected_and_locks_nobody_out() {
+    let scene = Revoking::start();
+    let (own, foreign) = (scene.signer.revoke(1, 2, &[]), Signer::new("Clients", None, 2900).revoke(9, 9, &[]));
+    let error = scene.connects_with(&[&own, &foreign]).await.unwrap_err();
+    assert!(error.contains("a list of CN=Clients is not signed by"), "{error}");
+    let echo = Echo::start(&scene.server, ListenerRole::Clients("SSL")).await;
+    assert!(connect_and_ping(&scene.client, "localhost", echo.port).await.is_ok());
+
+    // Each change that does not take effect is reported, also if the error stays the same.
+    assert!(matches!(scene.server.reload(), ReloadOutcome::Refused { repeated: true, .. }));
+    scene.dir.write_text("revoked.pem", &[scene.signer.revoke(2, 3, &[7]), foreign].concat());
+    assert!(matches!(scene.server.reload(), ReloadOutcome::Refused { repeated: false, .. }));
+}
+
 fn load_as_client(ca: &Ca, own: &CertificateFiles) -> Result<(), String> {
     let tls = ClientTls { ca: Some(ca.files().certificate), own: Some(own.clone()) };
     TlsNet::client(Arc::new(TcpNet), tls).map(drop).map_err(|error| error.to_string())
