@@ -35,10 +35,10 @@ REASONS = {
     "wrong password by PLAIN": [WRONG],
     "unknown user": [WRONG],
     "unknown mechanism": ["unsupported sasl mechanism", "unsupportedsaslmechanism"],
-    # The foreign authority has the same name as the right one. So the TLS alert is about its signature.
-    "foreign certificate": ["decrypt error"],
+    # The broker names the CAs that it trusts. librdkafka and Java then withhold a certificate of another CA.
+    "foreign certificate": ["unknown ca", "certificate required"],
     "no certificate": ["certificate required"],
-    "foreign authority": ["certificate verify failed", "certpathvalidatorexception"],
+    "foreign authority": ["certificate verify failed", "pkix path building failed"],
 }
 # aiokafka drops the TLS alert by which a broker refuses a client's certificate. It only says that the connection was closed.
 HIDDEN = {("aiokafka", "foreign certificate"), ("aiokafka", "no certificate")}
