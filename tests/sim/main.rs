@@ -13,6 +13,7 @@ mod mutation;
 mod node;
 mod one;
 mod operator;
+mod real_clock;
 mod run;
 mod scaler;
 mod story;

@@ -66,6 +66,7 @@ fn run_watched(task: &RunConfig, log: Option<String>, progress: &Progress) -> io
     let task = task.clone();
     let shared = progress.clone();
     let running = thread.spawn(move || {
+        crate::real_clock::freeze();
         let outcome = match log {
             Some(filter) => tracing::subscriber::with_default(subscriber(&filter), || simulate(&task, &shared)),
             None => simulate(&task, &shared),
