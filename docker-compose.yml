@@ -6,7 +6,7 @@
 #   docker compose down                              # data stays, in one volume for each node; `down -v` deletes it
 #
 # The first start makes certificates. All connections use TLS, and clients log in. `cli` acts as the user `admin`, who may do everything.
-# deploy/README.md shows how clients outside of the containers log in.
+# docs/guides/deployment.md shows how clients outside of the containers log in.
 #
 # Who reaches it how (Kafka clients and gRPC clients alike):
 #   this machine     127.0.0.1:9092, 127.0.0.1:9093, 127.0.0.1:9094. HIGHWATER_PORT_1 and so on are other ports.

@@ -243,7 +243,7 @@ fn only_a_feature_of_the_tests_package_turns_the_deliberate_bugs_on() {
 #[test]
 fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let documented: BTreeSet<String> = [("traps.md", "- **T"), ("guarantees.md", "## P")]
+    let documented: BTreeSet<String> = [("internals/traps.md", "- **T"), ("concepts/guarantees.md", "## P")]
         .iter()
         .flat_map(|(page, beginning)| {
             let text = std::fs::read_to_string(root.join("docs").join(page)).expect("a page of docs/");
@@ -260,7 +260,10 @@ fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
             missing.extend(unknown.map(|number| format!("{number}, in {}", path.display())));
         });
     }
-    assert!(missing.is_empty(), "docs/traps.md and docs/guarantees.md do not explain these: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "docs/internals/traps.md and docs/concepts/guarantees.md do not explain these: {missing:#?}"
+    );
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

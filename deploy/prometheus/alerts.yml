@@ -1,4 +1,4 @@
-# What to be woken for, and what to look at in the morning. docs/metrics.md says what each means and what to do.
+# What to be woken for, and what to look at in the morning. docs/reference/metrics.md says what each means and what to do.
 groups:
   - name: highwater-page
     rules:

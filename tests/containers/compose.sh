@@ -113,7 +113,7 @@ for service in $nodes; do
 done
 say "containers: not root, read-only, no capabilities, limited resources"
 
-# Connects from this machine through the published ports, with gRPC and with Kafka's protocol, as deploy/README.md says.
+# Connects from this machine through the published ports, with gRPC and with Kafka's protocol, as docs/guides/deployment.md says.
 at=$("${compose[@]}" port broker-1 19092)
 [ "$at" = "127.0.0.1:$HIGHWATER_PORT_1" ] || fail "broker-1's port is open to others than this machine: $at"
 docker cp "$(node broker-1):/certificates/cluster-ca.pem" "$work/" >/dev/null

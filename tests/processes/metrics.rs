@@ -162,7 +162,7 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
 
 #[test]
 fn the_documentation_lists_exactly_the_metrics_that_exist_with_their_types() {
-    let text = std::fs::read_to_string(repository("docs/metrics.md")).expect("docs/metrics.md");
+    let text = std::fs::read_to_string(repository("docs/reference/metrics.md")).expect("docs/reference/metrics.md");
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     let documented: BTreeSet<(String, String)> = rows
         .map(|row| {

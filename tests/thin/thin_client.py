@@ -1,6 +1,6 @@
 """A thin client in another language, which has only the .proto files, against a real cluster.
 
-Starts `highwater cluster up`, makes stubs from /proto in a temporary folder, and checks what docs/thin-clients.md promises.
+Starts `highwater cluster up`, makes stubs from /proto in a temporary folder, and checks what docs/guides/thin-clients.md promises.
 Usage: python thin_client.py path/to/highwater  (with what requirements.txt lists installed)
 """
 

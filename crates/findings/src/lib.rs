@@ -2,7 +2,7 @@
 //!
 //! A broker collects a [`ClusterReport`]: the metadata, and what each node says about itself. [`find`] turns it into
 //! [`Finding`]s, the worst first. The command line, the console and the metrics all show these findings.
-//! `docs/findings.md` lists all kinds of them.
+//! `docs/reference/findings.md` lists all kinds of them.
 //!
 //! This crate is pure: the same report always gives the same findings.
 //!

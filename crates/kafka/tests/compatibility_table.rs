@@ -1,4 +1,4 @@
-//! Compares the table of APIs in docs/kafka-compatibility.md with the APIs that are served.
+//! Compares the table of APIs in docs/reference/kafka-compatibility.md with the APIs that are served.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -6,7 +6,7 @@ use highwater_kafka::SUPPORTED;
 
 #[test]
 fn the_documented_apis_and_versions_are_those_that_are_served() {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/kafka-compatibility.md");
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/kafka-compatibility.md");
     let text = std::fs::read_to_string(path).unwrap();
     // Parses a row of the table: key, oldest version, newest version.
     let row = |line: &str| -> Option<(i16, i16, i16)> {

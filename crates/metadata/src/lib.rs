@@ -3,7 +3,7 @@
 //! A [`Command`] asks for a change. [`decide`] turns it into [`Record`]s and a response, given the present
 //! [`ClusterImage`]. Replaying the records on the image makes the change. Controllers commit the records through Raft,
 //! and brokers receive them as a stream. All of them replay with the same code, so two nodes at the same version have
-//! the same image. Numbers such as T43 refer to `docs/traps.md`.
+//! the same image. Numbers such as T43 refer to `docs/internals/traps.md`.
 //!
 //! This crate is pure: it has no clock, no randomness (a seed is an argument) and no I/O.
 //!

@@ -1,4 +1,4 @@
-//! The names of all metrics. `docs/metrics.md` has the same list with explanations, and a test compares the
+//! The names of all metrics. `docs/reference/metrics.md` has the same list with explanations, and a test compares the
 //! two.
 
 /// The type of a metric.

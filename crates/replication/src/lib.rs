@@ -3,7 +3,7 @@
 //! Both are pure state machines, without clock, randomness, network or files. The caller passes in the time, as a
 //! `Duration` since any fixed start, and the positions of the log. It gets effects back, and carries them out under the
 //! lock under which it asked. The rules are Kafka's, with later corrections (KIP-101, 279, 320, 497, 595, 841, 903,
-//! 966). Numbers such as T7 refer to `docs/traps.md`.
+//! 966). Numbers such as T7 refer to `docs/internals/traps.md`.
 //!
 //! **Invariants**
 //! - The high watermark never goes back. It never goes beyond what each member of the maximal ISR has acknowledged.

@@ -2,7 +2,7 @@
 //!
 //! `table.rs` has an entry for each setting. Everything else follows from the entry: the setting's field in [`Config`],
 //! its default, its key in the configuration file, its flag, its environment variable, the check of its value, and its
-//! line in `docs/settings.md`. To add a setting, add an entry.
+//! line in `docs/reference/settings.md`. To add a setting, add an entry.
 
 #[macro_use]
 mod setting;

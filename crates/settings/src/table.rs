@@ -13,7 +13,7 @@
 //! - the key `sync_parallel_max` of the section `[broker]` in the configuration file, the flag
 //!   `--broker-sync-parallel-max` and the environment variable `HIGHWATER_BROKER_SYNC_PARALLEL_MAX`;
 //! - an error if the value is 0;
-//! - a line in `docs/settings.md`. A test writes that page.
+//! - a line in `docs/reference/settings.md`. A test writes that page.
 //!
 //! The comment with three slashes is for operators: it is the help text of the flag, and the explanation in the
 //! documentation. The name says the unit: `_ms` for milliseconds, `_bytes` for bytes. `64 << 20` bytes are 64 MiB.
@@ -174,7 +174,7 @@ settings! {
         cache_bytes: usize = 64 << 20, allowed 1 << 20..;
 
         /// Appends are refused while a data folder's disk has less than this free; reads and deletes go on.
-        // T46 in docs/traps.md.
+        // T46 in docs/internals/traps.md.
         disk_reserve_bytes: u64 = 256 << 20;
 
         /// A disk on which an fsync takes longer is stalled: other replicas take over its partitions until it answers

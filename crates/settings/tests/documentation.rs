@@ -1,4 +1,4 @@
-//! `docs/settings.md` is made from the table of settings.
+//! `docs/reference/settings.md` is made from the table of settings.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -39,10 +39,10 @@ fn page() -> String {
 /// Writes the page anew if it is out of date. The test fails then, so that the change is noticed and committed.
 #[test]
 fn the_documentation_has_all_settings_as_the_table_says() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/settings.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");
     let page = page();
     if std::fs::read_to_string(&path).unwrap_or_default() != page {
         std::fs::write(&path, page).unwrap();
-        panic!("docs/settings.md was out of date. It is written anew: commit it, and run the test again.");
+        panic!("docs/reference/settings.md was out of date. It is written anew: commit it, and run the test again.");
     }
 }

@@ -22,7 +22,7 @@
 //! - Recovery never cuts off records below the recovery point. Damage among them is reported, and never served.
 //! - After a failed write or sync nothing is written any more, because the page cache may differ from the disk (T44).
 //!
-//! T24 and the like are the numbers of known traps, in `docs/traps.md`.
+//! T24 and the like are the numbers of known traps, in `docs/internals/traps.md`.
 
 mod cache;
 mod checkpoint;

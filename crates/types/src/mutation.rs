@@ -6,7 +6,7 @@
 //! most one bug, for all of its life.
 
 /// Declares the bugs. Each row has the variant, its name on the command line, the number of its trap in
-/// `docs/traps.md`, the promises of which it breaks at least one (L: liveness; M: a rule of the committed metadata),
+/// `docs/internals/traps.md`, the promises of which it breaks at least one (L: liveness; M: a rule of the committed metadata),
 /// and what it does.
 macro_rules! mutations {
     ($($variant:ident = $name:literal, $trap:literal, $promises:literal, $what:literal;)*) => {
@@ -25,7 +25,7 @@ macro_rules! mutations {
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
             }
-            /// The number in `docs/traps.md` of the mistake that this bug makes.
+            /// The number in `docs/internals/traps.md` of the mistake that this bug makes.
             pub const fn trap(self) -> &'static str {
                 match self { $(Self::$variant => $trap,)* }
             }

@@ -1,4 +1,4 @@
-//! The rules of the metadata, from commands to records. Numbers such as T43 refer to `docs/traps.md`.
+//! The rules of the metadata, from commands to records. Numbers such as T43 refer to `docs/internals/traps.md`.
 #![allow(clippy::unwrap_used)]
 
 mod access;

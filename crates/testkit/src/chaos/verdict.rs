@@ -17,7 +17,7 @@ const FINDINGS_MAX: usize = 50;
 /// Something that the cluster or a client did wrong.
 #[derive(Debug, Clone, Serialize)]
 pub struct ChaosFinding {
-    /// The guarantee that is broken (`docs/guarantees.md`), or `liveness`.
+    /// The guarantee that is broken (`docs/concepts/guarantees.md`), or `liveness`.
     pub promise: String,
     /// Seconds since the round began.
     pub at: f64,

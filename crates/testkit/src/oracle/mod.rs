@@ -1,4 +1,4 @@
-//! Checks a history against the guarantees P1 to P7 of `docs/guarantees.md`. Each has a checker in a file that is
+//! Checks a history against the guarantees P1 to P7 of `docs/concepts/guarantees.md`. Each has a checker in a file that is
 //! named after it. One more checker, `liveness`, checks that everything works again once all faults are over. Another
 //! one, `metadata`, checks the decisions of the controllers, if the history has them.
 //!

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::facts::Facts;
 use crate::history::{Event, PartitionName, Told};
 
-/// A guarantee of `docs/guarantees.md`; or liveness, which means that everything works again after the last fault; or
+/// A guarantee of `docs/concepts/guarantees.md`; or liveness, which means that everything works again after the last fault; or
 /// the rules of the committed metadata, on which the guarantees rest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
@@ -38,7 +38,7 @@ impl fmt::Display for Promise {
     }
 }
 
-/// Every kind of violation that the oracle can find. Its reports and `docs/verification.md` use these names.
+/// Every kind of violation that the oracle can find. Its reports and `docs/internals/verification.md` use these names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anomaly {
     /// A read of the whole partition does not have an acknowledged record.

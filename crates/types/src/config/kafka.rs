@@ -423,7 +423,7 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_every_config() {
-        let page = include_str!("../../../../docs/topic-configs.md");
+        let page = include_str!("../../../../docs/reference/topic-configs.md");
         let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
         assert_eq!(rows.len(), KAFKA_TOPIC_CONFIGS.len());
         for (row, info) in rows.iter().zip(KAFKA_TOPIC_CONFIGS) {

@@ -1,4 +1,4 @@
-//! An offset below a high watermark keeps its record, whoever leads (promise P2 in `docs/verification.md`).
+//! An offset below a high watermark keeps its record, whoever leads (promise P2 in `docs/internals/verification.md`).
 
 use crate::node::index;
 use crate::world::World;

@@ -1,4 +1,4 @@
-//! The leader of the newest epoch has every record that was ever committed (promise P1 in `docs/verification.md`).
+//! The leader of the newest epoch has every record that was ever committed (promise P1 in `docs/internals/verification.md`).
 
 use crate::world::World;
 
