@@ -23,25 +23,12 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("tls", &["types", "env"]),
     ("storage", &["types", "metrics", "record"]),
     ("protocol", &["types", "security", "record"]),
-    ("controller", &["types", "settings", "metrics", "metadata", "protocol", "env", "storage"]),
-    (
-        "broker",
-        &[
-            "types",
-            "security",
-            "settings",
-            "metrics",
-            "record",
-            "replication",
-            "metadata",
-            "findings",
-            "coordination",
-            "storage",
-            "protocol",
-            "env",
-        ],
-    ),
-    ("kafka", &["types", "settings", "metrics", "security", "record", "metadata", "coordination", "env", "broker"]),
+    ("transport", &["types", "settings", "metrics", "metadata", "env"]),
+    ("controller", &["types", "settings", "metrics", "metadata", "protocol", "env", "storage", "transport"]),
+    ("replica", &["types", "security", "settings", "metrics", "record", "replication", "metadata", "coordination", "storage", "protocol", "env", "transport"]),
+    ("broker", &["types", "security", "settings", "metrics", "record", "replication", "metadata", "findings", "coordination", "storage", "protocol", "env", "transport", "replica"]),
+    ("grpc", &["types", "security", "settings", "record", "metadata", "findings", "coordination", "storage", "protocol", "env", "transport", "replica", "broker"]),
+    ("kafka", &["types", "security", "settings", "metrics", "record", "metadata", "coordination", "env", "transport", "replica", "broker"]),
     ("client", &["types", "security", "record", "protocol", "env"]),
     ("gateway", &["types", "security", "protocol", "env", "client"]),
     ("browse", &["types", "client"]),
@@ -50,31 +37,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("local-cluster", &["types", "protocol", "env"]),
     ("testkit", &["types", "record", "storage", "protocol", "env", "client", "local-cluster"]),
     ("chaos", &["env", "testkit"]),
-    (
-        "cli",
-        &[
-            "types",
-            "settings",
-            "metrics",
-            "security",
-            "record",
-            "metadata",
-            "findings",
-            "storage",
-            "protocol",
-            "env",
-            "tls",
-            "controller",
-            "broker",
-            "client",
-            "browse",
-            "console",
-            "gateway",
-            "kafka",
-            "load",
-            "local-cluster",
-        ],
-    ),
+    ("server", &["types", "settings", "metrics", "metadata", "storage", "env", "tls", "transport", "controller", "replica", "broker", "console", "gateway", "kafka", "grpc"]),
+    ("cli", &["types", "settings", "record", "findings", "storage", "env", "tls", "client", "browse", "server", "load", "local-cluster"]),
     (
         "tests",
         &[
@@ -89,7 +53,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "controller",
             "broker",
             "client",
-            "gateway",
+            "server",
             "testkit",
         ],
     ),
@@ -163,7 +127,7 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
 
 #[test]
 fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
-    for krate in ["controller", "broker", "client", "browse", "console", "gateway", "kafka"] {
+    for krate in ["transport", "controller", "replica", "broker", "grpc", "client", "browse", "console", "gateway", "kafka"] {
         let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
         for_each_source(&src, &mut |path, text| {
             let code = text.split("#[cfg(test)]").next().unwrap_or(text);
@@ -176,16 +140,14 @@ fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
     }
 }
 
-/// Requests, coordinators and protocols call the partitions. If a partition used their code, the modules would depend
-/// on each other in a circle.
+/// Replication and the tasks call the partitions. If a partition used their code, the modules would depend on each other
+/// in a circle.
 #[test]
-fn the_partitions_of_a_broker_do_not_use_the_code_that_calls_them() {
-    let partition = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/broker/src/partition");
+fn a_partition_does_not_use_the_code_that_calls_it() {
+    let partition = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/replica/src/partition");
     for_each_source(&partition, &mut |path, text| {
         let code = text.split("#[cfg(test)]").next().unwrap_or(text);
-        let callers =
-            ["produce", "fetch", "requests", "services", "coordinator", "transaction", "replication", "insight"];
-        for module in callers {
+        for module in ["partitions", "replicas", "replication", "tasks", "throttles"] {
             let name = format!("crate::{module}::");
             assert!(!code.contains(&name), "{} uses {name}", path.display());
         }

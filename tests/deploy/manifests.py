@@ -43,7 +43,7 @@ COMMAND_VARIABLES = set(re.findall(r"HIGHWATER_\w+", highwater("topic", "list", 
 
 def shutdown_seconds():
     """The longest time that the server takes to shut down."""
-    source = (ROOT / "crates/cli/src/commands/server.rs").read_text()
+    source = (ROOT / "crates/server/src/process.rs").read_text()
     return int(re.search(r"SHUTDOWN_MAX: Duration = Duration::from_secs\((\d+)\)", source).group(1))
 
 

@@ -6,10 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_broker::{Broker, BrokerConfig, ExtraServices};
-use highwater_controller::{Controller, ControllerConfig, MemStore};
-use highwater_env::Env;
-use highwater_gateway::{Gateway, GatewayLimits};
+use highwater_broker::BrokerConfig;
+use highwater_controller::{ControllerConfig, MemStore};
+use highwater_server::{BrokerSetup, ControllerSetup, NodeFailure, NodeSetup};
 use highwater_settings::{BrokerSettings, ControllerSettings, Voters};
 use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_types::{BrokerId, ControllerId, HostPort};
@@ -107,33 +106,13 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
         let switch = switch.clone();
         let name = name.clone();
         async move {
-            switch.record_end(run_controller(config, &world, &name, store, &switch).await);
+            let controller = Some(ControllerSetup { config, store: Some(store) });
+            let setup = NodeSetup { env: world.env(&name), controller, broker: None };
+            switch.record_end(run_node(setup, &world, &name, &switch).await);
             Ok(())
         }
     });
     node
-}
-
-/// Runs a controller's process. Returns why it ended.
-async fn run_controller(
-    config: ControllerConfig,
-    world: &World,
-    host: &str,
-    store: Arc<MemStore>,
-    switch: &Switch,
-) -> String {
-    let handle = match Controller::start(config, world.env(host), store).await {
-        Ok(handle) => handle,
-        Err(error) => return format!("could not start: {error}"),
-    };
-    world.metadata.follow(host, handle.watch_image());
-    let why = tokio::select! {
-        biased;
-        () = switch.stopped() => "was told to stop".to_owned(),
-        why = handle.failed() => why,
-    };
-    handle.shutdown().await;
-    why
 }
 
 fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, data_dirs: &[PathBuf]) -> Node {
@@ -179,14 +158,23 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
     node
 }
 
-/// Adds the service of thin clients to a broker. It is a client of the broker that it runs in.
-fn thin_clients(host: &str, env: Env) -> ExtraServices {
-    let host = host.to_owned();
-    ExtraServices::new(&[highwater_gateway::SERVICE_NAME], move |routes, broker| {
-        let bootstrap = format!("{host}:{}", broker.internal_port);
-        Gateway::new(bootstrap, broker.access, broker.quotas, GatewayLimits::default(), env, broker.ending)
-            .mount(routes)
-    })
+/// Runs the process of a node. Returns why it ended. A broker that could be replaced within its process ends as well,
+/// and the run starts it again.
+async fn run_node(setup: NodeSetup, world: &World, host: &str, switch: &Switch) -> String {
+    let node = match highwater_server::Node::start(setup).await {
+        Ok(node) => node,
+        Err(error) => return format!("could not start: {error}"),
+    };
+    if let Some(controller) = node.controller() {
+        world.metadata.follow(host, controller.watch_image());
+    }
+    let why = tokio::select! {
+        biased;
+        () = switch.stopped() => "was told to stop".to_owned(),
+        (NodeFailure::EndProcess(why) | NodeFailure::RestartBroker(why)) = node.wait_for_failure() => why,
+    };
+    node.shutdown().await;
+    why
 }
 
 /// Runs a broker's process. Returns why it ended.
@@ -194,16 +182,6 @@ async fn run_broker(config: BrokerConfig, world: &World, host: &str, disk: &SimD
     if !switch.wait_for_use().await {
         return "was not in use".to_owned();
     }
-    let handle =
-        match Broker::start_with(config, world.env(host), disk.mount(), thin_clients(host, world.env(host))).await {
-            Ok(handle) => handle,
-            Err(error) => return format!("could not start: {error}"),
-        };
-    let why = tokio::select! {
-        biased;
-        () = switch.stopped() => "was told to stop".to_owned(),
-        why = handle.fatal() => why.to_string(),
-    };
-    handle.shutdown().await;
-    why
+    let broker = Some(BrokerSetup { config, disk: Some(disk.mount()), tokens: None });
+    run_node(NodeSetup { env: world.env(host), controller: None, broker }, world, host, switch).await
 }

@@ -70,7 +70,7 @@ impl Caller {
     }
 
     /// Returns the client for which this caller, a node, sends a request. The client's rights count, not the node's.
-    pub(crate) fn acting_for(self, client: ClientIdentity) -> Self {
+    pub fn acting_for(self, client: ClientIdentity) -> Self {
         let ClientIdentity { principal, address } = client;
         Self { principal, address, is_node: false, is_forwarding_broker: false, ..self }
     }
@@ -224,7 +224,7 @@ impl AccessControl {
     }
 
     /// Returns who `caller` is, if ACLs decide which topics it may see.
-    pub(crate) fn viewer(&self, caller: &Caller) -> Option<ClientIdentity> {
+    pub fn viewer(&self, caller: &Caller) -> Option<ClientIdentity> {
         let identity = || ClientIdentity { principal: caller.principal.clone(), address: caller.address };
         self.applies_to(caller).then(identity)
     }

@@ -1,22 +1,31 @@
-//! Access to the broker for a protocol that is implemented in another crate, such as `highwater-kafka`.
+//! Access to the broker for the protocols, which are in other crates: `highwater-grpc`, `highwater-kafka` and
+//! `highwater-console`.
 
 use std::sync::Arc;
 
 use highwater_env::Env;
 use highwater_metadata::ClusterImage;
+use highwater_replica::{Clock, Partitions};
 use tokio_util::sync::CancellationToken;
 
+use crate::access::AccessControl;
 use crate::authentication::Authentication;
+use crate::config::BrokerConfig;
 use crate::controller_link::ClusterLink;
-use crate::core::Core;
+use crate::metrics::BrokerMetrics;
+use crate::quotas::QuotaMeter;
+use crate::records::RecordRequests;
 use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests};
 
 /// Everything that a protocol in another crate needs to serve its clients. Cheap to clone.
 #[derive(Clone)]
 pub struct BrokerApi {
-    /// The partitions (produce, fetch and offsets), the memory budgets, the configuration, and whether the broker
-    /// stops.
-    pub core: Arc<Core>,
+    pub config: Arc<BrokerConfig>,
+    pub clock: Clock,
+    /// The replicas on this broker. Requests of clients go through `records`, which checks their permissions.
+    pub partitions: Arc<Partitions>,
+    /// Requests that write and read records.
+    pub records: Arc<RecordRequests>,
     /// The link to the controllers: registration and metadata.
     pub link: ClusterLink,
     /// Requests about topics, brokers and controllers.
@@ -27,9 +36,16 @@ pub struct BrokerApi {
     pub insight: Arc<InsightRequests>,
     /// Finds out which user a client is.
     pub authentication: Arc<Authentication>,
+    /// Says what a user may do.
+    pub access: Arc<AccessControl>,
+    /// Measures how much clients use.
+    pub quotas: Arc<QuotaMeter>,
+    pub metrics: Arc<BrokerMetrics>,
     pub env: Env,
     /// Cancelled as the first step of a shutdown, while the broker still leads and serves.
     pub ending: CancellationToken,
+    /// Cancelled when the broker stops. Streams then accept no more requests, and end soon.
+    pub stopping: CancellationToken,
 }
 
 impl BrokerApi {

@@ -22,6 +22,7 @@ use highwater_findings::TroubleKind;
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
 use highwater_settings::{SecurityProtocol, SecuritySettings};
+use highwater_transport::AddressTurns;
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -29,7 +30,6 @@ use tokio::time::Instant;
 pub use self::session::Session;
 use self::session::VerifiedPassword;
 use crate::access::{AccessControl, no_metadata};
-use crate::address_turns::AddressTurns;
 
 /// The number of passwords that are checked at the same time. Each check takes some milliseconds of a processor.
 const CHECKS_MAX: usize = 2;

@@ -1,10 +1,11 @@
 //! The configuration of a broker.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
-use highwater_settings::{BrokerSettings, DEFAULT_REPLICATION_FACTOR, Limits, SecuritySettings, TracingSettings};
+use highwater_settings::{
+    BrokerSettings, DEFAULT_REPLICATION_FACTOR, KafkaSettings, Limits, SecuritySettings, TracingSettings,
+};
 use highwater_types::HostPort;
 
 use crate::error::StartError;
@@ -21,6 +22,8 @@ pub struct BrokerConfig {
     pub security: SecuritySettings,
     /// The section `[tracing]`.
     pub tracing: TracingSettings,
+    /// The section `[kafka]`.
+    pub kafka: KafkaSettings,
     /// Further listeners, for clients that can't use the main address.
     pub listeners: Vec<ListenerConfig>,
     /// The port that serves metrics. HTTP clients that connect to the broker's own port are told of it. `None`:
@@ -52,13 +55,13 @@ pub struct ListenerConfig {
 
 impl ListenerConfig {
     /// Returns the address at which clients reach this listener, once it listens on `port`.
-    pub(crate) fn endpoint(&self, port: u16) -> NamedEndpoint {
+    pub fn endpoint(&self, port: u16) -> NamedEndpoint {
         NamedEndpoint { name: self.name.clone(), endpoint: advertised(&self.listen, self.advertised.as_ref(), port) }
     }
 }
 
 /// Returns the address to advertise for a server that has taken `port` to listen at `listen`.
-pub(crate) fn advertised(listen: &HostPort, advertised: Option<&HostPort>, port: u16) -> HostPort {
+fn advertised(listen: &HostPort, advertised: Option<&HostPort>, port: u16) -> HostPort {
     let host = &advertised.unwrap_or(listen).host;
     let stated = advertised.map_or(0, |at| at.port);
     HostPort::new(host.clone(), if stated == 0 { port } else { stated })
@@ -77,6 +80,7 @@ impl Default for BrokerConfig {
             limits: Limits::default(),
             security: SecuritySettings::default(),
             tracing: TracingSettings::default(),
+            kafka: KafkaSettings::default(),
             listeners: Vec::new(),
             metrics_port: None,
             console_port: None,
@@ -87,6 +91,11 @@ impl Default for BrokerConfig {
 }
 
 impl BrokerConfig {
+    /// Returns the address at which clients reach `broker.listen`, once the broker listens on `port`.
+    pub fn endpoint(&self, port: u16) -> HostPort {
+        advertised(&self.settings.listen, self.settings.advertised.as_ref(), port)
+    }
+
     pub(crate) fn check(&self) -> Result<(), StartError> {
         let wrong = |message: &str| Err(StartError::Config(message.to_owned()));
         if self.settings.data_dirs.is_empty() {
@@ -110,17 +119,5 @@ impl BrokerConfig {
             return wrong("an internal topic needs at least one replica");
         }
         Ok(())
-    }
-
-    pub(crate) fn replica_lag_time_max(&self) -> Duration {
-        Duration::from_millis(self.settings.replica_lag_time_max_ms)
-    }
-
-    pub(crate) fn sync_time_max(&self) -> Duration {
-        Duration::from_millis(self.settings.sync_time_max_ms)
-    }
-
-    pub(crate) fn shutdown_timeout(&self) -> Duration {
-        Duration::from_millis(self.settings.shutdown_timeout_ms)
     }
 }

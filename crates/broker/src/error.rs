@@ -1,6 +1,7 @@
 //! Errors that keep a broker from starting, or that end it.
 
-use highwater_storage::DataDirError;
+use highwater_replica::DataDirsError;
+use tokio::sync::watch;
 
 use crate::controller_link::LinkFatal;
 
@@ -9,10 +10,8 @@ use crate::controller_link::LinkFatal;
 pub enum StartError {
     #[error("the broker's configuration is wrong: {0}")]
     Config(String),
-    #[error("no data dir can be used: {0}")]
-    DataDir(#[from] DataDirError),
-    #[error("the data dirs belong to different clusters: {0}")]
-    MixedDataDirs(String),
+    #[error(transparent)]
+    DataDirs(#[from] DataDirsError),
     #[error("port {port} on {host} is in use by another process; stop it, or choose another port with {setting}")]
     PortInUse { host: String, port: u16, setting: &'static str },
     #[error("can't listen on {host}:{port}: {source}")]
@@ -34,5 +33,30 @@ impl Fatal {
     /// Returns whether a new process can continue with the same data dirs.
     pub fn can_start_anew(&self) -> bool {
         matches!(self, Self::Cluster(LinkFatal::OtherMetadata(_)))
+    }
+}
+
+/// Carries the reason why a broker must end from its tasks to its owner. Clones are the same signal.
+#[derive(Clone, Default)]
+pub struct FatalSignal(watch::Sender<Option<Fatal>>);
+
+impl FatalSignal {
+    /// Reports that the broker can't continue. Only the first reason is kept.
+    pub(crate) fn raise(&self, why: Fatal) {
+        self.0.send_if_modified(|fatal| {
+            let is_first = fatal.is_none();
+            if is_first {
+                tracing::error!(%why, "the broker can't continue, and has to stop");
+                *fatal = Some(why);
+            }
+            is_first
+        });
+    }
+
+    /// Waits until the broker can't continue, and returns the reason.
+    pub async fn wait(&self) -> Fatal {
+        let mut fatal = self.0.subscribe();
+        let raised = fatal.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        raised.expect("this signal holds the sender")
     }
 }

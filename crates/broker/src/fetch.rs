@@ -1,29 +1,28 @@
 //! Consumers' fetch requests for several partitions, whichever protocol they arrive by.
 //!
-//! [`Partitions::fetch`] looks at each partition once, and does not wait. For a long poll, the caller repeats the
+//! [`RecordRequests::fetch`] looks at each partition once, and does not wait. For a long poll, the caller repeats the
 //! attempt when one of the partitions has something new. Each attempt checks the leader, the leader epoch and the
 //! offsets again. So the answer is true at the end of the wait, not only at its start (T25).
 //!
 //! Records in the cache are passed on without a copy. Records in files are read after the attempt, without any lock
-//! ([`Partitions::answer`]). An answer takes a share of `limits.unsent_bytes_max` until it is sent.
+//! ([`RecordRequests::answer`]). An answer takes a share of `limits.unsent_bytes_max` until it is sent.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use highwater_replica::FetchTrace;
+use highwater_replica::partition::{
+    FetchFrom, FetchWaiter, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds, ReadRecords,
+};
 use highwater_security::Operation;
 use highwater_storage::{AbortedTransaction, ReadError};
+use highwater_transport::{AnswerShare, ConnectionMemory, SMALL_ANSWER_BYTES};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::Caller;
-use crate::connections::{AnswerShare, ConnectionMemory, SMALL_ANSWER_BYTES};
-use crate::core::Budget;
-use crate::partition::{
-    FetchFrom, FetchWaiter, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds, ReadRecords,
-};
-use crate::partitions::Partitions;
-use crate::traces::FetchTrace;
+use crate::records::RecordRequests;
 
 /// The least that is reserved for an answer from files, because its first batch may be larger than the request allows.
 const FILE_ANSWER_BYTES_MIN: usize = 1 << 20;
@@ -62,7 +61,7 @@ pub struct Attempt {
     pub found: Vec<(FetchFrom, Result<PartitionRead, PartitionError>)>,
     /// The request can be answered now. Otherwise the caller may wait for more records.
     pub is_enough: bool,
-    /// Some of the records are in files. [`Partitions::answer`] reads them.
+    /// Some of the records are in files. [`RecordRequests::answer`] reads them.
     pub needs_read: bool,
     /// The most bytes that are read from files, as far as batches fit into the limits of the request. Records in the
     /// cache do not count.
@@ -108,7 +107,7 @@ pub struct Fetched {
     pub preferred: Option<BrokerId>,
 }
 
-impl Partitions {
+impl RecordRequests {
     /// Looks at each partition of `request` once. Registers `waiter` with the partitions that have no records.
     ///
     /// The token selects the partition that is read first. So if the first partitions always fill the answer, the
@@ -122,7 +121,7 @@ impl Partitions {
         let mut bytes = 0;
         let mut bytes_left = request.max_bytes;
         let nearby = request.reader.as_ref().map(|reader| self.nearby_brokers(reader));
-        let mut rights = self.access().topics(&request.caller, Operation::Read);
+        let mut rights = self.access.topics(&request.caller, Operation::Read);
         for from in request.partitions[first..].iter().chain(&request.partitions[..first]) {
             let nothing_yet = bytes == 0 && !attempt.needs_read;
             if bytes_left == 0 && !nothing_yet && !request.with_empty {
@@ -130,7 +129,7 @@ impl Partitions {
             }
             let max_bytes = from.max_bytes.min(bytes_left);
             let allowed = rights.check(from.partition.topic).map_err(PartitionError::NotAuthorized);
-            let read = match allowed.and_then(|()| self.find(from.partition)) {
+            let read = match allowed.and_then(|()| self.partitions.find(from.partition)) {
                 Ok(partition) => {
                     let bounds = ReadBounds { max_bytes, at_least_one: nothing_yet, nearby: nearby.as_ref() };
                     partition.fetch(from, bounds, waiter)
@@ -163,25 +162,24 @@ impl Partitions {
 
     /// Returns the brokers in the consumer's rack.
     fn nearby_brokers(&self, reader: &Reader) -> NearbyBrokers {
-        let image = self.image();
+        let image = self.partitions.image();
         let brokers = image.brokers.values().filter(|broker| broker.rack.as_deref() == Some(&*reader.rack));
         NearbyBrokers { brokers: brokers.map(|broker| broker.id).collect(), spread: reader.spread }
     }
 
-    /// Returns the answer of an attempt at `request`. Reads the records that are in files, once `read_budget` has room
+    /// Returns the answer of an attempt at `request`. Reads the records that are in files, once the read budget has room
     /// for them. If `memory` has no room for the answer, makes a new attempt for a small one.
     ///
-    /// The future holds a share of `read_budget` at times, so the caller must not stop polling it.
+    /// The future holds a share of the read budget at times, so the caller must not stop polling it.
     pub async fn answer(
         &self,
         request: &FetchRequest,
         mut attempt: Attempt,
-        read_budget: &Budget,
         memory: &Arc<ConnectionMemory>,
     ) -> FetchAnswer {
         loop {
             // The read budget comes first, so that attempts that wait for it hold no share of the budget for answers.
-            let turn = self.wait_for_read_turn(&attempt, read_budget).await;
+            let turn = self.wait_for_read_turn(&attempt).await;
             if let Some(share) = memory.try_reserve(attempt.answer_bytes_max()) {
                 return self.read(attempt, turn, share).await;
             }
@@ -189,20 +187,20 @@ impl Partitions {
             if let Some(share) = memory.wait_for_small_answer().await {
                 let max_bytes = request.max_bytes.min(SMALL_ANSWER_BYTES);
                 let attempt = self.fetch(&FetchRequest { max_bytes, ..request.clone() }, None);
-                let turn = self.wait_for_read_turn(&attempt, read_budget).await;
+                let turn = self.wait_for_read_turn(&attempt).await;
                 return self.read(attempt, turn, share).await;
             }
             attempt = self.fetch(request, None);
         }
     }
 
-    /// Waits until `budget` has room for the records of `attempt` that are in files.
-    async fn wait_for_read_turn(&self, attempt: &Attempt, budget: &Budget) -> ReadTurn {
+    /// Waits until the read budget has room for the records of `attempt` that are in files.
+    async fn wait_for_read_turn(&self, attempt: &Attempt) -> ReadTurn {
         if !attempt.needs_read {
             return ReadTurn::default();
         }
-        let mut trace = self.tracer().map(FetchTrace::begin);
-        let permit = budget.acquire(attempt.file_bytes_max).await;
+        let mut trace = self.tracer.as_ref().map(FetchTrace::begin);
+        let permit = self.read_budget.acquire(attempt.file_bytes_max).await;
         if let Some(trace) = &mut trace {
             trace.leave_queue();
         }
@@ -258,13 +256,13 @@ impl Partitions {
                 // starts now.
                 Err(ReadError::Gone) => {
                     *is_file_missing = true;
-                    if let Ok(partition) = self.find(from.partition) {
+                    if let Ok(partition) = self.partitions.find(from.partition) {
                         partition.note_missing_file();
                     }
                     Ok(fetched(Vec::new()))
                 }
                 Err(ReadError::Damaged(range)) => {
-                    if let Ok(partition) = self.find(from.partition) {
+                    if let Ok(partition) = self.partitions.find(from.partition) {
                         partition.note_damage(range);
                     }
                     Err(PartitionError::Damaged(range))
@@ -285,8 +283,8 @@ impl FetchAnswer {
 
 impl Attempt {
     /// Returns the answer, if no records are in files and `memory` has room. Otherwise returns the attempt, for
-    /// [`Partitions::answer`].
-    pub(crate) fn try_into_answer(self, memory: &Arc<ConnectionMemory>) -> Result<FetchAnswer, Self> {
+    /// [`RecordRequests::answer`].
+    pub fn try_into_answer(self, memory: &Arc<ConnectionMemory>) -> Result<FetchAnswer, Self> {
         let share = if self.needs_read { None } else { memory.try_reserve(self.cached_bytes) };
         match share {
             Some(share) => Ok(self.into_answer(share)),

@@ -2,7 +2,7 @@
 //!
 //! **Invariants**
 //! - Nothing is written to a partition whose records are refused.
-//! - The requests of one connection are appended in the order in which it calls [`Partitions::produce`], if it awaits
+//! - The requests of one connection are appended in the order in which it calls [`RecordRequests::produce`], if it awaits
 //!   each call before the next one.
 //! - Each request is answered exactly once: see [`PendingProduce`].
 
@@ -11,16 +11,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_record::{Batch, ProduceLimits, Step, Validation};
+use highwater_replica::ProduceTrace;
+use highwater_replica::partition::{Partition, PartitionError, ToAppend};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::{LeaderEpoch, TopicPartition, TraceParent};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
 use crate::access::Caller;
-pub use crate::partition::{Acks, InTransaction, PendingProduce, ProduceAnswer, ProduceResult, Produced};
-use crate::partition::{Partition, PartitionError, ToAppend};
-use crate::partitions::Partitions;
-use crate::traces::ProduceTrace;
+use crate::records::RecordRequests;
+pub use highwater_replica::partition::{Acks, InTransaction, PendingProduce, ProduceAnswer, ProduceResult, Produced};
 
 /// The records of a produce request for one partition.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Drop for ExpireOnDrop<'_> {
     }
 }
 
-impl Partitions {
+impl RecordRequests {
     /// Validates the records of a request and appends them, partition by partition. The answer goes to `answers`. It
     /// may be there before this returns, or much later. The caller decides how long to wait: see
     /// [`PendingProduce::expire`].
@@ -71,17 +71,19 @@ impl Partitions {
     pub async fn produce(
         &self,
         request: ProduceRequest,
-        decompressed_bytes_max: usize,
         permit: Option<OwnedSemaphorePermit>,
         answers: &mpsc::UnboundedSender<ProduceAnswer>,
     ) -> Arc<PendingProduce> {
         let ProduceRequest { token, caller, arrived, acks, transaction, partitions } = request;
         let requested = partitions.iter().map(|to| to.partition);
-        let trace = self.tracer().map(|tracer| ProduceTrace::begin(tracer, &caller, arrived, requested.clone()));
+        let trace = self
+            .tracer
+            .as_ref()
+            .map(|tracer| ProduceTrace::begin(tracer, &caller.principal, caller.address, arrived, requested.clone()));
         let pending = PendingProduce::new(token, requested, permit, answers.clone(), trace);
         let expire_on_drop = ExpireOnDrop(&pending);
         let mut turn_bytes = BYTES_PER_TURN;
-        let access = self.access();
+        let access = &self.access;
         let in_transaction = transaction.as_ref().map_or(Ok(()), |transaction| {
             access.check(&caller, Operation::Write, ResourceType::TransactionalId, transaction.id.as_str())
         });
@@ -92,8 +94,7 @@ impl Partitions {
                 pending.complete(slot, Err(PartitionError::NotAuthorized(error)));
                 continue;
             }
-            match self.validate(&mut to, caller.address, decompressed_bytes_max, &mut turn_bytes, pending.trace()).await
-            {
+            match self.validate(&mut to, caller.address, &mut turn_bytes, pending.trace()).await {
                 Ok((partition, batches)) => {
                     pending.note_time(slot, |times, now| {
                         times.checked = Some(now);
@@ -123,11 +124,10 @@ impl Partitions {
         &self,
         to: &mut ProduceTo,
         sender: Option<IpAddr>,
-        decompressed_bytes_max: usize,
         turn_bytes: &mut usize,
         trace: Option<&ProduceTrace>,
     ) -> Result<(Arc<Partition>, Vec<Batch>), PartitionError> {
-        let partition = self.find(to.partition)?;
+        let partition = self.partitions.find(to.partition)?;
         // The append checks this again, under the partition's lock. A broker that does not lead the partition need not
         // read through the records.
         partition.check_leads_for(to.leader_epoch, &to.records)?;
@@ -138,8 +138,8 @@ impl Partitions {
             // `max.message.bytes` limits a batch as it is sent, as in Kafka. Its records may be larger once they are
             // decompressed.
             batch_bytes_max: partition.batch_bytes_max(),
-            record_bytes_max: decompressed_bytes_max,
-            decompressed_bytes_max,
+            record_bytes_max: self.decompressed_bytes_max,
+            decompressed_bytes_max: self.decompressed_bytes_max,
             keys_required: partition.keys_required(),
             timestamps: partition.timestamps_allowed(),
         };
@@ -160,7 +160,7 @@ impl Partitions {
                     tokio::task::yield_now().await;
                     *turn_bytes = BYTES_PER_TURN;
                 }
-                Step::Large => large_permit = Some(self.large_batches().wait_for_turn(sender).await),
+                Step::Large => large_permit = Some(self.large_batches.wait_for_turn(sender).await),
             }
         }
     }

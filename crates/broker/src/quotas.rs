@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use highwater_findings::TroubleKind;
 use highwater_metadata::ClientQuotas;
+use highwater_replica::Clock;
 use highwater_security::{
     ClientIdentity, Principal, Quota, QuotaKey, QuotaScope, Quotas, THROTTLE_MAX, TokenBucket, UsageMeter,
 };
@@ -25,7 +26,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::access::Caller;
-use crate::clock::Clock;
 use crate::troubled_clients::TroubledClients;
 
 /// The most buckets of a broker. Clients choose their client ids freely, so they could fill the memory otherwise.
@@ -104,7 +104,7 @@ struct Bucket {
 
 impl QuotaMeter {
     /// Uses these quotas from now on. What clients have used so far still counts.
-    pub(crate) fn apply(&self, quotas: &Arc<ClientQuotas>) {
+    pub fn apply(&self, quotas: &Arc<ClientQuotas>) {
         let mut state = self.state.lock();
         if Arc::ptr_eq(&state.applied, quotas) {
             return;
@@ -137,7 +137,7 @@ impl QuotaMeter {
 
     /// Counts a new connection from `address`. Returns false if the address opens connections faster than its quota
     /// allows (KIP-612).
-    pub(crate) fn admits_connection(&self, address: IpAddr, now: Duration) -> bool {
+    pub fn admits_connection(&self, address: IpAddr, now: Duration) -> bool {
         if !self.has_quotas() {
             return true;
         }
@@ -159,7 +159,7 @@ impl QuotaMeter {
 }
 
 /// Measures the clients of services in this process. They share their quotas with their other connections.
-pub(crate) struct ServiceQuotas {
+pub struct ServiceQuotas {
     pub(crate) meter: Arc<QuotaMeter>,
     pub(crate) clock: Clock,
 }

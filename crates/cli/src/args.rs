@@ -11,14 +11,14 @@ use highwater_client::{
 };
 use highwater_env::{Env, Net, TcpNet};
 use highwater_load::MeasurementError;
+use highwater_server::EndSignal;
 use highwater_tls::{CertificateFiles, ClientTls, TlsNet};
 use highwater_types::units;
 
-use crate::commands::EndSignal;
 use crate::contexts::{ClusterNames, Context, Contexts};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_message;
-use crate::{completion, logging, prompt};
+use crate::{completion, output, prompt};
 
 /// The brokers of a command for which nothing names a cluster.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -159,7 +159,7 @@ impl ConnectArgs {
     }
 
     pub async fn connect(&self) -> Outcome<Client> {
-        logging::show_client_warnings();
+        output::show_client_warnings();
         let cluster = self.cluster()?;
         check_encryption(&cluster).await?;
         let password = match &cluster.user {
@@ -333,7 +333,7 @@ pub fn describe_out_of_range(topic: &str, partition: PartitionId, asked: Offset,
 /// Runs an asynchronous command on a runtime of its own.
 pub fn block_on<T>(future: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(worker_threads(0))
+        .worker_threads(std::thread::available_parallelism().map_or(1, usize::from))
         .enable_all()
         .build()
         .map_err(|error| Failure::failed(format!("can't start the runtime: {error}")))?;
@@ -357,11 +357,6 @@ pub async fn run_until_signal<T>(command: impl Future<Output = Outcome<T>>) -> O
         result = command => result,
         () = end.wait() => Err(Failure::failed("ended by a signal")),
     }
-}
-
-/// Returns the number of worker threads for a setting, of which 0 stands for one thread for each processor.
-pub fn worker_threads(setting: usize) -> usize {
-    if setting > 0 { setting } else { std::thread::available_parallelism().map_or(1, usize::from) }
 }
 
 /// Parses the name of a user. Refuses `User:alice`, which is how ACLs name the user `alice`.

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use highwater_server::ServerError;
 use highwater_types::ErrorCode;
 
 use crate::output::print_message;
@@ -122,6 +123,15 @@ impl From<highwater_local_cluster::ClusterError> for Failure {
             E::OtherCluster { .. } => Self::usage(error),
             E::NotRunning { .. } => Self::unreachable(error),
             other => Self::failed(other),
+        }
+    }
+}
+
+impl From<ServerError> for Failure {
+    fn from(error: ServerError) -> Self {
+        match error {
+            ServerError::Config(message) => Self::usage(message),
+            ServerError::Failed(message) => Self::failed(message),
         }
     }
 }

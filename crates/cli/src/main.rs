@@ -4,22 +4,12 @@
 mod args;
 mod commands;
 mod completion;
-mod config;
 mod contexts;
-mod descriptors;
 mod failure;
 mod hidden_line;
-mod key_source;
 mod live_screen;
-mod logging;
-mod metrics_endpoint;
-mod metrics_token;
 mod output;
-mod process_stats;
 mod prompt;
-mod server_tls;
-mod token_keys;
-mod web_console;
 
 use std::process::ExitCode;
 

@@ -6,6 +6,9 @@ use clap::ValueEnum;
 pub use highwater_types::units::{format_bytes, format_duration, format_rate, format_thousands};
 use highwater_types::words::printable;
 use serde::Serialize;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use crate::failure::{Failure, Outcome};
 
@@ -98,6 +101,15 @@ pub fn format_facts(facts: &[(&str, String)]) -> String {
 pub fn join_or_dash<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     let text = items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",");
     if text.is_empty() { "-".to_owned() } else { text }
+}
+
+/// Prints the warnings of the client library on standard error. For commands that are clients of a cluster.
+pub fn show_client_warnings() {
+    let of_client = Targets::new().with_target("highwater_client", Level::WARN);
+    let lines = tracing_subscriber::fmt::layer().without_time().with_target(false).with_writer(std::io::stderr);
+    let lines = lines.with_ansi(console::colors_enabled_stderr());
+    // An error means that this process already has a log.
+    let _ = tracing_subscriber::registry().with(lines.with_filter(of_client)).try_init();
 }
 
 #[cfg(test)]

@@ -11,13 +11,13 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use highwater_broker::{ConnectionInfo, GuardedIo, TooSlow};
+use highwater_transport::{ConnectionInfo, GuardedIo, TooSlow};
 use kafka_protocol::messages::ApiKey;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, Sleep};
@@ -164,20 +164,21 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
         }
     };
     let memory = Arc::clone(io.memory());
+    let connection_metrics = Arc::clone(io.metrics());
     let unauthenticated = Some(io.info());
     let (reader, writer) = tokio::io::split(io);
     let writer = ResponseWriter::new(writer, memory.empty_share());
-    let core = Arc::clone(&listener.api.core);
-    let budget = core.produce_budget.clone();
-    let on_wait = Box::new(move || core.partitions.metrics().produce_throttled.inc());
+    let metrics = Arc::clone(&listener.api.metrics);
+    let budget = listener.api.records.produce_budget.clone();
+    let on_wait = Box::new(move || metrics.produce_throttled.inc());
     let request_bytes_max = match login.principal() {
         Some(_) => listener.config.request_bytes_max,
         None => login::REQUEST_BYTES_MAX.min(listener.config.request_bytes_max),
     };
     let reader = FrameReader::new(reader, budget, request_bytes_max, on_wait);
-    let handshake = Duration::from_millis(listener.api.core.config.limits.handshake_ms);
+    let handshake = Duration::from_millis(listener.api.config.limits.handshake_ms);
     let idle = Duration::from_millis(listener.config.idle_ms);
-    let number = listener.api.core.fetch_streams.fetch_add(1, Ordering::Relaxed);
+    let number = listener.api.records.next_reader();
     let revocation = Box::pin(login.revoked());
     let mut connection = Connection {
         listener,
@@ -209,7 +210,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             connection.listener.metrics.count_closed(reason);
         }
         if let Some(reason) = end.too_slow() {
-            connection.listener.api.core.partitions.metrics().connections_too_slow(reason).inc();
+            connection_metrics.too_slow(reason).inc();
         }
         let listener = &*connection.listener.name;
         let software = connection.client.software.get().map(|(name, _)| &**name);
@@ -285,7 +286,7 @@ impl Connection {
         if self.client.login.principal().is_none() {
             return Some(self.login_deadline);
         }
-        let handshake = Duration::from_millis(self.listener.api.core.config.limits.handshake_ms);
+        let handshake = Duration::from_millis(self.listener.api.config.limits.handshake_ms);
         self.client.login.expires_at().filter(|_| self.is_idle()).map(|expires_at| expires_at + handshake)
     }
 
@@ -300,7 +301,7 @@ impl Connection {
         tokio::select! {
             biased;
             _ = self.reader.next() => {}
-            () = self.listener.api.core.stopping.cancelled() => {}
+            () = self.listener.api.stopping.cancelled() => {}
             () = tokio::time::sleep(REFUSAL_READ_MAX) => {}
         }
     }
@@ -316,7 +317,7 @@ impl Connection {
         let may_read = self.next_request.is_none() && !self.is_stopping && reads;
         let has_responses = !self.writer.is_empty();
         let in_progress = self.in_progress.as_mut();
-        let stopping = &self.listener.api.core.stopping;
+        let stopping = &self.listener.api.stopping;
         tokio::select! {
             biased;
             written = self.writer.write(), if has_responses => ConnectionEvent::Written(written),
@@ -347,7 +348,7 @@ impl Connection {
     fn throttled_until(&self) -> Option<Instant> {
         match self.client.throttled_until_ms.load(Ordering::Relaxed) {
             0 => None,
-            ms => Some(self.listener.api.core.clock.instant(Duration::from_millis(ms))),
+            ms => Some(self.listener.api.clock.instant(Duration::from_millis(ms))),
         }
     }
 
@@ -367,7 +368,7 @@ impl Connection {
             return false;
         }
         let is_produce = self.next_request.as_ref().is_some_and(|frame| frame.api_key == ApiKey::Produce as i16);
-        let bytes_max = self.listener.api.core.config.limits.produce_stream_bytes_max;
+        let bytes_max = self.listener.api.config.limits.produce_stream_bytes_max;
         self.produce_requests.is_empty() || (is_produce && self.produce_requests.bytes() < bytes_max)
     }
 
@@ -445,7 +446,7 @@ impl Connection {
     fn silence_deadline(&self) -> (Instant, Duration) {
         let idle = Duration::from_millis(self.listener.config.idle_ms);
         let idle_max = if self.is_adding_offsets { idle.min(ADDING_OFFSETS_IDLE_MAX) } else { idle };
-        let stall_max = Duration::from_millis(self.listener.api.core.config.limits.keepalive_ms);
+        let stall_max = Duration::from_millis(self.listener.api.config.limits.keepalive_ms);
         let (last_read, is_partly_received) = self.reader.silent_since();
         // Nothing is read from a throttled client, so its silence begins afterwards.
         let last_read = self.throttled_until().map_or(last_read, |until| last_read.max(until));

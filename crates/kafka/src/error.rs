@@ -3,8 +3,8 @@
 //! The same error of the broker has different names in the protocol, depending on which part of the broker answers: see
 //! [`Responder`].
 
-use highwater_broker::partition::PartitionError;
 use highwater_record::BatchError;
+use highwater_replica::partition::PartitionError;
 use highwater_types::{ErrorCode, RequestError};
 use kafka_protocol::error::ResponseError;
 

@@ -26,5 +26,5 @@ mod response_writer;
 
 pub use apis::{SUPPORTED, Supported, can_be_read};
 pub use frame::read_frames;
-pub use listener::serve;
+pub use listener::{KafkaConnections, serve};
 pub use login::{decode_oauth_bearer, decode_plain};

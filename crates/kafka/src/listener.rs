@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use highwater_broker::{BrokerApi, GuardedIo, KafkaConnections};
+use highwater_broker::BrokerApi;
 use highwater_env::LogLimiter;
 use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_settings::KafkaSettings;
+use highwater_transport::GuardedIo;
 use highwater_types::{BrokerId, HostPort};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -14,6 +15,15 @@ use tokio::task::JoinSet;
 use crate::apis::fetch::session::FetchSessions;
 use crate::connection;
 use crate::metrics::KafkaMetrics;
+
+/// The connections of one listener that speak Kafka's protocol.
+pub struct KafkaConnections {
+    pub name: String,
+    /// New connections. The channel ends when the broker stops.
+    pub connections: mpsc::Receiver<GuardedIo>,
+    /// The address at which clients reach the listener.
+    pub advertised: HostPort,
+}
 
 /// The state that all connections of one listener share.
 pub(crate) struct KafkaListener {
@@ -41,22 +51,22 @@ impl KafkaListener {
     }
 }
 
-/// Serves Kafka clients on all listeners, for [`with_kafka`](highwater_broker::ExtraServices::with_kafka).
-/// Returns once the broker stops and each request that was begun has its response.
-pub fn serve(config: KafkaSettings, api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'static, ()> {
+/// Serves Kafka clients on all listeners. Returns once the broker stops and each request that was begun has its
+/// response. If the future is dropped, all connections end at once.
+pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let fetch_sessions = Arc::default();
         let metrics = Arc::new(KafkaMetrics::new(listeners.iter().map(|listener| listener.name.as_str())));
         let scraped = Arc::clone(&metrics);
         // A broker calls `serve` once, so nothing is set yet.
-        let _ = api.core.partitions.metrics().kafka.set(Box::new(move |page| scraped.write_to(page)));
+        let _ = api.metrics.kafka.set(Box::new(move |page| scraped.write_to(page)));
         let mut accepting = JoinSet::new();
         for KafkaConnections { name, connections, advertised } in listeners {
             // `bootstrap.servers` is the setting of Kafka clients that needs this address.
             tracing::info!(listener = name, bootstrap.servers = %advertised, "serving Kafka clients and gRPC clients");
             let listener = Arc::new(KafkaListener {
                 api: api.clone(),
-                config: config.clone(),
+                config: api.config.kafka.clone(),
                 fetch_sessions: Arc::clone(&fetch_sessions),
                 metrics: Arc::clone(&metrics),
                 client_warnings: LogLimiter::default(),
@@ -75,7 +85,7 @@ async fn accept_connections(listener: Arc<KafkaListener>, mut connections: mpsc:
         listener.metrics.set_open_connections(&listener.name, open.len());
         tokio::select! {
             biased;
-            () = listener.api.core.stopping.cancelled() => break,
+            () = listener.api.stopping.cancelled() => break,
             // Removes a connection that has ended from the set.
             Some(_) = open.join_next(), if !open.is_empty() => {}
             accepted = connections.recv() => match accepted {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes};
-use highwater_broker::AnswerShare;
+use highwater_transport::AnswerShare;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -109,7 +109,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
-    use highwater_broker::ConnectionMemory;
+    use highwater_transport::ConnectionMemory;
     use tokio::io::{AsyncReadExt as _, BufWriter, duplex};
 
     use super::*;

@@ -41,7 +41,7 @@ impl TopicRights<'_> {
 
     /// Returns whether the caller may use the topic. Unlike [`Self::check`], this is for topics that the caller has not
     /// named. They are left out of its answer, and that is not logged as a refusal.
-    pub(crate) fn allows(&self, topic: TopicId) -> bool {
+    pub fn allows(&self, topic: TopicId) -> bool {
         let Some(image) = &self.image else { return !self.access.applies_to(self.caller) };
         let is_allowed = |state: Arc<TopicState>| {
             self.access.allows(self.caller, self.operation, ResourceType::Topic, state.name.as_str())

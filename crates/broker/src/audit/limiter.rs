@@ -60,7 +60,7 @@ struct Window {
 impl AuditLimiter {
     /// Notes an event. If its line may be written now, returns the number of lines that were suppressed before it, and
     /// the caller writes the line. Otherwise returns `None`, and [`Self::flush`] may call `write_later`.
-    pub(crate) fn admit(
+    pub fn admit(
         &self,
         limit: LineLimit,
         user: &Principal,
@@ -87,7 +87,7 @@ impl AuditLimiter {
 
     /// Writes the last suppressed line of each window that is over, and forgets idle windows. A window is left alone
     /// for another tenth of its interval, so that a client that repeats its request reports the count by itself.
-    pub(crate) fn flush(&self) {
+    pub fn flush(&self) {
         self.flush_where(|window| window.began.elapsed() >= window.interval + window.interval / 10);
     }
 

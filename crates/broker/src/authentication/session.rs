@@ -38,7 +38,7 @@ impl Session {
     }
 
     /// Returns a session that lasts as long as its connection.
-    pub(crate) fn unlimited(principal: Principal) -> Self {
+    pub fn unlimited(principal: Principal) -> Self {
         Self::new(principal, None, None)
     }
 

@@ -88,7 +88,7 @@ impl ClusterLink {
 }
 
 /// Describes a controller in the metadata, which has voters only.
-pub(crate) fn voter(state: &ControllerState) -> ControllerInfo {
+pub fn voter(state: &ControllerState) -> ControllerInfo {
     ControllerInfo {
         controller_id: state.id.get(),
         endpoint: Some(v1::Endpoint::from(&state.endpoint)),

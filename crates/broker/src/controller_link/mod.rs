@@ -20,12 +20,9 @@ mod candidates;
 mod controllers;
 mod convert;
 mod image_watch;
-mod peers;
 mod proposals;
 mod report;
 mod session;
-#[cfg(test)]
-pub(crate) mod tests;
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -38,6 +35,8 @@ use highwater_metadata::{
     AlterPartition, AlteredPartition, BrokerDisks, BrokerTraffic, ClusterImage, MetadataHistory, NamedEndpoint,
     PartitionLogEnd,
 };
+use highwater_replica::ClusterTime;
+use highwater_transport::Peers;
 use highwater_types::{
     BrokerEpoch, BrokerId, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, RequestError, TopicPartition,
 };
@@ -47,12 +46,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use image_watch::{ImageStep, ImageWatch};
-pub use peers::Peers;
 
-pub(crate) use controllers::voter;
+pub use controllers::voter;
 pub use controllers::{Quorum, QuorumMember};
 
-use crate::clock::ClusterTime;
 use report::HeartbeatReport;
 
 /// The link's description of its broker, most of it for the registration.
@@ -463,7 +460,7 @@ impl ClusterLink {
 
     /// Returns the cluster's time, in milliseconds since 1970. Before the controllers have told it, returns this
     /// broker's own time.
-    pub(crate) fn now_ms(&self) -> i64 {
+    pub fn now_ms(&self) -> i64 {
         self.shared.config.cluster_time.now_ms().unwrap_or_else(|| self.shared.env.clock.now_ms())
     }
 

@@ -9,20 +9,17 @@ use highwater_coordination::group::{GroupConfig, GroupShard};
 use highwater_coordination::transaction::{Action, TransactionConfig, TransactionShard};
 use highwater_env::LogLimiter;
 use highwater_metadata::Command;
+use highwater_replica::partition::{TransactionEnd, partition_error};
+use highwater_replica::{Clock, Partitions, Tasks};
 use highwater_types::{ErrorCode, GROUPS_TOPIC, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_util::task::TaskTracker;
 
 use super::runtime::MarkerReceiver;
 use super::standstill::Standstills;
-use super::{CoordinatorAction, CoordinatorRuntime, ProducerIds, RuntimeConfig};
-use crate::clock::Clock;
+use super::{CoordinatorAction, CoordinatorRuntime, ProducerIds, RuntimeConfig, call_error};
+use crate::config::BrokerConfig;
 use crate::controller_link::ClusterLink;
-use crate::core::{Core, FailedCreation};
-use crate::partition::TransactionEnd;
-use crate::partitions::Partitions;
-use crate::requests::{call_error, partition_error};
 
 /// The segment size of the internal topics. It is small, because only sealed segments are compacted, and a
 /// coordinator reads the whole log when it loads.
@@ -33,6 +30,16 @@ const METADATA_DELAY: Duration = Duration::from_millis(100);
 
 /// The actions of this broker's transaction coordinators. Each asks for the markers of one transaction to be written.
 pub type TransactionActions = mpsc::UnboundedReceiver<CoordinatorAction<Action>>;
+
+/// The internal topics that this broker could not create when it last tried.
+pub(crate) type UncreatedTopics = Arc<Mutex<BTreeMap<TopicName, FailedCreation>>>;
+
+/// The last failed attempt to create an internal topic.
+#[derive(Debug)]
+pub(crate) struct FailedCreation {
+    pub at: Instant,
+    pub why: String,
+}
 
 /// The coordinators of one broker, and its supply of producer ids.
 pub struct Coordinators {
@@ -46,56 +53,61 @@ pub struct Coordinators {
     replication_factor: u32,
     /// Limits the warnings that an internal topic can't be created.
     warnings: LogLimiter,
-    /// See [`Core::uncreated_topics`].
-    uncreated_topics: Arc<Mutex<BTreeMap<TopicName, FailedCreation>>>,
+    uncreated_topics: UncreatedTopics,
     transaction_partitions: u32,
     groups_partitions: u32,
     pub(super) standstills: Standstills,
 }
 
 impl Coordinators {
-    pub(crate) fn start(tasks: &TaskTracker, core: &Arc<Core>, link: &ClusterLink) -> Arc<Self> {
-        let settings = &core.config.settings;
-        let decompressed_bytes_max = core.config.limits.decompressed_bytes_max;
+    pub(crate) fn start(
+        tasks: &Tasks,
+        broker: &BrokerConfig,
+        clock: &Clock,
+        partitions: &Arc<Partitions>,
+        link: &ClusterLink,
+        uncreated_topics: UncreatedTopics,
+    ) -> Arc<Self> {
+        let Tasks { tracker, stopping } = tasks;
+        let settings = &broker.settings;
+        let decompressed_bytes_max = broker.limits.decompressed_bytes_max;
         let config =
             RuntimeConfig { topic: TRANSACTIONS_TOPIC, decompressed_bytes_max, metadata_delay: METADATA_DELAY };
         let transaction_config = TransactionConfig {
             timeout_ms_max: settings.transaction_timeout_max_ms,
             id_expiration: Duration::from_millis(settings.transactional_id_expiration_ms),
-            ids_max: core.config.limits.transactional_ids_per_coordinator_max,
+            ids_max: broker.limits.transactional_ids_per_coordinator_max,
         };
         let make = move || TransactionShard::new(transaction_config.clone());
-        let clock = core.clock.clone();
-        let partitions = Arc::clone(&core.partitions);
-        let (transactions, actions) = CoordinatorRuntime::start(config, tasks, &core.stopping, clock, partitions, make);
+        let (transactions, actions) =
+            CoordinatorRuntime::start(config, tracker, stopping, clock.clone(), Arc::clone(partitions), make);
         let config = RuntimeConfig { topic: GROUPS_TOPIC, decompressed_bytes_max, metadata_delay: METADATA_DELAY };
         let group_config = GroupConfig {
             session_timeout: Duration::from_millis(settings.group_session_timeout_ms),
             heartbeat_interval: Duration::from_millis(settings.group_heartbeat_interval_ms),
             classic_initial_delay: Duration::from_millis(settings.group_initial_rebalance_delay_ms),
             members_max: settings.group_members_max,
-            groups_max: core.config.limits.groups_per_coordinator_max,
+            groups_max: broker.limits.groups_per_coordinator_max,
             offsets_retention: Duration::from_millis(settings.offsets_retention_ms),
             ..GroupConfig::default()
         };
         let make = move || GroupShard::new(group_config.clone());
-        let clock = core.clock.clone();
-        let partitions = Arc::clone(&core.partitions);
         // Group coordinators have no actions.
-        let (groups, _) = CoordinatorRuntime::start(config, tasks, &core.stopping, clock, partitions, make);
+        let (groups, _) =
+            CoordinatorRuntime::start(config, tracker, stopping, clock.clone(), Arc::clone(partitions), make);
         let producer_ids = ProducerIds::new(link.clone());
-        tasks.spawn(Arc::clone(&producer_ids).allocate_first(link.clone(), core.stopping.clone()));
+        tracker.spawn(Arc::clone(&producer_ids).allocate_first(link.clone(), stopping.clone()));
         Arc::new(Self {
             transactions,
             groups,
             producer_ids,
             transaction_actions: Mutex::new(Some(actions)),
-            partitions: Arc::clone(&core.partitions),
+            partitions: Arc::clone(partitions),
             link: link.clone(),
-            clock: core.clock.clone(),
+            clock: clock.clone(),
             replication_factor: settings.internal_topics_replication_factor,
             warnings: LogLimiter::every(Duration::from_secs(60)),
-            uncreated_topics: Arc::clone(&core.uncreated_topics),
+            uncreated_topics,
             transaction_partitions: settings.transaction_topic_partitions,
             groups_partitions: settings.offsets_topic_partitions,
             standstills: Standstills::new(Duration::from_millis(settings.progress_time_max_ms)),
@@ -109,7 +121,7 @@ impl Coordinators {
 
     /// Writes a transaction marker to a partition that this broker leads. In an internal topic, the partition's
     /// coordinator writes it, because it has to replay it as well. Returns once the marker is committed.
-    pub(crate) async fn write_marker(&self, tp: TopicPartition, end: TransactionEnd) -> Result<(), RequestError> {
+    pub async fn write_marker(&self, tp: TopicPartition, end: TransactionEnd) -> Result<(), RequestError> {
         let image = || self.partitions.image();
         if let Some(runtime) = self.marker_receivers().into_iter().find(|runtime| runtime.owns(tp)) {
             let appended = runtime.append_marker_boxed(tp.partition, end).await;

@@ -1,6 +1,8 @@
 //! The errors of calls to a coordinator.
 
-use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, PartitionId};
+use highwater_metadata::ClusterImage;
+use highwater_replica::partition::current_leader;
+use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Outcome, PartitionId, RequestError};
 
 /// Why a call to a coordinator failed. After `Lost`, the call may still take effect. After `Shard`, that depends on
 /// the shard's error. After any other error, the call has no effect.
@@ -87,5 +89,21 @@ impl<E> CallError<E> {
             Self::Marker(refused) => CallError::Marker(refused),
             Self::Shard(error) => CallError::Shard(map(error)),
         }
+    }
+}
+
+/// Describes the failure of a call to a coordinator. `code_of` gives the codes of the coordinator's own refusals.
+pub(crate) fn call_error<E: std::fmt::Display>(
+    error: CallError<E>,
+    image: &ClusterImage,
+    code_of: impl FnOnce(&E) -> ErrorCode,
+) -> RequestError {
+    let code = error.code().unwrap_or_else(code_of);
+    RequestError {
+        code,
+        message: error.to_string(),
+        outcome: if error.outcome_is_unknown() { Outcome::Unknown } else { code.outcome() },
+        leader: error.leader().map(|leader| current_leader(image, leader)),
+        valid_offsets: None,
     }
 }

@@ -2,10 +2,9 @@
 
 use highwater_coordination::{CoordinatorRecord, CorruptRecord, EndMarker, ProducerIdentity, Shard};
 use highwater_record::{Batch, EndTransactionMarker, TransactionResult, split};
+use highwater_replica::partition::{Partition, PartitionError, ReadRecords};
 use highwater_storage::ReadError;
 use highwater_types::{LeaderEpoch, Offset, ProducerId};
-
-use crate::partition::{Partition, PartitionError, ReadRecords};
 
 /// The number of bytes to read from the log at a time.
 const READ_BYTES: usize = 1 << 20;

@@ -30,7 +30,11 @@ mod standstill;
 #[cfg(test)]
 mod tests;
 
+#[cfg(test)]
+pub(crate) use coordinators::FailedCreation;
+pub(crate) use coordinators::UncreatedTopics;
 pub use coordinators::{Coordinators, TransactionActions};
+pub(crate) use error::call_error;
 pub use error::{CallError, MarkerRefused};
 pub use lag::{GroupLag, PartitionLag};
 pub use producer_ids::ProducerIds;

@@ -167,9 +167,9 @@ mod tests {
     use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
     use futures::FutureExt;
+    use highwater_replica::testing::eventually;
 
     use super::*;
-    use crate::tests::harness::eventually;
 
     /// Makes producer ids whose first `refusals` allocations fail. Also returns the number of allocated ids.
     fn ids(refusals: usize) -> (Arc<ProducerIds>, Arc<AtomicI64>) {

@@ -9,6 +9,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_coordination::{ProducerIdentity, Shard, TopicInfo, Topics, partition_for_id};
 use highwater_metadata::{ClusterImage, TopicState};
+use highwater_replica::partition::{TransactionEnd, TransactionGuard};
+use highwater_replica::{Clock, Partitions};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, PartitionId, TopicPartition, is_internal_topic};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -17,9 +19,6 @@ use tokio_util::task::TaskTracker;
 
 use super::CallError;
 use super::shard_driver::{QueuedCall, ShardDriver, ShardPhase};
-use crate::clock::Clock;
-use crate::partition::{TransactionEnd, TransactionGuard};
-use crate::partitions::Partitions;
 
 /// The number of calls that can wait in one shard's queue. With more, callers wait for room in the queue.
 const QUEUE_LENGTH: usize = 1024;

@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use highwater_coordination::{Effects, Now, RequestId, Shard, Write};
 use highwater_record::{Batch, BatchBuilder, BatchError, Compression};
+use highwater_replica::partition::{
+    ChangedPartitions, OwnAppend, Partition, PartitionChange, PartitionError, Subscription, TransactionEnd,
+    TransactionGuard,
+};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset, PartitionId, Sequence};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -18,10 +22,6 @@ use tokio_util::sync::CancellationToken;
 use super::load::{LoadError, replay_log, to_end_marker};
 use super::runtime::DriverContext;
 use super::{CallError, CoordinatorAction, MarkerRefused};
-use crate::partition::{
-    ChangedPartitions, OwnAppend, Partition, PartitionChange, PartitionError, Subscription, TransactionEnd,
-    TransactionGuard,
-};
 
 /// The pause before the next attempt to load a shard, or to run timers whose records could not be appended.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -222,12 +222,11 @@ fn is_visible(batch: &BatchHeader, aborted: &[v1::AbortedTransaction]) -> bool {
 mod tests {
     use highwater_coordination::group::{CommittedOffset, PartitionProgress};
     use highwater_record::{EndTransactionMarker, TransactionResult, control_batch};
+    use highwater_replica::testing::{batch, producer_batch};
     use highwater_types::{LeaderEpoch, PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
     use super::*;
     use crate::coordinator::lag::ReadableLog;
-    use crate::tests::harness::batch;
-    use crate::tests::producers::producer_batch;
 
     const TIME_MAX: Duration = Duration::from_secs(60);
     const NOTHING: [(u32, i64); 0] = [];

@@ -5,18 +5,17 @@ use std::time::Duration;
 use highwater_findings::{GroupPartition, GroupReport, GroupState};
 use highwater_types::{BrokerId, GroupId, PUBLISHER_PREFIX, TopicPartition};
 
-use super::BrokerSamples;
+use super::{BrokerSamples, Observer};
 use crate::coordinator::{Coordinators, GroupLag, PartitionLag};
-use crate::core::Core;
 
 /// Takes a sample of the lag of all groups.
-pub(crate) async fn sample_lags(core: &Core, coordinators: &Coordinators) {
-    sample(core, &coordinators.all_lags().await);
+pub(crate) async fn sample_lags(observer: &Observer, coordinators: &Coordinators) {
+    sample(observer, &coordinators.all_lags().await);
 }
 
-fn sample(core: &Core, groups: &[GroupLag]) {
+fn sample(observer: &Observer, groups: &[GroupLag]) {
     let known = groups.iter().filter_map(|group| Some((key_of(group), whole_lag(group)?)));
-    core.measurements.0.lock().groups.sample(core.clock.now(), known);
+    observer.measurements.0.lock().groups.sample(observer.clock.now(), known);
 }
 
 /// Returns the key of a group's samples.
@@ -25,13 +24,13 @@ fn key_of(group: &GroupLag) -> (GroupId, bool) {
 }
 
 /// Describes all groups that this broker coordinates. Asks the leaders of the partitions that they read.
-pub(super) async fn report(core: &Core, coordinators: &Coordinators) -> Vec<GroupReport> {
+pub(super) async fn report(observer: &Observer, coordinators: &Coordinators) -> Vec<GroupReport> {
     let groups = coordinators.all_lags_and_standstills().await;
     // Somebody looks at the cluster, and wants to know soon whether groups catch up.
-    sample(core, &groups);
-    let me = core.partitions.me();
-    let now = core.clock.now();
-    let samples = core.measurements.0.lock();
+    sample(observer, &groups);
+    let me = observer.partitions.me();
+    let now = observer.clock.now();
+    let samples = observer.measurements.0.lock();
     // Brokers store in these groups what publishers of the service `Records` have written. No consumer uses them.
     let of_clients = groups.into_iter().filter(|group| !group.group.as_str().starts_with(PUBLISHER_PREFIX));
     of_clients.map(|group| group_report(group, me, &samples, now)).collect()

@@ -17,9 +17,12 @@ mod window;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metrics::HistogramCounts;
+use highwater_replica::{Clock, Partitions, ReplicaMetrics};
+use highwater_transport::Room;
 use highwater_types::{BrokerId, GroupId, Offset, TopicPartition};
 use parking_lot::Mutex;
 
@@ -27,7 +30,11 @@ use self::gaps::Gaps;
 use self::own_report::{read_topics, survey_replicas};
 use self::traffic::{TrafficHistory, TransferredByTopic};
 use self::window::Window;
-use crate::core::Core;
+use crate::access::AccessControl;
+use crate::config::BrokerConfig;
+use crate::coordinator::UncreatedTopics;
+use crate::metrics::BrokerMetrics;
+use crate::quotas::QuotaMeter;
 
 pub(crate) use groups::sample_lags;
 pub(crate) use own_report::OwnReporter;
@@ -44,6 +51,20 @@ const RATE_SPAN: Duration = Duration::from_secs(30);
 const FOLLOWER_TIME_MIN: Duration = Duration::from_secs(3);
 /// The time over which the 99th percentile of latencies is taken.
 const LATENCY_SPAN: Duration = Duration::from_secs(60);
+
+/// The parts of a broker that its reports describe, and the samples of their counters.
+pub(crate) struct Observer {
+    pub config: Arc<BrokerConfig>,
+    pub clock: Clock,
+    pub partitions: Arc<Partitions>,
+    pub replica_metrics: Arc<ReplicaMetrics>,
+    pub metrics: Arc<BrokerMetrics>,
+    pub connections: Arc<Room>,
+    pub access: Arc<AccessControl>,
+    pub quotas: Arc<QuotaMeter>,
+    pub uncreated_topics: UncreatedTopics,
+    pub measurements: Measurements,
+}
 
 /// The samples of one broker.
 pub(crate) struct Measurements(Mutex<BrokerSamples>);
@@ -90,19 +111,19 @@ pub(crate) fn lag_period(progress_time: Duration) -> Duration {
 }
 
 /// Takes a sample of everything but the lag of groups.
-pub(crate) async fn sample(core: &Core) {
-    let replicas = survey_replicas(core).await;
-    let topics = read_topics(core);
-    let image = core.partitions.image();
-    let now = core.clock.now();
-    let mut samples = core.measurements.0.lock();
+pub(crate) async fn sample(observer: &Observer) {
+    let replicas = survey_replicas(observer).await;
+    let topics = read_topics(observer);
+    let image = observer.partitions.image();
+    let now = observer.clock.now();
+    let mut samples = observer.measurements.0.lock();
     samples.count += 1;
     if samples.count.is_multiple_of(SAMPLES_PER_INTERVAL) {
-        samples.traffic.end_interval(now, core.clock.cluster_timestamp(), &topics);
+        samples.traffic.end_interval(now, observer.clock.cluster_timestamp(), &topics);
     }
     samples.topics.push(now, topics);
-    samples.produce_took.push(now, core.partitions.metrics().produce_took.counts());
-    for (dir, took) in core.partitions.sync_took() {
+    samples.produce_took.push(now, observer.metrics.produce_took.counts());
+    for (dir, took) in observer.partitions.sync_took() {
         let at_the_start = || Window::new(LATENCY_SPAN, Duration::ZERO, HistogramCounts::default());
         samples.sync_took.entry(dir.path().to_owned()).or_insert_with(at_the_start).push(now, took.counts());
     }

@@ -10,16 +10,14 @@ use highwater_env::Net;
 use highwater_findings::{
     BrokerReport, ClientTrouble, DataDirReport, GroupReport, LaggingReplica, OpenTransaction, TopicActivity,
 };
+use highwater_replica::partition::{LaggingFollower, OldestTransaction, Partition};
 use highwater_storage::DataDir;
 use highwater_types::{TopicId, TopicName, TopicPartition};
 
 use super::traffic::{TransferredByTopic, read_counters};
-use super::{BrokerSamples, groups};
+use super::{BrokerSamples, Observer, groups};
 use crate::coordinator::Coordinators;
-use crate::core::Core;
-use crate::partition::{LaggingFollower, OldestTransaction, Partition};
 use crate::requests::SelfReport;
-use crate::tasks::for_each_partition;
 
 /// A report has at most this many lagging followers, those that lack the most records. If a broker with many partitions
 /// is down, the metadata shows all of them.
@@ -35,24 +33,24 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// Makes the reports of a running broker.
 pub(crate) struct OwnReporter {
-    core: Arc<Core>,
+    observer: Arc<Observer>,
     coordinators: Arc<Coordinators>,
     net: Arc<dyn Net>,
 }
 
 impl OwnReporter {
-    pub fn new(core: Arc<Core>, coordinators: Arc<Coordinators>, net: Arc<dyn Net>) -> Self {
-        Self { core, coordinators, net }
+    pub fn new(observer: Arc<Observer>, coordinators: Arc<Coordinators>, net: Arc<dyn Net>) -> Self {
+        Self { observer, coordinators, net }
     }
 }
 
 impl SelfReport for OwnReporter {
     fn broker(&self) -> BoxFuture<'_, BrokerReport> {
-        Box::pin(async { BrokerReport { certificates: self.net.certificates(), ..report(&self.core).await } })
+        Box::pin(async { BrokerReport { certificates: self.net.certificates(), ..report(&self.observer).await } })
     }
 
     fn groups(&self) -> BoxFuture<'_, Vec<GroupReport>> {
-        Box::pin(groups::report(&self.core, &self.coordinators))
+        Box::pin(groups::report(&self.observer, &self.coordinators))
     }
 }
 
@@ -81,9 +79,9 @@ impl ReplicaSurvey {
 }
 
 /// Goes through all partitions, and locks each of them for a moment.
-pub(super) async fn survey_replicas(core: &Core) -> ReplicaSurvey {
+pub(super) async fn survey_replicas(observer: &Observer) -> ReplicaSurvey {
     let mut replicas = ReplicaSurvey::default();
-    for_each_partition(core, |partition| replicas.add(partition)).await;
+    observer.partitions.for_each(|partition| replicas.add(partition)).await;
     replicas.lagging.sort_by_key(|(_, follower)| Reverse(follower.missing_records));
     replicas.lagging.truncate(LAGGING_MAX);
     replicas.transactions.sort_by_key(|(_, oldest)| Reverse(oldest.held_records));
@@ -92,34 +90,34 @@ pub(super) async fn survey_replicas(core: &Core) -> ReplicaSurvey {
 }
 
 /// Returns the traffic of all topics since the start of the process.
-pub(super) fn read_topics(core: &Core) -> TransferredByTopic {
-    let image = core.partitions.image();
-    read_counters(&core.partitions.metrics().topics, |topic| image.topic(topic).is_some())
+pub(super) fn read_topics(observer: &Observer) -> TransferredByTopic {
+    let image = observer.partitions.image();
+    read_counters(&observer.replica_metrics.topics, |topic| image.topic(topic).is_some())
 }
 
 /// Describes this broker, except for its certificates, which only the network knows.
-pub(super) async fn report(core: &Core) -> BrokerReport {
-    let replicas = survey_replicas(core).await;
-    let now = core.clock.now();
-    let counts = read_topics(core);
-    let samples = core.measurements.0.lock();
+pub(super) async fn report(observer: &Observer) -> BrokerReport {
+    let replicas = survey_replicas(observer).await;
+    let now = observer.clock.now();
+    let counts = read_topics(observer);
+    let samples = observer.measurements.0.lock();
     BrokerReport {
-        data_dirs: data_dirs(core, &samples),
+        data_dirs: data_dirs(observer, &samples),
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
-        open_transactions: open_transactions(core, &replicas, &samples, now),
-        troubled_clients: troubled_clients(core),
+        open_transactions: open_transactions(observer, &replicas, &samples, now),
+        troubled_clients: troubled_clients(observer),
         traffic: samples.traffic.samples(),
-        produce_p99: core.partitions.metrics().produce_took.counts().p99_since(samples.produce_took.oldest().1),
-        connections: core.connections.count_clients(),
+        produce_p99: observer.metrics.produce_took.counts().p99_since(samples.produce_took.oldest().1),
+        connections: observer.connections.count_clients(),
         certificates: Vec::new(),
-        uncreated_topics: uncreated_topics(core),
-        changed_settings: core.config.changed_settings.clone(),
+        uncreated_topics: uncreated_topics(observer),
+        changed_settings: observer.config.changed_settings.clone(),
     }
 }
 
-fn data_dirs(core: &Core, samples: &BrokerSamples) -> Vec<DataDirReport> {
-    let sync_took = core.partitions.sync_took();
+fn data_dirs(observer: &Observer, samples: &BrokerSamples) -> Vec<DataDirReport> {
+    let sync_took = observer.partitions.sync_took();
     let describe = |dir: &Arc<DataDir>| {
         let status = dir.status();
         let counts = sync_took.iter().find(|(of, _)| Arc::ptr_eq(of, dir)).map(|(_, took)| took.counts());
@@ -133,7 +131,7 @@ fn data_dirs(core: &Core, samples: &BrokerSamples) -> Vec<DataDirReport> {
             fsync_p99: counts.and_then(|counts| counts.p99_since(&before)),
         }
     };
-    core.partitions.data_dirs().map(describe).collect()
+    observer.partitions.data_dirs().map(describe).collect()
 }
 
 /// Returns the size and the rates of each topic. Topics that share counters have no rates of their own.
@@ -170,12 +168,12 @@ fn lagging_replica(
 }
 
 fn open_transactions(
-    core: &Core,
+    observer: &Observer,
     replicas: &ReplicaSurvey,
     samples: &BrokerSamples,
     now: Duration,
 ) -> Vec<OpenTransaction> {
-    let settings = &core.config.settings;
+    let settings = &observer.config.settings;
     let usual_time = Duration::from_millis(settings.progress_time_max_ms);
     let timeout_max = Duration::from_millis(settings.transaction_timeout_max_ms.into());
     let describe = |(tp, oldest): &(TopicPartition, OldestTransaction)| {
@@ -185,7 +183,7 @@ fn open_transactions(
             return None;
         }
         // An error means that the transaction has ended, or that the partition has gone.
-        let producer = core.partitions.find(*tp).ok()?.producer_of_transaction(first_offset)?;
+        let producer = observer.partitions.find(*tp).ok()?.producer_of_transaction(first_offset)?;
         Some(OpenTransaction {
             partition: *tp,
             producer_id: producer.get(),
@@ -199,16 +197,16 @@ fn open_transactions(
 }
 
 /// Returns the internal topics that clients need now, and that this broker can't create, with the reason.
-fn uncreated_topics(core: &Core) -> Vec<(TopicName, String)> {
-    let failed = core.uncreated_topics.lock();
+fn uncreated_topics(observer: &Observer) -> Vec<(TopicName, String)> {
+    let failed = observer.uncreated_topics.lock();
     let recent = failed.iter().filter(|(_, failed)| failed.at.elapsed() < FAILURE_AGE_MAX);
     recent.map(|(topic, failed)| (topic.clone(), failed.why.clone())).collect()
 }
 
-fn troubled_clients(core: &Core) -> Vec<ClientTrouble> {
-    let now = core.clock.cluster_timestamp();
-    let refused = core.partitions.access().troubled_clients().list(now);
-    let mut all = [refused, core.quotas.troubled_clients().list(now)].concat();
+fn troubled_clients(observer: &Observer) -> Vec<ClientTrouble> {
+    let now = observer.clock.cluster_timestamp();
+    let refused = observer.access.troubled_clients().list(now);
+    let mut all = [refused, observer.quotas.troubled_clients().list(now)].concat();
     all.sort_by_key(|trouble| Reverse(trouble.requests));
     all
 }

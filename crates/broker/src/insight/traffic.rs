@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use highwater_findings::{TopicActivity, TrafficSample};
+use highwater_replica::{TopicCounters, Topics};
 use highwater_types::{TimestampMs, TopicId};
-
-use crate::metrics::{TopicCounters, Topics};
 
 /// The number of samples that a [`TrafficHistory`] keeps.
 const SAMPLES_MAX: usize = 60;

@@ -186,7 +186,7 @@ impl AdminRequests {
     }
 
     /// Returns the link to the controllers.
-    pub(crate) fn link(&self) -> &ClusterLink {
+    pub fn link(&self) -> &ClusterLink {
         &self.link
     }
 

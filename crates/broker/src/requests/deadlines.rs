@@ -8,7 +8,7 @@ use tokio::time::{Instant, Sleep};
 /// The deadlines of requests, by the caller's keys. The timer is only reset for a deadline that is earlier than the
 /// one that it is set for. So a request that is answered in time usually does not touch the timer.
 #[derive(Default)]
-pub(crate) struct Deadlines {
+pub struct Deadlines {
     by_time: BTreeSet<(Instant, u64)>,
     timer: Option<Pin<Box<Sleep>>>,
 }

@@ -10,6 +10,7 @@ use highwater_coordination::group::{
 };
 use highwater_coordination::{ProducerIdentity, partition_for_id};
 use highwater_metadata::ClusterImage;
+use highwater_replica::partition::Verification;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{
     BrokerId, ErrorCode, GROUPS_TOPIC, Generation, GroupId, HostPort, InstanceId, MemberEpoch, MemberId,
@@ -19,7 +20,6 @@ use highwater_types::{
 use super::{Caller, CoordinatorRequests, names, unexpected_answer};
 use crate::audit::{AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
 use crate::coordinator::{CallError, GroupLag};
-use crate::partition::Verification;
 
 /// The broker that coordinates a group or a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl CoordinatorRequests {
         names::any_group_id(group)?;
         self.access().check_group(caller, Operation::Describe, group)?;
         self.coordinators.create_groups_topic().await?;
-        coordinator_of(&self.core.partitions.image(), GROUPS_TOPIC, group, &caller.listener)
+        coordinator_of(&self.partitions.image(), GROUPS_TOPIC, group, &caller.listener)
     }
 
     /// Finds the coordinator of a transactional id. Creates the internal topic of transactions if it does not exist
@@ -95,7 +95,7 @@ impl CoordinatorRequests {
         names::transactional_id(id)?;
         self.access().check(caller, Operation::Describe, ResourceType::TransactionalId, id)?;
         self.coordinators.create_transactions_topic().await?;
-        coordinator_of(&self.core.partitions.image(), TRANSACTIONS_TOPIC, id, &caller.listener)
+        coordinator_of(&self.partitions.image(), TRANSACTIONS_TOPIC, id, &caller.listener)
     }
 
     async fn ask_group(&self, group: &GroupId, request: Request) -> Result<Response, RequestError> {
@@ -218,7 +218,7 @@ impl CoordinatorRequests {
         }
         let held_back = self.access().audit().admit_outside_commit(caller, group)?;
         let offsets = commit.offsets.iter().map(|offset| (offset.partition, offset.offset));
-        let mut details = partition_offsets(&self.core.partitions.image(), offsets);
+        let mut details = partition_offsets(&self.partitions.image(), offsets);
         if held_back > 0 {
             details.push_str(&format!("; {held_back} commits before this one were left out"));
         }
@@ -322,7 +322,7 @@ impl CoordinatorRequests {
         let mut rights = self.access().topics(caller, Operation::Read);
         partitions.iter().try_for_each(|tp| rights.check(tp.topic))?;
         self.check_partition_count(partitions.len())?;
-        let image = self.core.partitions.image();
+        let image = self.partitions.image();
         let partition_names: Vec<String> = partitions.iter().map(|tp| partition_name(&image, *tp)).collect();
         let change = AdminChange::new(caller, "delete offsets", group.as_str());
         let change = change.with_details(partition_names.join(", "));
@@ -421,7 +421,7 @@ impl CommitOffsets {
 }
 
 /// Returns the leader of the partition of the internal `topic` that has the state of `key`.
-pub(crate) fn coordinator_of(
+pub fn coordinator_of(
     image: &ClusterImage,
     topic: &str,
     key: &str,

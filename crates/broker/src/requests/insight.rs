@@ -80,7 +80,7 @@ impl InsightRequests {
 
     /// Returns the newest report if its age is at most `age_max`, and collects one otherwise. The caller has checked who
     /// asks.
-    pub(crate) async fn report_not_older_than(&self, age_max: Duration) -> Result<Arc<ClusterReport>, RequestError> {
+    pub async fn report_not_older_than(&self, age_max: Duration) -> Result<Arc<ClusterReport>, RequestError> {
         self.link.known_image().await?;
         let mut newest = self.newest.lock().await;
         if let Some((at, report)) = &*newest {

@@ -3,19 +3,18 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use highwater_replica::partition::{ReplicaSize, partition_error};
+use highwater_replica::{FutureReplica, Partitions};
 use highwater_replication::ReplicaProgress;
 use highwater_storage::DataDir;
 use highwater_types::{ErrorCode, Offset, RequestError, TopicPartition};
 
-use super::{DescribedPartition, DescribedReplica, LocalPartitions, LogDir, LogDirReplica, partition_error};
-use crate::core::Core;
-use crate::partition::ReplicaSize;
-use crate::partitions::FutureReplica;
+use super::{DescribedPartition, DescribedReplica, LocalPartitions, LogDir, LogDirReplica};
 
-impl LocalPartitions for Core {
+impl LocalPartitions for Partitions {
     fn describe(&self, tp: TopicPartition) -> Result<DescribedPartition, RequestError> {
-        let described = self.partitions.find(tp).and_then(|partition| partition.describe());
-        let described = described.map_err(|error| partition_error(&error, &self.partitions.image()))?;
+        let described = self.find(tp).and_then(|partition| partition.describe());
+        let described = described.map_err(|error| partition_error(&error, &self.image()))?;
         let replica = |progress: &ReplicaProgress| DescribedReplica {
             broker: progress.broker,
             acknowledged: progress.log_end,
@@ -23,7 +22,7 @@ impl LocalPartitions for Core {
             behind_ms: progress.behind_for.map(|behind| behind.as_millis() as u64),
         };
         Ok(DescribedPartition {
-            leader: self.partitions.me(),
+            leader: self.me(),
             leader_epoch: described.leader_epoch,
             log_start: described.log_start,
             high_watermark: described.high_watermark,
@@ -34,7 +33,7 @@ impl LocalPartitions for Core {
     }
 
     fn log_dirs(&self) -> Vec<LogDir> {
-        let (all, image) = (self.partitions.all(), self.partitions.image());
+        let (all, image) = (self.all(), self.image());
         let describe = |dir: &Arc<DataDir>| {
             let status = dir.status();
             let error = status.offline_reason().map(|why| RequestError::new(ErrorCode::StorageOffline, &*why));
@@ -43,7 +42,7 @@ impl LocalPartitions for Core {
                 let ReplicaSize { bytes, lacks } = partition.replica_size().ok()?;
                 Some(LogDirReplica { partition: *tp, size_bytes: bytes, offset_lag: lacks, is_future: false })
             });
-            let future = self.partitions.future_replicas(dir).into_iter().map(|it| {
+            let future = self.future_replicas(dir).into_iter().map(|it| {
                 let FutureReplica { partition, size_bytes, offset_lag } = it;
                 LogDirReplica { partition, size_bytes, offset_lag, is_future: true }
             });
@@ -52,17 +51,17 @@ impl LocalPartitions for Core {
                 total_bytes: status.total_bytes(),
                 usable_bytes: status.free_bytes(),
                 is_full: status.is_full(),
-                is_cordoned: self.partitions.is_cordoned(&image, dir),
-                log_count: self.partitions.count_logs(dir) as u64,
+                is_cordoned: self.is_cordoned(&image, dir),
+                log_count: self.count_logs(dir) as u64,
                 replicas: if error.is_some() { Vec::new() } else { present.chain(future).collect() },
                 error,
             }
         };
-        self.partitions.data_dirs().map(describe).collect()
+        self.data_dirs().map(describe).collect()
     }
 
     fn move_log(&self, tp: TopicPartition, path: &str) -> Result<(), RequestError> {
-        self.partitions.request_log_move(tp, path)
+        self.request_log_move(tp, path)
     }
 
     fn delete_records(
@@ -71,11 +70,11 @@ impl LocalPartitions for Core {
         before: Option<Offset>,
     ) -> BoxFuture<'_, Result<Offset, RequestError>> {
         Box::pin(async move {
-            let deleted = match self.partitions.find(tp) {
+            let deleted = match self.find(tp) {
                 Ok(partition) => partition.delete_records(before).await,
                 Err(error) => Err(error),
             };
-            deleted.map_err(|error| partition_error(&error, &self.partitions.image()))
+            deleted.map_err(|error| partition_error(&error, &self.image()))
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The requests that clients can send to a broker, in the broker's own types.
 //!
-//! A protocol decodes a request, calls one function here, and encodes the result. The gRPC services of this crate and
-//! the `highwater-kafka` crate do so. This module knows neither of them.
+//! A protocol decodes a request, calls one function here, and encodes the result. The crates `highwater-grpc` and
+//! `highwater-kafka` do so. This module knows neither of them.
 //!
 //! Every function takes the [`Caller`]: access control is decided here, once for all protocols.
 
@@ -10,7 +10,6 @@ mod admin;
 mod cluster;
 mod cordon;
 mod deadlines;
-mod error;
 mod groups;
 mod insight;
 mod local;
@@ -23,6 +22,8 @@ use std::sync::Arc;
 
 use highwater_coordination::{group, transaction};
 use highwater_env::{Entropy, LogLimiter};
+use highwater_replica::Partitions;
+use highwater_replica::partition::Verifier;
 pub use highwater_storage::ProducerDescription;
 use highwater_types::{BrokerId, ErrorCode, RequestError};
 
@@ -32,9 +33,8 @@ pub use self::admin::{
     PartitionResults, TopicToDelete,
 };
 pub use self::cluster::{BrokerLogDirs, LogDir, LogDirReplica};
-pub(crate) use self::deadlines::Deadlines;
-pub(crate) use self::error::{call_error, partition_error};
-pub(crate) use self::groups::coordinator_of;
+pub use self::deadlines::Deadlines;
+pub use self::groups::coordinator_of;
 pub use self::groups::{CommitOffsets, CommitResults, FetchOffsets, FetchedOffsets, FoundCoordinator, JoinResult};
 pub use self::insight::{InsightRequests, SelfReport};
 pub use self::open_produce::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
@@ -43,13 +43,13 @@ pub use self::transactions::{AddPartitions, EndTransaction, InitTransactionalPro
 use crate::access::AccessControl;
 pub use crate::access::Caller;
 pub use crate::controller_link::{Quorum, QuorumMember};
-use crate::coordinator::{CallError, Coordinators};
-use crate::core::Core;
-use crate::partition::Verifier;
+use crate::coordinator::{CallError, Coordinators, call_error};
 
 /// Requests about groups and transactions that this broker coordinates.
 pub struct CoordinatorRequests {
-    core: Arc<Core>,
+    partitions: Arc<Partitions>,
+    access: Arc<AccessControl>,
+    partitions_per_request_max: usize,
     coordinators: Arc<Coordinators>,
     /// Asks the coordinators of transactions.
     verifier: Arc<dyn Verifier>,
@@ -61,22 +61,32 @@ pub struct CoordinatorRequests {
 
 impl CoordinatorRequests {
     pub(crate) fn new(
-        core: Arc<Core>,
+        partitions: Arc<Partitions>,
+        access: Arc<AccessControl>,
+        partitions_per_request_max: usize,
         coordinators: Arc<Coordinators>,
         verifier: Arc<dyn Verifier>,
         entropy: Arc<dyn Entropy>,
     ) -> Self {
-        Self { core, coordinators, verifier, entropy, full_warnings: LogLimiter::default() }
+        Self {
+            partitions,
+            access,
+            partitions_per_request_max,
+            coordinators,
+            verifier,
+            entropy,
+            full_warnings: LogLimiter::default(),
+        }
     }
 
     /// Returns the id of this broker.
     pub fn broker(&self) -> BrokerId {
-        self.core.partitions.me()
+        self.partitions.me()
     }
 
     /// Refuses a request for more partitions than the limit allows.
     fn check_partition_count(&self, count: usize) -> Result<(), RequestError> {
-        let max = self.core.config.limits.partitions_per_request_max;
+        let max = self.partitions_per_request_max;
         if count > max {
             return Err(RequestError::invalid(format!("{count} partitions in one request; at most {max} are allowed")));
         }
@@ -84,15 +94,15 @@ impl CoordinatorRequests {
     }
 
     fn access(&self) -> &AccessControl {
-        self.core.partitions.access()
+        &self.access
     }
 
     fn group_error(&self, error: CallError<group::Error>) -> RequestError {
-        self.warn_if_full(call_error(error, &self.core.partitions.image(), group::Error::code))
+        self.warn_if_full(call_error(error, &self.partitions.image(), group::Error::code))
     }
 
     fn transaction_error(&self, error: CallError<transaction::Error>) -> RequestError {
-        self.warn_if_full(call_error(error, &self.core.partitions.image(), transaction::Error::code))
+        self.warn_if_full(call_error(error, &self.partitions.image(), transaction::Error::code))
     }
 
     /// Logs that a coordinator is full, because most responses of Kafka's protocol have no field for the message.

@@ -3,14 +3,14 @@
 use highwater_coordination::ProducerIdentity;
 use highwater_coordination::transaction::{Request, Response, TransactionDescription};
 use highwater_record::{EndTransactionMarker, TransactionResult};
+use highwater_replica::partition::{EndedBy, TransactionEnd, partition_error};
 use highwater_security::{Operation, ResourceType};
 use highwater_storage::ProducerDescription;
 use highwater_types::{ErrorCode, GroupId, ProducerEpoch, RequestError, TopicPartition, TransactionalId};
 
-use super::{Caller, CoordinatorRequests, partition_error, unexpected_answer};
+use super::{Caller, CoordinatorRequests, unexpected_answer};
 use crate::audit::{AdminChange, partition_name};
 use crate::coordinator::CallError;
-use crate::partition::{EndedBy, TransactionEnd};
 
 /// A producer that wants to use a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl CoordinatorRequests {
     /// Every partition of a transaction was known when it was added. So one that is unknown when the transaction ends
     /// was deleted, and needs no end marker.
     fn check_known(&self, partitions: &[TopicPartition]) -> Result<(), RequestError> {
-        let image = self.core.partitions.image();
+        let image = self.partitions.image();
         match partitions.iter().find(|tp| image.partition(**tp).is_none()) {
             None => Ok(()),
             Some(tp) => {
@@ -184,11 +184,11 @@ impl CoordinatorRequests {
         any_replica: bool,
     ) -> Result<Vec<ProducerDescription>, RequestError> {
         self.access().topics(caller, Operation::Read).check(tp.topic)?;
-        let producers = self.core.partitions.find(tp).and_then(|partition| match any_replica {
+        let producers = self.partitions.find(tp).and_then(|partition| match any_replica {
             true => partition.producers_of_replica(),
             false => partition.producers(),
         });
-        producers.map_err(|error| partition_error(&error, &self.core.partitions.image()))
+        producers.map_err(|error| partition_error(&error, &self.partitions.image()))
     }
 
     /// Aborts a transaction in one partition on an administrator's request, because its coordinator no longer knows
@@ -202,7 +202,7 @@ impl CoordinatorRequests {
     ) -> Result<(), RequestError> {
         self.access().check_cluster(caller, Operation::Alter)?;
         let marker = EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch };
-        let partition = partition_name(&self.core.partitions.image(), tp);
+        let partition = partition_name(&self.partitions.image(), tp);
         let change = AdminChange::new(caller, "abort hanging transaction", partition);
         let change = change.with_details(format!("producer {} in epoch {}", producer.id, producer.epoch));
         let end = TransactionEnd { producer, marker, by: EndedBy::Administrator };

@@ -4,24 +4,28 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_metadata::{AlterPartition, AlteredPartition, IsrMember};
+use highwater_replica::Partitions;
+use highwater_replica::partition::IsrProposal;
 use highwater_replication::{ProposalOutcome, isr_error_outcome};
 use highwater_types::RequestError;
 use tokio::sync::mpsc;
 
 use crate::controller_link::ClusterLink;
-use crate::core::Core;
-use crate::partition::IsrProposal;
 
 /// Number of proposals that may wait for an answer. The link sends them together.
 const UNDER_WAY_MAX: usize = 10_000;
 
-pub(super) async fn run(core: Arc<Core>, link: ClusterLink, mut proposals: mpsc::UnboundedReceiver<IsrProposal>) {
+pub(crate) async fn run(
+    partitions: Arc<Partitions>,
+    link: ClusterLink,
+    mut proposals: mpsc::UnboundedReceiver<IsrProposal>,
+) {
     let mut under_way = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
             Some((proposal, result)) = under_way.next(), if !under_way.is_empty() => {
-                return_outcome(&core, &proposal, result);
+                return_outcome(&partitions, &proposal, result);
             }
             Some(proposal) = proposals.recv(), if under_way.len() < UNDER_WAY_MAX => {
                 let asked = link.alter_partition(to_metadata(&proposal));
@@ -32,7 +36,7 @@ pub(super) async fn run(core: Arc<Core>, link: ClusterLink, mut proposals: mpsc:
     }
 }
 
-fn return_outcome(core: &Core, proposal: &IsrProposal, result: Result<AlteredPartition, RequestError>) {
+fn return_outcome(partitions: &Partitions, proposal: &IsrProposal, result: Result<AlteredPartition, RequestError>) {
     let outcome = match result {
         Ok(AlteredPartition { partition_epoch, .. }) => ProposalOutcome::Accepted { partition_epoch },
         Err(error) => {
@@ -44,7 +48,7 @@ fn return_outcome(core: &Core, proposal: &IsrProposal, result: Result<AlteredPar
             isr_error_outcome(code)
         }
     };
-    if let Ok(partition) = core.partitions.find(proposal.partition) {
+    if let Ok(partition) = partitions.find(proposal.partition) {
         partition.on_proposal_result(&proposal.proposal, outcome);
     }
 }

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::core::Core;
+use highwater_replica::every;
+
+use crate::access::AccessControl;
 
 /// The interval at which audit lines that were held back are looked for.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) async fn run(core: Arc<Core>) {
-    let access = core.partitions.access();
+pub(crate) async fn run(access: Arc<AccessControl>) {
     let flush = async {
-        let mut ticks = super::every(FLUSH_INTERVAL);
+        let mut ticks = every(FLUSH_INTERVAL);
         loop {
             ticks.tick().await;
             access.audit().flush();

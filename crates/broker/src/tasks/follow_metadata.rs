@@ -8,15 +8,22 @@
 
 use std::sync::Arc;
 
+use highwater_replica::{Partitions, Throttles};
 use highwater_storage::run_on;
 
 use crate::controller_link::ClusterLink;
-use crate::core::Core;
-use crate::error::Fatal;
+use crate::error::{Fatal, FatalSignal};
+use crate::quotas::QuotaMeter;
 
-pub(super) async fn run(core: Arc<Core>, link: ClusterLink) {
+pub(crate) async fn run(
+    partitions: Arc<Partitions>,
+    throttles: Arc<Throttles>,
+    quotas: Arc<QuotaMeter>,
+    fatal: FatalSignal,
+    link: ClusterLink,
+) {
     let Some((broker_epoch, cluster_id)) = link.registered().await else { return };
-    if !bind_data_dirs(&core, cluster_id).await {
+    if !bind_data_dirs(&partitions, &fatal, cluster_id).await {
         return;
     }
     let mut images = link.watch();
@@ -31,41 +38,41 @@ pub(super) async fn run(core: Arc<Core>, link: ClusterLink) {
                     continue;
                 }
                 has_begun = true;
-                core.quotas.apply(&step.image.quotas);
-                core.apply_throttles(&step.image.throttles);
-                core.partitions.apply(&step.image).await;
-                report_partitions(&core, &link);
-                link.report_log_ends(core.partitions.awaited_log_ends());
+                quotas.apply(&step.image.quotas);
+                throttles.apply(&step.image.throttles);
+                partitions.apply(&step.image).await;
+                report_partitions(&partitions, &link);
+                link.report_log_ends(partitions.awaited_log_ends());
                 link.set_applied(step.image.version);
             }
-            () = core.partitions.unusable_changed().notified() => {
-                core.partitions.reopen().await;
-                report_partitions(&core, &link);
+            () = partitions.unusable_changed().notified() => {
+                partitions.reopen().await;
+                report_partitions(&partitions, &link);
             }
         }
     }
 }
 
-fn report_partitions(core: &Core, link: &ClusterLink) {
-    link.set_unopened(core.partitions.unopened());
-    link.set_unusable(core.partitions.unusable());
-    link.set_lost(core.partitions.lost(), core.partitions.lost_may_return());
-    link.set_returned(core.partitions.returned());
-    link.set_doubtful(core.partitions.doubtful());
-    link.set_later_epochs(core.partitions.later_epochs());
+fn report_partitions(partitions: &Partitions, link: &ClusterLink) {
+    link.set_unopened(partitions.unopened());
+    link.set_unusable(partitions.unusable());
+    link.set_lost(partitions.lost(), partitions.lost_may_return());
+    link.set_returned(partitions.returned());
+    link.set_doubtful(partitions.doubtful());
+    link.set_later_epochs(partitions.later_epochs());
 }
 
 /// Writes the cluster id into the data dirs, before any record of this cluster is stored there. Returns false if they
 /// belong to another cluster, which ends the broker.
-async fn bind_data_dirs(core: &Arc<Core>, cluster_id: String) -> bool {
-    let Some(disk) = core.partitions.data_dirs().next().map(|dir| Arc::clone(dir.disk())) else { return false };
-    let partitions = Arc::clone(&core.partitions);
+async fn bind_data_dirs(partitions: &Arc<Partitions>, fatal: &FatalSignal, cluster_id: String) -> bool {
+    let Some(disk) = partitions.data_dirs().next().map(|dir| Arc::clone(dir.disk())) else { return false };
+    let partitions = Arc::clone(partitions);
     let bound = run_on(&*disk, move || partitions.bind_cluster(&cluster_id)).await;
     let why = match bound {
         Ok(Ok(())) => return true,
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    core.end_with(Fatal::ForeignCluster(why));
+    fatal.raise(Fatal::ForeignCluster(why));
     false
 }

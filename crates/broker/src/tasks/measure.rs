@@ -3,24 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::every;
+use highwater_replica::every;
+
 use crate::coordinator::Coordinators;
-use crate::core::Core;
+use crate::insight::Observer;
 use crate::insight::{self, SAMPLE_PERIOD};
 
-pub(super) async fn run(core: Arc<Core>) {
+pub(crate) async fn run(observer: Arc<Observer>) {
     let mut interval = every(SAMPLE_PERIOD);
     loop {
         interval.tick().await;
-        insight::sample(&core).await;
+        insight::sample(&observer).await;
     }
 }
 
-pub(super) async fn run_for_lags(core: Arc<Core>, coordinators: Arc<Coordinators>) {
-    let progress_time = Duration::from_millis(core.config.settings.progress_time_max_ms);
+pub(crate) async fn run_for_lags(observer: Arc<Observer>, coordinators: Arc<Coordinators>) {
+    let progress_time = Duration::from_millis(observer.config.settings.progress_time_max_ms);
     let mut interval = every(insight::lag_period(progress_time));
     loop {
         interval.tick().await;
-        insight::sample_lags(&core, &coordinators).await;
+        insight::sample_lags(&observer, &coordinators).await;
     }
 }

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_replica::Partitions;
+
 use crate::controller_link::ClusterLink;
-use crate::core::Core;
 
 const PERIOD: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(core: Arc<Core>, link: ClusterLink) {
+pub(crate) async fn run(partitions: Arc<Partitions>, link: ClusterLink) {
     // The first tick comes at once, because the controllers balance nothing before each broker has reported its disks.
     let mut interval = tokio::time::interval(PERIOD);
     loop {
         interval.tick().await;
-        link.set_disks(core.partitions.disks());
+        link.set_disks(partitions.disks());
     }
 }

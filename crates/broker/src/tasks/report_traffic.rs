@@ -6,24 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::BrokerTraffic;
+use highwater_replica::{Clock, Partitions, every};
 use highwater_types::TopicPartition;
 
-use super::every;
 use crate::controller_link::ClusterLink;
-use crate::core::Core;
 
 const PERIOD: Duration = Duration::from_secs(60);
 /// The number of periods over which the traffic is averaged.
 const AVERAGED_PERIODS: u32 = 10;
 
-pub(super) async fn run(core: Arc<Core>, link: ClusterLink) {
+pub(crate) async fn run(partitions: Arc<Partitions>, clock: Clock, link: ClusterLink) {
     let mut interval = every(PERIOD);
     let mut averages = TrafficAverages::default();
     loop {
         interval.tick().await;
-        let partitions = core.partitions.all();
-        let led = partitions.iter().filter_map(|(tp, partition)| Some((*tp, partition.led_client_bytes()?)));
-        if let Some(traffic) = averages.end_period(led, core.clock.now()) {
+        let all = partitions.all();
+        let led = all.iter().filter_map(|(tp, partition)| Some((*tp, partition.led_client_bytes()?)));
+        if let Some(traffic) = averages.end_period(led, clock.now()) {
             link.set_traffic(traffic);
         }
     }

@@ -112,12 +112,12 @@ mod tests {
     use highwater_coordination::transaction::TransactionConfig;
     use highwater_env::SeededEntropy;
     use highwater_record::TransactionResult;
+    use highwater_replica::testing::{TestReplicas, soon};
     use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, ProducerEpoch, ProducerId, RequestError, TopicId};
 
     use super::super::driver::{MarkerTarget, WriteResults};
     use super::*;
     use crate::coordinator::RuntimeConfig;
-    use crate::tests::harness::{TestBroker, soon};
 
     /// A leader that has written markers of a newer coordinator.
     struct FencingLeader;
@@ -135,7 +135,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_transaction_is_not_counted_as_ended_if_its_coordinator_was_fenced() {
-        let broker = TestBroker::start().await;
+        let broker = TestReplicas::start().await;
         let stopping = CancellationToken::new();
         let [shards, completions] = [TaskTracker::new(), TaskTracker::new()];
         let config = RuntimeConfig {
@@ -144,8 +144,8 @@ mod tests {
             metadata_delay: Duration::ZERO,
         };
         let make = || TransactionShard::new(TransactionConfig::default());
-        let clock = broker.core.clock.clone();
-        let partitions = Arc::clone(&broker.core.partitions);
+        let clock = broker.clock.clone();
+        let partitions = Arc::clone(&broker.partitions);
         let (runtime, _actions) = Runtime::start(config, &shards, &stopping, clock, partitions, make);
         let (wanted, actions) = tokio::sync::mpsc::unbounded_channel();
         let action = Action::WriteMarkers {

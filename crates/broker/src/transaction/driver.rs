@@ -26,11 +26,10 @@ use highwater_protocol::internal::transaction_markers_client::TransactionMarkers
 use highwater_protocol::internal::{TransactionMarker, WriteMarkersRequest};
 use highwater_protocol::{request_error, topic_id_bytes, v1};
 use highwater_record::TransactionResult;
+use highwater_replica::Partitions;
+use highwater_transport::Peers;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, PartitionId, RequestError, TopicId, TopicPartition};
-
-use crate::controller_link::Peers;
-use crate::core::Core;
 
 pub(super) const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(20);
 pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -179,17 +178,17 @@ impl Round {
 
 /// Reaches the leaders over gRPC. This broker may be one of them.
 pub struct ClusterLeaders {
-    core: Arc<Core>,
+    partitions: Arc<Partitions>,
     peers: Peers,
 }
 
 impl ClusterLeaders {
-    pub fn new(core: Arc<Core>, peers: Peers) -> Self {
-        Self { core, peers }
+    pub fn new(partitions: Arc<Partitions>, peers: Peers) -> Self {
+        Self { partitions, peers }
     }
 
     async fn ask(&self, leader: BrokerId, markers: &Markers, to: &[TopicPartition]) -> WriteResults {
-        let image = self.core.partitions.image();
+        let image = self.partitions.image();
         let Some(broker) = image.broker(leader) else {
             return Err(RequestError::new(ErrorCode::UnknownBroker, format!("broker {leader} is not in the metadata")));
         };
@@ -216,7 +215,7 @@ impl ClusterLeaders {
 
 impl Leaders for ClusterLeaders {
     fn marker_target(&self, tp: TopicPartition) -> MarkerTarget {
-        match self.core.partitions.image().partition(tp) {
+        match self.partitions.image().partition(tp) {
             None => MarkerTarget::Deleted,
             Some(state) => state.leader.map_or(MarkerTarget::NoLeader, MarkerTarget::Leader),
         }

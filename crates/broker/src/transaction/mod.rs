@@ -7,9 +7,8 @@
 //! 2. `complete`: when the coordinator has decided to commit or abort, it starts a task that ends the transaction.
 //! 3. [`driver`]: the task asks the leaders of all partitions to write the transaction's markers, until all have done
 //!    so.
-//! 4. [`markers`]: the gRPC service by which a leader is asked.
+//! 4. The gRPC service `TransactionMarkers` (in `highwater-grpc`) passes the request to the leader.
 
 pub(crate) mod complete;
 pub mod driver;
-pub mod markers;
 pub mod verify;

@@ -10,12 +10,11 @@ use highwater_coordination::partition_for_id;
 use highwater_env::{Backoff, Entropy};
 use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::{request_error, topic_id_bytes, v1};
+use highwater_replica::Partitions;
+use highwater_replica::partition::{Verification, Verifier};
+use highwater_transport::Peers;
 use highwater_types::{ErrorCode, RequestError};
 use tokio::time::Instant;
-
-use crate::controller_link::Peers;
-use crate::core::Core;
-use crate::partition::{Verification, Verifier};
 
 const RETRY_FIRST: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(200);
@@ -26,7 +25,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Asks the transaction coordinators of the cluster.
 #[derive(Clone)]
 pub struct ClusterVerifier {
-    core: Arc<Core>,
+    partitions: Arc<Partitions>,
     peers: Peers,
     entropy: Arc<dyn Entropy>,
     /// The internal topic whose partition leaders are the transaction coordinators.
@@ -34,12 +33,12 @@ pub struct ClusterVerifier {
 }
 
 impl ClusterVerifier {
-    pub fn new(core: Arc<Core>, peers: Peers, entropy: Arc<dyn Entropy>, topic: &'static str) -> Self {
-        Self { core, peers, entropy, topic }
+    pub fn new(partitions: Arc<Partitions>, peers: Peers, entropy: Arc<dyn Entropy>, topic: &'static str) -> Self {
+        Self { partitions, peers, entropy, topic }
     }
 
     async fn ask(&self, question: &Verification) -> Result<(), RequestError> {
-        let image = self.core.partitions.image();
+        let image = self.partitions.image();
         let not_available = |what: &str| RequestError::new(ErrorCode::CoordinatorNotAvailable, what);
         let topic = image.topic_by_name(self.topic).ok_or_else(|| not_available("there is no coordinator yet"))?;
         let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);

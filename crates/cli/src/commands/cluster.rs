@@ -16,7 +16,7 @@ mod up;
 
 pub use describe::{ClusterOut, broker_state};
 pub use stalls::OBSTACLE_TIMEOUT;
-pub use up::{EndSignal, print_cluster, this_binary};
+pub use up::{print_cluster, this_binary};
 
 use clap::{Args, Subcommand};
 use highwater_client::{ControllerId, parse_address};

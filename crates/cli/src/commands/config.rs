@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use highwater_server::config::{SettingFlags, find_unknown_variables, load, print_default, variable_names};
+use highwater_server::{check_certificates, check_token_file};
 
-use crate::config::{SettingFlags, find_unknown_variables, load, print_default, variable_names};
 use crate::failure::{Failure, Outcome};
-use crate::metrics_token::check_token_file;
 use crate::output::{print_line, print_message};
-use crate::server_tls::check_certificates;
 
 /// Check a server's configuration, or print one with every setting.
 #[derive(Debug, Args)]

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use highwater_client::{Admin, Client, EventFilter, Subject};
+use highwater_server::read_token;
 use highwater_types::{HostPort, utc};
 use serde::Serialize;
 
@@ -23,7 +24,6 @@ use super::top::ActivityOut;
 use super::topic::TopicOut;
 use crate::args::{ConnectArgs, block_on};
 use crate::failure::{Failure, Outcome};
-use crate::metrics_token::read_token;
 use crate::output::{format_bytes, format_table, print_line, to_json};
 
 /// The folder in the archive.

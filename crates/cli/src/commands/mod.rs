@@ -25,8 +25,6 @@ mod topic;
 mod transaction;
 mod user;
 
-pub use cluster::EndSignal;
-
 use clap::{Parser, Subcommand};
 
 use crate::failure::{Failure, Outcome};

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use highwater_browse::{json_record, split_key_value};
 use highwater_client::{Acks, Compression, Delivery, Producer, ProducerConfig, ProducerRecord, TopicRef};
+use highwater_server::EndSignal;
 use tokio::sync::mpsc;
 
-use super::EndSignal;
 use crate::args::{ConnectArgs, block_on, parse_pair, parse_separator, parse_size};
 use crate::completion;
 use crate::failure::{Failure, Outcome};

@@ -16,9 +16,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use highwater_client::{BrokerId, Client, NewTopic};
 use highwater_local_cluster::{LocalCluster, LocalClusterConfig};
+use highwater_server::EndSignal;
 use highwater_settings::CONSOLE_PORT;
 
-use super::cluster::{EndSignal, print_cluster, this_binary};
+use super::cluster::{print_cluster, this_binary};
 use crate::args::{block_on, parse_seconds};
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_thousands, print_line};

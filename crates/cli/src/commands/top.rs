@@ -13,9 +13,9 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use console::Term;
 use highwater_client::{Admin, Subject};
+use highwater_server::EndSignal;
 
 use self::view::{ClusterView, ScreenSize};
-use super::cluster::EndSignal;
 use super::explain::ExplanationOut;
 use crate::args::{ConnectArgs, block_on};
 use crate::failure::Outcome;

@@ -13,20 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+use highwater_protocol::vectored::VectoredMessage;
 use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
 use http_body::Frame;
-use prost::Message as _;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use tokio::sync::Notify;
 use tonic::codegen::{Service, http};
 use tonic::{Status, Streaming};
 use v1::data_client::DataClient;
 
 use crate::connector::BrokerChannel;
-
-/// Smaller batches are copied into the request's head, because a frame of their own costs more than the copy.
-const COPIED_BYTES_MAX: usize = 8 << 10;
 
 /// A queue of requests that wait for the transport.
 #[derive(Default)]
@@ -176,58 +172,20 @@ pub(crate) async fn open_produce_stream(
 /// Field numbers of `highwater.v1.ProduceRequest` and `ProducePartition`.
 const PARTITIONS_FIELD: u32 = 4;
 const RECORDS_FIELD: u32 = 4;
-/// A gRPC message begins with one byte for compression and four for its length.
-const GRPC_PREFIX_LEN: usize = 5;
 
 /// Encodes a request as one gRPC message, in several frames.
 fn encode(request: &v1::ProduceRequest, batches: &[Vec<Bytes>]) -> Vec<Bytes> {
-    let head = v1::ProduceRequest { partitions: Vec::new(), ..request.clone() };
-    let partitions = request.partitions.iter().zip(batches);
-    let partition_len = |partition: &v1::ProducePartition, batches: &[Bytes]| {
-        let records: usize = batches.iter().map(Bytes::len).sum();
-        (partition.encoded_len() + 1 + encoded_len_varint(records as u64) + records, records)
-    };
-    let body_len: usize = partitions.clone().fold(head.encoded_len(), |sum, (partition, batches)| {
-        let (len, _) = partition_len(partition, batches);
-        sum + 1 + encoded_len_varint(len as u64) + len
-    });
-
-    let mut frames = Vec::new();
-    let mut buffer = BytesMut::with_capacity(GRPC_PREFIX_LEN + 64 * (1 + request.partitions.len()));
-    buffer.put_u8(0);
-    // The length fits: a request is bounded by `request_bytes_max` or by a single batch, far below 4 GiB.
-    buffer.put_u32(body_len as u32);
-    encode_into(&mut buffer, &head);
-    for (partition, batches) in partitions {
-        let (len, records) = partition_len(partition, batches);
-        encode_key(PARTITIONS_FIELD, WireType::LengthDelimited, &mut buffer);
-        encode_varint(len as u64, &mut buffer);
-        encode_into(&mut buffer, partition);
-        encode_key(RECORDS_FIELD, WireType::LengthDelimited, &mut buffer);
-        encode_varint(records as u64, &mut buffer);
-        for batch in batches {
-            if batch.len() < COPIED_BYTES_MAX {
-                buffer.extend_from_slice(batch);
-            } else {
-                frames.push(buffer.split().freeze());
-                frames.push(batch.clone());
-            }
-        }
+    let mut message = VectoredMessage::encode(&v1::ProduceRequest { partitions: Vec::new(), ..request.clone() });
+    for (partition, batches) in request.partitions.iter().zip(batches) {
+        message.field_with_payload(PARTITIONS_FIELD, partition, RECORDS_FIELD, batches);
     }
-    if !buffer.is_empty() {
-        frames.push(buffer.freeze());
-    }
-    frames
-}
-
-fn encode_into(buffer: &mut BytesMut, message: &impl prost::Message) {
-    // `BytesMut` grows as needed, so encoding can't run out of room.
-    let encoded = message.encode(buffer);
-    debug_assert!(encoded.is_ok());
+    message.into_frames().into()
 }
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+
     use super::*;
 
     fn request(partitions: u32) -> v1::ProduceRequest {

@@ -26,7 +26,7 @@ pub struct ViewerQuota<'a> {
 impl<'a> ViewerQuota<'a> {
     /// Waits until the viewer may read records. Fails if that would take more than a moment.
     pub async fn wait(context: &'a PageContext) -> Result<Self, Problem> {
-        let quota = Self { context, client: context.api().core.quotas.client(&context.caller, "") };
+        let quota = Self { context, client: context.api().quotas.client(&context.caller, "") };
         match quota.charge_bytes(0) {
             Duration::ZERO => {}
             wait if wait <= WAIT_MAX => tokio::time::sleep(wait).await,
@@ -36,7 +36,7 @@ impl<'a> ViewerQuota<'a> {
     }
 
     fn charge_bytes(&self, bytes: usize) -> Duration {
-        let now = self.context.api().core.clock.now();
+        let now = self.context.api().clock.now();
         self.client.as_ref().map_or(Duration::ZERO, |client| client.charge(QuotaKey::ConsumerByteRate, bytes, now))
     }
 

@@ -46,7 +46,7 @@ async fn move_replica(call: &Call, name: &str, index: i32, path: &str) -> Result
     let (api, caller) = (&call.listener.api, call.caller());
     // This comes first, so that the answer does not show whether the topic exists.
     call.access().check_cluster(&caller, Operation::Alter)?;
-    let me = api.core.config.settings.id;
+    let me = api.config.settings.id;
     let image = api.link.image();
     let replica = image.topic_by_name(name).and_then(|topic| {
         let partition = PartitionId::new(u32::try_from(index).ok()?);

@@ -26,7 +26,7 @@ impl Handler for DescribeLogDirs {
 
     async fn handle(call: &Call, request: DescribeLogDirsRequest) -> Result<DescribeLogDirsResponse, CloseConnection> {
         let api = &call.listener.api;
-        let me = api.core.config.settings.id;
+        let me = api.config.settings.id;
         let image = api.link.image();
         let by_name =
             |topic: kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic| {

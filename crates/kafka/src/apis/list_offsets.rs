@@ -79,7 +79,7 @@ async fn find_offset(
         let tp = topics::partition(topics::resolve(call, image, Operation::Describe, name)?, request.partition_index)?;
         let at = at?;
         let epoch = LeaderEpoch::new(request.current_leader_epoch);
-        let partition = call.listener.api.core.partitions.find_described(&call.caller(), tp);
+        let partition = call.listener.api.records.find_described(&call.caller(), tp);
         let partition = partition.map_err(|error| topics::partition_error(image, &error, false))?;
         let found = partition.find_offset(epoch, at, isolation).await;
         found.map_err(|error| topics::partition_error(image, &error, false))

@@ -80,7 +80,7 @@ pub(super) fn advertised_controller(
     listener: &KafkaListener,
     image: &ClusterImage,
 ) -> kafka_protocol::messages::BrokerId {
-    let me = listener.api.core.config.settings.id;
+    let me = listener.api.config.settings.id;
     let is_reachable = |broker: &BrokerId| listener.endpoint_in_service(image, *broker).is_some();
     let other = || image.brokers.keys().copied().find(is_reachable);
     Some(me).filter(is_reachable).or_else(other).map_or((-1).into(), node_id)

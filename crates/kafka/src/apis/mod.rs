@@ -43,11 +43,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use highwater_broker::ConnectionMemory;
 use highwater_broker::access::AccessControl;
 use highwater_broker::quotas::{MeteredClient, measure_time};
 use highwater_broker::requests::Caller;
 use highwater_security::{Operation, Principal, ResourceType};
+use highwater_transport::ConnectionMemory;
 use highwater_types::{MetadataVersion, RequestError};
 use kafka_protocol::messages::{ApiKey, FetchRequest, ProduceRequest};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
@@ -206,12 +206,12 @@ impl Call {
     }
 
     pub(crate) fn access(&self) -> &AccessControl {
-        self.listener.api.core.partitions.access()
+        &self.listener.api.access
     }
 
     /// Returns the meter of the client's quotas. Returns `None` if nothing limits the client.
     pub(crate) fn metered_client(&self) -> Option<MeteredClient<'_>> {
-        let quotas = &self.listener.api.core.quotas;
+        let quotas = &self.listener.api.quotas;
         if !quotas.has_quotas() {
             return None;
         }
@@ -220,7 +220,7 @@ impl Call {
 
     /// Returns the time since the broker's start, by which quotas are measured.
     pub(crate) fn now(&self) -> Duration {
-        self.listener.api.core.clock.now()
+        self.listener.api.clock.now()
     }
 
     /// Charges the client for the time for which this broker has worked on the request. Returns how long it has to wait.
@@ -397,7 +397,7 @@ pub fn can_be_read(frame: Bytes) -> bool {
 fn time_throttle_max(call: &Call, api: ApiKey) -> Duration {
     use ApiKey::{ApiVersions, ConsumerGroupHeartbeat, FindCoordinator, Metadata, OffsetCommit, OffsetFetch};
     if matches!(api, ApiVersions | ConsumerGroupHeartbeat | FindCoordinator | Metadata | OffsetCommit | OffsetFetch) {
-        Duration::from_millis(call.listener.api.core.config.settings.group_heartbeat_interval_ms) / 4
+        Duration::from_millis(call.listener.api.config.settings.group_heartbeat_interval_ms) / 4
     } else {
         Duration::MAX
     }

@@ -50,7 +50,7 @@ fn epoch_end(
         let tp = topics::partition(topic, request.partition)?;
         let current_epoch = LeaderEpoch::new(request.current_leader_epoch);
         let epoch = LeaderEpoch::new(request.leader_epoch);
-        let partition = call.listener.api.core.partitions.find_described(&call.caller(), tp);
+        let partition = call.listener.api.records.find_described(&call.caller(), tp);
         let found = partition.and_then(|partition| partition.epoch_end(current_epoch, epoch));
         found.map_err(|error| topics::partition_error(image, &error, false))
     });

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_broker::Api as Measured;
-use highwater_broker::partition::PartitionError;
 use highwater_broker::produce::{Acks, InTransaction, ProduceRequest as Produce, ProduceResult, ProduceTo};
 use highwater_broker::quotas::measure_time;
 use highwater_broker::requests::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
 use highwater_metadata::ClusterImage;
 use highwater_record::{BatchError, RecordProblem};
+use highwater_replica::partition::PartitionError;
 use highwater_security::{Operation, QuotaKey};
 use highwater_types::{LeaderEpoch, RequestError, TimestampMs, TopicId, TopicPartition, TransactionalId};
 use kafka_protocol::error::ResponseError;
@@ -104,8 +104,9 @@ impl Pipeline {
         let bytes = body_bytes + OVERHEAD_BYTES;
         let request: ProduceRequest = decode(ApiKey::Produce, &LAYOUT, call.version, body)?;
         call.wait_for_metadata().await?;
-        let core = Arc::clone(&call.listener.api.core);
-        let limits = &core.config.limits;
+        let listener = Arc::clone(&call.listener);
+        let api = &listener.api;
+        let limits = &api.config.limits;
         let arrived = Instant::now();
         let bytes_wait = charge_bytes(&call, body_bytes);
         let acks = match request.acks {
@@ -138,7 +139,7 @@ impl Pipeline {
             partitions,
         };
         let permit = call.share.permit.take();
-        let append = core.partitions.produce(produce, limits.decompressed_bytes_max, permit, self.open.answers());
+        let append = api.records.produce(produce, permit, self.open.answers());
         let (pending, spent) = measure_time(append).await;
         let wait = bytes_wait.max(call.charge_time(spent));
         call.throttle(wait);
@@ -158,7 +159,7 @@ impl Pipeline {
     pub(crate) fn next_response(&mut self) -> Result<Option<Option<ResponseBytes>>, CloseConnection> {
         let Some(answered) = self.open.remove_first_if_answered() else { return Ok(None) };
         let AnsweredProduceRequest { context, took, results } = answered;
-        context.call.listener.api.core.partitions.metrics().produce_took.record(took);
+        context.call.listener.api.metrics.produce_took.record(took);
         context.encode_response(results).map(Some)
     }
 }
@@ -171,7 +172,7 @@ fn charge_bytes(call: &Call, bytes: usize) -> Duration {
 
 /// Counts a refusal for a missing right, and converts it.
 fn not_authorized(call: &Call, error: RequestError) -> Refusal {
-    call.listener.api.core.partitions.metrics().refused(Measured::Produce, error.code);
+    call.listener.api.metrics.refused(Measured::Produce, error.code);
     (error::from_code(Responder::Leader, error.code), Some(error.message))
 }
 
@@ -197,7 +198,7 @@ fn separate_records(
     request_bytes: usize,
 ) -> (Vec<RequestedTopic>, Vec<ProduceTo>) {
     let image = call.listener.api.image();
-    let partitions_max = call.listener.api.core.config.limits.partitions_per_request_max;
+    let partitions_max = call.listener.api.config.limits.partitions_per_request_max;
     let mut for_broker = Vec::new();
     let mut requested = Vec::with_capacity(topic_data.len());
     for mut topic in topic_data {
@@ -290,7 +291,7 @@ fn encode(
             .with_log_append_time_ms(produced.append_time.unwrap_or(TimestampMs::NONE).get())
             .with_log_start_offset(produced.log_start.get()),
         Err(error) => {
-            call.listener.api.core.partitions.metrics().refused(Measured::Produce, error.code());
+            call.listener.api.metrics.refused(Measured::Produce, error.code());
             let code = match topics::partition_error(image, &error, call.version >= BY_ID) {
                 // A fenced producer gets PRODUCER_FENCED from coordinators, and INVALID_PRODUCER_EPOCH from leaders.
                 ResponseError::ProducerFenced => ResponseError::InvalidProducerEpoch,

@@ -1,8 +1,8 @@
 //! Looks up the topics and partitions of requests. Requests identify a topic by its name, or in newer versions by its
 //! id.
 
-use highwater_broker::partition::PartitionError;
 use highwater_metadata::ClusterImage;
+use highwater_replica::partition::PartitionError;
 use highwater_security::Operation;
 use highwater_types::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use kafka_protocol::error::ResponseError;

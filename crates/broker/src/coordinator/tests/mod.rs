@@ -8,6 +8,8 @@ use std::time::Duration;
 use highwater_coordination::ProducerIdentity;
 use highwater_metadata::{PartitionState, Record, TopicState};
 use highwater_record::{EndTransactionMarker, TransactionResult};
+use highwater_replica::partition::{EndedBy, TransactionEnd};
+use highwater_replica::testing::{TestReplicas, eventually, settings, soon};
 use highwater_storage::sim::SimDisk;
 use highwater_types::*;
 use tokio::sync::mpsc;
@@ -17,8 +19,6 @@ use tokio_util::task::TaskTracker;
 
 use self::register::{Refusal, Register, Request};
 use super::{CallError, CoordinatorAction, CoordinatorRuntime, RuntimeConfig};
-use crate::partition::{EndedBy, TransactionEnd};
-use crate::tests::harness::{TestBroker, eventually, soon};
 
 const TOPIC: &str = GROUPS_TOPIC;
 const P: PartitionId = PartitionId::new(0);
@@ -26,7 +26,7 @@ type Answer = Result<Option<String>, CallError<Refusal>>;
 
 /// A broker that leads the only partition of an internal topic, and runs its coordinator.
 struct TestCoordinator {
-    broker: TestBroker,
+    broker: TestReplicas,
     tp: TopicPartition,
     runtime: Arc<CoordinatorRuntime<Register>>,
     actions: mpsc::UnboundedReceiver<CoordinatorAction<String>>,
@@ -37,7 +37,7 @@ struct TestCoordinator {
 impl TestCoordinator {
     /// Creates the partition on brokers 1 (the leader) and 2. Records are committed when broker 2 acknowledges them.
     async fn start() -> Self {
-        let mut broker = TestBroker::start().await;
+        let mut broker = TestReplicas::start().await;
         let id = TopicId::from_u128(0xc0);
         let replicas = vec![BrokerId::new(1), BrokerId::new(2)];
         let configs = [("durability".to_owned(), "replicated".to_owned())].into();
@@ -49,12 +49,12 @@ impl TestCoordinator {
     }
 
     /// Starts a runtime on a broker that has the partition.
-    async fn start_on(broker: TestBroker, tp: TopicPartition, metadata_delay: Duration) -> Self {
+    async fn start_on(broker: TestReplicas, tp: TopicPartition, metadata_delay: Duration) -> Self {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let config = RuntimeConfig { topic: TOPIC, decompressed_bytes_max: 1 << 20, metadata_delay };
-        let clock = broker.core.clock.clone();
-        let partitions = Arc::clone(&broker.core.partitions);
+        let clock = broker.clock.clone();
+        let partitions = Arc::clone(&broker.partitions);
         let (runtime, actions) = CoordinatorRuntime::start(config, &tasks, &stop, clock, partitions, Register::default);
         Self { broker, tp, runtime, actions, tasks, stop }
     }
@@ -229,7 +229,7 @@ async fn after_a_kill_the_coordinator_has_the_same_state_transactions_included()
     soon(tasks.wait()).await;
     let image = broker.image.clone();
     let disk: SimDisk = broker.kill().await;
-    let broker = TestBroker::start_with_image(disk, image, |_| {}).await;
+    let broker = TestReplicas::start_with(disk, image, &settings(1)).await;
     let test = TestCoordinator::start_on(broker, tp, Duration::from_millis(10)).await;
     test.commit();
     test.wait_until_loaded().await;

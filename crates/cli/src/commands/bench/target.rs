@@ -7,10 +7,11 @@ use clap::{Args, ValueEnum};
 use highwater_client::{Client, NewTopic, TopicMetadata};
 use highwater_local_cluster::usage::Usage;
 use highwater_local_cluster::{LocalCluster, LocalClusterConfig, NodeId};
+use highwater_server::EndSignal;
 
 use super::report::ServerUse;
 use crate::args::{ConnectArgs, parse_setting};
-use crate::commands::cluster::{EndSignal, this_binary};
+use crate::commands::cluster::this_binary;
 use crate::failure::{Failure, Outcome};
 
 #[derive(Debug, Clone, Args)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use highwater_local_cluster::{ControlSocket, NodeEvent, RESTART_PAUSE, RemoteCluster, Supervisor};
 use highwater_local_cluster::{Folder, LocalCluster, LocalClusterConfig, NodeId};
+use highwater_server::EndSignal;
 use highwater_settings::CONSOLE_PORT;
 
 use super::node::ANSWER_MAX;
@@ -233,30 +234,4 @@ pub fn print_cluster(cluster: &LocalCluster) -> Outcome {
 fn console_port(broker_port: u16) -> u16 {
     // Lower ports are for services of the system.
     broker_port.checked_sub(1000).filter(|port| *port >= 1024).unwrap_or(CONSOLE_PORT)
-}
-
-/// Waits for SIGINT and SIGTERM.
-pub struct EndSignal {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-}
-
-impl EndSignal {
-    /// Installs handlers for both signals. From then on, they no longer end the process by themselves.
-    pub fn new() -> Outcome<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
-        let failed = |error| Failure::failed(format!("can't watch for signals: {error}"));
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt()).map_err(failed)?,
-            terminate: signal(SignalKind::terminate()).map_err(failed)?,
-        })
-    }
-
-    pub async fn wait(&mut self) {
-        tokio::select! {
-            biased;
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }

@@ -7,9 +7,9 @@ use highwater_browse::StartPosition;
 use highwater_client::{
     Client, ErrorCode, GroupCommitter, GroupConfig, OffsetReset, PartitionId, RebalanceListener, TopicName, async_trait,
 };
+use highwater_server::EndSignal;
 
 use super::Consume;
-use crate::commands::cluster::EndSignal;
 use crate::failure::{Failure, Outcome};
 use crate::output::print_message;
 

@@ -75,7 +75,7 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
             if resource.resource_name.is_empty() {
                 return Ok(throttle_configs(&image.throttles, None));
             }
-            let me = call.listener.api.core.config.settings.id;
+            let me = call.listener.api.config.settings.id;
             if resource.resource_name.parse() != Ok(me.get()) {
                 let requested = &*resource.resource_name;
                 return Err(ItemError::invalid(format!(
@@ -83,7 +83,7 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
                 )));
             }
             let defaults = call.listener.api.link.status().borrow().topic_defaults;
-            let settings = broker::describe(&call.listener.api.core.config, &call.listener.config, defaults);
+            let settings = broker::describe(&call.listener.api.config, &call.listener.config, defaults);
             let settings = settings.into_iter().map(broker_config);
             Ok(settings.chain(throttle_configs(&image.throttles, Some(me))).collect())
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use highwater_broker::fetch::Fetched;
-use highwater_broker::partition::PartitionError;
+use highwater_replica::partition::PartitionError;
 use highwater_types::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;

@@ -17,9 +17,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_broker::Api as MeasuredApi;
 use highwater_broker::fetch::{Attempt, FetchRequest as Fetch, Fetched, Reader};
-use highwater_broker::partition::{FetchFrom, FetchWaiter, PartitionError};
 use highwater_broker::quotas::{MeteredClient, measure_time};
 use highwater_metadata::ClusterImage;
+use highwater_replica::partition::{FetchFrom, FetchWaiter, PartitionError};
 use highwater_security::{Operation, QuotaKey};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, TopicPartition};
 use kafka_protocol::error::ResponseError;
@@ -90,7 +90,8 @@ pub(super) fn run(call: Call, body: Bytes) -> BoxFuture<'static, Result<Response
         let began = Instant::now();
         let request: FetchRequest = decode(ApiKey::Fetch, &LAYOUT, call.version, body)?;
         call.wait_for_metadata().await?;
-        let core = Arc::clone(&call.listener.api.core);
+        let listener = Arc::clone(&call.listener);
+        let api = &listener.api;
         let is_read_committed = request.isolation_level == 1;
         let client = call.metered_client();
         let charge = |bytes| {
@@ -107,7 +108,7 @@ pub(super) fn run(call: Call, body: Bytes) -> BoxFuture<'static, Result<Response
         }
         let response_bytes_max = client.as_ref().map_or(usize::MAX, MeteredClient::fetch_bytes_max);
         let limits = FetchLimits::new(&call, &request, response_bytes_max);
-        let partitions_max = core.config.limits.partitions_per_request_max;
+        let partitions_max = api.config.limits.partitions_per_request_max;
         let context = match call.listener.fetch_sessions.open(&call, request, partitions_max) {
             Ok(context) => context,
             Err(refused) => return encode::error_response(&call, &refused),
@@ -116,7 +117,7 @@ pub(super) fn run(call: Call, body: Bytes) -> BoxFuture<'static, Result<Response
             return without_records(context.session_id);
         }
         let (fetched, spent) = measure_time(fetch(&call, &context, is_read_committed, limits)).await;
-        core.partitions.metrics().fetch_took.record(began.elapsed());
+        api.metrics.fetch_took.record(began.elapsed());
         let changed = remove_unchanged(&call, &context, fetched);
         let throttle_time_ms = call.throttle(charge(record_bytes(&changed)).max(call.charge_time(spent)));
         encode::response(&call, context.session_id, is_read_committed, changed, throttle_time_ms)
@@ -144,7 +145,7 @@ struct FetchLimits {
 impl FetchLimits {
     /// The client's quota allows a response of `response_bytes_max`.
     fn new(call: &Call, request: &FetchRequest, response_bytes_max: usize) -> Self {
-        let limits = &call.listener.api.core.config.limits;
+        let limits = &call.listener.api.config.limits;
         let bytes = |requested: i32| usize::try_from(requested).unwrap_or(0);
         let max_bytes = bytes(request.max_bytes).min(limits.fetch_bytes_max).min(response_bytes_max);
         let wait_ms = u32::try_from(request.max_wait_ms).unwrap_or(0).min(limits.wait_ms_max);
@@ -166,7 +167,7 @@ fn find_partitions(
         if let TopicKey::Name(name) = topic
             && let Err(error) = call.check_topic(Operation::Read, name)
         {
-            call.listener.api.core.partitions.metrics().refused(MeasuredApi::Fetch, error.code);
+            call.listener.api.metrics.refused(MeasuredApi::Fetch, error.code);
             return Err(error::from_code(Responder::Leader, error.code));
         }
         topic.resolve(image)
@@ -186,7 +187,7 @@ async fn fetch(
     is_read_committed: bool,
     limits: FetchLimits,
 ) -> Vec<FetchedPartition> {
-    let core = &call.listener.api.core;
+    let api = &call.listener.api;
     let image = call.listener.api.image();
     let isolation = if is_read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
     let mut partitions = Vec::with_capacity(context.partitions.len());
@@ -209,7 +210,7 @@ async fn fetch(
     if has_errors && partitions.is_empty() {
         tokio::select! {
             biased;
-            () = core.stopping.cancelled() => {}
+            () = api.stopping.cancelled() => {}
             () = tokio::time::sleep(limits.max_wait.min(ALL_REFUSED_DELAY)) => {}
         }
     }
@@ -225,7 +226,7 @@ async fn fetch(
     };
     let attempt = long_poll(call, &request).await;
     // The answer's share of the memory ends here. The connection takes its own for the encoded response.
-    let fetched = core.partitions.answer(&request, attempt, &core.read_budget, &call.client.memory).await.partitions;
+    let fetched = api.records.answer(&request, attempt, &call.client.memory).await.partitions;
     let mut results: BTreeMap<TopicPartition, _> = fetched.into_iter().map(|it| (it.partition, it.result)).collect();
     let in_order = context.partitions.iter().zip(found).filter_map(|(partition, tp)| {
         let result = match tp {
@@ -242,8 +243,8 @@ async fn fetch(
 
 /// Looks for records until there are enough, the time is up, or the broker stops.
 async fn long_poll(call: &Call, request: &Fetch) -> Attempt {
-    let core = &call.listener.api.core;
-    let attempt = core.partitions.fetch(request, None);
+    let api = &call.listener.api;
+    let attempt = api.records.fetch(request, None);
     if attempt.is_enough || request.max_wait.is_zero() {
         return attempt;
     }
@@ -253,7 +254,7 @@ async fn long_poll(call: &Call, request: &Fetch) -> Attempt {
     loop {
         // The waiter belongs to this attempt. Once it is dropped, the partitions no longer wake the request through it.
         let waiter = FetchWaiter::new(request.token, wake.clone());
-        let attempt = core.partitions.fetch(request, Some(&waiter));
+        let attempt = api.records.fetch(request, Some(&waiter));
         if attempt.is_enough {
             return attempt;
         }
@@ -261,8 +262,8 @@ async fn long_poll(call: &Call, request: &Fetch) -> Attempt {
         tokio::select! {
             biased;
             _ = woken.recv() => {}
-            () = core.stopping.cancelled() => return core.partitions.fetch(request, None),
-            () = &mut time_is_up => return core.partitions.fetch(request, None),
+            () = api.stopping.cancelled() => return api.records.fetch(request, None),
+            () = &mut time_is_up => return api.records.fetch(request, None),
         }
     }
 }
@@ -270,7 +271,7 @@ async fn long_poll(call: &Call, request: &Fetch) -> Attempt {
 /// Removes the partitions about which the client of a session knows everything already. Also counts what is sent, and
 /// remembers it in the session.
 fn remove_unchanged(call: &Call, context: &FetchContext, fetched: Vec<FetchedPartition>) -> Vec<FetchedPartition> {
-    let partitions = &call.listener.api.core.partitions;
+    let partitions = &call.listener.api.partitions;
     let image = call.listener.api.image();
     let mut sent = Vec::new();
     let mut changed = Vec::with_capacity(fetched.len());

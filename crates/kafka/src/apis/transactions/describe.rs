@@ -140,7 +140,7 @@ impl Handler for ListTransactions {
         let Ok(pattern) = pattern.map(NamePattern::parse).transpose() else {
             return Ok(response.with_error_code(ResponseError::InvalidRegularExpression.code()));
         };
-        let now_ms = call.listener.api.core.clock.timestamp().get();
+        let now_ms = call.listener.api.clock.timestamp().get();
         Ok(match call.listener.api.coordinator.list_transactions(&call.caller()).await {
             Err(error) => response.with_error_code(error::from_coordinator_error(&error).code()),
             Ok(found) => {

@@ -1,0 +1,224 @@
+//! Creates the parts of a broker, and gives each of them the others that it uses. No other module sees them all.
+//!
+//! [`BrokerParts::open`] needs no network. [`BrokerParts::join_cluster`] adds what needs the controllers and other
+//! brokers. The crate `highwater-server` calls both, and binds the ports in between.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_env::Env;
+use highwater_replica::partition::Verifier;
+use highwater_replica::{FollowerContext, LastRun, ProducerLoad, ReplicaEvents, Replicas, start_following};
+use highwater_storage::Disk;
+use highwater_transport::Room;
+use highwater_types::TRANSACTIONS_TOPIC;
+use tokio_util::sync::CancellationToken;
+
+use crate::access::AccessControl;
+use crate::api::BrokerApi;
+use crate::authentication::{Authentication, TokenVerifier};
+use crate::config::BrokerConfig;
+use crate::controller_link::ClusterLink;
+use crate::coordinator::Coordinators;
+use crate::error::{Fatal, FatalSignal, StartError};
+use crate::insight::{Measurements, Observer, OwnReporter};
+use crate::metrics::BrokerMetrics;
+use crate::quotas::QuotaMeter;
+use crate::records::RecordRequests;
+use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, OtherBrokers, SelfReport};
+use crate::scrape::BrokerScrape;
+use crate::tasks::{carry_proposals, follow_access, follow_metadata, measure, report_disks, report_traffic};
+use crate::transaction::complete;
+use crate::transaction::driver::ClusterLeaders;
+use crate::transaction::verify::ClusterVerifier;
+
+/// The parts of a broker that work without a cluster.
+pub struct BrokerParts {
+    pub config: Arc<BrokerConfig>,
+    pub replicas: Replicas,
+    pub records: Arc<RecordRequests>,
+    pub access: Arc<AccessControl>,
+    pub quotas: Arc<QuotaMeter>,
+    pub metrics: Arc<BrokerMetrics>,
+    /// The places for connections of all protocols.
+    pub connections: Arc<Room>,
+    pub fatal: FatalSignal,
+    pub(crate) observer: Arc<Observer>,
+}
+
+/// A broker that takes part in a cluster.
+pub struct JoinedBroker {
+    pub api: BrokerApi,
+    pub scrape: BrokerScrape,
+    /// Writes the transaction markers that other brokers send.
+    pub coordinators: Arc<Coordinators>,
+    /// Describes this broker to other brokers.
+    pub own_report: Arc<dyn SelfReport>,
+}
+
+impl BrokerParts {
+    /// Checks the configuration, opens the data dirs, and recovers the logs.
+    pub async fn open(
+        config: BrokerConfig,
+        env: &Env,
+        disk: &Arc<dyn Disk>,
+    ) -> Result<(Self, LastRun, ReplicaEvents), StartError> {
+        config.check()?;
+        let config = Arc::new(config);
+        let (replicas, last_run, events) = Replicas::open(&config.settings, &config.tracing, env, disk).await?;
+        let Replicas { partitions, clock, read_budget, tracer, .. } = replicas.clone();
+        let security = &config.security;
+        let access = Arc::new(AccessControl::new(security.super_users.clone(), security.allow_everyone_if_no_acl));
+        let records = RecordRequests::new(partitions.clone(), access.clone(), tracer, read_budget, &config.limits);
+        let observer = Arc::new(Observer {
+            config: Arc::clone(&config),
+            clock,
+            partitions,
+            replica_metrics: Arc::clone(&replicas.metrics),
+            metrics: Arc::default(),
+            connections: Room::new(&config.limits),
+            access: Arc::clone(&access),
+            quotas: Arc::default(),
+            uncreated_topics: Arc::default(),
+            measurements: Measurements::new(Duration::from_millis(config.settings.progress_time_max_ms)),
+        });
+        let this = Self {
+            config,
+            replicas,
+            records: Arc::new(records),
+            access,
+            quotas: Arc::clone(&observer.quotas),
+            metrics: Arc::clone(&observer.metrics),
+            connections: Arc::clone(&observer.connections),
+            fatal: FatalSignal::default(),
+            observer,
+        };
+        Ok((this, last_run, events))
+    }
+
+    /// Starts the tasks that need no controller. [`join_cluster`](Self::join_cluster) calls this.
+    pub fn start_local_tasks(&self) {
+        let (metrics, replica_metrics) = (Arc::clone(&self.metrics), Arc::clone(&self.replicas.metrics));
+        let budget = self.records.produce_budget.clone();
+        let producer_load = move || ProducerLoad {
+            answered: metrics.produce_took.count(),
+            took_micros: metrics.produce_took.sum_micros(),
+            latencies: metrics.produce_took.counts(),
+            is_waiting: budget.used() > 0,
+            appended_bytes: replica_metrics.topics.bytes_in(),
+        };
+        let fatal = self.fatal.clone();
+        self.replicas.start_tasks(&self.config.settings, producer_load, move |why| fatal.raise(Fatal::Storage(why)));
+        self.replicas.tasks.spawn(measure::run(Arc::clone(&self.observer)));
+    }
+
+    /// Starts all tasks, the replication and the coordinators. `others` forwards requests to other brokers. Clients can
+    /// authenticate with the tokens that `tokens` accepts.
+    pub fn join_cluster(
+        &self,
+        link: &ClusterLink,
+        events: ReplicaEvents,
+        others: Arc<dyn OtherBrokers>,
+        tokens: Option<Arc<dyn TokenVerifier>>,
+        env: &Env,
+    ) -> Result<JoinedBroker, StartError> {
+        let Self { config, access, observer, .. } = self;
+        let Replicas { partitions, clock, tasks, .. } = &self.replicas;
+        let verifier = self.connect_replicas(link, events, env);
+        let coordinators = self.start_coordinators(link, env);
+        let own_report: Arc<dyn SelfReport> =
+            Arc::new(OwnReporter::new(observer.clone(), coordinators.clone(), env.net.clone()));
+        let admin = AdminRequests::new(link.clone(), partitions.clone(), others.clone(), access.clone());
+        let insight = Arc::new(InsightRequests::new(link.clone(), access.clone(), own_report.clone(), others));
+        let coordinator = CoordinatorRequests::new(
+            partitions.clone(),
+            access.clone(),
+            config.limits.partitions_per_request_max,
+            coordinators.clone(),
+            verifier,
+            env.entropy.clone(),
+        );
+        let authentication = Authentication::new(access.clone(), config.security.clone(), tokens, env);
+        let api = BrokerApi {
+            config: config.clone(),
+            clock: clock.clone(),
+            partitions: partitions.clone(),
+            records: self.records.clone(),
+            link: link.clone(),
+            admin: Arc::new(admin),
+            coordinator: Arc::new(coordinator),
+            insight: insight.clone(),
+            authentication: Arc::new(authentication.map_err(StartError::Config)?),
+            access: access.clone(),
+            quotas: self.quotas.clone(),
+            metrics: self.metrics.clone(),
+            env: env.clone(),
+            ending: CancellationToken::new(),
+            stopping: tasks.stopping.clone(),
+        };
+        let scrape = BrokerScrape {
+            partitions: partitions.clone(),
+            throttles: self.replicas.throttles.clone(),
+            produce_budget: self.records.produce_budget.clone(),
+            metrics: self.metrics.clone(),
+            replica_metrics: self.replicas.metrics.clone(),
+            connections: self.connections.metrics.clone(),
+            group_topics: Arc::default(),
+            link: link.clone(),
+            coordinators: coordinators.clone(),
+            insight,
+        };
+        Ok(JoinedBroker { api, scrape, coordinators, own_report })
+    }
+
+    /// Lets the replicas follow the metadata and their leaders, and report to the controllers. Returns the verifier
+    /// by which they ask transaction coordinators.
+    fn connect_replicas(&self, link: &ClusterLink, events: ReplicaEvents, env: &Env) -> Arc<dyn Verifier> {
+        let Replicas { partitions, clock, throttles, tasks, .. } = &self.replicas;
+        self.access.follow(link.subscribe(), partitions.images());
+        let (quotas, fatal) = (self.quotas.clone(), self.fatal.clone());
+        tasks.spawn(follow_metadata::run(partitions.clone(), throttles.clone(), quotas, fatal, link.clone()));
+        tasks.spawn(follow_access::run(self.access.clone()));
+        tasks.spawn(carry_proposals::run(partitions.clone(), link.clone(), events.proposals));
+        tasks.spawn(report_disks::run(partitions.clone(), link.clone()));
+        tasks.spawn(report_traffic::run(partitions.clone(), clock.clone(), link.clone()));
+        self.start_local_tasks();
+        let verifier: Arc<dyn Verifier> = Arc::new(ClusterVerifier::new(
+            partitions.clone(),
+            link.peers().clone(),
+            env.entropy.clone(),
+            TRANSACTIONS_TOPIC,
+        ));
+        partitions.set_verifier(verifier.clone());
+        let (registered, reports) = (link.clone(), link.clone());
+        let context = FollowerContext {
+            partitions: partitions.clone(),
+            peers: link.peers().clone(),
+            entropy: env.entropy.clone(),
+            broker_epoch: Box::new(move || registered.broker_epoch()),
+            set_unreachable: Box::new(move |leader, is_unreachable| reports.set_unreachable(leader, is_unreachable)),
+        };
+        start_following(tasks, context, events.following);
+        verifier
+    }
+
+    /// Starts the coordinators, and the tasks that sample the lag of their groups and end their transactions.
+    fn start_coordinators(&self, link: &ClusterLink, env: &Env) -> Arc<Coordinators> {
+        let Replicas { partitions, clock, tasks, .. } = &self.replicas;
+        let uncreated_topics = self.observer.uncreated_topics.clone();
+        let coordinators = Coordinators::start(tasks, &self.config, clock, partitions, link, uncreated_topics);
+        tasks.spawn(measure::run_for_lags(self.observer.clone(), coordinators.clone()));
+        if let Some(actions) = coordinators.take_transaction_actions() {
+            tasks.tracker.spawn(complete::run(
+                actions,
+                coordinators.transactions.clone(),
+                Arc::new(ClusterLeaders::new(partitions.clone(), link.peers().clone())),
+                env.entropy.clone(),
+                self.metrics.clone(),
+                tasks.tracker.clone(),
+                tasks.stopping.clone(),
+            ));
+        }
+        coordinators
+    }
+}

@@ -1,0 +1,70 @@
+//! The requests that write and read records, for every protocol. [`produce`](crate::produce) and
+//! [`fetch`](crate::fetch) have the two large ones.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use highwater_replica::partition::{Partition, PartitionError};
+use highwater_replica::{Partitions, Tracer};
+use highwater_security::Operation;
+use highwater_settings::Limits;
+use highwater_transport::{AddressTurns, Budget};
+use highwater_types::TopicPartition;
+
+use crate::access::{AccessControl, Caller};
+
+/// Checks what a caller may do, and passes its requests for records to the partitions.
+pub struct RecordRequests {
+    /// Limits the bytes of produce requests that were received and not answered. The protocols take the shares.
+    pub produce_budget: Budget,
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) access: Arc<AccessControl>,
+    /// `None`: no request is traced.
+    pub(crate) tracer: Option<Arc<Tracer>>,
+    /// Limits the bytes of records that are being read from files.
+    pub(crate) read_budget: Budget,
+    pub(crate) decompressed_bytes_max: usize,
+    /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever
+    /// clients send (T47). Each client address has at most one batch in the queue.
+    pub(crate) large_batches: AddressTurns,
+    /// The number of fetch streams and Kafka connections so far.
+    readers: AtomicU64,
+}
+
+impl RecordRequests {
+    pub(crate) fn new(
+        partitions: Arc<Partitions>,
+        access: Arc<AccessControl>,
+        tracer: Option<Arc<Tracer>>,
+        read_budget: Budget,
+        limits: &Limits,
+    ) -> Self {
+        Self {
+            produce_budget: Budget::new(limits.produce_bytes_max),
+            partitions,
+            access,
+            tracer,
+            read_budget,
+            decompressed_bytes_max: limits.decompressed_bytes_max,
+            large_batches: AddressTurns::new(1),
+            readers: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns whether slow requests are traced.
+    pub fn is_traced(&self) -> bool {
+        self.tracer.is_some()
+    }
+
+    /// Returns the number of a new fetch stream or Kafka connection, which spreads consumers over the replicas near
+    /// them ([`Reader::spread`](crate::fetch::Reader::spread)).
+    pub fn next_reader(&self) -> u64 {
+        self.readers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns a partition whose topic the caller may describe.
+    pub fn find_described(&self, caller: &Caller, tp: TopicPartition) -> Result<Arc<Partition>, PartitionError> {
+        self.access.topics(caller, Operation::Describe).check(tp.topic).map_err(PartitionError::NotAuthorized)?;
+        self.partitions.find(tp)
+    }
+}

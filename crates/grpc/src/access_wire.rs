@@ -1,0 +1,91 @@
+//! Converts the requests about ACLs, users and quotas, and their results. `highwater-protocol` converts single ACLs.
+
+use std::collections::BTreeSet;
+
+use highwater_broker::requests::DescribedUser;
+use highwater_metadata::{ClientQuotas, CredentialChange, QuotaChange};
+use highwater_protocol::{scram_credential, scram_mechanism, v1};
+use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaError, QuotaValue};
+use highwater_types::RequestError;
+
+/// Decodes the filter of a request. Without one, the request is about all ACLs.
+pub(super) fn filter(filter: Option<v1::AclFilter>) -> Result<AclFilter, RequestError> {
+    filter.map_or(Ok(AclFilter::ALL), AclFilter::try_from)
+}
+
+pub(super) fn filters(filters: Vec<v1::AclFilter>) -> Result<Vec<AclFilter>, RequestError> {
+    filters.into_iter().map(AclFilter::try_from).collect()
+}
+
+pub(super) fn acls(acls: Vec<v1::Acl>) -> Result<Vec<Acl>, RequestError> {
+    acls.into_iter().map(Acl::try_from).collect()
+}
+
+/// Encodes the ACLs that each filter matched. An ACL that several filters matched is in the answer once.
+pub(super) fn deleted(by_filter: Vec<Vec<Acl>>) -> v1::DeleteAclsResponse {
+    let deleted: BTreeSet<&Acl> = by_filter.iter().flatten().collect();
+    v1::DeleteAclsResponse { deleted: deleted.into_iter().map(v1::Acl::from).collect() }
+}
+
+pub(super) fn user_info(user: DescribedUser) -> v1::UserInfo {
+    let mechanism = |(mechanism, iterations): (highwater_security::ScramMechanism, u32)| v1::UserMechanism {
+        mechanism: mechanism.code().into(),
+        iterations,
+    };
+    v1::UserInfo { name: user.name, mechanisms: user.credentials.into_iter().map(mechanism).collect() }
+}
+
+pub(super) fn credential_changes(changes: Vec<v1::CredentialChange>) -> Result<Vec<CredentialChange>, RequestError> {
+    let decode = |change: v1::CredentialChange| {
+        let mechanism = scram_mechanism(change.mechanism)?;
+        let credential = change.credential.map(|it| scram_credential(mechanism, it)).transpose()?;
+        Ok(CredentialChange { user: change.user, mechanism, credential })
+    };
+    changes.into_iter().map(decode).collect()
+}
+
+pub(super) fn quotas(quotas: &ClientQuotas) -> v1::DescribeQuotasResponse {
+    let quotas = quotas.iter().flat_map(|(entity, values)| {
+        values.iter().map(move |(key, value)| v1::Quota {
+            entity: Some(entity.into()),
+            key: key.to_string(),
+            value: value.get(),
+        })
+    });
+    v1::DescribeQuotasResponse { quotas: quotas.collect() }
+}
+
+pub(super) fn quota_changes(changes: Vec<v1::QuotaChange>) -> Result<Vec<QuotaChange>, RequestError> {
+    let invalid = |error: QuotaError| RequestError::invalid(error.to_string());
+    let decode = |change: v1::QuotaChange| {
+        Ok(QuotaChange {
+            entity: QuotaEntity::try_from(change.entity.unwrap_or_default())?,
+            key: change.key.parse().map_err(invalid)?,
+            value: change.value.map(QuotaValue::new).transpose().map_err(invalid)?,
+        })
+    };
+    changes.into_iter().map(decode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_security::{Operation, PatternType, Permission, Principal, ResourceType};
+
+    use super::*;
+
+    #[test]
+    fn an_acl_that_two_filters_matched_is_answered_once() {
+        let acl = |name: &str| Acl {
+            resource_type: ResourceType::Topic,
+            name: name.to_owned(),
+            pattern_type: PatternType::Literal,
+            principal: Principal::user("alice"),
+            host: "*".to_owned(),
+            operation: Operation::Read,
+            permission: Permission::Allow,
+        };
+        let answer = deleted(vec![vec![acl("orders"), acl("clicks")], vec![], vec![acl("orders")]]);
+        let names: Vec<&str> = answer.deleted.iter().map(|acl| acl.name.as_str()).collect();
+        assert_eq!(names, ["clicks", "orders"]);
+    }
+}

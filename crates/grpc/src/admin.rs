@@ -1,0 +1,370 @@
+//! The Admin service: decodes requests, and encodes the results of [`AdminRequests`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use highwater_broker::quotas::QuotaMeter;
+use highwater_broker::requests::{AdminRequests, AlterTopic, Caller, CreateTopic, InsightRequests, TopicToDelete};
+use highwater_metadata::Election;
+use highwater_protocol::v1::admin_server::Admin;
+use highwater_protocol::v1::*;
+use highwater_protocol::{PartitionKey, status_from_error, topic_id_bytes};
+use highwater_replica::Clock;
+use highwater_security::QuotaKey;
+use highwater_types::{
+    BrokerId, ControllerId, ErrorCode, HostPort, KafkaConfigError, Offset, PartitionId, RequestError,
+    TOPIC_CONFIG_KEYS, topic_config_unset_by_kafka, topic_configs_from_kafka,
+};
+use tonic::{Request, Response, Status};
+
+use super::access_wire;
+use super::admin_wire as wire;
+use super::caller::caller_of;
+use super::metadata::topic_info;
+use super::reassignment_wire;
+
+/// The Admin service. The [module](self) describes it.
+#[derive(Clone)]
+pub struct AdminService {
+    pub(super) requests: Arc<AdminRequests>,
+    pub(super) insight: Arc<InsightRequests>,
+    quotas: Arc<QuotaMeter>,
+    clock: Clock,
+}
+
+impl AdminService {
+    pub fn new(
+        requests: Arc<AdminRequests>,
+        insight: Arc<InsightRequests>,
+        quotas: Arc<QuotaMeter>,
+        clock: Clock,
+    ) -> Self {
+        Self { requests, insight, quotas, clock }
+    }
+
+    /// Fails if the client has used up its quota for creating and deleting partitions.
+    fn check_mutations(&self, caller: &Caller) -> Result<(), Status> {
+        let Some(client) = self.quotas.client(caller, "") else { return Ok(()) };
+        client.check_mutations(self.clock.now()).map_err(status_from_error)
+    }
+
+    /// Charges the client for partitions that were created or deleted.
+    fn charge_mutations(&self, caller: &Caller, partitions: usize) {
+        if let Some(client) = self.quotas.client(caller, "") {
+            client.charge(QuotaKey::ControllerMutationRate, partitions, self.clock.now());
+        }
+    }
+}
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// Encodes the result of a request.
+fn respond<T, M>(result: Result<T, RequestError>, encode: impl FnOnce(T) -> M) -> Answer<M> {
+    result.map(|value| Response::new(encode(value))).map_err(status_from_error)
+}
+
+/// Checks topic configs, and returns them as a topic stores them. Both protocols accept the same names and values.
+fn topic_configs<'a>(
+    set: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> Result<BTreeMap<String, String>, Status> {
+    topic_configs_from_kafka(set.into_iter().map(|(key, value)| (&**key, &**value))).map_err(invalid_config)
+}
+
+/// Returns the keys under which a topic stores these configs.
+fn stored_keys(keys: &[String]) -> Result<BTreeSet<String>, Status> {
+    let stored = keys.iter().filter_map(|key| topic_config_unset_by_kafka(key).transpose());
+    stored.map(|key| key.map(str::to_owned).map_err(invalid_config)).collect()
+}
+
+fn invalid_config(error: KafkaConfigError) -> Status {
+    status_from_error(RequestError::new(ErrorCode::InvalidConfig, error.to_string()))
+}
+
+#[tonic::async_trait]
+impl Admin for AdminService {
+    async fn create_topic(&self, request: Request<CreateTopicRequest>) -> Answer<CreateTopicResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let topic = CreateTopic {
+            name: request.name,
+            partitions: request.partitions,
+            replication_factor: request.replication_factor,
+            configs: topic_configs(&request.configs)?,
+            assignments: request.assignments.into_iter().map(wire::replicas).collect(),
+            validate_only: request.validate_only,
+        };
+        let validate_only = topic.validate_only;
+        if !validate_only {
+            self.check_mutations(&caller)?;
+        }
+        let created = self.requests.create_topic(&caller, topic).await;
+        if let Some(topic) = created.as_ref().ok().filter(|_| !validate_only) {
+            self.charge_mutations(&caller, topic.partitions.len());
+        }
+        respond(created, |topic| CreateTopicResponse {
+            topic: Some(topic_info(&topic, self.requests.access(), &caller)),
+        })
+    }
+
+    async fn delete_topic(&self, request: Request<DeleteTopicRequest>) -> Answer<DeleteTopicResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let topic = if request.topic_id.is_empty() {
+            TopicToDelete::Name(request.name)
+        } else {
+            TopicToDelete::Id(wire::topic_id(&request.topic_id).map_err(status_from_error)?, request.name)
+        };
+        let image = self.requests.link().image();
+        let known = match &topic {
+            TopicToDelete::Name(name) => image.topic_by_name(name),
+            TopicToDelete::Id(id, _) => image.topic(*id),
+        };
+        self.check_mutations(&caller)?;
+        let deleted = self.requests.delete_topic(&caller, topic).await;
+        if let Some(known) = known.filter(|_| deleted.is_ok()) {
+            self.charge_mutations(&caller, known.partitions.len());
+        }
+        respond(deleted, |topic| DeleteTopicResponse { topic_id: topic_id_bytes(topic) })
+    }
+
+    async fn alter_topic(&self, request: Request<AlterTopicRequest>) -> Answer<AlterTopicResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let change = AlterTopic {
+            name: request.name,
+            set_configs: topic_configs(&request.set_configs)?,
+            unset_configs: stored_keys(&request.unset_configs)?,
+            partitions: request.partitions,
+            new_partitions: request.new_partitions.into_iter().map(wire::replicas).collect(),
+            validate_only: request.validate_only,
+            ..AlterTopic::default()
+        };
+        let adds_partitions = !change.validate_only && (change.partitions != 0 || !change.new_partitions.is_empty());
+        if adds_partitions {
+            self.check_mutations(&caller)?;
+        }
+        let before = self.requests.link().image().topic_by_name(&change.name).map_or(0, |it| it.partitions.len());
+        let altered = self.requests.alter_topic(&caller, change).await;
+        if let Some(topic) = altered.as_ref().ok().filter(|_| adds_partitions) {
+            self.charge_mutations(&caller, topic.partitions.len().saturating_sub(before));
+        }
+        respond(altered, |topic| AlterTopicResponse {
+            topic: Some(topic_info(&topic, self.requests.access(), &caller)),
+        })
+    }
+
+    async fn delete_records(&self, request: Request<DeleteRecordsRequest>) -> Answer<DeleteRecordsResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let tp = request.topic_partition().map_err(|error| status_from_error(RequestError::from(error)))?;
+        let before = match request.before_offset {
+            -1 => None,
+            offset if offset >= 0 => Some(Offset::new(offset)),
+            other => {
+                let message =
+                    format!("records can be deleted before an offset of 0 or more, or -1 for all, not {other}");
+                return Err(status_from_error(RequestError::invalid(message)));
+            }
+        };
+        let deleted = self.requests.delete_records(&caller, tp, before).await;
+        respond(deleted, |start| DeleteRecordsResponse { log_start_offset: start.get() })
+    }
+
+    async fn describe_topic_configs(
+        &self,
+        request: Request<DescribeTopicConfigsRequest>,
+    ) -> Answer<DescribeTopicConfigsResponse> {
+        let topic = self.requests.topic(&caller_of(&request), &request.get_ref().name).await;
+        respond(topic, |topic| {
+            let configs = TOPIC_CONFIG_KEYS.iter().map(|info| {
+                let set = topic.configs.get(info.key);
+                TopicConfigEntry {
+                    key: info.key.to_owned(),
+                    value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
+                    overridden: set.is_some(),
+                    help: info.help.to_owned(),
+                }
+            });
+            DescribeTopicConfigsResponse { configs: configs.collect() }
+        })
+    }
+
+    async fn describe_partitions(
+        &self,
+        request: Request<DescribePartitionsRequest>,
+    ) -> Answer<DescribePartitionsResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let topic = wire::topic_id(&request.topic_id).map_err(status_from_error)?;
+        let partitions = request.partitions.into_iter().map(PartitionId::new).collect();
+        let described = self.requests.describe_partitions(&caller, topic, partitions).await;
+        respond(described, |partitions| DescribePartitionsResponse {
+            partitions: partitions.into_iter().map(wire::described_partition).collect(),
+        })
+    }
+
+    async fn describe_cluster(&self, request: Request<DescribeClusterRequest>) -> Answer<DescribeClusterResponse> {
+        respond(self.describe(&caller_of(&request)).await, |described| described)
+    }
+
+    async fn check_cluster(&self, request: Request<CheckClusterRequest>) -> Answer<CheckClusterResponse> {
+        respond(self.check(&caller_of(&request)).await, |checked| checked)
+    }
+
+    async fn elect_preferred_leaders(
+        &self,
+        request: Request<ElectPreferredLeadersRequest>,
+    ) -> Answer<ElectPreferredLeadersResponse> {
+        let caller = caller_of(&request);
+        let topics = request.into_inner().topics.into_iter().collect();
+        let moved = self.requests.elect_preferred_leaders(&caller, topics).await;
+        respond(moved, |moved| ElectPreferredLeadersResponse { moved })
+    }
+
+    async fn elect_leaders(&self, request: Request<ElectLeadersRequest>) -> Answer<ElectLeadersResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let election = if request.unclean { Election::Unclean } else { Election::Preferred };
+        let partitions = wire::partitions_to_elect(&request.partitions).map_err(status_from_error)?;
+        let wait = wire::milliseconds(request.timeout_ms);
+        let elected = self.requests.elect_leaders(&caller, election, partitions, wait).await;
+        respond(elected, |partitions| ElectLeadersResponse {
+            partitions: partitions.into_iter().map(wire::partition_elected).collect(),
+        })
+    }
+
+    async fn reassign_partitions(
+        &self,
+        request: Request<ReassignPartitionsRequest>,
+    ) -> Answer<ReassignPartitionsResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let planned = reassignment_wire::plan_bases(&request.partitions);
+        let targets = reassignment_wire::targets(request.partitions).map_err(status_from_error)?;
+        let allows_change = request.allow_replication_factor_change;
+        let results = self.requests.reassign_partitions(&caller, targets, planned, allows_change).await;
+        respond(results, reassignment_wire::results)
+    }
+
+    async fn list_reassignments(
+        &self,
+        request: Request<ListReassignmentsRequest>,
+    ) -> Answer<ListReassignmentsResponse> {
+        let moving = self.requests.reassignments(&caller_of(&request)).await;
+        respond(moving, |moving| ListReassignmentsResponse {
+            partitions: moving.into_iter().map(reassignment_wire::reassignment).collect(),
+        })
+    }
+
+    async fn plan_reassignments(
+        &self,
+        request: Request<PlanReassignmentsRequest>,
+    ) -> Answer<PlanReassignmentsResponse> {
+        let caller = caller_of(&request);
+        let leaving = request.into_inner().removed_brokers.into_iter().map(BrokerId::new).collect();
+        let plan = self.requests.plan_reassignments(&caller, leaving).await;
+        respond(plan, |plan| reassignment_wire::plan(&plan, &self.requests.link().image()))
+    }
+
+    async fn set_broker_drained(&self, request: Request<SetBrokerDrainedRequest>) -> Answer<SetBrokerDrainedResponse> {
+        let SetBrokerDrainedRequest { broker_id, drained } = *request.get_ref();
+        let done = self.requests.set_broker_drained(&caller_of(&request), BrokerId::new(broker_id), drained).await;
+        respond(done, |()| SetBrokerDrainedResponse {})
+    }
+
+    async fn unregister_broker(&self, request: Request<UnregisterBrokerRequest>) -> Answer<UnregisterBrokerResponse> {
+        let broker = BrokerId::new(request.get_ref().broker_id);
+        let removed = self.requests.unregister_broker(&caller_of(&request), broker).await;
+        respond(removed, |()| UnregisterBrokerResponse {})
+    }
+
+    async fn describe_log_dirs(&self, request: Request<DescribeLogDirsRequest>) -> Answer<DescribeLogDirsResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let brokers = request.brokers.into_iter().map(BrokerId::new).collect();
+        let described = self.requests.log_dirs(&caller, brokers, request.without_replicas).await;
+        respond(described, |brokers| DescribeLogDirsResponse {
+            brokers: brokers.into_iter().map(wire::broker_log_dirs).collect(),
+        })
+    }
+
+    async fn move_log(&self, request: Request<MoveLogRequest>) -> Answer<MoveLogResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let tp = request.topic_partition().map_err(|error| status_from_error(RequestError::from(error)))?;
+        let moved = self.requests.move_log(&caller, BrokerId::new(request.broker_id), tp, &request.data_dir).await;
+        respond(moved, |()| MoveLogResponse {})
+    }
+
+    async fn set_data_dir_cordoned(
+        &self,
+        request: Request<SetDataDirCordonedRequest>,
+    ) -> Answer<SetDataDirCordonedResponse> {
+        let caller = caller_of(&request);
+        let SetDataDirCordonedRequest { broker_id, data_dir, cordoned } = request.into_inner();
+        let done = self.requests.set_data_dir_cordoned(&caller, BrokerId::new(broker_id), &data_dir, cordoned).await;
+        respond(done, |()| SetDataDirCordonedResponse {})
+    }
+
+    async fn add_controller(&self, request: Request<AddControllerRequest>) -> Answer<AddControllerResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let endpoint = request.endpoint.and_then(|endpoint| HostPort::try_from(endpoint).ok());
+        let endpoint = endpoint.ok_or_else(|| {
+            status_from_error(RequestError::invalid("the address of the controller is missing, or has no valid port"))
+        })?;
+        let id = ControllerId::new(request.controller_id);
+        respond(self.requests.add_controller(&caller, id, endpoint).await, |()| AddControllerResponse {})
+    }
+
+    async fn remove_controller(&self, request: Request<RemoveControllerRequest>) -> Answer<RemoveControllerResponse> {
+        let id = ControllerId::new(request.get_ref().controller_id);
+        let removed = self.requests.remove_controller(&caller_of(&request), id).await;
+        respond(removed, |()| RemoveControllerResponse {})
+    }
+
+    async fn describe_acls(&self, request: Request<DescribeAclsRequest>) -> Answer<DescribeAclsResponse> {
+        let caller = caller_of(&request);
+        let filter = access_wire::filter(request.into_inner().filter).map_err(status_from_error)?;
+        let found = self.requests.describe_acls(&caller, &filter).await;
+        respond(found, |acls| DescribeAclsResponse { acls: acls.iter().map(Acl::from).collect() })
+    }
+
+    async fn create_acls(&self, request: Request<CreateAclsRequest>) -> Answer<CreateAclsResponse> {
+        let caller = caller_of(&request);
+        let acls = access_wire::acls(request.into_inner().acls).map_err(status_from_error)?;
+        respond(self.requests.create_acls(&caller, acls).await, |()| CreateAclsResponse {})
+    }
+
+    async fn delete_acls(&self, request: Request<DeleteAclsRequest>) -> Answer<DeleteAclsResponse> {
+        let caller = caller_of(&request);
+        let filters = access_wire::filters(request.into_inner().filters).map_err(status_from_error)?;
+        respond(self.requests.delete_acls(&caller, filters).await, access_wire::deleted)
+    }
+
+    async fn describe_users(&self, request: Request<DescribeUsersRequest>) -> Answer<DescribeUsersResponse> {
+        let described = self.requests.describe_users(&caller_of(&request)).await;
+        respond(described, |users| DescribeUsersResponse {
+            users: users.into_iter().map(access_wire::user_info).collect(),
+        })
+    }
+
+    async fn alter_users(&self, request: Request<AlterUsersRequest>) -> Answer<AlterUsersResponse> {
+        let caller = caller_of(&request);
+        let changes = access_wire::credential_changes(request.into_inner().changes).map_err(status_from_error)?;
+        respond(self.requests.alter_credentials(&caller, changes).await, |()| AlterUsersResponse {})
+    }
+
+    async fn describe_quotas(&self, request: Request<DescribeQuotasRequest>) -> Answer<DescribeQuotasResponse> {
+        let described = self.requests.describe_quotas(&caller_of(&request)).await;
+        respond(described, |quotas| access_wire::quotas(&quotas))
+    }
+
+    async fn alter_quotas(&self, request: Request<AlterQuotasRequest>) -> Answer<AlterQuotasResponse> {
+        let caller = caller_of(&request);
+        let request = request.into_inner();
+        let changes = access_wire::quota_changes(request.changes).map_err(status_from_error)?;
+        let altered = self.requests.alter_quotas(&caller, changes, request.validate_only).await;
+        respond(altered, |()| AlterQuotasResponse {})
+    }
+}

@@ -1,0 +1,380 @@
+//! The gRPC stream of one consumer's fetch requests. Several requests can be open at the same time. Each is answered
+//! when there are enough records, or when its time is over.
+//!
+//! One task reads the requests and sends the answers. It makes an answer only after the transport has taken the
+//! previous one. So a slow consumer keeps the records of one answer in memory, not of many.
+//!
+//! Each read from files runs in its own task, so it ends and releases its share of the read budget even if the client
+//! reads no answers. Followers need the same budget.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use futures::stream::{FuturesUnordered, StreamExt};
+use highwater_broker::Api;
+use highwater_broker::access::Caller;
+use highwater_broker::fetch::{Attempt, FetchAnswer, FetchRequest, FetchedPartition, Reader};
+use highwater_broker::requests::Deadlines;
+use highwater_protocol::vectored::VectoredMessage;
+use highwater_protocol::{Inbound, PartitionKey, topic_id_bytes, v1};
+use highwater_replica::partition::{FetchFrom, FetchWaiter, PartitionError};
+use highwater_security::QuotaKey;
+use highwater_transport::ConnectionMemory;
+use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset};
+use tokio::sync::mpsc;
+use tokio::task::JoinError;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+
+use super::data_context::DataContext;
+use super::error::{invalid, to_wire};
+use super::quota_pause::QuotaPause;
+
+/// The field number of `FetchResponse.partitions`.
+const PARTITIONS_FIELD: u32 = 2;
+/// The field number of `FetchPartitionResult.records`.
+const RECORDS_FIELD: u32 = 7;
+/// The size limit of the answer to a request that states none.
+const MAX_BYTES_DEFAULT: usize = 16 << 20;
+/// The number of answers of one stream that can be read from files at the same time.
+const READS_MAX: usize = 4;
+
+/// A request's id, and the time at which it arrived.
+#[derive(Clone, Copy)]
+struct ReceivedRequest {
+    request_id: u64,
+    received_at: Instant,
+}
+
+/// A request that waits for records.
+struct OpenFetch {
+    received: ReceivedRequest,
+    request: FetchRequest,
+    deadline: Instant,
+    /// The waiter of the last attempt. Partitions stop notifying it when it is dropped.
+    _waiter: Arc<FetchWaiter>,
+}
+
+/// A task that reads from files or waits for memory, and returns the answer to a request.
+type Read = AbortOnDropHandle<(ReceivedRequest, FetchAnswer)>;
+
+struct FetchSession {
+    data: Arc<DataContext>,
+    caller: Caller,
+    memory: Arc<ConnectionMemory>,
+    /// The requests. `None`: the client has ended them, or the broker stops.
+    inbound: Option<Inbound<v1::FetchRequest>>,
+    /// The requests that wait, by token.
+    open: BTreeMap<u64, OpenFetch>,
+    reads: FuturesUnordered<Read>,
+    deadlines: Deadlines,
+    next_token: u64,
+    /// The number of this stream, which is the consumer's [`Reader::spread`].
+    spread: u64,
+    /// The tokens of waiting requests for which there may be records now.
+    ready: mpsc::UnboundedReceiver<u64>,
+    ready_sender: mpsc::UnboundedSender<u64>,
+    /// Nothing is read while the client has used up its quota.
+    quota_pause: QuotaPause,
+    /// The error that ends the stream, after the answers that are still being read.
+    final_error: Option<Status>,
+}
+
+enum Event {
+    /// The records of an answer were read from files.
+    Read(Result<(ReceivedRequest, FetchAnswer), JoinError>),
+    /// The time of a waiting request is over.
+    Expired(u64),
+    /// There may be records for a waiting request.
+    Ready(u64),
+    /// The client has sent a request, has ended its requests (`None`), or has lost the connection.
+    Message(Result<Option<v1::FetchRequest>, Status>),
+    /// The client gets records again, after it had used up its quota.
+    QuotaPauseOver,
+    Stopping,
+}
+
+/// Returns the answers to the requests of `inbound`.
+pub(crate) fn fetch(
+    data: Arc<DataContext>,
+    caller: Caller,
+    memory: Arc<ConnectionMemory>,
+    inbound: Inbound<v1::FetchRequest>,
+) -> impl Stream<Item = Result<VectoredMessage, Status>> + Send {
+    let (ready_sender, ready) = mpsc::unbounded_channel();
+    let quota_pause = QuotaPause::new(&data, &caller, QuotaKey::ConsumerByteRate);
+    let session = FetchSession {
+        spread: data.records.next_reader(),
+        data,
+        caller,
+        memory,
+        inbound: Some(inbound),
+        open: BTreeMap::new(),
+        reads: FuturesUnordered::new(),
+        deadlines: Deadlines::default(),
+        next_token: 0,
+        ready,
+        ready_sender,
+        quota_pause,
+        final_error: None,
+    };
+    futures::stream::unfold(session, |mut session| async move { session.next().await.map(|item| (item, session)) })
+}
+
+impl FetchSession {
+    /// Returns the next answer. `None`: the stream has ended.
+    async fn next(&mut self) -> Option<Result<VectoredMessage, Status>> {
+        loop {
+            if self.inbound.is_none() && self.open.is_empty() && self.reads.is_empty() {
+                return self.final_error.take().map(Err);
+            }
+            let answer = match self.event().await {
+                Event::Read(Ok((received, answer))) => Some(self.encode_answer(received, answer)),
+                Event::Read(Err(error)) => return Some(Err(Status::internal(format!("a read has failed: {error}")))),
+                Event::Expired(token) => match self.open.remove(&token) {
+                    Some(open) if self.quota_pause.is_on() => Some(self.encode(open.received, Vec::new())),
+                    Some(open) => {
+                        let attempt = self.data.records.fetch(&open.request, None);
+                        self.answer(open.received, open.request, attempt)
+                    }
+                    None => None,
+                },
+                Event::Ready(token) => self.retry(token),
+                Event::Message(Ok(Some(request))) => self.on_request(request),
+                Event::Message(Ok(None)) => {
+                    self.inbound = None;
+                    None
+                }
+                Event::Message(Err(status)) => {
+                    self.inbound = None;
+                    self.final_error = Some(status);
+                    None
+                }
+                Event::QuotaPauseOver => None,
+                Event::Stopping => self.stop(),
+            };
+            if let Some(answer) = answer {
+                return Some(Ok(answer));
+            }
+        }
+    }
+
+    async fn event(&mut self) -> Event {
+        let is_open = self.inbound.is_some();
+        let may_read = self.reads.len() < READS_MAX && !self.quota_pause.is_on();
+        let has_room = self.open.len() < self.data.limits.fetch_stream_requests_max;
+        let inbound = self.inbound.as_mut().filter(|_| may_read && has_room);
+        tokio::select! {
+            biased;
+            Some(read) = self.reads.next(), if !self.reads.is_empty() => Event::Read(read),
+            token = self.deadlines.next() => Event::Expired(token),
+            // The channel is never closed, because the session has a sender itself.
+            Some(token) = self.ready.recv(), if may_read => Event::Ready(token),
+            () = self.quota_pause.wait_until_over(&self.data, &self.caller), if self.quota_pause.is_on() => Event::QuotaPauseOver,
+            () = self.data.stopping.cancelled(), if is_open => Event::Stopping,
+            message = async { match inbound {
+                Some(inbound) => inbound.message().await,
+                None => std::future::pending().await,
+            } } => Event::Message(message),
+        }
+    }
+
+    /// Handles a new request. Returns its answer if it need not wait.
+    fn on_request(&mut self, request: v1::FetchRequest) -> Option<VectoredMessage> {
+        let received = ReceivedRequest { request_id: request.request_id, received_at: Instant::now() };
+        let token = self.next_token;
+        self.next_token += 1;
+        let request = match decode(token, &self.caller, request, &self.data, self.spread) {
+            Ok(request) => request,
+            Err(error) => {
+                self.data.metrics.refused(Api::Fetch, error.error_code());
+                return Some(refusal(received.request_id, error));
+            }
+        };
+        let attempt = self.data.records.fetch(&request, None);
+        if attempt.is_enough || request.max_wait.is_zero() {
+            return self.answer(received, request, attempt);
+        }
+        let deadline = Instant::now() + request.max_wait;
+        self.try_or_wait(received, request, deadline)
+    }
+
+    /// Repeats a waiting request, because one of its partitions has something new.
+    fn retry(&mut self, token: u64) -> Option<VectoredMessage> {
+        let OpenFetch { received, request, deadline, _waiter } = self.open.remove(&token)?;
+        self.deadlines.remove(deadline, token);
+        self.try_or_wait(received, request, deadline)
+    }
+
+    /// Looks at the partitions once more. If they still have too little, the request waits until one of them has
+    /// something new.
+    fn try_or_wait(
+        &mut self,
+        received: ReceivedRequest,
+        request: FetchRequest,
+        deadline: Instant,
+    ) -> Option<VectoredMessage> {
+        let waiter = FetchWaiter::new(request.token, self.ready_sender.clone());
+        let attempt = self.data.records.fetch(&request, Some(&waiter));
+        if attempt.is_enough {
+            return self.answer(received, request, attempt);
+        }
+        let token = request.token;
+        self.deadlines.add(deadline, token);
+        self.open.insert(token, OpenFetch { received, request, deadline, _waiter: waiter });
+        None
+    }
+
+    /// Returns the answer to a request. If that needs records from files or has to wait for memory, starts a task for
+    /// it and returns `None`.
+    fn answer(
+        &mut self,
+        received: ReceivedRequest,
+        request: FetchRequest,
+        attempt: Attempt,
+    ) -> Option<VectoredMessage> {
+        let attempt = match attempt.try_into_answer(&self.memory) {
+            Ok(answer) => return Some(self.encode_answer(received, answer)),
+            Err(attempt) => attempt,
+        };
+        let (data, memory) = (Arc::clone(&self.data), Arc::clone(&self.memory));
+        let read = async move { (received, data.records.answer(&request, attempt, &memory).await) };
+        self.reads.push(AbortOnDropHandle::new(tokio::spawn(read)));
+        None
+    }
+
+    /// Ends the stream because the broker stops. Waiting requests get no answers; the stream's error tells the
+    /// reason.
+    fn stop(&mut self) -> Option<VectoredMessage> {
+        self.inbound = None;
+        let error = PartitionError::ShuttingDown;
+        let error = to_wire(&error, &self.data.partitions.image());
+        self.final_error = Some(highwater_protocol::status_from_error(error));
+        self.open.clear();
+        self.deadlines = Deadlines::default();
+        None
+    }
+
+    /// Encodes an answer, which keeps its share of the memory until it is sent.
+    fn encode_answer(&mut self, received: ReceivedRequest, mut answer: FetchAnswer) -> VectoredMessage {
+        let has_partitions = !answer.partitions.is_empty();
+        let mut message = self.encode(received, answer.partitions);
+        if has_partitions {
+            answer.share.set_bytes(message.encoded_len());
+            message.keep_until_sent(answer.share);
+        }
+        message
+    }
+
+    /// Encodes an answer, and charges the client for its records.
+    fn encode(&mut self, received: ReceivedRequest, found: Vec<FetchedPartition>) -> VectoredMessage {
+        let mut record_bytes = 0;
+        let metrics = &self.data.metrics;
+        metrics.fetch_took.record(received.received_at.elapsed());
+        let request_id = received.request_id;
+        let mut message =
+            VectoredMessage::encode(&v1::FetchResponse { request_id, partitions: Vec::new(), error: None });
+        for FetchedPartition { partition, result } in found {
+            let mut head = v1::FetchPartitionResult {
+                topic_id: topic_id_bytes(partition.topic),
+                partition: partition.partition.get(),
+                high_watermark: -1,
+                last_stable_offset: -1,
+                log_start_offset: -1,
+                leader_epoch: LeaderEpoch::NONE.get(),
+                ..v1::FetchPartitionResult::default()
+            };
+            match result {
+                Ok(fetched) => {
+                    if let (false, Ok(found)) = (fetched.records.is_empty(), self.data.partitions.find(partition)) {
+                        found.count_sent(&fetched.records);
+                    }
+                    record_bytes += fetched.records.iter().map(Bytes::len).sum::<usize>();
+                    head.high_watermark = fetched.high_watermark.get();
+                    head.last_stable_offset = fetched.last_stable.get();
+                    let aborted = fetched.aborted.iter().map(|one| v1::AbortedTransaction {
+                        producer_id: one.producer_id.get(),
+                        first_offset: one.first_offset.get(),
+                    });
+                    head.aborted = aborted.collect();
+                    head.log_start_offset = fetched.log_start.get();
+                    head.leader_epoch = fetched.leader_epoch.get();
+                    head.preferred_replica = fetched.preferred.map(BrokerId::get);
+                    message.field_with_payload(PARTITIONS_FIELD, &head, RECORDS_FIELD, &fetched.records);
+                }
+                Err(error) => {
+                    metrics.refused(Api::Fetch, error.code());
+                    if let PartitionError::LogTruncated { diverging, .. } = &error {
+                        head.diverging = Some(v1::EpochEndOffset {
+                            leader_epoch: diverging.epoch.get(),
+                            end_offset: diverging.end.get(),
+                        });
+                    }
+                    head.error = Some(to_wire(&error, &self.data.partitions.image()));
+                    message.field_with_payload(PARTITIONS_FIELD, &head, RECORDS_FIELD, &[]);
+                }
+            }
+        }
+        self.quota_pause.charge(&self.data, &self.caller, record_bytes);
+        message
+    }
+}
+
+/// Encodes the refusal of a whole request.
+fn refusal(request_id: u64, error: v1::Error) -> VectoredMessage {
+    VectoredMessage::encode(&v1::FetchResponse { request_id, partitions: Vec::new(), error: Some(error) })
+}
+
+/// Decodes an isolation level. Refuses one that this version does not know.
+pub(crate) fn isolation(level: i32) -> Result<IsolationLevel, v1::Error> {
+    match v1::IsolationLevel::try_from(level) {
+        Ok(v1::IsolationLevel::ReadUncommitted) => Ok(IsolationLevel::ReadUncommitted),
+        Ok(v1::IsolationLevel::ReadCommitted) => Ok(IsolationLevel::ReadCommitted),
+        Err(_) => Err(invalid(format!("the isolation level can't be {level}"))),
+    }
+}
+
+fn decode(
+    token: u64,
+    caller: &Caller,
+    request: v1::FetchRequest,
+    data: &DataContext,
+    spread: u64,
+) -> Result<FetchRequest, v1::Error> {
+    let limits = &data.limits;
+    let count = request.partitions.len();
+    if count > limits.partitions_per_request_max {
+        let max = limits.partitions_per_request_max;
+        return Err(invalid(format!("{count} partitions in one request; at most {max} are allowed")));
+    }
+    let or_default = |bytes: u32, default: usize| if bytes == 0 { default } else { bytes as usize };
+    let quota = data.quotas.client(caller, "").map_or(usize::MAX, |client| client.fetch_bytes_max());
+    let max_bytes = or_default(request.max_bytes, MAX_BYTES_DEFAULT).min(limits.fetch_bytes_max).min(quota);
+    let isolation = isolation(request.isolation_level)?;
+    let mut partitions = Vec::with_capacity(count);
+    for from in request.partitions {
+        partitions.push(FetchFrom {
+            partition: from.topic_partition()?,
+            offset: Offset::new(from.fetch_offset),
+            leader_epoch: LeaderEpoch::new(from.leader_epoch),
+            last_fetched_epoch: LeaderEpoch::new(from.last_fetched_epoch),
+            isolation,
+            max_bytes: or_default(from.max_bytes, max_bytes).min(max_bytes),
+            not_elsewhere: from.not_elsewhere,
+        });
+    }
+    Ok(FetchRequest {
+        token,
+        caller: caller.clone(),
+        max_wait: Duration::from_millis(request.max_wait_ms.min(limits.wait_ms_max).into()),
+        min_bytes: (request.min_bytes as usize).min(max_bytes),
+        max_bytes,
+        partitions,
+        reader: Some(request.rack).filter(|rack| !rack.is_empty()).map(|rack| Reader { rack, spread }),
+        with_empty: false,
+    })
+}

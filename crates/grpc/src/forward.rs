@@ -1,0 +1,158 @@
+//! Forwards administration to other brokers, over gRPC.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use highwater_broker::requests::{DescribedPartition, LogDir, OtherBrokers, PartitionResults};
+use highwater_findings::{BrokerReport, GroupReport};
+use highwater_protocol::internal::reports_client::ReportsClient;
+use highwater_protocol::internal::{ReportBrokerRequest, ReportGroupsRequest};
+use highwater_protocol::v1::admin_client::AdminClient;
+use highwater_protocol::{MESSAGE_SIZE_MAX, request_error, topic_id_bytes, v1};
+use highwater_transport::Peers;
+use highwater_types::{BrokerId, ErrorCode, HostPort, Offset, PartitionId, RequestError, TopicId, TopicPartition};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use super::admin_wire as wire;
+use super::caller::forwarded;
+use super::report_wire;
+
+/// The time within which another broker must answer.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The other brokers of the cluster.
+pub struct GrpcBrokers {
+    peers: Peers,
+}
+
+impl GrpcBrokers {
+    pub fn new(peers: Peers) -> Self {
+        Self { peers }
+    }
+
+    fn client(&self, broker: &HostPort) -> AdminClient<Channel> {
+        AdminClient::new(self.peers.channel(broker)).max_decoding_message_size(MESSAGE_SIZE_MAX)
+    }
+
+    fn reports(&self, broker: &HostPort) -> ReportsClient<Channel> {
+        ReportsClient::new(self.peers.channel(broker)).max_decoding_message_size(MESSAGE_SIZE_MAX)
+    }
+}
+
+/// Replaces the error of a broker that does not know a request by the default answer. Such a broker runs an earlier
+/// version, and must not look dead during an upgrade.
+fn or_default<T: Default>(answer: Result<T, RequestError>) -> Result<T, RequestError> {
+    match answer {
+        Err(error) if error.code == ErrorCode::Unsupported => Ok(T::default()),
+        other => other,
+    }
+}
+
+/// Waits for the answer of the broker at `endpoint`.
+async fn answer<T>(
+    endpoint: HostPort,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, RequestError> {
+    match tokio::time::timeout(FORWARD_TIMEOUT, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(request_error(&status)),
+        Err(_) => {
+            let message = format!("the broker at {endpoint} did not answer within {FORWARD_TIMEOUT:?}");
+            Err(RequestError::new(ErrorCode::RequestTimedOut, message))
+        }
+    }
+}
+
+impl OtherBrokers for GrpcBrokers {
+    fn describe_partitions(
+        &self,
+        broker: &HostPort,
+        topic: TopicId,
+        partitions: Vec<PartitionId>,
+    ) -> BoxFuture<'_, Result<PartitionResults<DescribedPartition>, RequestError>> {
+        let mut client = self.client(broker);
+        let endpoint = broker.clone();
+        let partitions = partitions.iter().map(|partition| partition.get()).collect();
+        let request = forwarded(v1::DescribePartitionsRequest { topic_id: topic_id_bytes(topic), partitions });
+        Box::pin(async move {
+            let described = answer(endpoint, client.describe_partitions(request)).await?;
+            Ok(described.partitions.into_iter().map(wire::described_partition_from_wire).collect())
+        })
+    }
+
+    fn delete_records(
+        &self,
+        leader: &HostPort,
+        tp: TopicPartition,
+        before: Option<Offset>,
+    ) -> BoxFuture<'_, Result<Offset, RequestError>> {
+        let mut client = self.client(leader);
+        let endpoint = leader.clone();
+        let request = forwarded(v1::DeleteRecordsRequest {
+            topic_id: topic_id_bytes(tp.topic),
+            partition: tp.partition.get(),
+            before_offset: before.map_or(-1, Offset::get),
+        });
+        Box::pin(async move {
+            let deleted = answer(endpoint, client.delete_records(request)).await?;
+            Ok(Offset::new(deleted.log_start_offset))
+        })
+    }
+
+    fn log_dirs(
+        &self,
+        broker: &HostPort,
+        id: BrokerId,
+        without_replicas: bool,
+    ) -> BoxFuture<'_, Result<Vec<LogDir>, RequestError>> {
+        let mut client = self.client(broker);
+        let endpoint = broker.clone();
+        let request = forwarded(v1::DescribeLogDirsRequest { brokers: vec![id.get()], without_replicas });
+        Box::pin(async move {
+            let described = answer(endpoint, client.describe_log_dirs(request)).await?;
+            let Some(of_broker) = described.brokers.into_iter().next() else { return Ok(Vec::new()) };
+            match of_broker.error {
+                Some(error) => Err(error.into()),
+                None => Ok(of_broker.dirs.into_iter().map(wire::log_dir_from_wire).collect()),
+            }
+        })
+    }
+
+    fn report(&self, broker: &HostPort) -> BoxFuture<'_, Result<BrokerReport, RequestError>> {
+        let mut client = self.reports(broker);
+        let endpoint = broker.clone();
+        Box::pin(async move {
+            let report = answer(endpoint, client.report_broker(ReportBrokerRequest {})).await;
+            or_default(report).map(report_wire::broker_report_from_wire)
+        })
+    }
+
+    fn report_groups(&self, broker: &HostPort, id: BrokerId) -> BoxFuture<'_, Result<Vec<GroupReport>, RequestError>> {
+        let mut client = self.reports(broker);
+        let endpoint = broker.clone();
+        Box::pin(async move {
+            let reported = or_default(answer(endpoint, client.report_groups(ReportGroupsRequest {})).await)?;
+            let decode = |group| report_wire::group_report_from_wire(group, id);
+            Ok(reported.groups.into_iter().filter_map(decode).collect())
+        })
+    }
+
+    fn move_log(
+        &self,
+        broker: &HostPort,
+        id: BrokerId,
+        tp: TopicPartition,
+        path: &str,
+    ) -> BoxFuture<'_, Result<(), RequestError>> {
+        let mut client = self.client(broker);
+        let endpoint = broker.clone();
+        let request = forwarded(v1::MoveLogRequest {
+            broker_id: id.get(),
+            topic_id: topic_id_bytes(tp.topic),
+            partition: tp.partition.get(),
+            data_dir: path.to_owned(),
+        });
+        Box::pin(async move { answer(endpoint, client.move_log(request)).await.map(drop) })
+    }
+}

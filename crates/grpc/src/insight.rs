@@ -1,0 +1,207 @@
+//! The Insight service: explains the cluster from the report that [`InsightRequests`] collects.
+
+use std::sync::Arc;
+
+use highwater_broker::requests::{Caller, InsightRequests, coordinator_of};
+use highwater_findings::{BrokerReport, ClusterReport, Finding, GroupReport, GroupState, Severity, Subject};
+use highwater_metadata::{BrokerState, DEFAULT_LISTENER, Event, TopicState};
+use highwater_protocol::status_from_error;
+use highwater_protocol::v1::explain_request::Subject as Asked;
+use highwater_protocol::v1::insight_server::Insight;
+use highwater_protocol::v1::{
+    self, BrokerActivity, ClusterEvent, DescribeActivityRequest, DescribeActivityResponse, ExplainRequest,
+    ExplainResponse, GroupActivity, ListEventsRequest, ListEventsResponse,
+};
+use highwater_types::words::find_similar;
+use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, RequestError, TimestampMs, TopicName};
+use tonic::{Request, Response, Status};
+
+use super::admin_check::standing_in;
+use super::caller::caller_of;
+use super::report_wire::micros;
+
+/// The Insight service. The [module](self) describes it.
+#[derive(Clone)]
+pub(crate) struct InsightService(pub Arc<InsightRequests>);
+
+#[tonic::async_trait]
+impl Insight for InsightService {
+    async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
+        let explained = self.explain_subject(&caller_of(&request), request.into_inner().subject).await;
+        explained.map(Response::new).map_err(status_from_error)
+    }
+
+    async fn list_events(&self, request: Request<ListEventsRequest>) -> Result<Response<ListEventsResponse>, Status> {
+        let listed = self.events(&caller_of(&request), request.into_inner()).await;
+        listed.map(|events| Response::new(ListEventsResponse { events })).map_err(status_from_error)
+    }
+
+    async fn describe_activity(
+        &self,
+        request: Request<DescribeActivityRequest>,
+    ) -> Result<Response<DescribeActivityResponse>, Status> {
+        let report = self.0.report(&caller_of(&request)).await.map_err(status_from_error)?;
+        Ok(Response::new(DescribeActivityResponse {
+            brokers: report.image.brokers.values().map(|broker| broker_activity(&report, broker)).collect(),
+            topics: report.image.topics.values().map(|topic| topic_activity(&report, topic)).collect(),
+            groups: report.groups.iter().map(|group| group_activity(&report, group)).collect(),
+        }))
+    }
+}
+
+impl InsightService {
+    async fn explain_subject(&self, caller: &Caller, asked: Option<Asked>) -> Result<ExplainResponse, RequestError> {
+        let report = self.0.report(caller).await?;
+        let subject = find_subject(&report, asked)?;
+        let findings = highwater_findings::find(&report);
+        let findings = highwater_findings::about(&findings, &subject, &report);
+        Ok(ExplainResponse {
+            summary: highwater_findings::summary(&findings, &subject, &report),
+            facts: highwater_findings::facts(&report, &subject),
+            findings: findings.into_iter().cloned().map(finding).collect(),
+        })
+    }
+
+    /// Returns the newest events that the request asks for, the newest first.
+    async fn events(&self, caller: &Caller, request: ListEventsRequest) -> Result<Vec<ClusterEvent>, RequestError> {
+        let image = self.0.image(caller).await?;
+        let ListEventsRequest { since_ms, events_max, topic, broker } = request;
+        // The topic may have been deleted, so it need not exist.
+        let topic = Some(topic).filter(|name| !name.is_empty()).map(TopicName::new).transpose();
+        let topic = topic.map_err(|error| RequestError::new(ErrorCode::InvalidTopicName, error.to_string()))?;
+        let is_wanted = |event: &&Event| {
+            event.at.get() >= since_ms
+                && topic.as_ref().is_none_or(|topic| event.concerns_topic(topic))
+                && broker.is_none_or(|broker| event.concerns_broker(BrokerId::new(broker)))
+        };
+        let events_max = if events_max == 0 { usize::MAX } else { events_max as usize };
+        Ok(image.events.iter().rev().filter(is_wanted).take(events_max).map(cluster_event).collect())
+    }
+}
+
+fn cluster_event(event: &Event) -> ClusterEvent {
+    ClusterEvent { at_ms: event.at.get(), kind: event.kind_name().to_owned(), text: event.text() }
+}
+
+/// Returns the subject that the request asks about. If it does not exist, the error suggests a similar name.
+fn find_subject(report: &ClusterReport, asked: Option<Asked>) -> Result<Subject, RequestError> {
+    match asked {
+        None => Ok(Subject::Cluster),
+        Some(Asked::Topic(name)) => match report.image.topic_by_name(&name) {
+            Some(topic) => Ok(Subject::Topic(topic.name.clone())),
+            None => {
+                let known = report.image.topics.values().map(|topic| topic.name.as_str());
+                Err(RequestError::new(ErrorCode::UnknownTopic, missing("topic", &name, known)))
+            }
+        },
+        Some(Asked::Group(id)) => match report.groups.iter().find(|group| group.group.as_str() == id) {
+            Some(group) => Ok(Subject::Group(group.group.clone())),
+            None => Err(missing_group(report, &id)),
+        },
+        Some(Asked::Broker(id)) => {
+            let id = BrokerId::new(id);
+            if report.image.broker(id).is_some() {
+                return Ok(Subject::Broker(id));
+            }
+            let known = report.image.brokers.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let message = format!("there is no broker {id}; the cluster has the brokers {known}");
+            Err(RequestError::new(ErrorCode::UnknownBroker, message))
+        }
+    }
+}
+
+/// Says that something does not exist. Suggests the most similar of the `known` names.
+fn missing<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> String {
+    match find_similar(name, known) {
+        Some(similar) => format!("there is no {what} {name:?}; did you mean {similar:?}?"),
+        None => format!("there is no {what} {name:?}"),
+    }
+}
+
+/// Returns the error for a group that is not in the report. The group may still exist if its coordinator does not
+/// answer.
+fn missing_group(report: &ClusterReport, id: &str) -> RequestError {
+    let has_coordinators = report.image.topic_by_name(GROUPS_TOPIC).is_some();
+    match coordinator_of(&report.image, GROUPS_TOPIC, id, DEFAULT_LISTENER) {
+        Err(error) if has_coordinators => error,
+        Ok(found) if !report.brokers.contains_key(&found.broker) => {
+            let broker = found.broker;
+            let message =
+                format!("nothing is known of group {id:?}: its coordinator, broker {broker}, does not answer");
+            RequestError::new(ErrorCode::CoordinatorNotAvailable, message)
+        }
+        _ => {
+            let known = report.groups.iter().map(|group| group.group.as_str());
+            RequestError::new(ErrorCode::GroupIdNotFound, missing("group", id, known))
+        }
+    }
+}
+
+fn finding(finding: Finding) -> v1::Finding {
+    let severity = match finding.severity {
+        Severity::Outage => v1::Severity::Outage,
+        Severity::Risk => v1::Severity::Risk,
+        Severity::Notice => v1::Severity::Notice,
+    };
+    v1::Finding {
+        code: finding.code.to_owned(),
+        severity: severity.into(),
+        subjects: finding.subjects.iter().map(ToString::to_string).collect(),
+        what: finding.what,
+        since_ms: finding.since.map(TimestampMs::get),
+        why: finding.why,
+        advice: finding.advice,
+        commands: finding.commands,
+    }
+}
+
+fn broker_activity(report: &ClusterReport, broker: &BrokerState) -> BrokerActivity {
+    let count = |counted: usize| u32::try_from(counted).unwrap_or(u32::MAX);
+    let nothing = BrokerReport::default();
+    let own = report.brokers.get(&broker.id).unwrap_or(&nothing);
+    let traffic = own.traffic.last();
+    BrokerActivity {
+        broker_id: broker.id.get(),
+        standing: standing_in(report, broker).into(),
+        leads: count(report.image.led_by(broker.id)),
+        replicas: count(report.image.partitions_of(broker.id).count()),
+        bytes_in_per_second: traffic.map_or(0.0, |it| it.bytes_in_per_second),
+        bytes_out_per_second: traffic.map_or(0.0, |it| it.bytes_out_per_second),
+        produce_p99_us: own.produce_p99.map(micros),
+        fsync_p99_us: own.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max().map(micros),
+        connections: own.connections,
+        free_bytes: own.data_dirs.iter().map(|dir| dir.free_bytes).sum(),
+        total_bytes: own.data_dirs.iter().map(|dir| dir.total_bytes).sum(),
+    }
+}
+
+fn topic_activity(report: &ClusterReport, topic: &TopicState) -> v1::TopicActivity {
+    let activity = report.topic_activity(topic.id);
+    v1::TopicActivity {
+        topic: topic.name.to_string(),
+        partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
+        size_bytes: activity.led_bytes,
+        bytes_in_per_second: activity.bytes_in_per_second,
+        records_in_per_second: activity.records_in_per_second,
+        bytes_out_per_second: activity.bytes_out_per_second,
+        records_out_per_second: activity.records_out_per_second,
+    }
+}
+
+fn group_activity(report: &ClusterReport, group: &GroupReport) -> GroupActivity {
+    let state = match group.state {
+        GroupState::Empty => "Empty",
+        GroupState::Rebalancing => "Rebalancing",
+        GroupState::Stable => "Stable",
+    };
+    let topics = group.topics().into_iter().filter_map(|id| report.image.topic(id));
+    GroupActivity {
+        group_id: group.group.to_string(),
+        state: state.to_owned(),
+        members: group.members,
+        lag: group.lag(),
+        closing_per_second: if group.keeps_up(report) { Some(0.0) } else { group.closing_per_second },
+        last_commit_ms: group.last_commit.map(TimestampMs::get),
+        topics: topics.map(|topic| topic.name.to_string()).collect(),
+    }
+}

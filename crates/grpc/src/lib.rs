@@ -1,0 +1,38 @@
+//! The gRPC services of a broker. A handler decodes the request, calls the broker once, and encodes the result. The
+//! rules are in `highwater-broker`, and hold for every protocol.
+
+mod access_wire;
+mod admin;
+mod admin_check;
+mod admin_wire;
+mod budget_wait;
+mod caller;
+mod coordinator;
+mod coordinator_wire;
+mod data;
+mod data_context;
+mod error;
+mod fetch_session;
+mod forward;
+mod health;
+mod insight;
+mod login;
+mod markers;
+mod metadata;
+mod produce_session;
+mod quota_pause;
+mod reassignment_wire;
+mod report_wire;
+mod reports;
+mod request_memory;
+mod request_time;
+mod routes;
+mod server;
+
+pub use admin::AdminService;
+pub use data::DataService;
+pub use forward::GrpcBrokers;
+pub use health::Health;
+pub use metadata::MetadataService;
+pub use routes::{client_routes, node_routes};
+pub use server::start_servers;

@@ -1,0 +1,232 @@
+//! The Metadata service: tells clients which brokers, topics and partitions there are, from the broker's own
+//! metadata.
+//!
+//! - A broker that has no metadata yet refuses the request. With an empty answer, clients would forget their topics
+//!   (T48).
+//! - A broker that has lost the controllers for a while ends its clients' streams, so that they ask other brokers.
+//!   Its metadata may be outdated, and its clients would keep asking leaders that were replaced long ago.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::Stream;
+use highwater_broker::access::{AccessControl, Caller};
+use highwater_broker::controller_link::{ClusterLink, ImageStep};
+use highwater_metadata::{BrokerState, ClusterImage, PartitionState, TopicState};
+use highwater_protocol::v1::metadata_server::Metadata;
+use highwater_protocol::v1::{
+    BrokerInfo, GetMetadataRequest, MetadataUpdate, PartitionInfo, RemovedTopic, TopicInfo, WatchMetadataRequest,
+};
+use highwater_protocol::{status_from_error, topic_id_bytes, v1};
+use highwater_security::{Operation, ResourceType};
+use highwater_types::{BrokerId, ErrorCode, MetadataVersion, RequestError, TopicName};
+use tonic::{Request, Response, Status};
+
+use super::caller::caller_of;
+
+/// The time for which a request waits for the first metadata after the broker's start.
+const FIRST_IMAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time without an active controller after which the broker ends its clients' streams. It is longer than an
+/// election of controllers, so that clients stay with the broker during one. It is short, because the clients of a
+/// broker that is cut off can't find new leaders until then.
+const NO_CONTROLLER_MAX: Duration = Duration::from_secs(2);
+/// The number of topic names that a request can state.
+const TOPICS_MAX: usize = 10_000;
+/// The topic configs that producers need. Every client that may describe the topic gets them.
+const CONFIGS_FOR_PRODUCERS: [&str; 2] = ["cleanup.policy", "max.message.bytes"];
+
+/// The Metadata service.
+#[derive(Clone)]
+pub struct MetadataService {
+    link: ClusterLink,
+    access: Arc<AccessControl>,
+}
+
+impl MetadataService {
+    pub fn new(link: ClusterLink, access: Arc<AccessControl>) -> Self {
+        Self { link, access }
+    }
+}
+
+#[tonic::async_trait]
+impl Metadata for MetadataService {
+    async fn get_metadata(&self, request: Request<GetMetadataRequest>) -> Result<Response<MetadataUpdate>, Status> {
+        let view = ClientView::from_request(request, &self.access, |request| request.topics)?;
+        let first = self.link.reached(MetadataVersion::new(1));
+        if tokio::time::timeout(FIRST_IMAGE_TIMEOUT, first).await.is_err() {
+            let message = "this broker has not heard from a controller yet; ask another one, or try again";
+            return Err(status_from_error(v1::Error::new(ErrorCode::ControllerNotAvailable, message)));
+        }
+        view.check_access().map_err(status_from_error)?;
+        Ok(Response::new(snapshot(&self.link.image(), &view)))
+    }
+
+    type WatchMetadataStream = Pin<Box<dyn Stream<Item = Result<MetadataUpdate, Status>> + Send>>;
+
+    async fn watch_metadata(
+        &self,
+        request: Request<WatchMetadataRequest>,
+    ) -> Result<Response<Self::WatchMetadataStream>, Status> {
+        let view = ClientView::from_request(request, &self.access, |request| request.topics)?;
+        Ok(Response::new(Box::pin(watch_updates(self.link.clone(), view))))
+    }
+}
+
+/// The part of the metadata that one client has asked for.
+#[derive(Clone)]
+struct ClientView {
+    /// The names of the topics. Empty: all topics that the client may describe.
+    topics: BTreeSet<String>,
+    /// The client gets the brokers' addresses for the name of its listener.
+    caller: Caller,
+    access: Arc<AccessControl>,
+}
+
+impl ClientView {
+    fn from_request<T>(
+        request: Request<T>,
+        access: &Arc<AccessControl>,
+        topics: impl FnOnce(T) -> Vec<String>,
+    ) -> Result<Self, Status> {
+        let caller = caller_of(&request);
+        let topics = topics(request.into_inner());
+        if topics.len() > TOPICS_MAX {
+            let message =
+                format!("{} topics were named; at most {TOPICS_MAX} are allowed, or none for all", topics.len());
+            return Err(status_from_error(v1::Error::new(ErrorCode::InvalidRequest, message)));
+        }
+        for name in &topics {
+            TopicName::new(name)
+                .map_err(|error| status_from_error(v1::Error::new(ErrorCode::InvalidTopicName, error.to_string())))?;
+        }
+        Ok(Self { topics: topics.into_iter().collect(), caller, access: Arc::clone(access) })
+    }
+
+    /// Fails if the client has named a topic that it may not describe. The answer is the same whether the topic exists.
+    fn check_access(&self) -> Result<(), RequestError> {
+        self.topics.iter().try_for_each(|topic| self.access.check_topic(&self.caller, Operation::Describe, topic))
+    }
+
+    fn describe(&self, topic: &TopicState) -> TopicInfo {
+        topic_info(topic, &self.access, &self.caller)
+    }
+
+    fn wants(&self, topic: &TopicState) -> bool {
+        let name = topic.name.as_str();
+        let is_asked = self.topics.is_empty() || self.topics.contains(name);
+        is_asked && self.access.allows(&self.caller, Operation::Describe, ResourceType::Topic, name)
+    }
+}
+
+/// Returns a snapshot of the metadata, and then each change. Ends with an error after [`NO_CONTROLLER_MAX`] without
+/// an active controller.
+fn watch_updates(link: ClusterLink, view: ClientView) -> impl Stream<Item = Result<MetadataUpdate, Status>> + Send {
+    let images = link.watch();
+    futures::stream::unfold((link, images, view, true), |(link, mut images, view, is_first)| async move {
+        loop {
+            let step = tokio::select! {
+                biased;
+                step = images.next() => step?,
+                () = link.wait_until_controller_lost(NO_CONTROLLER_MAX) => {
+                    let message = "this broker has lost the controllers, and its metadata may be outdated; ask another";
+                    let error = status_from_error(v1::Error::new(ErrorCode::ControllerNotAvailable, message));
+                    images.close();
+                    return Some((Err(error), (link, images, view, false)));
+                }
+            };
+            // With other ACLs, the client may see other topics, unless it needs no ACLs.
+            let has_other_acls = !Arc::ptr_eq(&step.before.access, &step.image.access);
+            let needed_acls = !view.caller.is_node && !step.before.access.acls.is_empty();
+            let is_whole = is_first || (has_other_acls && (needed_acls || view.access.viewer(&view.caller).is_some()));
+            if is_whole && let Err(error) = view.check_access() {
+                images.close();
+                return Some((Err(status_from_error(error)), (link, images, view, false)));
+            }
+            let update = if is_whole { Some(snapshot(&step.image, &view)) } else { changes(&step, &view) };
+            if let Some(update) = update {
+                return Some((Ok(update), (link, images, view, false)));
+            }
+        }
+    })
+}
+
+fn snapshot(image: &ClusterImage, view: &ClientView) -> MetadataUpdate {
+    MetadataUpdate {
+        version: image.version.get(),
+        snapshot: true,
+        brokers: image.brokers.values().map(|broker| broker_info(broker, &view.caller.listener)).collect(),
+        removed_brokers: Vec::new(),
+        topics: image.topics.values().filter(|topic| view.wants(topic)).map(|topic| view.describe(topic)).collect(),
+        removed_topics: Vec::new(),
+        cluster_id: image.cluster_id.clone(),
+    }
+}
+
+/// Returns the changes that the client has asked for. `None`: there are none.
+fn changes(step: &ImageStep, view: &ClientView) -> Option<MetadataUpdate> {
+    let ImageStep { before, image, changes } = step;
+    let mut update = MetadataUpdate {
+        version: image.version.get(),
+        cluster_id: image.cluster_id.clone(),
+        ..MetadataUpdate::default()
+    };
+    for id in &changes.brokers {
+        match image.broker(*id) {
+            Some(broker) => update.brokers.push(broker_info(broker, &view.caller.listener)),
+            None => update.removed_brokers.push(id.get()),
+        }
+    }
+    for id in &changes.topics {
+        if let Some(topic) = image.topic(*id) {
+            update.topics.extend(view.wants(topic).then(|| view.describe(topic)));
+        } else if let Some(topic) = before.topic(*id).filter(|topic| view.wants(topic)) {
+            let name = topic.name.as_str().to_owned();
+            update.removed_topics.push(RemovedTopic { topic_id: topic_id_bytes(topic.id), name });
+        }
+    }
+    let is_empty = update.brokers.is_empty()
+        && update.removed_brokers.is_empty()
+        && update.topics.is_empty()
+        && update.removed_topics.is_empty();
+    (!is_empty).then_some(update)
+}
+
+/// Describes a broker to clients of the listener `listener`.
+pub(super) fn broker_info(broker: &BrokerState, listener: &str) -> BrokerInfo {
+    BrokerInfo {
+        broker_id: broker.id.get(),
+        endpoint: Some(v1::Endpoint::from(broker.listener(listener).unwrap_or(&broker.client_endpoint))),
+        rack: broker.rack.clone().unwrap_or_default(),
+        fenced: broker.fenced,
+    }
+}
+
+/// Describes a topic. A caller that may not describe its configs gets only [`CONFIGS_FOR_PRODUCERS`].
+pub(super) fn topic_info(topic: &TopicState, access: &AccessControl, caller: &Caller) -> TopicInfo {
+    let sees_all = access.allows(caller, Operation::DescribeConfigs, ResourceType::Topic, topic.name.as_str());
+    let configs = topic.configs.iter().filter(|(key, _)| sees_all || CONFIGS_FOR_PRODUCERS.contains(&key.as_str()));
+    TopicInfo {
+        topic_id: topic_id_bytes(topic.id),
+        name: topic.name.as_str().to_owned(),
+        partitions: (0..).zip(&topic.partitions).map(|(index, state)| partition_info(index, state)).collect(),
+        configs: configs.map(|(key, value)| (key.clone(), value.clone())).collect(),
+    }
+}
+
+fn partition_info(partition: u32, state: &PartitionState) -> PartitionInfo {
+    let numbers = |brokers: &[BrokerId]| brokers.iter().map(|broker| broker.get()).collect();
+    PartitionInfo {
+        partition,
+        leader: state.leader.map(BrokerId::get),
+        leader_epoch: state.leader_epoch.get(),
+        partition_epoch: state.partition_epoch.get(),
+        replicas: numbers(&state.replicas),
+        isr: numbers(&state.isr),
+        elr: numbers(&state.elr),
+        adding: numbers(&state.adding),
+        removing: numbers(&state.removing),
+        move_reason: highwater_protocol::v1::MoveReason::from(state.move_reason).into(),
+    }
+}

@@ -1,0 +1,65 @@
+//! Lists the gRPC services that a broker offers to clients and to other nodes.
+
+use std::sync::Arc;
+
+use highwater_broker::{BrokerApi, BrokerParts, JoinedBroker};
+use highwater_protocol::internal::reports_server::ReportsServer;
+use highwater_protocol::internal::transaction_markers_server::TransactionMarkersServer;
+use highwater_protocol::v1::admin_server::AdminServer;
+use highwater_protocol::v1::coordinator_server::CoordinatorServer;
+use highwater_protocol::v1::insight_server::InsightServer;
+use highwater_protocol::v1::metadata_server::MetadataServer;
+use highwater_protocol::{CLIENT_DESCRIPTORS, MESSAGE_SIZE_MAX};
+use tonic::service::Routes;
+
+use super::admin::AdminService;
+use super::coordinator::CoordinatorService;
+use super::data::DataService;
+use super::health::Health;
+use super::insight::InsightService;
+use super::markers::MarkersService;
+use super::metadata::MetadataService;
+use super::reports::ReportsService;
+
+/// Returns the services for clients.
+pub fn client_routes(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Routes {
+    with_reflection(shared_services(parts, api, health))
+}
+
+/// Returns the services for other nodes. No client may call those that only nodes have.
+pub fn node_routes(parts: &BrokerParts, joined: &JoinedBroker, health: &Health) -> Routes {
+    shared_services(parts, &joined.api, health)
+        .add_service(parts.replicas.replication_service(&parts.config.settings))
+        .add_service(TransactionMarkersServer::new(MarkersService::new(Arc::clone(&joined.coordinators))))
+        .add_service(ReportsServer::new(ReportsService(Arc::clone(&joined.own_report))))
+}
+
+/// Makes the services for clients. Other nodes forward requests of clients, so they need the same services.
+fn shared_services(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Routes {
+    let BrokerApi { link, admin, coordinator, insight, access, quotas, clock, .. } = api;
+    let admin = AdminService::new(Arc::clone(admin), Arc::clone(insight), Arc::clone(quotas), clock.clone());
+    let coordinator = CoordinatorService::new(Arc::clone(coordinator));
+    Routes::new(DataService::new(parts))
+        .add_service(MetadataServer::new(MetadataService::new(link.clone(), Arc::clone(access))))
+        .add_service(AdminServer::new(admin).max_decoding_message_size(MESSAGE_SIZE_MAX))
+        .add_service(CoordinatorServer::new(coordinator).max_decoding_message_size(MESSAGE_SIZE_MAX))
+        .add_service(InsightServer::new(InsightService(Arc::clone(insight))))
+        .add_service(health.service())
+}
+
+/// Adds gRPC reflection in both versions, because tools use one or the other.
+fn with_reflection(routes: Routes) -> Routes {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(CLIENT_DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    match (builder().build_v1(), builder().build_v1alpha()) {
+        (Ok(v1), Ok(v1alpha)) => routes.add_service(v1).add_service(v1alpha),
+        // Can't happen: the descriptors are compiled in.
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::error!(%error, "gRPC reflection is not available");
+            routes
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs a gRPC server on the connections that clients or nodes have opened.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use highwater_broker::BrokerParts;
+use highwater_broker::authentication::Authentication;
+use highwater_settings::Limits;
+use highwater_transport::{ConnectionInfo, GrpcConnections, GuardedIo};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tower::Layer;
+use tower::layer::util::Stack;
+use tower::util::MapRequestLayer;
+
+use super::login::LoginLayer;
+use super::request_memory::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, charge_request};
+use super::request_time::RequestTimeLayer;
+
+const FRAME_BYTES_MAX: u32 = 1 << 20;
+const HEADERS_BYTES_MAX: u32 = 16 << 10;
+
+/// Serves `clients` to clients and `nodes` to other nodes, until `stop` is cancelled. Returns the tasks of both servers.
+pub fn start_servers(
+    connections: GrpcConnections,
+    clients: Routes,
+    nodes: Routes,
+    parts: &BrokerParts,
+    authentication: Arc<Authentication>,
+    stop: &CancellationToken,
+) -> [JoinHandle<()>; 2] {
+    let request_time = RequestTimeLayer { quotas: Arc::clone(&parts.quotas), clock: parts.replicas.clock.clone() };
+    // The login comes first, because the client's user has the quota.
+    let layers = Stack::new(MapRequestLayer::new(charge_request), Stack::new(request_time, LoginLayer(authentication)));
+    let limits = &parts.config.limits;
+    [
+        serve(connections.clients, clients, layers, limits, stop.clone()),
+        serve(connections.nodes, nodes, MapRequestLayer::new(note_call_of_node), limits, stop.clone()),
+    ]
+}
+
+/// Notes that `request` has come on its connection, which keeps its place from then on.
+fn note_call_of_node(request: http::Request<Body>) -> http::Request<Body> {
+    if let Some(connection) = request.extensions().get::<ConnectionInfo>() {
+        connection.note_caller();
+    }
+    request
+}
+
+/// Serves gRPC on `connections` until `stop` is cancelled. `layer` sees each call before its service.
+fn serve<L>(
+    connections: mpsc::Receiver<GuardedIo>,
+    routes: Routes,
+    layer: L,
+    limits: &Limits,
+    stop: CancellationToken,
+) -> JoinHandle<()>
+where
+    L: Layer<Routes> + Clone + Send + 'static,
+    L::Service: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
+    <L::Service as Service<http::Request<Body>>>::Future: Send,
+    <L::Service as Service<http::Request<Body>>>::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
+{
+    let connections = ReceiverStream::new(connections).map(Ok::<_, std::convert::Infallible>);
+    let keepalive = Duration::from_millis(limits.keepalive_ms);
+    let mut server = Server::builder()
+        .layer(layer)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_concurrent_streams(limits.streams_per_connection_max)
+        .http2_max_header_list_size(HEADERS_BYTES_MAX)
+        .http2_keepalive_interval(Some(keepalive))
+        .http2_keepalive_timeout(Some(keepalive));
+    let router = server.add_routes(routes);
+    tokio::spawn(async move {
+        let stopped = stop.cancelled_owned();
+        if let Err(error) = router.serve_with_incoming_shutdown(connections, stopped).await {
+            tracing::error!(%error, "the broker's gRPC server has failed");
+        }
+    })
+}

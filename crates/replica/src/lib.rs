@@ -1,0 +1,31 @@
+//! The replicas of partitions on one broker: their logs, their roles, and the replication between brokers.
+//!
+//! The rules of replication are in the pure crate `highwater-replication`, and the controllers send their decisions as
+//! metadata. This crate carries both out. It knows no clients and no ACLs: `highwater-broker` decides who may do what.
+//! - [`partition`]: one replica, with its log, its role, and the requests that wait for it.
+//! - `partitions`: opens, assigns and deletes replicas as the metadata says.
+//! - `replication`: followers fetch from leaders.
+//! - `throttles`: limit the rate at which old records are copied.
+//! - `tasks`: checkpoints, retention, compaction, moves of logs, and watching the disks.
+//! - `traces`: show where the time of slow requests went.
+//! - `replicas`: opens and starts all of this.
+
+mod clock;
+mod metrics;
+pub mod partition;
+mod partitions;
+mod replicas;
+mod replication;
+mod tasks;
+pub mod testing;
+mod throttles;
+mod traces;
+
+pub use clock::{Clock, ClusterTime};
+pub use metrics::{ReplicaMetrics, TopicCounters, Topics};
+pub use partitions::{DataDirsError, FutureReplica, LastRun, Partitions};
+pub use replicas::{ReplicaEvents, Replicas};
+pub use replication::{FollowerContext, ReplicationService, start_following};
+pub use tasks::{Tasks, every};
+pub use throttles::{ProducerLoad, Throttles};
+pub use traces::{FetchTrace, ProduceTrace, Tracer};

@@ -1,0 +1,48 @@
+//! The counters of the replicas on a broker.
+
+mod topics;
+
+use std::collections::BTreeSet;
+
+use highwater_metrics::Counter;
+use highwater_types::BrokerId;
+
+pub use topics::{TopicCounters, Topics};
+
+/// The counters that partitions, replication and the tasks on logs share.
+#[derive(Default)]
+pub struct ReplicaMetrics {
+    pub topics: Topics,
+    pub isr_shrinks: Counter,
+    pub isr_expansions: Counter,
+    pub leaderships: Counter,
+    pub replica_bytes_in: Counter,
+    pub replica_bytes_out: Counter,
+    pub compactions: Counter,
+    pub compactions_failed: Counter,
+    pub compaction_bytes_before: Counter,
+    pub compaction_bytes_after: Counter,
+    pub traces_sent: Counter,
+    pub traces_dropped: Counter,
+}
+
+impl ReplicaMetrics {
+    /// Counts a change of the ISR of a partition that this broker leads. One change can be both a shrink and an
+    /// expansion.
+    pub(crate) fn isr_changed(&self, before: &[BrokerId], after: &[BrokerId]) {
+        let before: BTreeSet<_> = before.iter().collect();
+        let after: BTreeSet<_> = after.iter().collect();
+        if !before.is_subset(&after) {
+            self.isr_shrinks.inc();
+        }
+        if !after.is_subset(&before) {
+            self.isr_expansions.inc();
+        }
+    }
+
+    pub(crate) fn compacted(&self, bytes_before: u64, bytes_after: u64) {
+        self.compactions.inc();
+        self.compaction_bytes_before.add(bytes_before);
+        self.compaction_bytes_after.add(bytes_after);
+    }
+}

@@ -1,0 +1,218 @@
+//! The errors of operations on a partition.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use highwater_coordination::ProducerIdentity;
+use highwater_metadata::ClusterImage;
+use highwater_record::BatchError;
+use highwater_replication::{AckOutcome, EpochEnd, FetchError};
+use highwater_storage::{AppendError, DamagedRange, LogError, ProducerStateError, ReadError};
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{
+    BrokerId, CurrentLeader, ErrorCode, LeaderEpoch, Offset, Outcome, ProducerEpoch, RequestError, Sequence,
+    TopicPartition,
+};
+
+/// Why an operation on a partition failed. All operations share one enum, because a request for many partitions can be
+/// answered with any mix of errors.
+#[derive(Debug, thiserror::Error)]
+pub enum PartitionError {
+    #[error("there is no topic with id {0} (any more); look its name up again")]
+    UnknownTopicId(highwater_types::TopicId),
+    #[error("the topic has {partitions} partitions, numbered from 0; there is no partition {}", .asked.partition)]
+    UnknownPartition { asked: TopicPartition, partitions: usize },
+    #[error("this broker does not lead the partition; {}", leader_text(*.leader))]
+    NotLeader { leader: Option<BrokerId>, leader_epoch: LeaderEpoch },
+    #[error("the partition has no leader now: none of its in-sync replicas is up; ask again")]
+    NoLeader { leader_epoch: LeaderEpoch },
+    #[error("leader epoch {asked} has ended: the partition is in leader epoch {current} now; look up its leader")]
+    FencedLeaderEpoch { asked: LeaderEpoch, current: LeaderEpoch, leader: Option<BrokerId> },
+    #[error("the request is for leader epoch {asked}, and this broker knows only epoch {current} so far; ask again")]
+    UnknownLeaderEpoch { asked: LeaderEpoch, current: LeaderEpoch },
+    #[error("in-sync replicas: {in_sync}, and min.insync.replicas asks for {needed}; nothing was written")]
+    NotEnoughReplicas { in_sync: usize, needed: usize },
+    #[error("{}", ack_text(*.0))]
+    NotAcknowledged(AckOutcome),
+    #[error(
+        "deleted below offset {start} at the leader, and not yet at all in-sync replicas: should the leader change \
+         now, some may come back; ask again"
+    )]
+    NotDeletedEverywhere { start: Offset },
+    /// The caller may not do this with the topic.
+    #[error("{}", .0.message)]
+    NotAuthorized(RequestError),
+    #[error("this is an internal topic of the cluster: clients can read it, and only coordinators write to it")]
+    Internal,
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    /// The producer's id, epoch or sequence number was refused. Nothing was written.
+    #[error(transparent)]
+    Producer(#[from] ProducerStateError),
+    #[error(
+        "the partition knows no earlier batch of this producer, and one before sequence number {found} may be missing; \
+         nothing was written: retry from the oldest batch that is not acknowledged"
+    )]
+    SequenceUnconfirmed { found: Sequence },
+    #[error(
+        "the topic has cleanup.policy=compact, which keeps the newest record of each key; nothing was deleted: to \
+         delete records by offset, set cleanup.policy=compact,delete"
+    )]
+    OnlyCompacted,
+    #[error("{0}")]
+    Numbering(&'static str),
+    #[error(
+        "no transaction of producer {} in epoch {} is open in this partition{}",
+        .producer.id, .producer.epoch, open_text(*.open)
+    )]
+    NoSuchTransaction { producer: ProducerIdentity, open: Option<ProducerEpoch> },
+    /// The transaction's coordinator refused the records. Nothing was written.
+    #[error("{}", .0.message)]
+    Coordinator(RequestError),
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    #[error(
+        "broker {broker} has no space left in {dir} and refuses writes, reads go on: free some space there, or \
+         shorten the retention of topics", dir = .dir.display()
+    )]
+    DiskFull { broker: BrokerId, dir: PathBuf },
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error("offset {asked} is not in the log, which has {start} to {end} (exclusive)")]
+    OffsetOutOfRange { asked: Offset, start: Offset, end: Offset },
+    #[error("the end of the committed records is not known yet, as the leader is new; ask again")]
+    OffsetNotAvailable,
+    #[error(
+        "the records read up to offset {asked} (leader epoch {asked_epoch}) are not those of this log: \
+         the two agree up to leader epoch {}, offset {}", .diverging.epoch, .diverging.end
+    )]
+    LogTruncated { asked: Offset, asked_epoch: LeaderEpoch, diverging: EpochEnd, start: Offset, end: Offset },
+    /// A follower's fetch was refused.
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("this replica's storage can't be used: {0}")]
+    Unusable(Arc<str>),
+    #[error("{0} are damaged on this replica, and are fetched anew from its peers")]
+    Damaged(DamagedRange),
+    #[error("this broker is shutting down; ask another one")]
+    ShuttingDown,
+}
+
+fn leader_text(leader: Option<BrokerId>) -> String {
+    match leader {
+        Some(leader) => format!("broker {leader} does"),
+        None => "look up who does".to_owned(),
+    }
+}
+
+fn open_text(open: Option<ProducerEpoch>) -> String {
+    open.map(|epoch| format!("; one in epoch {epoch} is")).unwrap_or_default()
+}
+
+const fn ack_text(outcome: AckOutcome) -> &'static str {
+    match outcome {
+        AckOutcome::Committed => "committed",
+        AckOutcome::NotEnoughReplicas => {
+            "written to the leader, then the in-sync replicas fell below min.insync.replicas: it may still commit"
+        }
+        AckOutcome::TimedOut => "written to the leader, and not to all in-sync replicas in time: it may still commit",
+        AckOutcome::LeadershipLost => {
+            "written to a leader that has been replaced before it was committed: it may or may not be in the log"
+        }
+    }
+}
+
+impl PartitionError {
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::UnknownTopicId(_) => ErrorCode::UnknownTopicId,
+            Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,
+            Self::NotLeader { .. } => ErrorCode::NotLeader,
+            Self::NoLeader { .. } => ErrorCode::LeaderNotAvailable,
+            Self::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
+            Self::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
+            Self::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
+            Self::NotAcknowledged(outcome) => outcome.error().unwrap_or(ErrorCode::Internal),
+            Self::NotDeletedEverywhere { .. } => ErrorCode::RequestTimedOut,
+            Self::NotAuthorized(error) => error.code,
+            Self::Internal => ErrorCode::InvalidRequest,
+            Self::Batch(error) => error.code(),
+            Self::Producer(error) => error.code(),
+            Self::SequenceUnconfirmed { .. } => ErrorCode::SequenceUnconfirmed,
+            Self::OnlyCompacted => ErrorCode::PolicyViolation,
+            Self::Numbering(_) => ErrorCode::InvalidRecord,
+            Self::NoSuchTransaction { .. } => ErrorCode::InvalidTransactionState,
+            Self::Coordinator(error) => error.code,
+            Self::Append(error) => error.code(),
+            Self::DiskFull { .. } => ErrorCode::DiskFull,
+            Self::Read(error) => error.code(),
+            Self::Log(error) => error.code(),
+            Self::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+            Self::OffsetNotAvailable => ErrorCode::OffsetNotAvailable,
+            Self::LogTruncated { .. } => ErrorCode::LogTruncated,
+            Self::Fetch(error) => error.code(),
+            Self::Unusable(_) => ErrorCode::StorageOffline,
+            Self::Damaged(_) => ErrorCode::DamagedData,
+            Self::ShuttingDown => ErrorCode::BrokerShuttingDown,
+        }
+    }
+
+    /// Returns whether the operation had an effect. A refusal before the append had none for certain, even where the
+    /// error code alone leaves it open.
+    pub fn outcome(&self) -> Outcome {
+        match self {
+            Self::NotAcknowledged(AckOutcome::LeadershipLost) if mutation::is_on(Mutation::RefusalWhenDeposed) => {
+                Outcome::NotApplied
+            }
+            Self::NotAcknowledged(_) | Self::NotDeletedEverywhere { .. } => Outcome::Unknown,
+            // The write failed half way, so some of the records may be on the disk.
+            Self::Append(AppendError::Io(_)) => Outcome::Unknown,
+            Self::Coordinator(_) | Self::Append(_) | Self::Unusable(_) | Self::Read(_) => Outcome::NotApplied,
+            _ => self.code().outcome(),
+        }
+    }
+
+    /// Returns the partition's leader and leader epoch, if the error names them.
+    pub fn leader(&self) -> Option<(BrokerId, LeaderEpoch)> {
+        match *self {
+            Self::NotLeader { leader, leader_epoch } => leader.map(|leader| (leader, leader_epoch)),
+            Self::FencedLeaderEpoch { leader, current, .. } => leader.map(|leader| (leader, current)),
+            _ => None,
+        }
+    }
+
+    /// Returns the first and the last offset that can be asked for, if the error names them.
+    pub fn valid_offsets(&self) -> Option<(Offset, Offset)> {
+        match *self {
+            Self::OffsetOutOfRange { start, end, .. } | Self::LogTruncated { start, end, .. } => Some((start, end)),
+            Self::Log(LogError::OffsetOutOfRange { start, end, .. })
+            | Self::Fetch(FetchError::OffsetOutOfRange { start, end, .. })
+            | Self::Read(ReadError::OffsetOutOfRange { start, end, .. }) => Some((start, end)),
+            _ => None,
+        }
+    }
+}
+
+/// Describes the failure of a request to one partition.
+pub fn partition_error(error: &PartitionError, image: &ClusterImage) -> RequestError {
+    RequestError {
+        code: error.code(),
+        message: error.to_string(),
+        outcome: error.outcome(),
+        leader: error.leader().map(|leader| current_leader(image, leader)),
+        valid_offsets: error.valid_offsets(),
+    }
+}
+
+/// Names the leader of a partition, with the address at which clients reach it.
+pub fn current_leader(image: &ClusterImage, (leader, leader_epoch): (BrokerId, LeaderEpoch)) -> CurrentLeader {
+    let endpoint = image.broker(leader).map(|broker| &broker.client_endpoint);
+    CurrentLeader {
+        node_id: leader.get().into(),
+        host: endpoint.map(|endpoint| endpoint.host.clone()).unwrap_or_default(),
+        port: endpoint.map_or(0, |endpoint| endpoint.port),
+        leader_epoch,
+    }
+}

@@ -1,0 +1,260 @@
+//! Reads of consumers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use highwater_storage::{AbortedTransaction, DamagedRange, FileRead, Log, PageCacheUse, ReadError, ReadPlan};
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartition};
+
+use super::{FetchWaiter, LockedState, Partition, PartitionError, Role, Storage, divergence_of_reader};
+
+/// A consumer's read of one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FetchFrom {
+    pub partition: TopicPartition,
+    pub offset: Offset,
+    /// The leader epoch that the client knows. [`LeaderEpoch::NONE`]: do not compare it.
+    pub leader_epoch: LeaderEpoch,
+    /// The leader epoch of the record before `offset`, which shows if the log was truncated there.
+    /// [`LeaderEpoch::NONE`]: do not check.
+    pub last_fetched_epoch: LeaderEpoch,
+    pub isolation: IsolationLevel,
+    pub max_bytes: usize,
+    /// Read from this broker, even if another replica is nearer.
+    pub not_elsewhere: bool,
+}
+
+/// The brokers in the rack of a reader, which may read from followers (KIP-392).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NearbyBrokers {
+    pub brokers: BTreeSet<BrokerId>,
+    /// Any number that the reader keeps. It selects one of several nearby replicas, so that readers are spread over
+    /// them.
+    pub spread: u64,
+}
+
+/// Limits for the read of one partition, and the reader's location.
+#[derive(Clone, Copy)]
+pub struct ReadBounds<'a> {
+    pub max_bytes: usize,
+    /// Return the first batch even if it is larger than `max_bytes`.
+    pub at_least_one: bool,
+    /// The brokers near the reader. `None`: only the leader serves the read.
+    pub nearby: Option<&'a NearbyBrokers>,
+}
+
+/// The records that a read found.
+pub enum ReadRecords {
+    None,
+    /// Whole batches, from the cache.
+    Cached(Vec<Bytes>),
+    /// The records are in a file, which the caller reads without any lock.
+    File(FileRead),
+}
+
+impl ReadRecords {
+    pub(super) fn new(plan: ReadPlan) -> Self {
+        match plan {
+            ReadPlan::Empty => Self::None,
+            ReadPlan::Cached(pieces) => Self::Cached(pieces),
+            ReadPlan::File(read) => Self::File(read),
+        }
+    }
+
+    /// Returns the size of the records in bytes. `None` if they are still to be read from a file.
+    pub fn bytes(&self) -> Option<usize> {
+        match self {
+            Self::None => Some(0),
+            Self::Cached(pieces) => Some(pieces.iter().map(Bytes::len).sum()),
+            Self::File(_) => None,
+        }
+    }
+}
+
+/// The result of a consumer's read, with the partition's positions at the same moment.
+pub struct PartitionRead {
+    pub high_watermark: Offset,
+    /// The last stable offset: all transactions below it have ended.
+    pub last_stable: Offset,
+    /// With `read_committed`, the aborted transactions among the records. There may be some that begin after the
+    /// records.
+    pub aborted: Vec<AbortedTransaction>,
+    pub log_start: Offset,
+    pub leader_epoch: LeaderEpoch,
+    pub records: ReadRecords,
+    /// Another replica, which the reader should use instead. There are no records then.
+    pub preferred: Option<BrokerId>,
+}
+
+impl PartitionRead {
+    /// Returns the positions, without the records.
+    pub fn without_records(self) -> Self {
+        Self { records: ReadRecords::None, ..self }
+    }
+}
+
+/// A log that this replica may serve to a consumer, and its limits.
+struct Readable<'a> {
+    log: &'a Log,
+    leader_epoch: LeaderEpoch,
+    high_watermark: Offset,
+    preferred: Option<BrokerId>,
+    /// The reader's leader epochs are compared with this log below this offset only. Beyond it, a follower's log may
+    /// still be truncated.
+    comparable_below: Offset,
+    /// True if an offset beyond the end of this log may be committed, so that the reader should ask again.
+    may_be_committed: bool,
+}
+
+impl Partition {
+    /// Reads committed records. With `read_committed`, reads only below the last stable offset. The leader serves
+    /// every consumer; in-sync followers serve those that state their rack. If there are no records, `waiter` is
+    /// registered, and fires when there may be some.
+    pub fn fetch(
+        &self,
+        from: &FetchFrom,
+        bounds: ReadBounds<'_>,
+        waiter: Option<&Arc<FetchWaiter>>,
+    ) -> Result<PartitionRead, PartitionError> {
+        let mut state = self.lock();
+        let read = state.fetch(self, from, bounds)?;
+        if let (ReadRecords::None, None, Some(waiter)) = (&read.records, read.preferred, waiter) {
+            state.fetch_waiters.register(waiter);
+        }
+        Ok(read)
+    }
+
+    /// Notes damage that a read of a file has found. The replica is reported as unusable, and repaired from another
+    /// one.
+    pub fn note_damage(&self, range: DamagedRange) {
+        self.with_state(|state, wakeups| {
+            if let Storage::Open(log) = &mut state.storage {
+                log.note_damage(range);
+                wakeups.report_unusable();
+            }
+        });
+    }
+}
+
+impl LockedState {
+    fn fetch(
+        &mut self,
+        partition: &Partition,
+        from: &FetchFrom,
+        bounds: ReadBounds<'_>,
+    ) -> Result<PartitionRead, PartitionError> {
+        let readable = self.readable(partition.context.me, from, bounds.nearby)?;
+        let Readable { log, leader_epoch, high_watermark, preferred, comparable_below, may_be_committed } = readable;
+        let start = log.start_offset();
+        let end = log.end_offset();
+        let asked = from.offset;
+        if from.last_fetched_epoch != LeaderEpoch::NONE
+            && asked <= comparable_below
+            && let Some(diverging) = divergence_of_reader(log.epochs(), end, from.last_fetched_epoch, asked)
+        {
+            let asked_epoch = from.last_fetched_epoch;
+            return Err(PartitionError::LogTruncated { asked, asked_epoch, diverging, start, end: high_watermark });
+        }
+        if asked < start {
+            return Err(PartitionError::OffsetOutOfRange { asked, start, end: high_watermark });
+        }
+        if asked > end {
+            return Err(match may_be_committed {
+                false => PartitionError::OffsetOutOfRange { asked, start, end: high_watermark },
+                true => PartitionError::OffsetNotAvailable,
+            });
+        }
+        // T32: the last stable offset and the aborted transactions must be of the same moment as the records.
+        let last_stable = last_stable(log, high_watermark);
+        let nothing = PartitionRead {
+            high_watermark,
+            last_stable,
+            aborted: Vec::new(),
+            log_start: start,
+            leader_epoch,
+            records: ReadRecords::None,
+            preferred,
+        };
+        let readable = match from.isolation {
+            _ if preferred.is_some() => return Ok(nothing),
+            IsolationLevel::ReadUncommitted if mutation::is_on(Mutation::ReadAboveHighWatermark) => end,
+            IsolationLevel::ReadUncommitted => high_watermark,
+            IsolationLevel::ReadCommitted if asked < last_stable => last_stable,
+            IsolationLevel::ReadCommitted => return Ok(nothing),
+        };
+        let plan = match log.read(asked, readable, bounds.max_bytes, bounds.at_least_one) {
+            Ok(plan) => plan,
+            Err(ReadError::Damaged(range)) => return Err(PartitionError::Damaged(range)),
+            Err(error) => return Err(error.into()),
+        };
+        let aborted = match from.isolation {
+            IsolationLevel::ReadCommitted if !mutation::is_on(Mutation::AbortedNotListed) => {
+                log.aborted_among(&plan, asked, last_stable)
+            }
+            _ => Vec::new(),
+        };
+        Ok(PartitionRead { records: ReadRecords::new(plan), aborted, ..nothing })
+    }
+
+    /// Returns how far this replica may serve the read. Fails if it may not serve it at all (T25, T26).
+    fn readable(
+        &mut self,
+        me: BrokerId,
+        from: &FetchFrom,
+        nearby: Option<&NearbyBrokers>,
+    ) -> Result<Readable<'_>, PartitionError> {
+        if nearby.is_some() && matches!(self.role, Role::Follower(_)) {
+            if let Storage::Open(log) = &mut self.storage {
+                log.set_page_cache_use(PageCacheUse::Keep);
+            }
+            return self.readable_as_follower(me, from);
+        }
+        let (leader, log) = self.as_leader(me, from.leader_epoch)?;
+        let elsewhere = nearby.filter(|_| !from.not_elsewhere);
+        Ok(Readable {
+            leader_epoch: leader.leader_epoch(),
+            high_watermark: leader.high_watermark(),
+            preferred: elsewhere
+                .and_then(|nearby| leader.preferred_replica(from.offset, &nearby.brokers, nearby.spread)),
+            // T6: a new leader does not know yet how far its predecessor had committed.
+            may_be_committed: !leader.high_watermark_is_certain(),
+            comparable_below: Offset::MAX,
+            log,
+        })
+    }
+
+    fn readable_as_follower(&self, me: BrokerId, from: &FetchFrom) -> Result<Readable<'_>, PartitionError> {
+        let asked = from.leader_epoch;
+        let (Role::Follower(follower), log) = (&self.role, self.log()?) else {
+            return Err(self.not_leader_error(me, asked));
+        };
+        let current = follower.view().leader_epoch;
+        if asked != LeaderEpoch::NONE && asked < current {
+            return Err(PartitionError::FencedLeaderEpoch { asked, current, leader: follower.leader() });
+        }
+        let high_watermark = match follower.readable_below() {
+            Some(high_watermark) if asked == LeaderEpoch::NONE || asked == current => high_watermark,
+            _ => return Err(self.not_leader_error(me, asked)),
+        };
+        Ok(Readable {
+            log,
+            leader_epoch: current,
+            high_watermark,
+            preferred: None,
+            comparable_below: high_watermark,
+            may_be_committed: follower.is_yet_to_come(from.offset),
+        })
+    }
+}
+
+/// Returns the last stable offset: committed, and below it every transaction has ended.
+pub(super) fn last_stable(log: &Log, high_watermark: Offset) -> Offset {
+    let first_unstable = log.first_unstable_offset(high_watermark);
+    let first_unstable = match mutation::is_on(Mutation::StableOffByOne) {
+        true => first_unstable.map(Offset::next),
+        false => first_unstable,
+    };
+    first_unstable.map_or(high_watermark, |first| first.min(high_watermark))
+}

@@ -1,0 +1,260 @@
+//! Replication of one partition. As leader, answers the fetches of followers. As follower, applies the leader's
+//! responses.
+
+use std::time::Duration;
+
+use highwater_record::Batch;
+use highwater_replication::{EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse};
+use highwater_storage::ReadError;
+use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
+
+use super::times::FollowerEnds;
+use super::{
+    DeferredWakeups, LockedState, Partition, PartitionChange, PartitionError, ReadRecords, Role, Storage, log_offsets,
+};
+
+/// The leader's positions, after a follower's fetch was taken as an acknowledgement.
+pub struct AcknowledgedFetch {
+    pub high_watermark: Offset,
+    pub log_start: Offset,
+    /// The end of the leader's log. If the fetch begins before it, there are records to send.
+    pub log_end: Offset,
+    /// Set if the follower's log is not a prefix of the leader's. Then the fetch has acknowledged nothing, and must get
+    /// no records.
+    pub diverging: Option<EpochEnd>,
+}
+
+/// The records for a follower's fetch.
+pub struct ReplicaRead {
+    pub high_watermark: Offset,
+    pub log_start: Offset,
+    /// The end of the leader's log. If the records end before it, there are more to fetch.
+    pub log_end: Offset,
+    pub records: ReadRecords,
+    /// The records are in a file, and nobody waits for the follower to have them.
+    pub can_wait: bool,
+}
+
+/// The effect of a leader's response on the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppliedResponse {
+    /// True if records were appended. If the response had records and this is false, it answered an outdated fetch.
+    pub appended: bool,
+    /// True if records were truncated. The next fetch has to begin elsewhere.
+    pub truncated: bool,
+    pub log_end: Offset,
+}
+
+impl Partition {
+    /// Takes a follower's fetch as an acknowledgement of the records before its offsets (T7). Reads no records: see
+    /// [`replica_read`](Self::replica_read).
+    pub fn on_replica_fetch(&self, fetch: &FollowerFetch) -> Result<AcknowledgedFetch, PartitionError> {
+        self.with_state(|state, wakeups| {
+            // The leader's state machine checks the leader epoch: its errors tell the follower more than `as_leader`
+            // could.
+            let (leader, log) = match state.as_leader(self.context.me, LeaderEpoch::NONE) {
+                Ok(found) => found,
+                Err(_) => return Err(state.not_leader_error(self.context.me, fetch.leader_epoch)),
+            };
+            let had = self.context.is_traced.then(|| FollowerEnds::of(leader, fetch.follower));
+            let outcome = leader.on_fetch(fetch, self.context.clock.now(), log.epochs())?;
+            let log_start = log.start_offset();
+            let log_end = log.end_offset();
+            if let Some(had) = had {
+                state.note_acknowledgement(fetch.follower, had);
+            }
+            state.apply_effects(self, outcome.effects, wakeups);
+            state.complete_deletes();
+            let high_watermark = state.high_watermark();
+            Ok(AcknowledgedFetch { high_watermark, log_start, log_end, diverging: outcome.diverging })
+        })
+    }
+
+    /// Reads the records for a fetch that [`on_replica_fetch`](Self::on_replica_fetch) has taken, up to the end of the
+    /// log. Returns up to `max_bytes`, or one larger batch if `at_least_one` is set.
+    pub fn replica_read(
+        &self,
+        fetch: &FollowerFetch,
+        max_bytes: usize,
+        at_least_one: bool,
+    ) -> Result<ReplicaRead, PartitionError> {
+        let mut state = self.lock();
+        // T25: a fetch that has waited is valid only in the leader epoch in which it was sent.
+        let (leader, log) = state.as_leader(self.context.me, fetch.leader_epoch)?;
+        let log_end = log.end_offset();
+        let records = match log.read(fetch.fetch_offset, log_end, max_bytes, at_least_one) {
+            Ok(plan) => ReadRecords::new(plan),
+            Err(ReadError::Damaged(range)) => return Err(PartitionError::Damaged(range)),
+            Err(error) => return Err(error.into()),
+        };
+        let can_wait = matches!(records, ReadRecords::File(_)) && leader.can_copy_slowly(fetch.follower);
+        let (high_watermark, log_start) = (leader.high_watermark(), log.start_offset());
+        Ok(ReplicaRead { high_watermark, log_start, log_end, records, can_wait })
+    }
+
+    /// Reads the log in any role, whether its records are committed or not.
+    pub fn read_log(&self, from: Offset, max_bytes: usize) -> Result<highwater_storage::ReadPlan, ReadError> {
+        match &self.lock().storage {
+            Storage::Open(log) => log.read(from, log.end_offset(), max_bytes, true),
+            _ => Err(ReadError::Gone),
+        }
+    }
+
+    /// Returns the high watermark and the log start offset, which followers are told even if there are no records.
+    /// `None` if this broker does not lead in `epoch`.
+    pub fn replica_positions(&self, epoch: LeaderEpoch) -> Option<(Offset, Offset)> {
+        match &*self.lock() {
+            LockedState { role: Role::Leader(leader), storage: Storage::Open(log), .. }
+                if leader.leader_epoch() == epoch =>
+            {
+                Some((leader.high_watermark(), log.start_offset()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes note that the replication stream of `follower` has ended. `silent_for`: the time for which the follower
+    /// owed an answer before that.
+    pub fn on_replica_session_closed(&self, follower: BrokerId, silent_for: Duration) {
+        self.with_state(|state, wakeups| {
+            if let Role::Leader(leader) = &mut state.role {
+                let open_until = self.context.clock.now().saturating_sub(silent_for);
+                let effects = leader.on_session_closed(follower, open_until);
+                state.apply_effects(self, effects, wakeups);
+            }
+        });
+    }
+
+    /// Returns whether `broker` should be fetching from here: this broker leads, and the metadata lists `broker` as a
+    /// replica.
+    pub(crate) fn should_be_followed_by(&self, broker: BrokerId) -> bool {
+        matches!(&self.lock().role, Role::Leader(leader) if leader.view().replicas.contains(&broker))
+    }
+
+    /// Returns the leader, and the fetch to send to it. `None` if this broker does not follow anybody.
+    pub fn follower_fetch(&self, broker_epoch: BrokerEpoch) -> Option<(BrokerId, FollowerFetch)> {
+        match &*self.lock() {
+            LockedState { role: Role::Follower(follower), storage: Storage::Open(log), .. } => {
+                let mut fetch = follower.fetch(broker_epoch, log_offsets(log), log.epochs());
+                // The leader waits for this offset before it confirms a delete-records request. Only the durable start
+                // is safe from a crash.
+                fetch.log_start_offset = log.durable_start_offset();
+                follower.leader().map(|leader| (leader, fetch))
+            }
+            _ => None,
+        }
+    }
+
+    /// Applies a leader's response. `batches` are the whole, checked batches that came with it.
+    pub fn on_leader_response(
+        &self,
+        response: &LeaderResponse,
+        batches: &[Batch],
+    ) -> Result<AppliedResponse, PartitionError> {
+        self.with_state(|state, wakeups| {
+            let (follower, log) = match (&mut state.role, &mut state.storage) {
+                (Role::Follower(follower), Storage::Open(log)) => (follower, log),
+                _ => return Err(state.not_leader_error(self.context.me, response.position.leader_epoch)),
+            };
+            let effects = follower.on_response(response, log_offsets(log), log.epochs());
+            let applied = state.apply_follower_effects(&effects, batches, wakeups)?;
+            if applied.appended {
+                let bytes = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
+                self.context.metrics.replica_bytes_in.add(bytes);
+            }
+            Ok(applied)
+        })
+    }
+
+    /// Applies a leader's error for this partition. Returns how to go on.
+    pub fn on_leader_error(&self, error: &LeaderError) -> Result<FollowerReaction, PartitionError> {
+        self.with_state(|state, wakeups| {
+            let (follower, log) = match (&mut state.role, &mut state.storage) {
+                (Role::Follower(follower), Storage::Open(log)) => (follower, log),
+                _ => return Ok(FollowerReaction::WaitForMetadata),
+            };
+            let reaction = follower.on_error(error, log_offsets(log), log.epochs());
+            if let FollowerReaction::RestartAt(offset) = reaction {
+                tracing::warn!(
+                    partition = %self.tp, %offset, end = %log.end_offset(),
+                    "the leader can't continue this replica's log: the records there were deleted, or are others; \
+                     deleting the log, and starting it anew at the leader's log start"
+                );
+                state.apply_follower_effects(&[FollowerEffect::RestartAt(offset)], &[], wakeups)?;
+            }
+            Ok(reaction)
+        })
+    }
+}
+
+impl LockedState {
+    /// Carries out the effects in their order: truncation comes before the high watermark of the same response (T4).
+    /// Stops at the first failure.
+    fn apply_follower_effects(
+        &mut self,
+        effects: &[FollowerEffect],
+        batches: &[Batch],
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<AppliedResponse, PartitionError> {
+        let must_sync =
+            self.must_sync() || matches!(&self.role, Role::Follower(follower) if follower.must_sync_to_join());
+        let Storage::Open(log) = &mut self.storage else { return Err(PartitionError::ShuttingDown) };
+        let mut applied = AppliedResponse { appended: false, truncated: false, log_end: log.end_offset() };
+        let mut adopted = None;
+        let mut start_moved = false;
+        for effect in effects {
+            let done = match *effect {
+                FollowerEffect::TruncateTo(offset) => {
+                    applied.truncated = true;
+                    tracing::info!(
+                        partition = %log.partition(), %offset, end = %log.end_offset(),
+                        "truncating the log: its last records are not in the leader's log"
+                    );
+                    log.truncate_to(offset).map_err(PartitionError::from)
+                }
+                FollowerEffect::RestartAt(offset) => {
+                    applied.truncated = true;
+                    log.restart_at(offset).map_err(PartitionError::from)
+                }
+                FollowerEffect::Append => {
+                    applied.appended = true;
+                    wakeups.notify(&self.subscriptions, PartitionChange::LOG_END);
+                    log.append_follower(batches).map(|_| ()).map_err(PartitionError::from)
+                }
+                FollowerEffect::AdvanceStart(offset) => {
+                    start_moved = true;
+                    log.advance_start(offset).map_err(PartitionError::from)
+                }
+                FollowerEffect::AdoptHighWatermark(offset) => {
+                    log.note_high_watermark(offset);
+                    adopted = Some(offset);
+                    Ok(())
+                }
+            };
+            if let Err(error) = done {
+                let ends = log_offsets(log);
+                if let Role::Follower(follower) = &mut self.role {
+                    follower.on_log_failure(ends);
+                }
+                if !matches!(error.code(), ErrorCode::DiskFull) {
+                    wakeups.report_unusable();
+                }
+                if applied.truncated {
+                    self.fail_waiters(wakeups);
+                }
+                return Err(error);
+            }
+        }
+        applied.log_end = log.end_offset();
+        if applied.truncated {
+            self.fail_waiters(wakeups);
+        }
+        if let Some(high_watermark) = adopted {
+            self.on_high_watermark_as_follower(high_watermark, wakeups);
+        }
+        if applied.truncated || start_moved || (applied.appended && must_sync) {
+            wakeups.request_flush();
+        }
+        Ok(applied)
+    }
+}

@@ -1,0 +1,484 @@
+//! A [`Partition`] is this broker's replica of a partition: its log, its role (leader or follower), and the requests
+//! that wait for it.
+//!
+//! All state is behind one mutex, and no call blocks for longer than a write to the page cache. Fsyncs and reads from
+//! files are returned as jobs, which the caller runs without the lock. The crate `highwater-replication` decides; its
+//! decisions are carried out before the lock is released. Tasks are woken after the lock is released
+//! (`DeferredWakeups`).
+//!
+//! **Invariants**
+//! - A log takes appends only in the leader epoch of the newest metadata. All checks come before the append.
+//! - A produce request that waits for its acknowledgement is answered exactly once. The answer is a success once the
+//!   high watermark passes its records (with `acks=leader`: once they are on this disk). It is "outcome unknown" if
+//!   the records are truncated, or if they are not known to be committed within the time limit in `outcomes` after this
+//!   broker stopped leading.
+//! - Consumers never read at or above the high watermark (T26).
+
+mod acks;
+mod append;
+mod change_dir;
+mod compact;
+mod coordinate;
+mod deferred_wakeups;
+mod delays;
+mod describe;
+mod error;
+mod fetch;
+mod fetch_waiters;
+mod files;
+mod follow;
+mod gauges;
+mod heal;
+mod idle;
+mod leader_append;
+mod marker;
+mod offsets;
+mod outcomes;
+mod rejected_batches;
+mod role;
+mod stall;
+mod subscription;
+mod sync;
+mod times;
+mod verifications;
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use highwater_metrics::Counter;
+use highwater_record::EpochHistory;
+use highwater_replication::{
+    AckQueue, Effects, Follower, Leader, LogOffsets, PartitionView, Proposal, ProposalOutcome,
+};
+use highwater_storage::{DataDir, FlushHandle, Flusher, Log};
+use highwater_types::{BrokerId, LeaderEpoch, Offset, TimestampMs, TopicConfig, TopicPartition};
+use tokio::sync::{Notify, mpsc, oneshot};
+
+pub(crate) use acks::AckWaiter;
+pub use acks::{Acks, PendingProduce, ProduceAnswer, ProduceResult, Produced};
+pub use append::ToAppend;
+pub(crate) use change_dir::{PAUSE_MAX, TakeOutcome};
+pub use coordinate::{LeaderPositions, OwnAppend};
+pub use delays::{LaggingFollower, OldestTransaction};
+pub use describe::{PartitionDescription, ReplicaSize};
+pub use error::{PartitionError, current_leader, partition_error};
+pub use fetch::ReadBounds;
+pub use fetch::{FetchFrom, NearbyBrokers, PartitionRead, ReadRecords};
+pub use fetch_waiters::FetchWaiter;
+pub(crate) use files::FilesToCheck;
+pub use files::MISSING_FILE_PAUSE;
+pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
+pub use marker::{EndedBy, TransactionEnd};
+pub use offsets::FoundOffset;
+pub(crate) use role::Assignment;
+pub use subscription::{ChangedPartitions, PartitionChange, Subscription};
+pub use verifications::{InTransaction, TransactionGuard, Verification, Verifier};
+
+use crate::clock::Clock;
+use crate::metrics::{ReplicaMetrics, TopicCounters};
+use change_dir::MovingLog;
+use deferred_wakeups::DeferredWakeups;
+use fetch_waiters::FetchWaiters;
+use idle::IdleProducers;
+use rejected_batches::RejectedBatches;
+use verifications::Verifications;
+
+/// An ISR proposal of one partition, for the controller. The controller's answer goes to
+/// [`Partition::on_proposal_result`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IsrProposal {
+    pub partition: TopicPartition,
+    pub proposal: Proposal,
+}
+
+/// Tells the fetchers that a partition has another leader to fetch from, or none.
+#[derive(Clone)]
+pub struct FollowChange {
+    pub partition: Arc<Partition>,
+    /// The leader to fetch from. `None`: stop fetching the partition.
+    pub leader: Option<BrokerId>,
+}
+
+/// State and channels that all partitions of a broker share.
+pub(crate) struct PartitionContext {
+    pub me: BrokerId,
+    pub clock: Clock,
+    pub replica_lag_time_max: Duration,
+    /// Memory, in bytes, for the newest batches of a log that this broker leads. All logs together take no more than
+    /// this either.
+    pub cache_bytes: usize,
+    pub proposals: mpsc::UnboundedSender<IsrProposal>,
+    pub following: mpsc::UnboundedSender<FollowChange>,
+    /// Notified when a partition becomes unusable or usable again, so that the controllers are told.
+    pub unusable: Notify,
+    /// Asks transaction coordinators. Unset until this broker can reach other brokers.
+    pub verifier: OnceLock<Arc<dyn Verifier>>,
+    pub metrics: Arc<ReplicaMetrics>,
+    /// Slow requests are traced, so the times of their steps are noted.
+    pub is_traced: bool,
+}
+
+/// This broker's replica of a partition. See the [module](self).
+pub struct Partition {
+    tp: TopicPartition,
+    context: Arc<PartitionContext>,
+    /// May be locked while `state` is locked, but not the other way round.
+    place: RwLock<LogPlace>,
+    batch_bytes_max: AtomicU32,
+    /// True for compacted topics: every record needs a key.
+    keys_required: AtomicBool,
+    /// True for the cluster's own topics, which only coordinators write to.
+    internal: AtomicBool,
+    counters: Arc<TopicCounters>,
+    /// Bytes that clients have written to this replica and read from it.
+    client_bytes: Counter,
+    /// Held by work that changes the log's files without holding `state`.
+    files: tokio::sync::Mutex<()>,
+    state: Mutex<LockedState>,
+}
+
+/// The data dir that has the log, and the handle of the flusher there. `None`: the log is not open.
+struct LogPlace {
+    dir: Arc<DataDir>,
+    flush: Option<FlushHandle>,
+}
+
+struct LockedState {
+    storage: Storage,
+    role: Role,
+    /// The newest decision of the controller about this partition. `None` until the first metadata arrives.
+    view: Option<PartitionView>,
+    config: Arc<TopicConfig>,
+    /// Requests with `acks=all`, by the offset that the high watermark must reach.
+    awaiting_commit: AckQueue<AckWaiter>,
+    /// Time at which the requests in `awaiting_commit` are answered with "outcome unknown". Set only while this broker
+    /// does not lead and such requests are left from when it did.
+    outcome_deadline: Option<Duration>,
+    /// Requests with `acks=leader`, by the offset up to which this replica's log must be on disk.
+    awaiting_sync: AckQueue<AckWaiter>,
+    fetch_waiters: FetchWaiters,
+    /// First records of transactions, until the transaction's coordinator has confirmed that the partition takes part.
+    awaiting_verification: Verifications<ToAppend>,
+    rejected_batches: RejectedBatches,
+    idle_producers: IdleProducers,
+    /// Minute of the last full checkpoint, counted from the broker's start.
+    last_checkpoint_minute: u64,
+    /// Delete-records requests, by the offset at which the log of every in-sync replica must start.
+    pending_deletes: Vec<(Offset, oneshot::Sender<()>)>,
+    /// Callers that wait for the end of the running sync.
+    sync_end_waiters: Vec<oneshot::Sender<()>>,
+    subscriptions: Vec<Arc<Subscription>>,
+    /// The high watermark up to which committed records are counted in the metrics. Used by leaders only.
+    committed_counted_to: Offset,
+    /// Time until which this replica stays in service although its disk is stalled, because the other replicas could
+    /// not take writes without it.
+    in_service_until: Duration,
+    /// Log end offset at the last check that the log's files still exist.
+    files_checked_at: Offset,
+    /// A reader has found a file missing since the last check of the files.
+    file_was_missing: bool,
+    /// The log is about to move to another data dir, so no sync may begin.
+    is_to_be_moved: bool,
+    /// Set while the log is out of the partition, because it changes its data dir, and after that has failed.
+    moving: Option<MovingLog>,
+}
+
+enum Storage {
+    Open(Box<Log>),
+    /// The log can't be used, for the given reason.
+    Unusable(Arc<str>),
+    /// The partition was deleted, or the broker stops.
+    Closed,
+}
+
+enum Role {
+    None,
+    Leader(Box<Leader>),
+    Follower(Box<Follower>),
+}
+
+impl Partition {
+    /// Makes a partition with an open log and no role.
+    pub(crate) fn new(
+        tp: TopicPartition,
+        context: Arc<PartitionContext>,
+        log: Log,
+        dir: Arc<DataDir>,
+        flusher: &Flusher,
+    ) -> Arc<Self> {
+        let this = Arc::new(Self::with_storage(tp, context, dir, Storage::Open(Box::new(log))));
+        let handle = flusher.handle(&this);
+        // Recovery may have found records that were never synced. They count as durable only after this sync.
+        handle.request();
+        this.place.write().flush = Some(handle);
+        this
+    }
+
+    /// Makes a partition whose log could not be opened. It refuses every request with the reason `why`.
+    pub fn unusable(tp: TopicPartition, context: Arc<PartitionContext>, dir: Arc<DataDir>, why: &str) -> Arc<Self> {
+        Arc::new(Self::with_storage(tp, context, dir, Storage::Unusable(why.into())))
+    }
+
+    fn with_storage(tp: TopicPartition, context: Arc<PartitionContext>, dir: Arc<DataDir>, storage: Storage) -> Self {
+        let config = Arc::new(TopicConfig::default());
+        let counters = context.metrics.topics.counters_of(tp.topic);
+        Self {
+            tp,
+            context,
+            place: RwLock::new(LogPlace { dir, flush: None }),
+            batch_bytes_max: AtomicU32::new(config.max_message_bytes),
+            keys_required: AtomicBool::new(false),
+            internal: AtomicBool::new(false),
+            counters,
+            client_bytes: Counter::new(),
+            files: tokio::sync::Mutex::default(),
+            state: Mutex::new(LockedState {
+                storage,
+                role: Role::None,
+                view: None,
+                config,
+                awaiting_commit: AckQueue::new(),
+                outcome_deadline: None,
+                awaiting_sync: AckQueue::new(),
+                fetch_waiters: FetchWaiters::default(),
+                awaiting_verification: Verifications::default(),
+                rejected_batches: RejectedBatches::default(),
+                idle_producers: IdleProducers::default(),
+                last_checkpoint_minute: 0,
+                pending_deletes: Vec::new(),
+                sync_end_waiters: Vec::new(),
+                subscriptions: Vec::new(),
+                committed_counted_to: Offset::ZERO,
+                in_service_until: Duration::ZERO,
+                files_checked_at: Offset::ZERO,
+                file_was_missing: false,
+                is_to_be_moved: false,
+                moving: None,
+            }),
+        }
+    }
+
+    pub fn tp(&self) -> TopicPartition {
+        self.tp
+    }
+    /// Counts records that were sent to a consumer.
+    pub fn count_sent(&self, records: &[Bytes]) {
+        self.counters.sent(records);
+        self.client_bytes.add(records.iter().map(|piece| piece.len() as u64).sum());
+    }
+    /// Returns the bytes that clients have written and read, if this broker leads the partition.
+    pub fn led_client_bytes(&self) -> Option<u64> {
+        self.is_leader().then(|| self.client_bytes.get())
+    }
+    /// Returns the data dir that has the log. It can change while nobody holds [`lock_files`](Self::lock_files).
+    pub fn dir(&self) -> Arc<DataDir> {
+        Arc::clone(&self.place.read().dir)
+    }
+    /// Returns whether only coordinators write to this partition.
+    pub fn is_internal(&self) -> bool {
+        self.internal.load(Ordering::Relaxed)
+    }
+    /// Returns whether every record needs a key, because the topic is compacted.
+    pub fn keys_required(&self) -> bool {
+        self.keys_required.load(Ordering::Relaxed)
+    }
+    /// Returns the size of the largest batch that a producer may send, in bytes.
+    pub fn batch_bytes_max(&self) -> usize {
+        self.batch_bytes_max.load(Ordering::Relaxed) as usize
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LockedState> {
+        self.state.lock()
+    }
+
+    /// Runs `work` under the lock. Wakes the tasks that `work` has collected after the lock is released.
+    fn with_state<T>(&self, work: impl FnOnce(&mut LockedState, &mut DeferredWakeups) -> T) -> T {
+        let mut wakeups = DeferredWakeups::default();
+        let result = work(&mut self.lock(), &mut wakeups);
+        wakeups.run(self);
+        result
+    }
+
+    /// Waits until no compaction, repair, restore or move works on the log's files, and keeps others from beginning.
+    pub async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.files.lock().await
+    }
+
+    /// Returns the latest leader epoch in the log. `None` if the log is empty, or could not be opened.
+    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
+        let state = self.lock();
+        match &state.storage {
+            Storage::Open(log) => log.epochs().latest(),
+            _ => state.moving.as_ref()?.latest_epoch,
+        }
+    }
+
+    fn request_flush(&self) {
+        if let Some(flush) = &self.place.read().flush {
+            flush.request();
+        }
+    }
+
+    /// Reports changes of this partition to `subscription`, until it is unsubscribed.
+    pub fn subscribe(&self, subscription: Arc<Subscription>) {
+        self.lock().subscriptions.push(subscription);
+    }
+
+    pub fn unsubscribe(&self, subscription: &Arc<Subscription>) {
+        self.lock().subscriptions.retain(|one| !Arc::ptr_eq(one, subscription));
+    }
+
+    /// Returns the earliest and the latest timestamp that producers may give their records now.
+    pub fn timestamps_allowed(&self) -> (TimestampMs, TimestampMs) {
+        self.lock().config.timestamps_allowed(self.context.clock.time_range())
+    }
+
+    /// Fails as [`Partition::append`] does if this broker does not lead the partition in the leader epoch `asked`.
+    pub fn check_leads(&self, asked: LeaderEpoch) -> Result<(), PartitionError> {
+        self.lock().as_leader(self.context.me, asked).map(|_| ())
+    }
+
+    /// Takes the controller's answer to an ISR proposal, or the fact that there was none.
+    pub fn on_proposal_result(&self, proposal: &Proposal, outcome: ProposalOutcome) {
+        self.with_state(|state, wakeups| {
+            let now = self.context.clock.now();
+            if let Role::Leader(leader) = &mut state.role
+                && leader.leader_epoch() == proposal.leader_epoch
+            {
+                let effects = leader.on_proposal_result(proposal.partition_epoch, outcome, now);
+                state.apply_effects(self, effects, wakeups);
+            }
+        });
+    }
+
+    /// Lets the replica act on the time that has passed. Leaders remove lagging followers from the ISR. Requests that
+    /// have waited for too long since this broker stopped leading are answered.
+    pub fn tick(&self) {
+        self.with_state(|state, wakeups| {
+            let now = self.context.clock.now();
+            state.fail_late_waiters(now, wakeups);
+            if let Role::Leader(leader) = &mut state.role {
+                let effects = leader.tick(now);
+                state.apply_effects(self, effects, wakeups);
+            }
+        });
+    }
+
+    /// Returns whether this broker leads the partition.
+    pub fn is_leader(&self) -> bool {
+        matches!(self.lock().role, Role::Leader(_))
+    }
+}
+
+impl LockedState {
+    fn log(&self) -> Result<&Log, PartitionError> {
+        match &self.storage {
+            Storage::Open(log) => Ok(log),
+            Storage::Unusable(why) => Err(PartitionError::Unusable(why.clone())),
+            Storage::Closed => Err(PartitionError::ShuttingDown),
+        }
+    }
+
+    fn log_mut(&mut self) -> Result<&mut Log, PartitionError> {
+        match &mut self.storage {
+            Storage::Open(log) => Ok(log),
+            Storage::Unusable(why) => Err(PartitionError::Unusable(why.clone())),
+            Storage::Closed => Err(PartitionError::ShuttingDown),
+        }
+    }
+
+    /// Returns the leader's state and its log. Fails if this broker does not lead the partition in the leader epoch
+    /// `asked`. With [`LeaderEpoch::NONE`] any epoch will do.
+    fn as_leader(&mut self, me: BrokerId, asked: LeaderEpoch) -> Result<(&mut Leader, &mut Log), PartitionError> {
+        // Computes the error before the borrows for the answer begin.
+        let current = match &self.role {
+            Role::Leader(leader) => leader.leader_epoch(),
+            _ => return Err(self.not_leader_error(me, asked)),
+        };
+        if asked != LeaderEpoch::NONE && asked != current {
+            return Err(if asked < current {
+                PartitionError::FencedLeaderEpoch { asked, current, leader: Some(me) }
+            } else {
+                PartitionError::UnknownLeaderEpoch { asked, current }
+            });
+        }
+        match (&mut self.role, &mut self.storage) {
+            (Role::Leader(leader), Storage::Open(log)) => Ok((leader, log)),
+            (_, Storage::Unusable(why)) => Err(PartitionError::Unusable(why.clone())),
+            _ => Err(PartitionError::ShuttingDown),
+        }
+    }
+
+    /// Returns the error for a request that only the leader in epoch `asked` can answer, sent to a replica that does
+    /// not lead.
+    fn not_leader_error(&self, me: BrokerId, asked: LeaderEpoch) -> PartitionError {
+        let Some(view) = &self.view else {
+            return PartitionError::NotLeader { leader: None, leader_epoch: LeaderEpoch::NONE };
+        };
+        let current = view.leader_epoch;
+        if asked > current {
+            return PartitionError::UnknownLeaderEpoch { asked, current };
+        }
+        match (view.leader, &self.storage) {
+            (None, _) => PartitionError::NoLeader { leader_epoch: current },
+            (Some(leader), Storage::Unusable(why)) if leader == me => PartitionError::Unusable(why.clone()),
+            (Some(leader), _) if leader == me => PartitionError::ShuttingDown,
+            (leader, _) => PartitionError::NotLeader { leader, leader_epoch: current },
+        }
+    }
+
+    /// Returns the high watermark as far as this replica knows it. The leader's may be higher.
+    fn high_watermark(&self) -> Offset {
+        match (&self.role, &self.storage) {
+            (Role::Leader(leader), _) => leader.high_watermark(),
+            (Role::Follower(follower), _) => follower.high_watermark(),
+            (Role::None, Storage::Open(log)) => log.checkpointed_hw(),
+            (Role::None, _) => Offset::ZERO,
+        }
+    }
+
+    /// Carries out what the leader's state machine decided: sends an ISR proposal, and completes the requests that a
+    /// higher high watermark allows.
+    fn apply_effects(&mut self, partition: &Partition, effects: Effects, wakeups: &mut DeferredWakeups) {
+        let Effects { high_watermark, propose_isr } = effects;
+        if let Some(proposal) = propose_isr {
+            let proposal = IsrProposal { partition: partition.tp, proposal };
+            // Sending fails only while the broker stops.
+            let _ = partition.context.proposals.send(proposal);
+        }
+        if let Some(high_watermark) = high_watermark {
+            let advanced = high_watermark.get() - self.committed_counted_to.get();
+            partition.counters.committed.add(u64::try_from(advanced).unwrap_or(0));
+            self.committed_counted_to = high_watermark;
+            if let Storage::Open(log) = &mut self.storage {
+                log.note_high_watermark(high_watermark);
+            }
+            let has_min_isr = matches!(&self.role, Role::Leader(leader) if leader.has_min_isr());
+            wakeups.complete_acks(self.awaiting_commit.complete(high_watermark, has_min_isr));
+            wakeups.wake_fetches(self.fetch_waiters.take_all());
+            wakeups.notify(&self.subscriptions, PartitionChange::POSITIONS);
+        }
+    }
+}
+
+fn log_offsets(log: &Log) -> LogOffsets {
+    LogOffsets::new(log.start_offset(), log.end_offset(), log.durable_offset())
+}
+
+/// Compares a reader's position with this log. Returns `None` if all that the reader has read is in this log as well.
+/// Otherwise returns the last leader epoch that both can have in common, and where it ends here (T2).
+///
+/// Example: this log has epoch 3 up to offset 50 and epoch 5 from there on. A reader that has read up to offset 60 in
+/// epoch 3 has read records that were truncated since: it gets (epoch 3, end 50).
+fn divergence_of_reader(
+    epochs: &EpochHistory,
+    log_end: Offset,
+    asked: LeaderEpoch,
+    offset: Offset,
+) -> Option<highwater_replication::EpochEnd> {
+    let (epoch, end) = epochs.end_for_consumer(asked, log_end)?;
+    (epoch < asked || end < offset).then_some(highwater_replication::EpochEnd { epoch, end })
+}

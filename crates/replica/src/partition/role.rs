@@ -1,0 +1,237 @@
+//! Applies the controller's decisions: this replica leads its partition, follows another broker, or does neither.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use highwater_metadata::PartitionLogEnd;
+use highwater_replication::{AliveBrokers, Follower, Leader, LeaderConfig, PartitionView, last_epoch};
+use highwater_storage::{AppendError, LogConfig, PageCacheUse};
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{BrokerId, LeaderEpoch, TopicConfig};
+
+use super::{DeferredWakeups, FollowChange, LockedState, Partition, PartitionChange, Role, Storage, log_offsets};
+
+/// Followers keep no batches in memory. They serve few reads, and the page cache has those records. Batches that
+/// arrive over the network would keep whole receive buffers in memory.
+const FOLLOWER_CACHE_BYTES: usize = 0;
+
+/// The controller's decision about one partition, with the topic's configuration and the brokers of the same metadata
+/// image (T16).
+pub(crate) struct Assignment {
+    pub view: PartitionView,
+    pub config: Arc<TopicConfig>,
+    /// True for the cluster's own topics, which only coordinators write to.
+    pub internal: bool,
+    /// The unfenced brokers that are not shutting down, each with its newest broker epoch.
+    pub alive: AliveBrokers,
+}
+
+impl Partition {
+    /// Applies the controller's newest decision. The caller passes decisions in the order of their metadata versions.
+    pub fn assign(self: &Arc<Self>, assignment: &Assignment) {
+        self.internal.store(assignment.internal, Ordering::Relaxed);
+        self.batch_bytes_max.store(assignment.config.max_message_bytes, Ordering::Relaxed);
+        self.keys_required.store(assignment.config.cleanup_policy.compacts(), Ordering::Relaxed);
+        self.with_state(|state, wakeups| state.assign(self, assignment, wakeups));
+    }
+
+    /// Ends this replica's role, because the partition was deleted or the broker stops. Answers all requests that wait
+    /// here, and serves no new ones. With `delete`, the log counts as closed; otherwise it stays open until
+    /// [`close`](Self::close).
+    pub(crate) fn retire(self: &Arc<Self>, delete: bool) {
+        self.with_state(|state, wakeups| {
+            state.end_role(self, wakeups);
+            state.fail_waiters(wakeups);
+            state.view = None;
+            if delete {
+                state.storage = Storage::Closed;
+            }
+            wakeups.notify(&state.subscriptions, PartitionChange::ROLE);
+        });
+    }
+
+    /// Returns the latest leader epoch in this log, if this replica should lead in an earlier one and so can't.
+    ///
+    /// Example: the controllers were restored from an old copy, and make this replica the leader in epoch 7. Its log
+    /// has records of epoch 9. Once 9 is reported, the controllers choose a later epoch.
+    pub(crate) fn later_epoch(&self) -> Option<LeaderEpoch> {
+        let state = self.lock();
+        let (LockedState { role: Role::None, storage: Storage::Open(log), .. }, Some(view)) = (&*state, &state.view)
+        else {
+            return None;
+        };
+        let latest = log.epochs().latest()?;
+        (view.leader == Some(self.context.me) && latest > view.leader_epoch).then_some(latest)
+    }
+
+    /// Returns where this replica's log ends, for an unclean election. `None` while it leads or follows, because the
+    /// end may still move.
+    pub(crate) fn log_end_to_report(&self) -> Option<PartitionLogEnd> {
+        let state = self.lock();
+        match (&state.role, &state.storage) {
+            (Role::None, Storage::Open(log)) => Some(PartitionLogEnd {
+                partition: self.tp,
+                last_epoch: last_epoch(log.epochs(), log_offsets(log)),
+                log_end_offset: log.end_offset(),
+            }),
+            _ => None,
+        }
+    }
+}
+
+impl LockedState {
+    fn assign(&mut self, partition: &Arc<Partition>, assignment: &Assignment, wakeups: &mut DeferredWakeups) {
+        let Assignment { view, config, alive, .. } = assignment;
+        if self.config != *config {
+            self.config = Arc::clone(config);
+            if let Storage::Open(log) = &mut self.storage {
+                let changed = log.config().clone().with_topic(config);
+                log.update_config(changed);
+                if self.must_sync() {
+                    // Records that were appended with another durability count once they are on disk.
+                    wakeups.request_flush();
+                }
+            }
+        }
+        let leader_config = LeaderConfig::new(
+            config.min_insync_effective(view.replication_factor),
+            config.durability,
+            partition.context.replica_lag_time_max,
+        );
+        if let (Some(before), true) = (&self.view, view.leader == Some(partition.context.me)) {
+            partition.context.metrics.isr_changed(&before.isr, &view.isr);
+        }
+        self.view = Some(view.clone());
+        self.note_whether_needed(partition);
+        if view.must_sync_to_join(partition.context.me) {
+            wakeups.request_flush();
+        }
+        match (view.leader, &mut self.role) {
+            (Some(id), Role::Leader(leader))
+                if id == partition.context.me && leader.leader_epoch() == view.leader_epoch =>
+            {
+                let effects = leader.on_view(view, leader_config, alive, partition.context.clock.now());
+                self.apply_effects(partition, effects, wakeups);
+                self.complete_deletes();
+            }
+            (Some(id), _) if id == partition.context.me => {
+                self.become_leader(partition, view, leader_config, alive, wakeups)
+            }
+            (Some(_), Role::Follower(follower)) if follower.view().leader_epoch == view.leader_epoch => {
+                follower.on_view(view);
+                if follower.readable_below().is_none() {
+                    // T25: consumers that wait here have to read from another replica.
+                    wakeups.wake_fetches(self.fetch_waiters.take_all());
+                }
+            }
+            (Some(leader), _) => self.become_follower(partition, leader, view, wakeups),
+            (None, Role::None) => {}
+            (None, _) => {
+                tracing::debug!(partition = %partition.tp, epoch = %view.leader_epoch, "the partition has no leader");
+                self.end_role(partition, wakeups);
+                wakeups.notify(&self.subscriptions, PartitionChange::ROLE);
+            }
+        }
+    }
+
+    /// Begins to lead in the leader epoch of `view`.
+    fn become_leader(
+        &mut self,
+        partition: &Arc<Partition>,
+        view: &PartitionView,
+        config: LeaderConfig,
+        alive: &AliveBrokers,
+        wakeups: &mut DeferredWakeups,
+    ) {
+        let high_watermark = self.high_watermark();
+        self.end_role(partition, wakeups);
+        wakeups.notify(&self.subscriptions, PartitionChange::ROLE);
+        self.set_cache_bytes(partition.context.cache_bytes);
+        let Storage::Open(log) = &mut self.storage else { return };
+        log.set_page_cache_use(PageCacheUse::Keep);
+        match log.begin_epoch(view.leader_epoch) {
+            // The disk is full. The first append will write down the epoch, which starts there in any case.
+            Ok(()) | Err(AppendError::DiskFull) => {}
+            Err(error) => {
+                tracing::error!(
+                    partition = %partition.tp, epoch = %view.leader_epoch, %error,
+                    "can't lead the partition: its log does not take the new leader epoch"
+                );
+                return wakeups.report_unusable();
+            }
+        }
+        wakeups.request_flush();
+        let ends = log_offsets(log);
+        let context = &partition.context;
+        let (leader, effects) = Leader::new(context.me, view, config, ends, high_watermark, alive, context.clock.now());
+        tracing::debug!(
+            partition = %partition.tp, epoch = %view.leader_epoch, end = %ends.end,
+            "this broker leads the partition"
+        );
+        self.role = Role::Leader(Box::new(leader));
+        self.committed_counted_to = high_watermark;
+        context.metrics.leaderships.inc();
+        self.apply_effects(partition, effects, wakeups);
+    }
+
+    /// Begins to follow `leader` in the leader epoch of `view`.
+    fn become_follower(
+        &mut self,
+        partition: &Arc<Partition>,
+        leader: BrokerId,
+        view: &PartitionView,
+        wakeups: &mut DeferredWakeups,
+    ) {
+        let high_watermark = self.high_watermark();
+        self.end_role(partition, wakeups);
+        wakeups.notify(&self.subscriptions, PartitionChange::ROLE);
+        let Storage::Open(log) = &mut self.storage else { return };
+        // Consumers read from the leader. If one reads from this replica, it keeps its pages from then on.
+        log.set_page_cache_use(PageCacheUse::EvictSynced);
+        // T3: removes leader epochs without records from the log's epoch history.
+        //
+        // Example: this replica led in epoch 6, and wrote nothing. The leader of epoch 7 sends records of epoch 5.
+        // With epoch 6 still in the history, the log would refuse them, because epochs must not go back.
+        let by_high_watermark = mutation::is_on(Mutation::TruncateByHighWatermark);
+        if let Err(error) = log.truncate_to(if by_high_watermark { high_watermark } else { log.end_offset() }) {
+            tracing::error!(
+                partition = %partition.tp, epoch = %view.leader_epoch, %error,
+                "can't follow the partition's leader: the log could not be prepared"
+            );
+            return wakeups.report_unusable();
+        }
+        let follower = Follower::new(partition.context.me, view, log_offsets(log), high_watermark);
+        tracing::debug!(
+            partition = %partition.tp, epoch = %view.leader_epoch, %leader,
+            "this broker follows the partition's leader"
+        );
+        self.role = Role::Follower(Box::new(follower));
+        let change = FollowChange { partition: Arc::clone(partition), leader: Some(leader) };
+        // Sending fails only while the broker stops.
+        let _ = partition.context.following.send(change);
+    }
+
+    fn set_cache_bytes(&mut self, cache_bytes: usize) {
+        if let Storage::Open(log) = &mut self.storage {
+            let config = LogConfig { cache_bytes, ..log.config().clone() };
+            log.update_config(config);
+        }
+    }
+
+    /// Ends the present role. Stops the fetcher, and answers the requests that depend on the role.
+    fn end_role(&mut self, partition: &Arc<Partition>, wakeups: &mut DeferredWakeups) {
+        let high_watermark = self.high_watermark();
+        self.release_waiters_of_role(partition, wakeups);
+        match std::mem::replace(&mut self.role, Role::None) {
+            Role::Follower(_) => {
+                let change = FollowChange { partition: Arc::clone(partition), leader: None };
+                let _ = partition.context.following.send(change);
+            }
+            Role::Leader(_) | Role::None => {}
+        }
+        self.set_cache_bytes(FOLLOWER_CACHE_BYTES);
+        if let Storage::Open(log) = &mut self.storage {
+            log.note_high_watermark(high_watermark);
+        }
+    }
+}

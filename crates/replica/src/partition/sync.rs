@@ -1,0 +1,202 @@
+//! Syncs, checkpoints, retention and closing of a partition's log.
+
+use std::io;
+use std::time::Duration;
+
+use highwater_storage::{Flushable, LogError, SyncJob};
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{Durability, Offset, TimestampMs};
+use tokio::sync::oneshot;
+
+use super::{Partition, PartitionChange, PartitionError, Role, Storage};
+
+/// Time between two full checkpoints of a log that grows little.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+
+impl Flushable for Partition {
+    fn begin_sync(&self) -> Option<SyncJob> {
+        let state = &mut *self.lock();
+        match &mut state.storage {
+            Storage::Open(log) if !state.is_to_be_moved => log.begin_sync(),
+            _ => None,
+        }
+    }
+
+    /// Takes the result of a sync, completes the requests that waited for the disk, and acknowledges the records to
+    /// the leader.
+    fn finish_sync(&self, job: SyncJob, result: io::Result<()>) {
+        self.with_state(|state, wakeups| {
+            state.sync_end_waiters.drain(..).for_each(|waits| _ = waits.send(()));
+            // If the partition was deleted meanwhile, the log is closed, and the result of the sync does not matter.
+            let Storage::Open(log) = &mut state.storage else { return };
+            if let Err(error) = result
+                && !mutation::is_on(Mutation::FailedSyncForgotten)
+            {
+                log.fail_sync(job, &error);
+                return wakeups.report_unusable();
+            }
+            let began = job.began();
+            let before = log.durable_offset();
+            let start_before = log.durable_start_offset();
+            let durable = log.finish_sync(job);
+            let start_moved = log.durable_start_offset() > start_before;
+            if durable == before && !start_moved {
+                return;
+            }
+            if self.context.is_traced {
+                state.note_sync(before, durable, began);
+            }
+            state.on_durable(self, durable, wakeups);
+        });
+    }
+
+    /// Returns whether a producer may wait for this replica. None waits for a replica outside the ISR, unless `acks=all`
+    /// writes are refused without it. Once it has all committed records, it is about to join the ISR, and the high
+    /// watermark waits for it already (T12).
+    fn is_awaited(&self) -> bool {
+        let state = self.lock();
+        let (Role::Follower(follower), Storage::Open(log)) = (&state.role, &state.storage) else { return true };
+        let view = follower.view();
+        view.isr.contains(&self.context.me)
+            || view.isr.len() < state.config.min_insync_effective(view.replication_factor)
+            || follower.lacks(log.end_offset()) == 0
+    }
+}
+
+impl Partition {
+    /// Writes down the high watermark and the recovery point, and drops older batches from the cache. Once a
+    /// minute, or earlier if the log needs it, makes a full checkpoint, which the next sync makes durable. With
+    /// thousands of partitions, full checkpoints each time would delay the syncs that appends wait for.
+    pub fn checkpoint(&self) {
+        let minute = (self.context.clock.now() + self.checkpoint_phase()).as_secs() / CHECKPOINT_INTERVAL.as_secs();
+        self.with_state(|state, wakeups| {
+            let high_watermark = state.high_watermark();
+            let Storage::Open(log) = &mut state.storage else { return };
+            log.age_cache();
+            let is_due = minute != state.last_checkpoint_minute || log.needs_checkpoint();
+            let written = match is_due {
+                true => log.checkpoint(high_watermark),
+                false => log.note_positions(high_watermark),
+            };
+            state.last_checkpoint_minute = minute;
+            match written {
+                Ok(()) if is_due && log.needs_sync() => wakeups.request_flush(),
+                Ok(()) | Err(LogError::DiskFull) => {}
+                Err(error) => {
+                    tracing::debug!(
+                        partition = %self.tp, %error,
+                        "the checkpoint of the log failed; the next one is tried in its turn"
+                    );
+                    wakeups.report_unusable();
+                }
+            }
+        });
+    }
+
+    /// Returns this partition's offset within the minute, which spreads the checkpoints of all partitions evenly.
+    fn checkpoint_phase(&self) -> Duration {
+        let topic = self.tp.topic.as_bytes().iter().fold(0, |sum, byte| sum + u64::from(*byte));
+        Duration::from_secs((topic + u64::from(self.tp.partition.get())) % CHECKPOINT_INTERVAL.as_secs())
+    }
+
+    /// Starts a new segment if the present one is old enough. As leader, also deletes segments that exceed the topic's
+    /// retention. Followers delete when their leader's log start moves.
+    pub(crate) fn apply_retention(&self, now: TimestampMs) {
+        self.with_state(|state, wakeups| {
+            let high_watermark = state.high_watermark();
+            let Storage::Open(log) = &mut state.storage else { return };
+            let rolled = log.roll_if_due(now).and_then(|_| match &state.role {
+                Role::Leader(_) => log.apply_retention(now, high_watermark),
+                _ => Ok(Vec::new()),
+            });
+            match rolled {
+                Ok(deleted) if deleted.is_empty() => {}
+                Ok(deleted) => {
+                    let bytes: u64 = deleted.iter().map(|segment| segment.bytes).sum();
+                    let start = log.start_offset();
+                    tracing::info!(
+                        partition = %self.tp, segments = deleted.len(), bytes, %start,
+                        "retention has deleted old segments"
+                    );
+                    state.log_start_moved(self, wakeups);
+                }
+                Err(LogError::DiskFull) => {}
+                Err(error) => {
+                    tracing::debug!(partition = %self.tp, %error, "old segments could not be deleted");
+                    wakeups.report_unusable();
+                }
+            }
+        });
+    }
+
+    /// Syncs everything and closes the log. Blocks, so run it with [`highwater_storage::run_on`]. No sync may be
+    /// running.
+    pub fn close(&self) -> Result<(), PartitionError> {
+        self.lock().close()
+    }
+
+    /// Closes the log as [`close`](Self::close) does. If a sync is running, closes nothing, and returns a receiver
+    /// that resolves when the sync has ended.
+    pub(crate) fn close_unless_syncing(&self) -> Result<(), oneshot::Receiver<()>> {
+        let mut state = self.lock();
+        if let Storage::Open(log) = &state.storage
+            && log.is_syncing()
+        {
+            let (ended, end) = oneshot::channel();
+            state.sync_end_waiters.push(ended);
+            return Err(end);
+        }
+        if let Err(error) = state.close() {
+            tracing::error!(
+                partition = %self.tp, %error,
+                "the log was not closed in order: the next start has to recover it"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl super::LockedState {
+    fn close(&mut self) -> Result<(), PartitionError> {
+        let high_watermark = self.high_watermark();
+        let closed = match &mut self.storage {
+            Storage::Open(log) => log.flush_and_close(high_watermark).map_err(PartitionError::from),
+            Storage::Unusable(why) => Err(PartitionError::Unusable(why.clone())),
+            Storage::Closed => Ok(()),
+        };
+        self.storage = Storage::Closed;
+        closed
+    }
+
+    /// Completes the requests that waited for the disk. `durable` is the offset before which everything is there.
+    pub(super) fn on_durable(&mut self, partition: &Partition, durable: Offset, wakeups: &mut super::DeferredWakeups) {
+        wakeups.complete_acks(self.awaiting_sync.complete(durable, true));
+        match &mut self.role {
+            Role::Leader(leader) => {
+                let effects = leader.on_local_durable(durable, partition.context.clock.now());
+                self.apply_effects(partition, effects, wakeups);
+                self.complete_deletes();
+            }
+            // The next fetch acknowledges the synced records.
+            Role::Follower(_) => wakeups.notify(&self.subscriptions, PartitionChange::DURABLE),
+            Role::None => {}
+        }
+    }
+
+    /// Returns whether records must be fsynced before they count as written.
+    pub(super) fn must_sync(&self) -> bool {
+        self.config.durability == Durability::Sync
+    }
+
+    /// Tells the followers that the log start has moved. The next sync deletes the files before it.
+    pub(super) fn log_start_moved(&mut self, partition: &Partition, wakeups: &mut super::DeferredWakeups) {
+        let Storage::Open(log) = &self.storage else { return };
+        let start = log.start_offset();
+        wakeups.request_flush();
+        wakeups.notify(&self.subscriptions, PartitionChange::POSITIONS);
+        if let Role::Leader(leader) = &mut self.role {
+            let effects = leader.on_log_start(start);
+            self.apply_effects(partition, effects, wakeups);
+        }
+    }
+}

@@ -1,0 +1,496 @@
+//! The partitions of this broker: finds them by topic id, and opens, assigns and deletes them as the metadata says.
+//!
+//! **Invariants**
+//! - A partition is identified by its topic id, never by the topic's name (T21).
+//! - Metadata images are applied one after the other. Roles change before new logs are opened, so that a failover does
+//!   not wait for a disk.
+//! - A folder is deleted only if the metadata names its topic as deleted, or another broker leads the partition and has
+//!   its records (`moved.rs`). All other folders stay (`unknown.rs`; T43, T52).
+
+mod closing;
+mod copies;
+mod dir_choice;
+mod files;
+mod known_metadata;
+mod last_run;
+mod log_moves;
+mod moved;
+mod recovery_report;
+mod reopen;
+mod space;
+mod unknown;
+
+use parking_lot::{Mutex, RwLock};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use highwater_metadata::{Changes, ClusterImage, PartitionLogEnd, PartitionState};
+use highwater_metrics::Histogram;
+use highwater_replication::{AliveBrokers, PartitionView};
+use highwater_settings::BrokerSettings;
+use highwater_storage::{
+    CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, LogOrigin, OpenError, OpenedDataDir,
+    finish_interrupted_copies, is_shortage, run_on,
+};
+use highwater_types::{
+    BrokerId, LeaderEpoch, MetadataVersion, TopicConfig, TopicId, TopicPartition, is_internal_topic,
+};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
+
+use crate::partition::{Assignment, Partition, PartitionContext, PartitionError, Verifier};
+pub use last_run::{DataDirsError, LastRun};
+pub use log_moves::FutureReplica;
+
+use copies::{CopyReport, FoundAtStart};
+use dir_choice::dir_for_new_log;
+use known_metadata::MetadataMemory;
+use log_moves::{LogMoves, UNDECIDED};
+use moved::Disposal;
+use recovery_report::log_recovery_report;
+use unknown::KeptLog;
+
+/// Interval at which a stopping broker checks if producers still wait for an answer.
+const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
+
+/// Number of partitions that a task works on before it lets other tasks run.
+const PARTITIONS_PER_TURN: usize = 32;
+
+type PartitionMap = BTreeMap<TopicPartition, Arc<Partition>>;
+
+/// All partitions of this broker. See the [module](self).
+pub struct Partitions {
+    context: Arc<PartitionContext>,
+    dirs: Vec<DirWithFlusher>,
+    log_config: LogConfig,
+    open_parallel_max: usize,
+    map: RwLock<Arc<PartitionMap>>,
+    /// The newest metadata image that all partitions have applied.
+    image: watch::Sender<Arc<ClusterImage>>,
+    /// The logs that were on the disks at the start. `None` once they were compared with the first metadata image.
+    found_at_start: Mutex<Option<FoundAtStart>>,
+    copies: Mutex<CopyReport>,
+    /// Partitions whose log may lack records that it has acknowledged, until the controllers do not count it as a full
+    /// copy any more.
+    doubtful: Mutex<BTreeSet<TopicPartition>>,
+    /// Partitions whose log could not be opened for lack of disk space or file descriptors, or because an earlier copy
+    /// is being deleted.
+    to_reopen: Mutex<BTreeSet<TopicPartition>>,
+    /// Partitions whose missing files were restored, and which need their role (leader or follower) again.
+    awaiting_assignment: Mutex<BTreeSet<TopicPartition>>,
+    /// Work on the folders of partitions, such as deletions. It ends before the logs are closed.
+    folder_work: TaskTracker,
+    /// Partitions that were moved away, and whose folders are not deleted yet.
+    being_deleted: Arc<Mutex<BTreeSet<TopicPartition>>>,
+    /// Outdated logs that were renamed, and are deleted later.
+    replaced: Arc<Mutex<Vec<moved::ReplacedLog>>>,
+    /// When each log in `map` was created. Logs that wait to be opened again may have no entry.
+    origins: Mutex<BTreeMap<TopicPartition, LogOrigin>>,
+    /// The closed logs of partitions of which this broker is not a replica.
+    kept: Mutex<BTreeMap<TopicPartition, KeptLog>>,
+    known_metadata: Arc<MetadataMemory>,
+    log_moves: LogMoves,
+}
+
+/// A data dir, and the flusher that syncs its logs.
+struct DirWithFlusher {
+    data_dir: Arc<DataDir>,
+    /// `None` once it was shut down.
+    flusher: Mutex<Option<Flusher>>,
+}
+
+impl Partitions {
+    /// Opens the data dirs and recovers every log in them. Fails if a data dir can't be used, or if they belong to
+    /// different clusters.
+    pub(crate) async fn open(
+        settings: &BrokerSettings,
+        disk: &Arc<dyn Disk>,
+        context: Arc<PartitionContext>,
+    ) -> Result<(Self, LastRun), DataDirsError> {
+        let disk = Arc::clone(disk);
+        let id = settings.id;
+        let reserve = settings.disk_reserve_bytes;
+        let paths: Vec<PathBuf> = settings.data_dirs.clone();
+        let opener = Arc::clone(&disk);
+        let open_all = move || -> Result<Vec<(Arc<DataDir>, OpenedDataDir)>, DataDirError> {
+            let open = |path: &PathBuf| DataDir::open(Arc::clone(&opener).with_own_threads(), path, id, reserve);
+            let mut opened = paths.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+            finish_interrupted_copies(&mut opened)?;
+            Ok(opened)
+        };
+        let opened = run_on(&*disk, open_all).await;
+        let first = || settings.data_dirs.first().cloned().unwrap_or_default();
+        let opened = opened.map_err(|source| DataDirError::Io { path: first(), source })??;
+        let mut last_run = LastRun::read(&opened)?;
+        let data_dirs = opened.iter().map(|(data_dir, _)| Arc::clone(data_dir)).collect();
+        let (known_metadata, known) = MetadataMemory::open(data_dirs).await;
+        last_run.known_metadata = known;
+
+        let log_config = LogConfig {
+            cache_bytes: settings.cache_bytes,
+            cache_budget: Arc::new(CacheBudget::new(settings.cache_bytes)),
+            ..LogConfig::default()
+        };
+        let mut found: BTreeMap<TopicPartition, usize> = BTreeMap::new();
+        let mut second_folders = Vec::new();
+        let mut dirs: Vec<DirWithFlusher> = Vec::new();
+        for (index, (data_dir, contents)) in opened.into_iter().enumerate() {
+            for tp in contents.partitions {
+                match found.entry(tp) {
+                    Entry::Vacant(entry) => _ = entry.insert(index),
+                    Entry::Occupied(_) => second_folders.push((tp, index)),
+                }
+            }
+            dirs.push(DirWithFlusher {
+                data_dir,
+                flusher: Mutex::new(Some(Flusher::spawn(settings.sync_parallel_max))),
+            });
+        }
+        let this = Self {
+            context,
+            dirs,
+            log_config,
+            open_parallel_max: settings.recovery_parallel_max.max(1),
+            map: RwLock::default(),
+            image: watch::Sender::default(),
+            found_at_start: Mutex::new(Some(FoundAtStart { second_folders, ..FoundAtStart::default() })),
+            copies: Mutex::default(),
+            doubtful: Mutex::default(),
+            to_reopen: Mutex::default(),
+            awaiting_assignment: Mutex::default(),
+            folder_work: TaskTracker::new(),
+            being_deleted: Arc::default(),
+            replaced: Arc::default(),
+            origins: Mutex::default(),
+            kept: Mutex::default(),
+            known_metadata,
+            log_moves: LogMoves::default(),
+        };
+        this.open_found(found).await;
+        Ok((this, last_run))
+    }
+
+    async fn open_found(&self, found: BTreeMap<TopicPartition, usize>) {
+        let count = found.len();
+        // The topics' configurations come with the first metadata image.
+        let config = TopicConfig::default();
+        let opens = found.into_iter().map(|(tp, dir)| self.open_log(tp, &self.dirs[dir], &config, LeaderEpoch::NONE));
+        let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
+        self.change_map(|map| map.extend(opened.into_iter().map(|partition| (partition.tp(), partition))));
+        if count > 0 {
+            tracing::info!(partitions = count, "all logs on this broker's disks are open");
+        }
+    }
+
+    /// Opens a partition's log, or creates it in `leader_epoch`.
+    async fn open_log(
+        &self,
+        tp: TopicPartition,
+        dir: &DirWithFlusher,
+        config: &TopicConfig,
+        leader_epoch: LeaderEpoch,
+    ) -> Arc<Partition> {
+        if self.is_being_deleted(tp) {
+            self.reopen_later(tp);
+            let why = "an earlier copy of the partition is being deleted";
+            return Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
+        }
+        if self.is_undecided(tp) {
+            return Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), UNDECIDED);
+        }
+        let log_config = self.log_config.clone().with_topic(config);
+        let opened = dir.data_dir.open_log_in_epoch(tp, leader_epoch, log_config, self.context.clock.timestamp()).await;
+        let flusher = dir.flusher.lock();
+        let unusable = |why: &str| Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
+        match (opened, &*flusher) {
+            (Ok((log, report)), Some(flusher)) => {
+                log_recovery_report(tp, &report);
+                self.note_log_at_start(tp, Some(&report));
+                self.origins.lock().insert(tp, report.origin.unwrap_or(LogOrigin::OLDEST));
+                if log.doubt().is_some() {
+                    self.doubtful.lock().insert(tp);
+                }
+                Partition::new(tp, Arc::clone(&self.context), log, Arc::clone(&dir.data_dir), flusher)
+            }
+            (Ok(_), None) => unusable("the broker is shutting down"),
+            (Err(error), _) => {
+                tracing::error!(
+                    partition = %tp, %error,
+                    "the log of this partition can't be opened, so this replica is out of service"
+                );
+                self.note_log_at_start(tp, None);
+                let mut origin = dir.data_dir.origin(tp);
+                if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
+                    self.reopen_later(tp);
+                } else {
+                    origin.get_or_insert(LogOrigin::OLDEST);
+                }
+                self.origins.lock().extend(origin.map(|origin| (tp, origin)));
+                unusable(&error.to_string())
+            }
+        }
+    }
+
+    fn change_map(&self, change: impl FnOnce(&mut PartitionMap)) {
+        let mut map = self.map.write();
+        let mut changed = PartitionMap::clone(&map);
+        change(&mut changed);
+        *map = Arc::new(changed);
+    }
+
+    /// Returns all partitions, as they are now.
+    pub fn all(&self) -> Arc<PartitionMap> {
+        Arc::clone(&*self.map.read())
+    }
+
+    /// Calls `work` for each partition, and lets other tasks run in between.
+    pub async fn for_each(&self, mut work: impl FnMut(&Partition)) {
+        for (count, partition) in self.all().values().enumerate() {
+            if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1 {
+                tokio::task::yield_now().await;
+            }
+            work(partition);
+        }
+    }
+
+    /// Lets partitions ask transaction coordinators. Only the first call has an effect.
+    pub fn set_verifier(&self, verifier: Arc<dyn Verifier>) {
+        let _ = self.context.verifier.set(verifier);
+    }
+
+    /// Returns the newest metadata image that all partitions have applied.
+    pub fn image(&self) -> Arc<ClusterImage> {
+        Arc::clone(&self.image.borrow())
+    }
+
+    /// Returns a receiver of every metadata image, once all partitions have applied it.
+    pub fn images(&self) -> watch::Receiver<Arc<ClusterImage>> {
+        self.image.subscribe()
+    }
+
+    /// Returns the durations of syncs for each data dir that was not shut down.
+    pub fn sync_took(&self) -> Vec<(Arc<DataDir>, Arc<Histogram>)> {
+        let by_dir = |dir: &DirWithFlusher| {
+            let flusher = dir.flusher.lock();
+            flusher.as_ref().map(|flusher| (Arc::clone(&dir.data_dir), Arc::clone(flusher.sync_took())))
+        };
+        self.dirs.iter().filter_map(by_dir).collect()
+    }
+
+    /// Returns when the oldest running sync began, for each data dir that was not shut down.
+    pub(crate) fn oldest_syncs(&self) -> Vec<(Arc<DataDir>, Option<Instant>)> {
+        let by_dir = |dir: &DirWithFlusher| {
+            let flusher = dir.flusher.lock();
+            flusher.as_ref().map(|flusher| (Arc::clone(&dir.data_dir), flusher.oldest_sync()))
+        };
+        self.dirs.iter().filter_map(by_dir).collect()
+    }
+
+    pub fn me(&self) -> BrokerId {
+        self.context.me
+    }
+
+    /// Counts records of a partition that were sent to a consumer.
+    pub fn count_sent(&self, tp: TopicPartition, records: &[bytes::Bytes]) {
+        if let Ok(partition) = self.find(tp) {
+            partition.count_sent(records);
+        }
+    }
+
+    /// Returns this broker's replica of the partition. If there is none, the error says which broker leads.
+    pub fn find(&self, tp: TopicPartition) -> Result<Arc<Partition>, PartitionError> {
+        if let Some(partition) = self.map.read().get(&tp) {
+            return Ok(Arc::clone(partition));
+        }
+        let image = self.image();
+        let Some(topic) = image.topic(tp.topic) else { return Err(PartitionError::UnknownTopicId(tp.topic)) };
+        match topic.partition(tp.partition) {
+            None => Err(PartitionError::UnknownPartition { asked: tp, partitions: topic.partitions.len() }),
+            Some(PartitionState { leader: None, leader_epoch, .. }) => {
+                Err(PartitionError::NoLeader { leader_epoch: *leader_epoch })
+            }
+            Some(state) => Err(PartitionError::NotLeader { leader: state.leader, leader_epoch: state.leader_epoch }),
+        }
+    }
+
+    /// Applies a metadata image: assigns, opens and removes partitions as it differs from the previous image.
+    pub async fn apply(&self, image: &Arc<ClusterImage>) {
+        let before = self.image();
+        let changes = Changes::between(&before, image);
+        let is_first = before.version == MetadataVersion::ZERO;
+        if is_first {
+            self.begin_service(image).await;
+        }
+        let alive: AliveBrokers = Arc::new(image.active_brokers());
+        let map = self.all();
+        let brokers_changed = !changes.brokers.is_empty();
+        let mut topics = changes.topics;
+        if is_first || brokers_changed {
+            // The set of brokers that may join an ISR has changed, which concerns every partition.
+            topics.extend(map.keys().map(|tp| tp.topic));
+        }
+        let mut to_open = Vec::new();
+        let mut to_drop = Vec::new();
+        let mut outdated = Vec::new();
+        for id in topics {
+            let topic = image.topic(id);
+            if let Some(topic) = topic {
+                let config = Arc::new(topic.config());
+                let internal = is_internal_topic(topic.name.as_str());
+                let mine = topic.iter().filter(|(_, state)| state.replicas.contains(&self.context.me));
+                for (tp, state) in mine {
+                    let view = partition_view(state);
+                    let config = Arc::clone(&config);
+                    let alive = Arc::clone(&alive);
+                    let assignment = Assignment { view, config, internal, alive };
+                    match map.get(&tp) {
+                        Some(partition) if self.must_begin_empty(tp, image) => {
+                            outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, state)));
+                            to_open.push((tp, assignment));
+                        }
+                        Some(partition) => partition.assign(&assignment),
+                        None => to_open.push((tp, assignment)),
+                    }
+                }
+            }
+            let gone = |tp: &TopicPartition| {
+                let state = topic.and_then(|topic| topic.partition(tp.partition));
+                !state.is_some_and(|state| state.replicas.contains(&self.context.me))
+            };
+            let all = TopicPartition::new(id, highwater_types::PartitionId::new(0))
+                ..=TopicPartition::new(id, highwater_types::PartitionId::new(u32::MAX));
+            to_drop.extend(map.range(all).map(|(tp, _)| *tp).filter(gone));
+        }
+        self.remove_logs(outdated);
+        self.review_kept_logs(image).await;
+        self.open_assigned(image, to_open).await;
+        self.drop_partitions(&to_drop, &before, image);
+        self.image.send_replace(Arc::clone(image));
+        self.drop_reported_copies(image);
+    }
+
+    async fn open_assigned(&self, image: &ClusterImage, to_open: Vec<(TopicPartition, Assignment)>) {
+        if to_open.is_empty() {
+            return;
+        }
+        let mut dirs = self.dir_states(image);
+        let mut placed = Vec::with_capacity(to_open.len());
+        for (tp, assignment) in to_open {
+            let has = self.dirs.iter().position(|dir| dir.data_dir.has_partition(tp));
+            let index = has.or_else(|| dir_for_new_log(&dirs)).unwrap_or(0);
+            dirs[index].logs += 1;
+            placed.push((tp, index, assignment));
+        }
+        let opens = placed.into_iter().map(|(tp, index, assignment)| async move {
+            (self.open_replica(tp, &self.dirs[index], &assignment, image).await, assignment)
+        });
+        let opened: Vec<_> = stream::iter(opens).buffer_unordered(self.open_parallel_max).collect().await;
+        for (partition, assignment) in &opened {
+            partition.assign(assignment);
+        }
+        self.change_map(|map| map.extend(opened.into_iter().map(|(partition, _)| (partition.tp(), partition))));
+    }
+
+    /// Ends the partitions in `gone`. Deletes the folders of deleted topics and of partitions that were moved away, and
+    /// keeps all others.
+    fn drop_partitions(&self, gone: &[TopicPartition], before: &ClusterImage, image: &ClusterImage) {
+        if gone.is_empty() {
+            return;
+        }
+        let map = self.all();
+        self.change_map(|map| gone.iter().for_each(|tp| _ = map.remove(tp)));
+        gone.iter().for_each(|tp| _ = self.origins.lock().remove(tp));
+        let topics: BTreeSet<TopicId> = gone.iter().map(|tp| tp.topic).collect();
+        let deleted: BTreeSet<TopicId> = topics.into_iter().filter(|topic| image.was_deleted(*topic)).collect();
+        let gone = gone.iter().filter_map(|tp| map.get(tp)).cloned();
+        let (deleted, others): (Vec<_>, Vec<_>) = gone.partition(|partition| deleted.contains(&partition.tp().topic));
+        self.release_logs(others, before, image);
+        self.delete_logs_of_deleted_topics(deleted);
+    }
+
+    fn delete_logs_of_deleted_topics(&self, deleted: Vec<Arc<Partition>>) {
+        for partition in deleted {
+            let tp = partition.tp();
+            partition.retire(true);
+            if self.is_being_deleted(tp) {
+                // The only folder is that of an earlier copy, whose log may still be open. Its deletion goes on.
+                continue;
+            }
+            self.folder_work.spawn(async move {
+                // The log may be moving to another data dir, and then its folder is there.
+                let _files = partition.lock_files().await;
+                match partition.dir().delete_partition(tp).await {
+                    Ok(()) => tracing::info!(
+                        partition = %tp,
+                        "deleted the folder of a partition whose topic was deleted"
+                    ),
+                    Err(error) => tracing::error!(
+                        partition = %tp, %error,
+                        "the folder of a partition whose topic was deleted could not be removed"
+                    ),
+                }
+            });
+        }
+    }
+
+    /// Returns the partitions that can't be served here now.
+    pub fn unusable(&self) -> BTreeSet<TopicPartition> {
+        let map = self.all();
+        map.iter().filter(|(_, partition)| partition.unusable_because().is_some()).map(|(tp, _)| *tp).collect()
+    }
+
+    /// Returns the partitions whose logs can't be opened here.
+    pub fn unopened(&self) -> BTreeSet<TopicPartition> {
+        self.all().iter().filter(|(_, partition)| partition.is_unopened()).map(|(tp, _)| *tp).collect()
+    }
+
+    /// Returns the log ends that the controllers need for unclean elections, as far as they can't move any more.
+    pub fn awaited_log_ends(&self) -> Vec<PartitionLogEnd> {
+        let image = self.image();
+        let map = self.all();
+        let awaited = image.awaited_log_ends(self.context.me);
+        let end_of = |tp| map.get(&tp).map_or_else(|| self.kept_log_end(tp), |partition| partition.log_end_to_report());
+        awaited.into_iter().filter_map(end_of).collect()
+    }
+
+    /// Resolves when no producer waits any more to hear if its records are committed.
+    pub async fn wait_for_outcomes(&self) {
+        while self.all().values().any(|partition| partition.has_unknown_outcomes()) {
+            tokio::time::sleep(OUTCOMES_PERIOD).await;
+        }
+    }
+
+    /// Writes down which cluster the data dirs belong to. Fails if they belong to another one.
+    pub fn bind_cluster(&self, cluster_id: &str) -> Result<(), DataDirError> {
+        self.dirs.iter().try_for_each(|dir| dir.data_dir.bind_cluster(cluster_id))
+    }
+
+    pub fn data_dirs(&self) -> impl Iterator<Item = &Arc<DataDir>> {
+        self.dirs.iter().map(|dir| &dir.data_dir)
+    }
+
+    /// Notified when a partition may have become unusable, or usable again.
+    pub fn unusable_changed(&self) -> &tokio::sync::Notify {
+        &self.context.unusable
+    }
+}
+
+fn partition_view(state: &PartitionState) -> PartitionView {
+    PartitionView {
+        replicas: state.replicas.clone(),
+        replication_factor: state.replication_factor(),
+        is_moving: state.is_moving(),
+        isr: state.isr.clone(),
+        elr: state.elr.clone(),
+        unusable: state.unusable.clone(),
+        leader: state.leader,
+        leader_epoch: state.leader_epoch,
+        partition_epoch: state.partition_epoch,
+        recovering: state.recovering,
+    }
+}

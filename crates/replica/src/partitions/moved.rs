@@ -1,0 +1,208 @@
+//! Removes logs that are not needed any more: those of partitions that were moved to other brokers (KIP-455), and
+//! outdated ones, which a replica must not continue. The rules are those of [`PartitionState::leader_supersedes`] and
+//! the functions beside it.
+//!
+//! **Invariants**
+//! - A log is removed only while another broker leads its partition. Until then it may be the last one.
+//! - An outdated log never fetches. A new log takes its place, and only after the old folder is gone.
+//! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and is
+//!   deleted once the new log has received records or is in sync. If the broker stops before that, it stays renamed.
+//!
+//! A log is removed by a durable rename. If the broker is killed before that, it finds the whole log at its next start,
+//! compares it with the metadata again, and removes it then.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_metadata::{ClusterImage, LogExtent, PartitionState};
+use highwater_storage::{DataDir, DataDirError};
+use highwater_types::{LeaderEpoch, TopicPartition};
+
+use super::closing::close_in_order;
+use super::{DirWithFlusher, Partitions};
+use crate::partition::{Assignment, Partition};
+
+/// A folder that can't be deleted is tried again, because the process may only lack file descriptors. The broker's end
+/// waits for the last attempt.
+const DELETIONS_MAX: usize = 10;
+const DELETION_PAUSE: Duration = Duration::from_secs(1);
+
+/// What becomes of the directory of a log that is removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disposal {
+    Delete,
+    /// The directory is renamed, because it may have records that the leader lacks.
+    SetAside,
+    /// The directory is renamed, and deleted once the leader has proved to be alive. The log has this extent.
+    Replace(LogExtent),
+}
+
+/// The renamed directory of an outdated log, until the log that replaces it has heard from the leader.
+pub(super) struct ReplacedLog {
+    tp: TopicPartition,
+    extent: LogExtent,
+    dir: Arc<DataDir>,
+    path: PathBuf,
+}
+
+impl Disposal {
+    pub(super) fn of_outdated(partition: &Partition, state: &PartitionState) -> Self {
+        let extent = extent_of(partition);
+        if state.leader_supersedes(extent) { Self::Replace(extent) } else { Self::SetAside }
+    }
+}
+
+pub(super) fn extent_of(partition: &Partition) -> LogExtent {
+    LogExtent {
+        latest_epoch: partition.latest_epoch().unwrap_or(LeaderEpoch::NONE),
+        end: partition.positions().ok().map(|(offsets, _)| offsets.end),
+    }
+}
+
+impl Partitions {
+    /// Returns whether this broker's log of the partition is outdated, and has to be replaced by an empty one now.
+    pub(super) fn must_begin_empty(&self, tp: TopicPartition, image: &ClusterImage) -> bool {
+        let me = self.context.me;
+        let Some(state) = image.partition(tp) else { return false };
+        let Some(origin) = self.origins.lock().get(&tp).copied() else { return false };
+        state.leader.is_some_and(|leader| leader != me)
+            && (state.predates_replica(me, origin.leader_epoch) || self.is_from_older_disk(tp, origin.run, image))
+    }
+
+    /// Opens or creates the log of a replica. An outdated log is set aside: its directory is only there because the
+    /// metadata never proved that nobody needs it.
+    pub(super) async fn open_replica(
+        &self,
+        tp: TopicPartition,
+        dir: &DirWithFlusher,
+        assignment: &Assignment,
+        image: &ClusterImage,
+    ) -> Arc<Partition> {
+        let open = || self.open_log(tp, dir, &assignment.config, assignment.view.leader_epoch);
+        let is_left_over = dir.data_dir.has_partition(tp);
+        let partition = open().await;
+        if !is_left_over || !self.must_begin_empty(tp, image) {
+            return partition;
+        }
+        let disposal = if extent_of(&partition).latest_epoch == LeaderEpoch::NONE && !partition.is_unopened() {
+            Disposal::Delete
+        } else {
+            Disposal::SetAside
+        };
+        self.remove_logs(vec![(partition, disposal)]);
+        open().await
+    }
+
+    /// Returns whether an earlier copy of the partition is being deleted. No log can take its place until that is done.
+    pub(super) fn is_being_deleted(&self, tp: TopicPartition) -> bool {
+        self.being_deleted.lock().contains(&tp)
+    }
+
+    /// Deletes the outdated logs whose replacements have heard from the leader, and those of deleted topics. Call it
+    /// regularly.
+    pub fn delete_replaced_logs(&self) {
+        let pending = std::mem::take(&mut *self.replaced.lock());
+        for log in pending {
+            if self.may_be_needed(&log) {
+                self.replaced.lock().push(log);
+                continue;
+            }
+            self.folder_work.spawn(async move {
+                let ReplacedLog { tp, dir, path, .. } = log;
+                if let Err(error) = dir.delete_set_aside(path.clone()).await {
+                    let path = path.display();
+                    tracing::warn!(partition = %tp, %path, %error, "can't delete an outdated log; remove it by hand");
+                }
+            });
+        }
+    }
+
+    fn may_be_needed(&self, log: &ReplacedLog) -> bool {
+        let image = self.image();
+        let Some(state) = image.partition(log.tp) else { return false };
+        let new_log = self.all().get(&log.tp).and_then(|partition| partition.positions().ok());
+        let has_fetched = new_log.is_some_and(|(offsets, _)| offsets.end > offsets.start);
+        !(state.leader_supersedes(log.extent) && (has_fetched || state.isr.contains(&self.context.me)))
+    }
+
+    /// Ends these partitions, and removes their folders in the background.
+    pub(super) fn remove_logs(&self, logs: Vec<(Arc<Partition>, Disposal)>) {
+        if logs.is_empty() {
+            return;
+        }
+        self.change_map(|map| logs.iter().for_each(|(partition, _)| _ = map.remove(&partition.tp())));
+        for (partition, disposal) in logs {
+            let tp = partition.tp();
+            partition.retire(false);
+            self.to_reopen.lock().remove(&tp);
+            self.origins.lock().remove(&tp);
+            if !self.being_deleted.lock().insert(tp) {
+                // The partition came back and was moved away again, before its first folder was gone. It has no other.
+                continue;
+            }
+            let being_deleted = Arc::clone(&self.being_deleted);
+            let replaced = Arc::clone(&self.replaced);
+            let context = Arc::clone(&self.context);
+            self.folder_work.spawn(async move {
+                // Work that still writes to the old folder must not go on in a new one of the same name.
+                let _files = partition.lock_files().await;
+                if !partition.is_unopened() {
+                    close_in_order(&partition).await;
+                }
+                if let Some(renamed) = remove_folder(&partition, disposal).await {
+                    replaced.lock().extend(renamed);
+                    being_deleted.lock().remove(&tp);
+                    // If this broker is a replica, its new log can be opened now.
+                    context.unusable.notify_one();
+                }
+            });
+        }
+    }
+}
+
+/// Removes the folder of a partition whose log is closed. Returns `None` if it is still there, and otherwise what is
+/// left to delete later.
+async fn remove_folder(partition: &Partition, disposal: Disposal) -> Option<Option<ReplacedLog>> {
+    for attempt in 1..=DELETIONS_MAX {
+        match try_remove_folder(partition, disposal).await {
+            Ok(renamed) => return Some(renamed),
+            Err(error) if attempt == DELETIONS_MAX => tracing::error!(
+                partition = %partition.tp(), %error,
+                "the directory of a log that is outdated or was moved to other brokers could not be removed; the next \
+                 start of the broker tries again"
+            ),
+            Err(_) => tokio::time::sleep(DELETION_PAUSE).await,
+        }
+    }
+    None
+}
+
+async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
+    let (tp, dir) = (partition.tp(), partition.dir());
+    if let Disposal::Replace(extent) = disposal
+        && dir.has_partition(tp)
+    {
+        let path = dir.set_aside(tp).await?;
+        tracing::info!(
+            partition = %tp, path = %path.display(),
+            "an outdated log was set aside until the leader responds; this replica begins with an empty log"
+        );
+        return Ok(Some(ReplacedLog { tp, extent, dir, path }));
+    }
+    if disposal == Disposal::SetAside && dir.has_partition(tp) {
+        let path = dir.set_aside(tp).await?;
+        tracing::warn!(
+            partition = %tp, path = %path.display(),
+            "an outdated log was set aside, because it may have records that the leader lacks; this replica begins \
+             with an empty log"
+        );
+    } else {
+        dir.delete_partition(tp).await?;
+        tracing::info!(
+            partition = %tp,
+            "deleted this broker's copy of a partition that was moved to other brokers, or whose log was outdated"
+        );
+    }
+    Ok(None)
+}

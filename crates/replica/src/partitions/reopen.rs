@@ -1,0 +1,69 @@
+//! Opens logs again that could not be opened: for lack of disk space or file descriptors (T46), or because an earlier
+//! copy was being deleted. Gives partitions their role again after their files were restored.
+
+use std::sync::Arc;
+
+use highwater_metadata::ClusterImage;
+use highwater_types::{TopicPartition, is_internal_topic};
+
+use super::{Partitions, partition_view};
+use crate::partition::Assignment;
+
+impl Partitions {
+    pub(super) fn reopen_later(&self, tp: TopicPartition) {
+        self.to_reopen.lock().insert(tp);
+    }
+
+    /// Returns whether [`reopen`](Self::reopen) has something to do.
+    pub fn may_reopen(&self) -> bool {
+        if !self.awaiting_assignment.lock().is_empty() {
+            return true;
+        }
+        let waiting = self.to_reopen.lock().clone();
+        let map = self.all();
+        waiting.iter().filter_map(|tp| map.get(tp)).any(|partition| !partition.dir().status().is_full())
+    }
+
+    /// Opens the logs that can be opened now. Must not run while a metadata image is applied.
+    pub async fn reopen(&self) {
+        let waiting = self.to_reopen.lock().clone();
+        let image = self.image();
+        let restored = std::mem::take(&mut *self.awaiting_assignment.lock());
+        for partition in restored.iter().filter_map(|tp| self.all().get(tp).cloned()) {
+            if let Some(assignment) = assignment_of(&image, partition.tp()) {
+                partition.assign(&assignment);
+            }
+        }
+        for tp in waiting {
+            // The partition may have been moved away since, and have come back.
+            let Some(before) = self.all().get(&tp).filter(|partition| partition.is_unopened()).cloned() else {
+                self.to_reopen.lock().remove(&tp);
+                continue;
+            };
+            let dir = self.dirs.iter().find(|dir| Arc::ptr_eq(&dir.data_dir, &before.dir()));
+            let (Some(dir), Some(assignment)) = (dir, assignment_of(&image, tp)) else { continue };
+            if dir.data_dir.status().is_full() || self.is_being_deleted(tp) {
+                continue;
+            }
+            self.to_reopen.lock().remove(&tp);
+            let partition = self.open_replica(tp, dir, &assignment, &image).await;
+            before.retire(false);
+            partition.assign(&assignment);
+            tracing::info!(
+                partition = %tp, usable = partition.unusable_because().is_none(),
+                "tried again to open the log of this partition"
+            );
+            self.change_map(|map| _ = map.insert(tp, partition));
+        }
+    }
+}
+
+fn assignment_of(image: &ClusterImage, tp: TopicPartition) -> Option<Assignment> {
+    let topic = image.topic(tp.topic)?;
+    Some(Assignment {
+        view: partition_view(topic.partition(tp.partition)?),
+        config: Arc::new(topic.config()),
+        internal: is_internal_topic(topic.name.as_str()),
+        alive: Arc::new(image.active_brokers()),
+    })
+}

@@ -1,0 +1,34 @@
+//! The parts of a broker that the two ends of a replication stream use.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_env::Entropy;
+use highwater_transport::{Budget, Peers};
+use highwater_types::{BrokerEpoch, BrokerId};
+use tokio_util::sync::CancellationToken;
+
+use crate::metrics::ReplicaMetrics;
+use crate::partitions::Partitions;
+use crate::throttles::Throttles;
+
+/// What the sessions of a leader use.
+pub(crate) struct LeaderContext {
+    pub partitions: Arc<Partitions>,
+    pub throttles: Arc<Throttles>,
+    pub read_budget: Budget,
+    pub metrics: Arc<ReplicaMetrics>,
+    pub replica_lag_time_max: Duration,
+    pub stopping: CancellationToken,
+}
+
+/// What the fetchers of a follower use: its partitions, other brokers and the controllers.
+pub struct FollowerContext {
+    pub partitions: Arc<Partitions>,
+    pub peers: Peers,
+    pub entropy: Arc<dyn Entropy>,
+    /// Returns this process's broker epoch, or [`BrokerEpoch::NONE`] while it is not registered.
+    pub broker_epoch: Box<dyn Fn() -> BrokerEpoch + Send + Sync>,
+    /// Tells the controllers that a leader can't be reached, or that it can be again.
+    pub set_unreachable: Box<dyn Fn(BrokerId, bool) + Send + Sync>,
+}

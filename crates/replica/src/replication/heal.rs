@@ -1,0 +1,163 @@
+//! Repairs damaged records on this broker's disks (T43). Followers fetch them from the leader, one range after the
+//! other.
+//!
+//! The damaged records were synced once. They are fetched as a consumer would fetch them, so they are committed, and
+//! written to their old place. If this broker leads a partition that is damaged here, the controllers have been told,
+//! and choose another leader.
+//!
+//! A leader may have the only copy of records, and that copy may be damaged. Its followers can't get past them. If the
+//! topic's policy allows to lose records in an unclean election, the leader replaces just those offsets by empty
+//! batches, and logs it ([`Partition::fillers_if_only_copy`]).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_protocol::v1::data_client::DataClient;
+use highwater_protocol::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
+use highwater_record::{Batch, split_prefix};
+use highwater_storage::{DamagedRange, HealError};
+use highwater_types::{BrokerId, LeaderEpoch, TopicPartition};
+use tokio::time::MissedTickBehavior;
+
+use super::context::FollowerContext;
+use crate::partition::Partition;
+
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const BYTES_AT_ONCE: u32 = 4 << 20;
+
+/// Repairs damage until the broker stops.
+pub(super) async fn run(context: Arc<FollowerContext>) {
+    let mut interval = tokio::time::interval(LOOK_PERIOD);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut noted = BTreeMap::new();
+    loop {
+        interval.tick().await;
+        let unusable = context.partitions.unusable();
+        noted.retain(|tp, _| unusable.contains(tp));
+        for tp in unusable {
+            let Ok(partition) = context.partitions.find(tp) else { continue };
+            while let Some((range, leader, leader_epoch)) = partition.next_damage_to_heal() {
+                if let Err(why) = heal_from_leader(&context, &partition, range, leader, leader_epoch).await {
+                    tracing::warn!(
+                        partition = %tp, %range, %leader, why,
+                        "damaged records could not be repaired yet; trying again"
+                    );
+                    break;
+                }
+            }
+            give_up_lost_range(&partition, &mut noted).await;
+        }
+    }
+}
+
+/// The damage of partitions that this broker leads, with the leader epoch and the time when it was first seen. Only
+/// what followers state after that time counts.
+type DamageOfLeaders = BTreeMap<TopicPartition, (DamagedRange, LeaderEpoch, Duration)>;
+
+/// Replaces a damaged range of a leader by empty batches, once every follower has shown that it has no copy.
+async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut DamageOfLeaders) {
+    let tp = partition.tp();
+    let Some((range, epoch, now)) = partition.damage_to_give_up() else {
+        noted.remove(&tp);
+        return;
+    };
+    let since = match noted.get(&tp) {
+        Some((known, in_epoch, since)) if (known.start, *in_epoch) == (range.start, epoch) => *since,
+        _ => {
+            noted.insert(tp, (range, epoch, now));
+            return;
+        }
+    };
+    let Some(fillers) = partition.fillers_if_only_copy(range, epoch, since) else { return };
+    match write_range(partition, range, fillers).await {
+        Ok(()) => {
+            tracing::error!(
+                partition = %tp, %range,
+                "these records are damaged, and no replica has another copy: they are lost, and replaced by empty \
+                 batches"
+            )
+        }
+        Err(why) => {
+            tracing::warn!(
+                partition = %tp, %range, why,
+                "damaged records without another copy could not be replaced by empty batches yet; trying again"
+            )
+        }
+    }
+}
+
+/// Repairs a damaged range, or the first part of it, with records from the leader.
+async fn heal_from_leader(
+    context: &FollowerContext,
+    partition: &Arc<Partition>,
+    range: DamagedRange,
+    leader: BrokerId,
+    leader_epoch: LeaderEpoch,
+) -> Result<(), String> {
+    let batches = fetch_range(context, partition, range, leader, leader_epoch).await?;
+    write_range(partition, range, batches).await
+}
+
+/// Writes `batches` in the place of a damaged range.
+async fn write_range(partition: &Arc<Partition>, range: DamagedRange, batches: Vec<Batch>) -> Result<(), String> {
+    let _files = partition.lock_files().await;
+    let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
+    match job.run(batches).await {
+        Ok(healed) => match partition.finish_heal(healed) {
+            true => Ok(()),
+            false => Err("the log was truncated meanwhile".to_owned()),
+        },
+        Err(error) => {
+            partition.abandon_heal();
+            if let HealError::BeginsEarlier { range, at } = error {
+                partition.note_damage(DamagedRange { start: at, end: range.start });
+            }
+            Err(error.to_string())
+        }
+    }
+}
+
+/// Fetches the committed records of a damaged range from the leader. May return only the first of them.
+async fn fetch_range(
+    context: &FollowerContext,
+    partition: &Partition,
+    range: DamagedRange,
+    leader: BrokerId,
+    leader_epoch: LeaderEpoch,
+) -> Result<Vec<Batch>, String> {
+    let image = context.partitions.image();
+    let broker = image.broker(leader).ok_or("the metadata does not say where the leader listens")?;
+    let channel = context.peers.channel(&broker.internal_endpoint);
+    let mut client = DataClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX);
+    let tp = partition.tp();
+    let request = v1::FetchRequest {
+        request_id: 1,
+        max_wait_ms: 0,
+        max_bytes: BYTES_AT_ONCE,
+        partitions: vec![v1::FetchPartition {
+            topic_id: topic_id_bytes(tp.topic),
+            partition: tp.partition.get(),
+            fetch_offset: range.start.get(),
+            leader_epoch: leader_epoch.get(),
+            last_fetched_epoch: LeaderEpoch::NONE.get(),
+            max_bytes: BYTES_AT_ONCE,
+            not_elsewhere: true,
+        }],
+        ..v1::FetchRequest::default()
+    };
+    let answer = async {
+        let mut answers = client.fetch(tokio_stream::once(request)).await?.into_inner();
+        answers.message().await
+    };
+    let answer = tokio::time::timeout(CALL_TIMEOUT, answer).await.map_err(|_| "the leader does not answer")?;
+    let answer = answer.map_err(|status| status.to_string())?.ok_or("the leader ended the stream")?;
+    let result = answer.partitions.into_iter().next();
+    if let Some(error) = answer.error.or_else(|| result.as_ref().and_then(|result| result.error.clone())) {
+        return Err(error.message);
+    }
+    let records = result.map(|result| result.records).unwrap_or_default();
+    let batches = split_prefix(records).map_err(|error| error.to_string())?;
+    if batches.is_empty() { Err("the leader has none of these records committed yet".to_owned()) } else { Ok(batches) }
+}

@@ -1,0 +1,46 @@
+//! Replication between brokers. Each follower has one stream to each leader broker, for all partitions that it copies
+//! from there.
+//!
+//! - [`session`] is the leader's end. It takes fetches as acknowledgements, answers those that ask for records, and
+//!   tells followers the high watermark.
+//! - [`fetcher`] is the follower's end. It fetches, appends, and acknowledges what is on disk.
+//! - [`Throttles`](crate::Throttles) keep new replicas, and those that were away for long, from slowing down producers.
+//! - [`heal`] repairs damaged records with those of the leader.
+//!
+//! The crate `highwater-replication` decides, under the lock of each partition. This module carries records and
+//! positions of many partitions at once.
+//!
+//! **Invariants**
+//! - At most one fetch of a partition is open in a stream. A new one replaces it.
+//! - If a stream breaks, its session ends on both sides. The next session relies on nothing from it (T27).
+//! - No task waits while it holds a partition's lock. A response that waits for the network does not delay
+//!   acknowledgements.
+
+mod cold_reads;
+mod context;
+mod fetcher;
+mod fetchers;
+mod following;
+mod heal;
+mod open_fetches;
+mod service;
+mod session;
+mod wire;
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+pub use context::FollowerContext;
+pub(crate) use context::LeaderContext;
+pub use service::ReplicationService;
+
+use crate::partition::FollowChange;
+use crate::tasks::Tasks;
+
+/// Starts the tasks that copy partitions from their leaders and repair damage. They run until the broker stops.
+pub fn start_following(tasks: &Tasks, context: FollowerContext, following: mpsc::UnboundedReceiver<FollowChange>) {
+    let context = Arc::new(context);
+    tasks.spawn(fetchers::run(Arc::clone(&context), following, tasks.clone()));
+    tasks.spawn(heal::run(context));
+}

@@ -1,0 +1,560 @@
+//! The leader's end of one follower's replication stream.
+//!
+//! Each fetch is an acknowledgement, which is processed when it arrives. A fetch that asks for records is answered
+//! when there are some: at once, or when the log has grown. One response has as many partitions as are ready and fit.
+//!
+//! New values of high watermark and log start are sent along with records. If there are none, the values are sent
+//! alone after [`POSITIONS_DELAY`]. Sending each at once would cost a response for each change (T27).
+//!
+//! A follower processes a response as a whole, before it acknowledges anything. So old records for a new replica are sent
+//! in small pieces, one for each response, after the records that producers wait for.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use highwater_env::Peer;
+use highwater_protocol::internal::{ReplicaFetchPartition, ReplicaFetchPartitionResult, ReplicaFetchRequest};
+use highwater_protocol::vectored::VectoredMessage;
+use highwater_protocol::{Inbound, PartitionKey, status_from_error};
+use highwater_replication::FollowerFetch;
+use highwater_storage::ReadError;
+use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, NodeName, RequestError, TopicPartition};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::cold_reads::{ColdRead, ColdReads};
+use super::context::LeaderContext;
+use super::open_fetches::{AnswerState, OpenFetches};
+use super::service::{FollowerSessions, SessionGuard};
+use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};
+use crate::partition::{Partition, PartitionChange, PartitionError, ReadRecords, partition_error};
+
+/// Limit for the records of one partition in one response, so that other partitions get their turn.
+const PARTITION_BYTES_MAX: usize = 1 << 20;
+/// Limit for the old records of one partition in one response, if nobody waits for them.
+const PIECE_BYTES_MAX: usize = 256 << 10;
+/// Limit for the records in one response, whatever the follower asks for.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+const ANSWER_BYTES_DEFAULT: usize = 8 << 20;
+/// A response with less room than this is sent without further partitions.
+const ANSWER_BYTES_LEFT_MIN: usize = 64 << 10;
+/// Time for which new high watermarks wait for records to be sent with.
+const POSITIONS_DELAY: Duration = Duration::from_millis(25);
+/// Slowest connection that a follower may have. With less, it counts as silent.
+const SLOW_LINK_BYTES_PER_SECOND: usize = 32 << 10;
+/// Time after which a follower without a stream is reported in the log.
+const MISSED_AFTER: Duration = Duration::from_secs(5);
+/// Time within which the metadata has to arrive that names a new follower process.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Closes a stream whose first request does not arrive in time.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Answers = mpsc::Sender<Result<VectoredMessage, Status>>;
+
+struct ReplicaFetchSession {
+    context: Arc<LeaderContext>,
+    follower: BrokerId,
+    broker_epoch: BrokerEpoch,
+    answer_bytes: usize,
+    fetches: OpenFetches,
+    reads: ColdReads,
+    /// Finished reads from files, to be sent.
+    finished_reads: Vec<ColdRead>,
+    /// Finished reads of old records that nobody waits for.
+    finished_pieces: VecDeque<ColdRead>,
+    /// Errors and divergences, to be sent.
+    results: Vec<ReplicaFetchPartitionResult>,
+    /// Partitions whose high watermark or log start moved, and the time at which these are sent without records.
+    positions_moved: BTreeSet<TopicPartition>,
+    positions_due: Option<Instant>,
+    unanswered: Option<Unanswered>,
+    /// Time for which the follower owed an answer. Set when the session ends for that reason.
+    silent_for: Duration,
+}
+
+/// Records that were sent, and not followed by any message from the follower.
+#[derive(Clone, Copy)]
+struct Unanswered {
+    since: Instant,
+    bytes: usize,
+}
+
+impl Unanswered {
+    /// Returns the time by which a live follower has answered, even over a slow connection.
+    ///
+    /// Example: 320 KiB were sent, and `lag_time_max` is 10 s. At 32 KiB a second they take 10 s, so the follower has
+    /// 20 s.
+    fn deadline(self, lag_time_max: Duration) -> Instant {
+        self.since + lag_time_max + Duration::from_secs((self.bytes / SLOW_LINK_BYTES_PER_SECOND) as u64)
+    }
+}
+
+/// Waits until this broker knows that `follower` has registered with `broker_epoch`. So a made-up epoch, which would
+/// be newer than that of the real follower, acknowledges nothing.
+async fn wait_for_registration(
+    context: &LeaderContext,
+    follower: BrokerId,
+    broker_epoch: BrokerEpoch,
+) -> Result<(), RequestError> {
+    let mut images = context.partitions.images();
+    let registered = images.wait_for(|image| image.broker(follower).is_some_and(|it| it.broker_epoch >= broker_epoch));
+    match tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) | Err(_) => {
+            let message =
+                format!("this broker does not know broker {follower} in broker epoch {broker_epoch}; try again");
+            Err(RequestError::new(ErrorCode::LeaderNotAvailable, message))
+        }
+    }
+}
+
+/// Fails unless `peer` is the broker `follower`, and has registered with `broker_epoch`.
+async fn check_follower(
+    context: &LeaderContext,
+    peer: &Peer,
+    follower: BrokerId,
+    broker_epoch: BrokerEpoch,
+) -> Result<(), RequestError> {
+    peer.check_is(NodeName::Broker(follower))?;
+    wait_for_registration(context, follower, broker_epoch).await
+}
+
+/// Serves one follower until its stream or the broker ends.
+pub(super) async fn run(
+    context: Arc<LeaderContext>,
+    sessions: Arc<FollowerSessions>,
+    peer: Peer,
+    mut inbound: Inbound<ReplicaFetchRequest>,
+    answers: Answers,
+) {
+    let first = tokio::select! {
+        biased;
+        () = context.stopping.cancelled() => return,
+        first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, inbound.message()) => first,
+    };
+    let Ok(Ok(Some(first))) = first else { return };
+    if first.broker_epoch < BrokerEpoch::FIRST.get() {
+        let error =
+            RequestError::invalid("the first request of a replication stream states broker_id and broker_epoch");
+        let _ = answers.send(Err(status_from_error(error))).await;
+        return;
+    }
+    let follower = BrokerId::new(first.broker_id);
+    let broker_epoch = BrokerEpoch::new(first.broker_epoch);
+    let known = tokio::select! {
+        biased;
+        () = context.stopping.cancelled() => return,
+        // The follower may have opened a newer stream, which this one must not end.
+        () = answers.closed() => return,
+        known = check_follower(&context, &peer, follower, broker_epoch) => known,
+    };
+    if let Err(error) = known {
+        let _ = answers.send(Err(status_from_error(error))).await;
+        return;
+    }
+    let guard = sessions.begin(follower);
+    let mut session = ReplicaFetchSession {
+        context,
+        follower,
+        broker_epoch,
+        answer_bytes: ANSWER_BYTES_DEFAULT,
+        fetches: OpenFetches::new(),
+        reads: ColdReads::default(),
+        finished_reads: Vec::new(),
+        finished_pieces: VecDeque::new(),
+        results: Vec::new(),
+        positions_moved: BTreeSet::new(),
+        positions_due: None,
+        unanswered: None,
+        silent_for: Duration::ZERO,
+    };
+    tracing::debug!(%follower, epoch = %session.broker_epoch, "a follower has opened its replication stream");
+    session.on_request(first);
+    let status = session.serve(&mut inbound, &answers, &guard).await;
+    tracing::debug!(%follower, ?status, "the replication stream of a follower ended");
+    let partitions = session.fetches.close();
+    let is_gone = sessions.end(&guard);
+    if is_gone {
+        partitions.iter().for_each(|partition| partition.on_replica_session_closed(follower, session.silent_for));
+    }
+    if let Some(status) = status {
+        // Sending fails if the follower has closed the stream.
+        let _ = answers.try_send(Err(status));
+    }
+    drop((answers, inbound));
+    if is_gone {
+        warn_if_missing(&session.context, follower, &partitions, &guard).await;
+    }
+}
+
+/// Logs a warning if a follower does not open a new stream, although it is in service and should fetch from here. The
+/// link between the brokers may be cut.
+async fn warn_if_missing(
+    context: &LeaderContext,
+    follower: BrokerId,
+    partitions: &[Arc<Partition>],
+    guard: &SessionGuard,
+) {
+    tokio::select! {
+        biased;
+        () = context.stopping.cancelled() => return,
+        () = guard.superseded.cancelled() => return,
+        () = tokio::time::sleep(MISSED_AFTER) => {}
+    }
+    let missed = partitions.iter().filter(|partition| partition.should_be_followed_by(follower)).count();
+    if missed == 0 || !context.partitions.image().is_active(follower) {
+        return;
+    }
+    tracing::warn!(
+        %follower, partitions = missed, since = ?MISSED_AFTER,
+        "a follower does not fetch from this broker, though the controllers have it in service: the link between the \
+         two brokers may be cut"
+    );
+    tokio::select! {
+        biased;
+        () = context.stopping.cancelled() => {}
+        () = guard.superseded.cancelled() => tracing::info!(%follower, "the follower fetches from this broker again"),
+    }
+}
+
+impl ReplicaFetchSession {
+    /// Serves the stream until it ends. Returns the status for the follower, if it is still there.
+    async fn serve(
+        &mut self,
+        inbound: &mut Inbound<ReplicaFetchRequest>,
+        answers: &Answers,
+        guard: &SessionGuard,
+    ) -> Option<Status> {
+        let context = Arc::clone(&self.context);
+        let dirty = Arc::clone(&self.fetches.dirty);
+        loop {
+            let has_answer = self.has_answer();
+            let due = self.positions_due;
+            let silent_until = self.unanswered.map(|unanswered| unanswered.deadline(context.replica_lag_time_max));
+            tokio::select! {
+                biased;
+                () = context.stopping.cancelled() => {
+                    return Some(status_from_error(partition_error(&PartitionError::ShuttingDown, &context.partitions.image())));
+                }
+                () = guard.superseded.cancelled() => return Some(Status::aborted("a newer stream has taken over")),
+                () = answers.closed() => return None,
+                request = inbound.message() => match request {
+                    Ok(Some(request)) => {
+                        self.unanswered = None;
+                        self.on_request(request);
+                    }
+                    Ok(None) => return None,
+                    Err(status) => {
+                        tracing::debug!(
+                            follower = %self.follower, %status,
+                            "the replication stream of a follower broke"
+                        );
+                        return None;
+                    }
+                },
+                () = dirty.changed() => self.on_partition_changes(),
+                read = self.reads.next() => self.on_cold_read(read),
+                permit = answers.reserve(), if has_answer => {
+                    let Ok(permit) = permit else { return None };
+                    if let Some(answer) = self.build_answer() {
+                        permit.send(Ok(answer));
+                    }
+                }
+                // The silence counts for all partitions on this stream. Otherwise each idle partition would wait for
+                // `lag_time_max` again.
+                () = tokio::time::sleep_until(silent_until.unwrap_or_else(Instant::now)), if silent_until.is_some() => {
+                    self.silent_for = self.unanswered.map_or(Duration::ZERO, |unanswered| unanswered.since.elapsed());
+                    return Some(Status::aborted("the follower has not answered for replica_lag_time_max_ms"));
+                }
+                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !has_answer => {}
+            }
+        }
+    }
+
+    /// Processes a request: forgets partitions, and takes fetches.
+    fn on_request(&mut self, request: ReplicaFetchRequest) {
+        if request.max_bytes > 0 {
+            self.answer_bytes = (request.max_bytes as usize).min(ANSWER_BYTES_MAX);
+        }
+        for forgotten in &request.forgotten {
+            if let Ok(tp) = forgotten.topic_partition() {
+                if let Some(entry) = self.fetches.get(tp) {
+                    entry.partition.on_replica_session_closed(self.follower, Duration::ZERO);
+                }
+                self.forget(tp);
+            }
+        }
+        for entry in &request.partitions {
+            self.on_entry(entry);
+        }
+    }
+
+    /// Takes the fetch of one partition, as an acknowledgement and as a question for records.
+    fn on_entry(&mut self, entry: &ReplicaFetchPartition) {
+        let wants = entry.want_records;
+        let (tp, fetch) = match wire::entry_from_wire(self.follower, self.broker_epoch, entry) {
+            Ok(found) => found,
+            Err(error) => {
+                // The partition may be invalid, so the answer repeats what the follower sent.
+                let topic_id = entry.topic_id.clone();
+                let partition = entry.partition;
+                let error = Some(error.into());
+                let result = ReplicaFetchPartitionResult { topic_id, partition, error, ..Default::default() };
+                return self.results.push(result);
+            }
+        };
+        let partitions = Arc::clone(&self.context.partitions);
+        let noted = self.fetches.record_entry(tp, fetch, || partitions.find(tp)).and_then(|entry| {
+            let acknowledged = entry.partition.on_replica_fetch(&fetch)?;
+            Ok((entry, acknowledged))
+        });
+        match noted {
+            Err(error) => self.refuse(tp, &fetch, &error, wants),
+            Ok((entry, acknowledged)) => {
+                entry.matches = acknowledged.diverging.is_none();
+                if let Some(diverging) = acknowledged.diverging {
+                    if wants || entry.answer != AnswerState::Idle {
+                        entry.answer = AnswerState::Idle;
+                        self.results.push(ReplicaFetchPartitionResult {
+                            diverging: Some(wire::diverging_to_wire(diverging)),
+                            high_watermark: acknowledged.high_watermark.get(),
+                            log_start_offset: acknowledged.log_start.get(),
+                            ..wire::result_head(tp, &fetch)
+                        });
+                    }
+                    return;
+                }
+                if wants {
+                    entry.answer = AnswerState::Waiting;
+                }
+                let has_news = entry.announced != Some((acknowledged.high_watermark, acknowledged.log_start));
+                if entry.answer == AnswerState::Waiting && acknowledged.log_end > fetch.fetch_offset {
+                    self.fetches.make_ready(tp);
+                } else if has_news {
+                    self.announce_positions_soon(tp);
+                }
+            }
+        }
+    }
+
+    /// Looks at the partitions that have changed.
+    fn on_partition_changes(&mut self) {
+        for (tp, changes) in self.fetches.dirty.take_changes() {
+            let Some(entry) = self.fetches.get(tp) else { continue };
+            if changes.has(PartitionChange::ROLE) {
+                // T25: a fetch that waits must be answered with an error when the leader epoch ends.
+                let fetch = entry.fetch;
+                if let Err(error) = entry.partition.on_replica_fetch(&fetch) {
+                    self.refuse(tp, &fetch, &error, false);
+                    continue;
+                }
+            }
+            let Some(entry) = self.fetches.get(tp) else { continue };
+            if changes.has(PartitionChange::LOG_END) && entry.answer == AnswerState::Waiting {
+                self.fetches.make_ready(tp);
+            }
+            if changes.has(PartitionChange::POSITIONS) {
+                self.announce_positions_soon(tp);
+            }
+        }
+    }
+
+    /// Has the partition's positions sent, at the latest after [`POSITIONS_DELAY`].
+    fn announce_positions_soon(&mut self, tp: TopicPartition) {
+        self.positions_moved.insert(tp);
+        self.positions_due.get_or_insert_with(|| Instant::now() + POSITIONS_DELAY);
+    }
+
+    /// Takes the result of a read from a file, if the follower still wants it.
+    fn on_cold_read(&mut self, read: ColdRead) {
+        let Some(entry) = self.fetches.get(read.tp) else { return };
+        if entry.answer != AnswerState::Reading || !is_same_fetch(&entry.fetch, &read.fetch) {
+            return;
+        }
+        match read.found {
+            // Retention or compaction removed the file. The next read finds where the records are now.
+            Err(ReadError::Gone) => self.fetches.make_ready(read.tp),
+            Err(error) => {
+                let error = match error {
+                    ReadError::Damaged(range) => {
+                        entry.partition.note_damage(range);
+                        PartitionError::Damaged(range)
+                    }
+                    error => error.into(),
+                };
+                self.refuse(read.tp, &read.fetch, &error, true);
+            }
+            Ok(_) if read.can_wait => self.finished_pieces.push_back(read),
+            Ok(_) => self.finished_reads.push(read),
+        }
+    }
+
+    /// Ends the fetch with an error. Sends the error if the follower waits for an answer.
+    fn refuse(&mut self, tp: TopicPartition, fetch: &FollowerFetch, error: &PartitionError, wants: bool) {
+        let was_open = self.forget(tp);
+        if wants || was_open {
+            let error = Some(partition_error(error, &self.context.partitions.image()).into());
+            self.results.push(ReplicaFetchPartitionResult { error, ..wire::result_head(tp, fetch) });
+        }
+    }
+
+    fn forget(&mut self, tp: TopicPartition) -> bool {
+        self.positions_moved.remove(&tp);
+        self.fetches.forget(tp)
+    }
+
+    fn has_answer(&self) -> bool {
+        !self.results.is_empty()
+            || !self.finished_reads.is_empty()
+            || !self.finished_pieces.is_empty()
+            || self.fetches.has_ready()
+            || self.positions_due.is_some_and(|due| due <= Instant::now())
+    }
+
+    /// Puts a response together from all that is due and fits. `None` if nothing is due.
+    fn build_answer(&mut self) -> Option<VectoredMessage> {
+        let mut answer = AnswerBuilder::default();
+        for result in self.results.drain(..) {
+            answer.add(&result, &[]);
+        }
+        for read in std::mem::take(&mut self.finished_reads) {
+            self.add_cold_read(read, &mut answer);
+        }
+        while answer.record_bytes + ANSWER_BYTES_LEFT_MIN <= self.answer_bytes || answer.record_bytes == 0 {
+            let Some(tp) = self.fetches.next_ready() else { break };
+            if !self.add_ready(tp, &mut answer) {
+                self.fetches.put_back(tp);
+                break;
+            }
+        }
+        if let Some(piece) = self.finished_pieces.pop_front() {
+            self.add_cold_read(piece, &mut answer);
+        }
+        // Reads that failed just now have added errors.
+        for result in self.results.drain(..) {
+            answer.add(&result, &[]);
+        }
+        self.add_positions(&mut answer);
+        if answer.record_bytes > 0 {
+            let unanswered = self.unanswered.get_or_insert_with(|| Unanswered { since: Instant::now(), bytes: 0 });
+            unanswered.bytes += answer.record_bytes;
+        }
+        self.context.metrics.replica_bytes_out.add(answer.record_bytes as u64);
+        (answer.results > 0).then_some(answer.message)
+    }
+
+    /// Adds records that were read from a file.
+    fn add_cold_read(&mut self, read: ColdRead, answer: &mut AnswerBuilder) {
+        let Some(entry) = self.fetches.get(read.tp) else { return };
+        let (AnswerState::Reading, Ok(bytes)) = (entry.answer, &read.found) else { return };
+        if !is_same_fetch(&entry.fetch, &read.fetch) {
+            return;
+        }
+        // T25: since the read began, another broker may lead the partition, or the leader epoch may have changed.
+        let Some(positions) = entry.partition.replica_positions(read.fetch.leader_epoch) else {
+            let error = PartitionError::NotLeader { leader: None, leader_epoch: read.fetch.leader_epoch };
+            return self.refuse(read.tp, &read.fetch, &error, true);
+        };
+        entry.answer = AnswerState::Idle;
+        entry.announced = Some(positions);
+        let fetch = entry.fetch;
+        answer.add_records(read.tp, &fetch, positions, std::slice::from_ref(bytes));
+    }
+
+    /// Adds records of a ready partition, or starts to read them from a file. Returns false if they do not fit.
+    fn add_ready(&mut self, tp: TopicPartition, answer: &mut AnswerBuilder) -> bool {
+        let left = self.answer_bytes.saturating_sub(answer.record_bytes);
+        let max_bytes = PARTITION_BYTES_MAX.min(left);
+        let is_first = answer.record_bytes == 0;
+        let Some(entry) = self.fetches.get(tp) else { return true };
+        let fetch = entry.fetch;
+        let read = match entry.partition.replica_read(&fetch, max_bytes, is_first) {
+            Ok(read) => read,
+            Err(error) => {
+                self.refuse(tp, &fetch, &error, true);
+                return true;
+            }
+        };
+        let positions = (read.high_watermark, read.log_start);
+        match read.records {
+            ReadRecords::Cached(pieces) => {
+                entry.answer = AnswerState::Idle;
+                entry.announced = Some(positions);
+                answer.add_records(tp, &fetch, positions, &pieces);
+            }
+            ReadRecords::File(_) if read.can_wait => {
+                entry.answer = AnswerState::Reading;
+                self.reads.start_in_turn(&self.context, &entry.partition, fetch, PIECE_BYTES_MAX);
+            }
+            ReadRecords::File(file) => {
+                entry.answer = AnswerState::Reading;
+                self.reads.start(&self.context, &entry.partition, fetch, file, PARTITION_BYTES_MAX);
+            }
+            ReadRecords::None if read.log_end > fetch.fetch_offset => return false,
+            ReadRecords::None => entry.answer = AnswerState::Waiting,
+        }
+        true
+    }
+
+    /// Adds the high watermarks and log starts that the follower was not told yet.
+    fn add_positions(&mut self, answer: &mut AnswerBuilder) {
+        self.positions_due = None;
+        for tp in std::mem::take(&mut self.positions_moved) {
+            let Some(entry) = self.fetches.get(tp) else { continue };
+            let positions = entry.partition.replica_positions(entry.fetch.leader_epoch);
+            if positions.is_none() || positions == entry.announced || !entry.matches {
+                continue;
+            }
+            entry.announced = positions;
+            if let Some((high_watermark, log_start)) = positions {
+                let result = ReplicaFetchPartitionResult {
+                    high_watermark: high_watermark.get(),
+                    log_start_offset: log_start.get(),
+                    answers_fetch: false,
+                    ..wire::result_head(tp, &entry.fetch)
+                };
+                answer.add(&result, &[]);
+            }
+        }
+    }
+}
+
+/// Returns whether an answer to one fetch also answers the other. Their acknowledgements may differ.
+fn is_same_fetch(one: &FollowerFetch, other: &FollowerFetch) -> bool {
+    (one.leader_epoch, one.fetch_offset, one.last_fetched_epoch)
+        == (other.leader_epoch, other.fetch_offset, other.last_fetched_epoch)
+}
+
+/// Builds a response.
+#[derive(Default)]
+struct AnswerBuilder {
+    message: VectoredMessage,
+    results: usize,
+    record_bytes: usize,
+}
+
+impl AnswerBuilder {
+    fn add(&mut self, result: &ReplicaFetchPartitionResult, records: &[Bytes]) {
+        self.results += 1;
+        self.message.field_with_payload(PARTITIONS_FIELD, result, RECORDS_FIELD, records);
+    }
+
+    fn add_records(
+        &mut self,
+        tp: TopicPartition,
+        fetch: &FollowerFetch,
+        positions: (highwater_types::Offset, highwater_types::Offset),
+        records: &[Bytes],
+    ) {
+        self.record_bytes += records.iter().map(Bytes::len).sum::<usize>();
+        let head = ReplicaFetchPartitionResult {
+            high_watermark: positions.0.get(),
+            log_start_offset: positions.1.get(),
+            ..wire::result_head(tp, fetch)
+        };
+        self.add(&head, records);
+    }
+}

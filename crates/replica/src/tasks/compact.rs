@@ -1,0 +1,81 @@
+//! Compacts the logs of compacted topics, one after the other. Overdue logs come first, then those with the largest
+//! share of records to clean.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_storage::{CompactionError, CompactionNeed};
+use highwater_types::{TimestampMs, TopicPartition};
+
+use super::every;
+use crate::clock::Clock;
+use crate::metrics::ReplicaMetrics;
+use crate::partition::Partition;
+use crate::partitions::Partitions;
+
+pub(crate) async fn run(
+    partitions: Arc<Partitions>,
+    clock: Clock,
+    metrics: Arc<ReplicaMetrics>,
+    period: Duration,
+    keys_max: usize,
+) {
+    let mut interval = every(period);
+    loop {
+        interval.tick().await;
+        // A log that could not be compacted is tried again in the next round.
+        let mut failed = BTreeSet::new();
+        while let Some(partition) = dirtiest(&partitions, clock.expiry_time(), keys_max, &failed) {
+            if !compact(&partition, &clock, keys_max, &metrics).await {
+                failed.insert(partition.tp());
+            }
+        }
+    }
+}
+
+/// Returns the partition whose log most needs compaction, if any does.
+fn dirtiest(
+    partitions: &Partitions,
+    now: TimestampMs,
+    keys_max: usize,
+    failed: &BTreeSet<TopicPartition>,
+) -> Option<Arc<Partition>> {
+    let partitions = partitions.all();
+    let candidates = partitions.values().filter(|partition| !failed.contains(&partition.tp()));
+    let due = candidates.filter_map(|partition| Some((partition, partition.compaction_due(now, keys_max)?)));
+    let urgency = |need: &CompactionNeed| (need.is_overdue, need.dirty_millionths());
+    due.max_by_key(|(_, need)| urgency(need)).map(|(partition, _)| Arc::clone(partition))
+}
+
+/// Runs one pass of compaction. Returns true if it has cleaned all that was due.
+async fn compact(partition: &Partition, clock: &Clock, keys_max: usize, metrics: &ReplicaMetrics) -> bool {
+    let _files = partition.lock_files().await;
+    let Some(job) = partition.begin_compaction(clock.expiry_time(), keys_max) else {
+        return false;
+    };
+    let result = job.run(|rewritten| partition.swap_compacted(rewritten)).await;
+    partition.finish_compaction(&result);
+    let tp = partition.tp();
+    match result {
+        Ok(done) => {
+            metrics.compacted(done.bytes_before, done.bytes_after);
+            tracing::info!(
+                partition = %tp, cleaned_to = %done.cleaned_to, bytes_before = done.bytes_before,
+                bytes_after = done.bytes_after, segments_before = done.segments_before,
+                segments_after = done.segments_after, "compacted the log"
+            );
+            done.is_whole
+        }
+        Err(error @ CompactionError::Unsettled(_)) => {
+            metrics.compactions_failed.inc();
+            tracing::error!(partition = %tp, %error, "compaction has left the log's folder in an unknown state");
+            false
+        }
+        Err(error) => {
+            metrics.compactions_failed.inc();
+            tracing::warn!(partition = %tp, %error, "the log could not be compacted; trying again later");
+            false
+        }
+    }
+}

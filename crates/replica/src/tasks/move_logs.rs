@@ -1,0 +1,151 @@
+//! Moves logs between the data dirs of this broker, one after the other. The copies have the same rate limit as those
+//! for other brokers, so that they do not slow producers down.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_storage::{DataDir, Log, LogCopy};
+use highwater_types::Offset;
+use tokio::sync::MutexGuard;
+use tokio_util::sync::CancellationToken;
+
+use super::every;
+use crate::partition::{MISSING_FILE_PAUSE, Partition, TakeOutcome};
+use crate::partitions::Partitions;
+use crate::throttles::Throttles;
+
+/// Interval at which the broker looks for disks that are too full.
+const LOOK_PERIOD: Duration = Duration::from_secs(10);
+/// The number of bytes that are copied at a time.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// The parts of the broker that a move uses.
+#[derive(Clone)]
+pub(crate) struct LogMover {
+    pub partitions: Arc<Partitions>,
+    pub throttles: Arc<Throttles>,
+    pub stopping: CancellationToken,
+}
+
+pub(crate) async fn run(mover: LogMover) {
+    let mut interval = every(LOOK_PERIOD);
+    loop {
+        tokio::select! {
+            biased;
+            () = mover.partitions.log_move_added() => {}
+            _ = interval.tick() => mover.partitions.relieve_full_disk(),
+        }
+        while let Some((partition, to)) = mover.partitions.next_log_move() {
+            let (owned, tp, new_dir) = (mover.clone(), partition.tp(), Arc::clone(&to));
+            // If this task is stopped, the move must still come to an end.
+            let moving =
+                mover.partitions.spawn_folder_work(async move { move_log(&owned, &partition, &new_dir).await });
+            if let Err(error) = moving.await {
+                tracing::error!(partition = %tp, %error, "the move of a log to another data dir has failed");
+            }
+            mover.partitions.forget_log_move(tp, &to);
+        }
+    }
+}
+
+/// A log that was taken out of its partition for the last step of its move.
+struct TakenLog<'p> {
+    log: Box<Log>,
+    high_watermark: Offset,
+    /// Keeps other work from changing the files.
+    files: MutexGuard<'p, ()>,
+}
+
+/// Moves one log, unless the copy fails or the move is given up.
+async fn move_log(mover: &LogMover, partition: &Arc<Partition>, to: &Arc<DataDir>) {
+    let tp = partition.tp();
+    let mut copy = match LogCopy::begin(tp, Arc::clone(to)).await {
+        Ok(copy) => copy,
+        Err(error) => return log_failure(partition, to, &error),
+    };
+    match copy_log(mover, partition, to, &mut copy).await {
+        Ok(Some(TakenLog { log, high_watermark, files: _files })) => {
+            mover.partitions.finish_log_move(partition, to, copy, log, high_watermark).await;
+        }
+        Ok(None) => copy.discard().await,
+        Err(error) => {
+            log_failure(partition, to, &error);
+            copy.discard().await;
+        }
+    }
+}
+
+/// Copies a log until little is left, and then takes it out of its partition. Returns `None` if the move was given up,
+/// or if the log can't be moved now.
+async fn copy_log<'p>(
+    mover: &LogMover,
+    partition: &'p Partition,
+    to: &Arc<DataDir>,
+    copy: &mut LogCopy,
+) -> io::Result<Option<TakenLog<'p>>> {
+    if !copy_in_use(mover, partition, to, copy).await? {
+        return Ok(None);
+    }
+    // This waits for a running compaction, which may change much of the log. So there may be more to copy.
+    let files = partition.lock_files().await;
+    while copy_in_use(mover, partition, to, copy).await? {
+        match partition.take_log_to_move(copy).await {
+            TakeOutcome::Taken(log, high_watermark) => return Ok(Some(TakenLog { log, high_watermark, files })),
+            TakeOutcome::CopyIsBehind => {}
+            TakeOutcome::Refused => break,
+        }
+    }
+    Ok(None)
+}
+
+/// Copies a log that is in use until little is left. Returns false where [`copy_log`] returns `None`.
+async fn copy_in_use(
+    mover: &LogMover,
+    partition: &Partition,
+    to: &Arc<DataDir>,
+    copy: &mut LogCopy,
+) -> io::Result<bool> {
+    while !mover.stopping.is_cancelled() {
+        let Some(source) = partition.copy_source() else { return Ok(false) };
+        let progress = copy.update(&source);
+        if !mover.partitions.note_log_progress(partition.tp(), to, progress) {
+            return Ok(false);
+        }
+        if progress.is_nearly_complete {
+            return Ok(true);
+        }
+        let may_copy = tokio::select! {
+            biased;
+            () = mover.stopping.cancelled() => return Ok(false),
+            may_copy = wait_for_turn(mover) => may_copy,
+        };
+        if !may_copy {
+            continue;
+        }
+        let copied = copy.copy_piece(&source, PIECE_BYTES as u64).await;
+        let bytes = copied.as_ref().map_or(0, |copied| copied.unwrap_or(0));
+        mover.throttles.copying.end(PIECE_BYTES, bytes as usize);
+        mover.throttles.log_moves.count(bytes);
+        if copied?.is_none() {
+            tokio::time::sleep(MISSING_FILE_PAUSE).await;
+        }
+    }
+    Ok(false)
+}
+
+/// Waits until a piece may be copied. Returns false if it may not be copied yet.
+async fn wait_for_turn(mover: &LogMover) -> bool {
+    let may_copy = mover.throttles.log_moves.wait().await;
+    if may_copy {
+        mover.throttles.copying.begin(PIECE_BYTES).await;
+    }
+    may_copy
+}
+
+fn log_failure(partition: &Partition, to: &DataDir, error: &io::Error) {
+    tracing::error!(
+        partition = %partition.tp(), to = %to.path().display(), %error,
+        "a log could not be copied to another data dir, and stays where it is"
+    );
+}

@@ -1,0 +1,140 @@
+//! Watches the data dirs: free space (T46), I/O errors that took a data dir offline (T44), and log files that somebody
+//! removed.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{self, FuturesUnordered};
+use highwater_storage::{DataDir, run_on};
+use tokio::time::Instant;
+
+use super::every;
+use crate::partition::FilesToCheck;
+use crate::partitions::Partitions;
+
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
+/// Time for which a disk that was full must have free space before its replicas may lead again. Otherwise leadership
+/// would move back and forth with each segment that retention deletes.
+const SPACE_FOR: Duration = Duration::from_secs(10);
+/// Number of logs whose files are restored at the same time.
+const RESTORED_AT_ONCE_MAX: usize = 4;
+
+/// Calls `on_all_offline` with the reason once the last data dir has gone offline.
+pub(crate) async fn run(partitions: Arc<Partitions>, on_all_offline: impl Fn(String)) {
+    let mut interval = every(LOOK_PERIOD);
+    let mut offline: FuturesUnordered<_> =
+        partitions.data_dirs().map(|dir| wait_until_offline(Arc::clone(dir))).collect();
+    let mut checks = 0;
+    let mut shortages = Shortages::default();
+    loop {
+        tokio::select! {
+            biased;
+            Some(dir) = offline.next(), if !offline.is_empty() => {
+                tracing::error!(
+                    path = %dir.path().display(),
+                    "this data dir is offline: its partitions can't be served here until the broker restarts"
+                );
+                partitions.unusable_changed().notify_one();
+                let reason = dir.status().offline_reason().unwrap_or_default();
+                if offline.is_empty() {
+                    on_all_offline(format!("{}: {reason}", dir.path().display()));
+                }
+            }
+            _ = interval.tick() => {
+                checks += 1;
+                for dir in partitions.data_dirs() {
+                    check_data_dir(&partitions, dir, checks).await;
+                    let is_short = shortages.update(dir.path(), dir.status().is_full(), Instant::now());
+                    if dir.status().set_short_of_space(is_short) {
+                        partitions.unusable_changed().notify_one();
+                    }
+                }
+                if partitions.may_reopen() {
+                    partitions.unusable_changed().notify_one();
+                }
+            }
+        }
+    }
+}
+
+/// The time at which each data dir was last seen to be full.
+#[derive(Default)]
+struct Shortages(BTreeMap<PathBuf, Instant>);
+
+impl Shortages {
+    /// Returns whether the data dir is full, or was full less than [`SPACE_FOR`] ago.
+    fn update(&mut self, dir: &Path, is_full: bool, now: Instant) -> bool {
+        if is_full {
+            self.0.insert(dir.to_owned(), now);
+        }
+        self.0.get(dir).is_some_and(|at| now.duration_since(*at) < SPACE_FOR)
+    }
+}
+
+/// Resolves when the data dir goes offline.
+async fn wait_until_offline(dir: Arc<DataDir>) -> Arc<DataDir> {
+    let mut status = dir.status().watch_offline();
+    // Can't fail: the sender is part of the data dir, which this function holds.
+    let _ = status.wait_for(Option::is_some).await;
+    drop(status);
+    dir
+}
+
+/// Updates the free space of a data dir, and restores log files that are missing there.
+async fn check_data_dir(partitions: &Partitions, dir: &Arc<DataDir>, number: usize) {
+    let was_full = dir.status().is_full();
+    let target = Arc::clone(dir);
+    let files = partitions.files_to_check(dir, number);
+    let looked = run_on(&**dir.disk(), move || {
+        let refreshed = target.refresh_space().and_then(|()| target.check_place());
+        let is_incomplete = |files: &FilesToCheck| match files {
+            FilesToCheck::Lost => true,
+            FilesToCheck::Look(files) => files.are_in_place().is_ok_and(|are_in_place| !are_in_place),
+        };
+        let incomplete: Vec<_> = files.into_iter().filter(|(_, files)| is_incomplete(files)).collect();
+        refreshed.map(|()| incomplete)
+    });
+    match looked.await.and_then(|looked| looked) {
+        Ok(incomplete) if dir.status().offline_reason().is_none() => {
+            let restores = incomplete.into_iter().map(|(partition, _)| partitions.restore_files(partition));
+            stream::iter(restores).buffer_unordered(RESTORED_AT_ONCE_MAX).collect::<()>().await;
+        }
+        Ok(_) => {}
+        Err(error) => tracing::warn!(path = %dir.path().display(), %error, "the data dir could not be checked"),
+    }
+    match (was_full, dir.status().is_full()) {
+        (false, true) => {
+            tracing::error!(
+                path = %dir.path().display(),
+                "no space left in this data dir: writes are refused, and reads continue. Leadership moves to other \
+                 replicas where they can take the writes"
+            )
+        }
+        (true, false) => {
+            tracing::info!(path = %dir.path().display(), "this data dir has free space again, and takes writes")
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn t46_a_disk_counts_as_short_of_space_until_it_has_had_space_for_a_while() {
+        let mut shortages = Shortages::default();
+        let dir = Path::new("/data");
+        let start = Instant::now();
+        let mut look = |is_full, after: Duration| shortages.update(dir, is_full, start + after);
+        assert!(!look(false, Duration::ZERO));
+        assert!(look(true, Duration::from_secs(1)));
+        assert!(look(false, Duration::from_secs(5)));
+        assert!(look(true, Duration::from_secs(6)), "retention had freed one segment");
+        assert!(look(false, Duration::from_secs(15)));
+        assert!(!look(false, Duration::from_secs(6) + SPACE_FOR));
+    }
+}

@@ -1,0 +1,292 @@
+//! The replicas of one broker on a simulated disk, for the tests of this crate and of those above it. There is no
+//! network: the test hands out metadata images, and plays the followers.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use highwater_env::Env;
+use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, TopicState};
+use highwater_record::{BatchBuilder, Compression};
+use highwater_replication::FollowerFetch;
+use highwater_settings::BrokerSettings;
+use highwater_storage::ReadPlan;
+use highwater_storage::sim::{Crash, SimDisk};
+use highwater_types::*;
+use tokio::sync::mpsc;
+
+use crate::partition::{
+    Acks, FollowChange, InTransaction, IsrProposal, Partition, PendingProduce, ProduceResult, ToAppend,
+};
+use crate::partitions::LastRun;
+use crate::replicas::{ReplicaEvents, Replicas};
+use crate::throttles::ProducerLoad;
+
+/// The time limit for anything that a test waits for.
+const DEADLINE: Duration = Duration::from_secs(20);
+
+/// The id of the broker under test.
+pub const ME: u32 = 1;
+
+pub fn broker(id: u32) -> BrokerId {
+    BrokerId::new(id)
+}
+
+/// Waits for `what`. Fails the test after [`DEADLINE`].
+pub async fn soon<T>(what: impl Future<Output = T>) -> T {
+    tokio::time::timeout(DEADLINE, what).await.expect("within the deadline")
+}
+
+/// Waits until `condition` holds. Fails the test after [`DEADLINE`].
+pub async fn eventually(mut condition: impl FnMut() -> bool) {
+    soon(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await;
+}
+
+/// Returns the settings of broker `id`, with one data dir on a small disk.
+pub fn settings(id: u32) -> BrokerSettings {
+    BrokerSettings {
+        id: broker(id),
+        data_dirs: vec!["/data".into()],
+        disk_reserve_bytes: 1 << 20,
+        ..BrokerSettings::default()
+    }
+}
+
+/// Returns the metadata of a cluster of brokers 1 to 3, without topics.
+pub fn three_brokers() -> ClusterImage {
+    let mut image = ClusterImage::default();
+    image.replay(&Record::ClusterCreated { cluster_id: "test".to_owned() }).unwrap();
+    for id in 1..=3 {
+        image.replay(&Record::BrokerRegistered { broker: broker_state(id, 10 + i64::from(id)) }).unwrap();
+    }
+    image
+}
+
+/// The running replicas of the broker [`ME`].
+pub struct TestReplicas {
+    replicas: Replicas,
+    pub disk: SimDisk,
+    /// The metadata. The broker has it after [`TestReplicas::apply`].
+    pub image: ClusterImage,
+    /// What the data dirs say about the previous run.
+    pub last_run: LastRun,
+    pub proposals: mpsc::UnboundedReceiver<IsrProposal>,
+    pub following: mpsc::UnboundedReceiver<FollowChange>,
+    next_topic: u128,
+}
+
+impl Deref for TestReplicas {
+    type Target = Replicas;
+
+    fn deref(&self) -> &Replicas {
+        &self.replicas
+    }
+}
+
+impl TestReplicas {
+    pub async fn start() -> Self {
+        Self::start_with(SimDisk::new(7), three_brokers(), &settings(ME)).await
+    }
+
+    /// Opens the replicas on `disk`, and starts their tasks. Their first metadata is `image`.
+    pub async fn start_with(disk: SimDisk, image: ClusterImage, settings: &BrokerSettings) -> Self {
+        let (replicas, last_run, events) = Replicas::open(settings, &Default::default(), &Env::real(), &disk.mount()).await.unwrap();
+        replicas.start_tasks(settings, ProducerLoad::default, drop);
+        Self::new(replicas, last_run, events, disk, image).await
+    }
+
+    /// Takes over replicas that were opened on `disk`. Their first metadata is `image`.
+    pub async fn new(
+        replicas: Replicas,
+        last_run: LastRun,
+        events: ReplicaEvents,
+        disk: SimDisk,
+        image: ClusterImage,
+    ) -> Self {
+        let ReplicaEvents { proposals, following } = events;
+        let this = Self { replicas, disk, image, last_run, proposals, following, next_topic: 0x100 };
+        this.apply().await;
+        this
+    }
+
+    /// Kills the broker's process. The page cache survives.
+    pub async fn kill(self) -> SimDisk {
+        self.tasks.stop().await;
+        self.disk.crash(Crash::Process);
+        self.disk
+    }
+
+    /// Shuts the broker down. The clean-shutdown marker gets `broker_epoch`.
+    pub async fn shut_down(self, broker_epoch: i64) -> SimDisk {
+        self.tasks.stop().await;
+        self.partitions.close(BrokerEpoch::new(broker_epoch)).await;
+        self.kill().await
+    }
+
+    /// Has the broker apply the metadata.
+    pub async fn apply(&self) {
+        self.throttles.apply(&self.image.throttles);
+        self.partitions.apply(&Arc::new(self.image.clone())).await;
+    }
+
+    /// Adds a record to the metadata. The broker learns of it with the next [`apply`](Self::apply).
+    pub fn replay(&mut self, record: Record) {
+        self.image.replay(&record).unwrap();
+    }
+
+    /// Creates a topic. All partitions have the same replicas, all in sync, and the first one leads.
+    pub async fn create_topic(&mut self, partitions: u32, replicas: &[u32], configs: &[(&str, &str)]) -> TopicId {
+        self.next_topic += 1;
+        let id = TopicId::from_u128(self.next_topic);
+        let replicas: Vec<BrokerId> = replicas.iter().map(|id| broker(*id)).collect();
+        let state = PartitionState::new(replicas.clone(), replicas);
+        let configs: BTreeMap<String, String> =
+            configs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        let name = format!("topic-{}", self.next_topic).parse().unwrap();
+        let partitions = vec![state; partitions as usize];
+        self.replay(Record::TopicCreated { topic: TopicState { id, name, partitions, configs } });
+        self.apply().await;
+        id
+    }
+
+    /// Changes the state of a partition, as the controller does.
+    pub async fn change(&mut self, tp: TopicPartition, change: impl FnOnce(&mut PartitionState)) {
+        let mut state = self.image.partition(tp).unwrap().clone();
+        let leader = state.leader;
+        change(&mut state);
+        state.partition_epoch = state.partition_epoch.next();
+        if state.leader != leader {
+            state.leader_epoch = state.leader_epoch.next();
+        }
+        self.replay(Record::PartitionChanged { partition: tp, state });
+        self.apply().await;
+    }
+
+    pub fn partition(&self, tp: TopicPartition) -> Arc<Partition> {
+        self.partitions.find(tp).unwrap()
+    }
+
+    pub fn high_watermark(&self, tp: TopicPartition) -> i64 {
+        self.partition(tp).positions().unwrap().1.get()
+    }
+
+    pub fn log_end(&self, tp: TopicPartition) -> i64 {
+        self.partition(tp).positions().unwrap().0.end.get()
+    }
+
+    /// Fetches as `follower` in the current leader epoch, which acknowledges all records below `offset`.
+    pub fn acknowledge(&self, tp: TopicPartition, follower: u32, offset: i64) {
+        let state = self.image.partition(tp).unwrap();
+        let (ends, _) = self.partition(tp).positions().unwrap();
+        let last = if offset > ends.start.get() { state.leader_epoch } else { LeaderEpoch::NONE };
+        let fetch = FollowerFetch {
+            disk_full: false,
+            follower: broker(follower),
+            broker_epoch: BrokerEpoch::new(10 + i64::from(follower)),
+            leader_epoch: state.leader_epoch,
+            fetch_offset: Offset::new(offset),
+            durable_offset: Offset::new(offset),
+            last_fetched_epoch: last,
+            log_start_offset: ends.start,
+        };
+        let acknowledged = self.partition(tp).on_replica_fetch(&fetch).unwrap();
+        assert_eq!(acknowledged.diverging, None);
+    }
+
+    /// Appends `batch` as a producer does, without validating it. The future resolves when the producer is answered.
+    pub fn append(
+        &self,
+        tp: TopicPartition,
+        acks: Acks,
+        transaction: Option<InTransaction>,
+        batch: Bytes,
+    ) -> impl Future<Output = ProduceResult> + use<> {
+        let (answers, mut answered) = mpsc::unbounded_channel();
+        let request = PendingProduce::new(0, [tp].into_iter(), None, answers, None);
+        let (batches, leader_epoch) = (highwater_record::split(batch).unwrap(), LeaderEpoch::NONE);
+        self.partition(tp).append(ToAppend {
+            batches,
+            may_keep: false,
+            acks,
+            leader_epoch,
+            transaction,
+            request,
+            slot: 0,
+        });
+        async move { soon(answered.recv()).await.unwrap().results.remove(0).1 }
+    }
+}
+
+/// Returns all bytes of a log, as a follower would read them.
+pub async fn read_whole_log(partition: &Partition) -> Vec<u8> {
+    let mut all = Vec::new();
+    loop {
+        let (ends, _) = partition.positions().unwrap();
+        let batches = highwater_record::split(Bytes::from(all.clone())).unwrap();
+        let from = batches.last().map_or(ends.start, |batch| batch.header().next_offset());
+        match partition.read_log(from, 1 << 20).unwrap() {
+            ReadPlan::Empty => return all,
+            ReadPlan::Cached(pieces) => pieces.iter().for_each(|piece| all.extend_from_slice(piece)),
+            ReadPlan::File(file) => all.extend_from_slice(&file.run().await.unwrap()),
+        }
+    }
+}
+
+/// Describes a registered, unfenced broker.
+pub fn broker_state(id: u32, epoch: i64) -> BrokerState {
+    let endpoint = HostPort::new(format!("host-{id}"), 9000 + id as u16);
+    BrokerState {
+        id: broker(id),
+        incarnation: IncarnationId::from_u128(id.into()),
+        broker_epoch: BrokerEpoch::new(epoch),
+        client_endpoint: endpoint.clone(),
+        internal_endpoint: endpoint,
+        listeners: Vec::new(),
+        partitions_max: None,
+        feature_level: highwater_types::FeatureLevel::SUPPORTED,
+        rack: None,
+        fenced: false,
+        shutting_down: false,
+        drained: false,
+        served_epoch: BrokerEpoch::NONE,
+        data_dir_lock: None,
+        changed_at: None,
+    }
+}
+
+pub fn partition_of(topic: TopicId, partition: u32) -> TopicPartition {
+    TopicPartition::new(topic, PartitionId::new(partition))
+}
+
+/// Makes a batch with these values.
+pub fn batch(values: &[&str]) -> Bytes {
+    batch_at(values, 1_000)
+}
+
+pub fn batch_at(values: &[&str], timestamp: i64) -> Bytes {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    for value in values {
+        builder.append(TimestampMs::new(timestamp), None, Some(value.as_bytes()), &[]).unwrap();
+    }
+    builder.build().unwrap()
+}
+
+/// Makes a batch of the producer with this id and epoch.
+pub fn producer_batch(producer: (i64, i16), sequence: i32, values: &[&str], in_transaction: bool) -> Bytes {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    builder.set_producer(ProducerId::new(producer.0), ProducerEpoch::new(producer.1), Sequence::new(sequence));
+    builder.set_transactional(in_transaction);
+    for value in values {
+        builder.append(TimestampMs::new(1_000), None, Some(value.as_bytes()), &[]).unwrap();
+    }
+    builder.build().unwrap()
+}

@@ -1,0 +1,45 @@
+//! The limits on the rate at which old records are copied, so that producers don't notice it.
+
+mod copy_rate;
+mod copy_turns;
+mod log_move;
+
+use highwater_metadata::{MoveThrottle, MoveThrottles};
+use highwater_settings::BrokerSettings;
+use highwater_types::BrokerId;
+
+pub use self::copy_rate::ProducerLoad;
+use self::copy_turns::CopyTurns;
+use self::log_move::LogMoveThrottle;
+use crate::clock::Clock;
+
+/// All throttles of one broker.
+pub struct Throttles {
+    me: BrokerId,
+    /// Limits the rate at which replicas that are not in sync get old records.
+    pub copying: CopyTurns,
+    /// Kafka's throttles: a limit for replicas that a move adds, in addition to that of `copying`.
+    pub(crate) replica_moves: CopyTurns,
+    /// A limit for logs that move between the data dirs, in addition to that of `copying`.
+    pub(crate) log_moves: LogMoveThrottle,
+}
+
+impl Throttles {
+    pub(crate) fn new(settings: &BrokerSettings, clock: &Clock) -> Self {
+        Self {
+            me: settings.id,
+            copying: CopyTurns::new(clock.clone(), settings.move_bytes_per_second_max),
+            replica_moves: CopyTurns::unlimited(clock.clone()),
+            log_moves: LogMoveThrottle::new(clock.clone()),
+        }
+    }
+
+    /// Moves replicas no faster than these throttles allow, from now on.
+    pub fn apply(&self, throttles: &MoveThrottles) {
+        let rate = |throttle| throttles.effective(self.me, throttle);
+        for throttle in [MoveThrottle::Leader, MoveThrottle::Follower] {
+            self.replica_moves.set_bound(throttle.key(), rate(throttle));
+        }
+        self.log_moves.set_rate(rate(MoveThrottle::DataDirs));
+    }
+}

@@ -1,0 +1,31 @@
+//! A Highwater server: loads the configuration, and assembles a node from the other crates.
+//!
+//! - [`config`]: the file, environment variables and flags, and their checks.
+//! - `process`: everything that belongs to a real process: log, signals, TLS files, the console and the metrics port.
+//! - `node`: starts, restarts and stops the controller and the broker. The simulation calls it as well.
+//! - `broker`: binds the ports of a broker, and connects the protocols to its request layer.
+
+mod broker;
+pub mod config;
+mod descriptors;
+mod end_signal;
+mod error;
+mod key_source;
+mod logging;
+mod metrics_endpoint;
+mod metrics_token;
+mod node;
+mod process;
+mod process_stats;
+mod server_tls;
+#[cfg(test)]
+mod tests;
+mod token_keys;
+mod web_console;
+
+pub use end_signal::EndSignal;
+pub use error::ServerError;
+pub use metrics_token::{TokenFileError, check_token_file, read_token};
+pub use node::{BrokerSetup, ControllerSetup, Node, NodeFailure, NodeSetup};
+pub use process::run;
+pub use server_tls::check_certificates;

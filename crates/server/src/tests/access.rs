@@ -1,0 +1,145 @@
+//! Tests of access control, with complete brokers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use highwater_broker::requests::Caller;
+use highwater_findings::TroubleKind;
+use highwater_metadata::Command;
+use highwater_protocol::v1::coordinator_client::CoordinatorClient;
+use highwater_protocol::v1::insight_client::InsightClient;
+use highwater_protocol::v1::{self, CoordinatorKind};
+use highwater_security::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
+use highwater_storage::sim::SimDisk;
+use highwater_types::{ErrorCode, TopicPartition};
+
+use super::coordinator::{ask_until_ready, coordinator};
+use super::harness::{eventually, soon};
+use super::whole::{Node, start_with_config};
+use crate::tests::link::fake::Fake;
+
+/// Starts the only broker of a cluster with access control.
+async fn start_secured(fake: &Fake) -> Node {
+    let secure = |config: &mut highwater_broker::BrokerConfig| {
+        config.settings.internal_topics_replication_factor = 1;
+        config.security.super_users = vec![Principal::user("admin")];
+    };
+    start_with_config(fake, 1, SimDisk::new(1), secure).await
+}
+
+/// Allows clients that have not logged in to do something. Returns once the broker knows that.
+async fn allow(fake: &Fake, node: &Node, operation: Operation, resource_type: ResourceType, name: &str) {
+    let acl = Acl {
+        resource_type,
+        name: name.to_owned(),
+        pattern_type: PatternType::Literal,
+        principal: Principal::anonymous(),
+        host: "*".to_owned(),
+        operation,
+        permission: Permission::Allow,
+    };
+    fake.run(&Command::CreateAcls { acls: vec![acl.clone()] }).unwrap();
+    eventually(|| node.handle.api().partitions.image().access.acls.contains(&acl)).await;
+}
+
+/// Joins group "g" with a subscription.
+fn joining(topics: &[&str], topic_pattern: &str) -> v1::GroupHeartbeatRequest {
+    let topics = topics.iter().map(|&topic| topic.to_owned()).collect();
+    v1::GroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "m".into(),
+        rebalance_timeout_ms: 60_000,
+        subscription: Some(v1::GroupSubscription { topics, topic_pattern: topic_pattern.to_owned() }),
+        owned: Some(v1::GroupAssignment::default()),
+        ..Default::default()
+    }
+}
+
+async fn beat(node: &Node, request: &v1::GroupHeartbeatRequest) -> Result<v1::GroupHeartbeatResponse, v1::Error> {
+    ask_until_ready(|| async { coordinator(node).group_heartbeat(request.clone()).await }).await
+}
+
+/// Sends heartbeats until the member is assigned exactly these topics. Returns the next heartbeat.
+async fn beat_until_assigned(
+    node: &Node,
+    mut request: v1::GroupHeartbeatRequest,
+    topics: &[TopicPartition],
+) -> v1::GroupHeartbeatRequest {
+    let wanted: BTreeSet<Vec<u8>> = topics.iter().map(|tp| tp.topic.as_bytes().to_vec()).collect();
+    soon(async {
+        loop {
+            let answer = beat(node, &request).await.unwrap();
+            let assignment = answer.assignment.unwrap_or_default();
+            let found: BTreeSet<Vec<u8>> = assignment.partitions.iter().map(|of| of.topic_id.to_vec()).collect();
+            request.member_epoch = answer.member_epoch;
+            request.owned = Some(assignment);
+            if found == wanted {
+                return request;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_member_subscribes_only_to_topics_that_it_may_see() {
+    let fake = Fake::start(1).await;
+    let node = start_secured(&fake).await;
+    let hidden = fake.create_topic("hidden", &[1], &[]);
+    let seen = fake.create_topic("seen", &[1], &[]);
+    let find = || v1::FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: "g".into() };
+    let refused = soon(coordinator(&node).find_coordinator(find())).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+    allow(&fake, &node, Operation::Read, ResourceType::Group, "g").await;
+    allow(&fake, &node, Operation::Describe, ResourceType::Topic, "seen").await;
+    ask_until_ready(|| async { coordinator(&node).find_coordinator(find()).await }).await.unwrap();
+
+    let refused = beat(&node, &joining(&["seen", "hidden"], "")).await.unwrap_err();
+    assert_eq!(refused.error_code(), ErrorCode::TopicNotAuthorized);
+    let refused = beat(&node, &joining(&["missing"], "")).await.unwrap_err();
+    assert_eq!(refused.error_code(), ErrorCode::TopicNotAuthorized, "the answer does not tell which topics exist");
+    let next = beat_until_assigned(&node, joining(&[], ".*"), &[seen]).await;
+    allow(&fake, &node, Operation::Describe, ResourceType::Topic, "hidden").await;
+    beat_until_assigned(&node, next, &[seen, hidden]).await;
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_node_that_is_a_member_for_a_client_has_the_rights_of_that_client() {
+    let fake = Fake::start(1).await;
+    let node = start_secured(&fake).await;
+    fake.create_topic("t", &[1], &[]);
+    let as_node = || CoordinatorClient::new(node.channel_of_node());
+    let find = || v1::FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: "g".into() };
+    ask_until_ready(|| async { as_node().find_coordinator(find()).await }).await.unwrap();
+    let join = |principal: &str| {
+        let request = v1::GroupHeartbeatRequest { principal: principal.to_owned(), ..joining(&["t"], "") };
+        async move { ask_until_ready(|| async { as_node().group_heartbeat(request.clone()).await }).await }
+    };
+    assert_eq!(join("User:alice").await.unwrap_err().error_code(), ErrorCode::GroupNotAuthorized);
+    join("User:admin").await.unwrap();
+    join("").await.unwrap();
+
+    // A client can't say that it is somebody else.
+    let request = v1::GroupHeartbeatRequest { principal: "User:admin".to_owned(), ..joining(&["t"], "") };
+    assert_eq!(beat(&node, &request).await.unwrap_err().error_code(), ErrorCode::GroupNotAuthorized);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_that_may_not_describe_the_cluster_is_refused_and_the_report_says_so() {
+    let fake = Fake::start(1).await;
+    let node = start_secured(&fake).await;
+    let mut refused = Vec::new();
+    for _ in 0..2 {
+        let explained = soon(InsightClient::new(node.channel()).explain(v1::ExplainRequest::default())).await;
+        refused.push(explained.unwrap_err());
+    }
+    assert_eq!(refused[0].code(), tonic::Code::PermissionDenied);
+    let report = soon(node.handle.api().insight.report(&Caller::local())).await.unwrap();
+    let clients = &report.brokers[&node.handle.api().partitions.me()].troubled_clients;
+    let found: Vec<_> = clients.iter().map(|it| (it.kind, &*it.address, it.requests, &*it.reason)).collect();
+    assert_eq!(found, [(TroubleKind::Denied, "127.0.0.1", 2, refused[0].message())]);
+    node.stop().await;
+}

@@ -1,0 +1,330 @@
+//! Partitions that move away from the broker, and come back.
+
+use highwater_metadata::{
+    ClusterImage, LogSearch, LostStorage, Newcomer, PartitionLogEnd, PartitionState, Record, ReplicaLogEnd, TopicState,
+    UncleanReport,
+};
+use highwater_protocol::v1::Acks;
+use highwater_replica::partition::PartitionError;
+use highwater_replication::{FetchPosition, LeaderResponse};
+use highwater_types::{BrokerEpoch, LeaderEpoch, MetadataVersion, Offset, ProducerId, TopicId, TopicPartition};
+
+use super::harness::*;
+
+/// Starts a broker that leads a partition with one record.
+async fn start() -> (TestBroker, TopicPartition) {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    assert_eq!(test.produce_to(tp, Acks::All, batch(&["a"])).await.error, None);
+    (test, tp)
+}
+
+fn has_folder(test: &TestBroker, tp: TopicPartition) -> bool {
+    test.partitions.data_dirs().any(|dir| dir.has_partition(tp))
+}
+
+/// Ends a move of the partition to broker 2.
+fn move_away(state: &mut PartitionState) {
+    state.replicas = vec![broker(2)];
+    state.isr = vec![broker(2)];
+    state.leader = Some(broker(2));
+}
+
+/// Moves the partition away and begins to move it back, in one step.
+pub(super) fn begin_return(state: &mut PartitionState) {
+    move_away(state);
+    state.replicas = vec![broker(ME), broker(2)];
+    state.adding = vec![broker(ME)];
+    state.removing = vec![broker(2)];
+    let leader_epoch = state.leader_epoch.next();
+    state.newcomers = vec![Newcomer { broker: broker(ME), leader_epoch }];
+}
+
+/// Waits until the partition's log is open again.
+async fn wait_until_reopened(test: &TestBroker, tp: TopicPartition) {
+    soon(async {
+        while test.partitions.unopened().contains(&tp) {
+            test.partitions.reopen().await;
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}
+
+/// Returns the image with another state of the partition, as the controller would decide it.
+fn with_change(mut image: ClusterImage, tp: TopicPartition, change: impl FnOnce(&mut PartitionState)) -> ClusterImage {
+    let mut state = image.partition(tp).unwrap().clone();
+    change(&mut state);
+    state.partition_epoch = state.partition_epoch.next();
+    state.leader_epoch = state.leader_epoch.next();
+    image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
+    image
+}
+
+#[tokio::test]
+async fn t23_a_broker_deletes_its_copy_once_the_partition_has_moved_away() {
+    let (mut test, tp) = start().await;
+    test.change(tp, move_away).await;
+    let error = test.partitions.find(tp).err().unwrap();
+    assert!(matches!(error, PartitionError::NotLeader { leader: Some(leader), .. } if leader == broker(2)), "{error}");
+    eventually(|| !has_folder(&test, tp)).await;
+}
+
+#[tokio::test]
+async fn a_broker_that_was_away_when_its_partition_moved_deletes_the_copy_when_it_starts() {
+    let (test, tp) = start().await;
+    let image = with_change(test.image.clone(), tp, move_away);
+    let test = TestBroker::start_with_image(test.kill().await, image, |_| {}).await;
+    eventually(|| !has_folder(&test, tp)).await;
+}
+
+/// The restored metadata may be from before the partition moved to this broker. Then nobody else has the records.
+#[tokio::test]
+async fn t53_after_a_restore_of_the_metadata_a_starting_broker_deletes_no_copy() {
+    let (test, tp) = start().await;
+    let before = test.image.clone();
+    let mut restored = with_change(before.clone(), tp, move_away);
+    let restore = Record::MetadataRestored {
+        at: MetadataVersion::new(1),
+        restorations: 1,
+        next_broker_epoch: BrokerEpoch::new(100),
+        next_producer_id: ProducerId::new(0),
+    };
+    restored.replay(&restore).unwrap();
+    let test = TestBroker::start_with_image(test.kill().await, restored, |_| {}).await;
+    assert!(test.partitions.find(tp).is_err());
+    let test = TestBroker::start_with_image(test.shut_down(11).await, before, |_| {}).await;
+    assert_eq!(test.read(tp, 0).await, [(0, "a".to_owned())]);
+}
+
+/// Other replicas may have removed records and their tombstones while this broker was no replica.
+#[tokio::test]
+async fn a_partition_that_comes_back_begins_with_an_empty_log() {
+    let (mut test, tp) = start().await;
+    test.change(tp, begin_return).await;
+    wait_until_reopened(&test, tp).await;
+    assert_eq!(test.log_end(tp), 0);
+    // Further metadata about the same move leaves the new log alone.
+    let log = test.partition(tp);
+    test.change(tp, |state| state.isr = vec![broker(2)]).await;
+    assert!(std::sync::Arc::ptr_eq(&log, &test.partition(tp)) && has_folder(&test, tp));
+}
+
+#[tokio::test]
+async fn a_broker_that_starts_after_its_partition_has_come_back_begins_with_an_empty_log() {
+    let (test, tp) = start().await;
+    let image = with_change(test.image.clone(), tp, begin_return);
+    let test = TestBroker::start_with_image(test.kill().await, image, |_| {}).await;
+    wait_until_reopened(&test, tp).await;
+    assert_eq!(test.log_end(tp), 0);
+}
+
+/// A broker that is killed while it catches up goes on with what it has fetched.
+#[tokio::test]
+async fn a_log_with_records_from_after_the_return_of_the_partition_stays() {
+    let (test, tp) = start().await;
+    let image = with_change(test.image.clone(), tp, |state| {
+        begin_return(state);
+        state.newcomers[0].leader_epoch = state.leader_epoch;
+    });
+    let test = TestBroker::start_with_image(test.kill().await, image, |_| {}).await;
+    assert_eq!(test.log_end(tp), 1);
+}
+
+/// Without the marker of a clean shutdown, all replicas of the broker would have to catch up before they can lead.
+#[tokio::test]
+async fn t17_a_shutdown_is_clean_although_a_partition_that_has_come_back_has_no_log_yet() {
+    let (mut test, tp) = start().await;
+    test.change(tp, begin_return).await;
+    assert!(test.partitions.unopened().contains(&tp));
+    let image = test.image.clone();
+    let test = TestBroker::start_with_image(test.shut_down(11).await, image, |_| {}).await;
+    assert_eq!(test.last_run.clean_shutdown, Some(BrokerEpoch::new(11)));
+}
+
+#[tokio::test]
+async fn a_topic_can_be_deleted_while_the_earlier_copy_of_a_partition_is_being_deleted() {
+    let (mut test, tp) = start().await;
+    test.change(tp, begin_return).await;
+    test.replay(Record::TopicDeleted { topic: tp.topic, at: None });
+    test.apply().await;
+    eventually(|| !has_folder(&test, tp)).await;
+    assert!(test.partitions.data_dirs().all(|dir| dir.status().offline_reason().is_none()));
+    assert!(test.partitions.all().is_empty());
+}
+
+/// Plays the leader: sends the replica's empty log one record of the first leader epoch.
+fn send_first_record(test: &TestBroker, tp: TopicPartition) {
+    let partition = test.partition(tp);
+    let (_, fetch) = partition.follower_fetch(BrokerEpoch::new(11)).unwrap();
+    let mut bytes = batch(&["a"]).to_vec();
+    // The base offset is 0 already. The leader epoch is outside the CRC.
+    bytes[12..16].copy_from_slice(&LeaderEpoch::FIRST.get().to_be_bytes());
+    let response = LeaderResponse {
+        position: FetchPosition::from(&fetch),
+        high_watermark: Offset::new(100),
+        log_start_offset: Offset::ZERO,
+        diverging: None,
+        records: Some((Offset::ZERO, Offset::new(1))),
+    };
+    assert!(partition.on_leader_response(&response, &highwater_record::split(bytes.into()).unwrap()).unwrap().appended);
+}
+
+#[tokio::test]
+async fn a_new_replica_that_restarts_keeps_the_records_of_earlier_leader_epochs_that_it_has_copied() {
+    let (mut test, tp) = start().await;
+    test.change(tp, begin_return).await;
+    wait_until_reopened(&test, tp).await;
+    send_first_record(&test, tp);
+    let image = test.image.clone();
+    let test = TestBroker::start_with_image(test.shut_down(11).await, image, |_| {}).await;
+    assert_eq!(test.log_end(tp), 1);
+}
+
+#[tokio::test]
+async fn a_new_replica_syncs_what_it_copies_whatever_the_durability() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
+    test.change(tp, begin_return).await;
+    wait_until_reopened(&test, tp).await;
+    send_first_record(&test, tp);
+    eventually(|| test.partition(tp).positions().unwrap().0.durable == Offset::new(1)).await;
+}
+
+fn lose_leader(state: &mut PartitionState) {
+    state.leader = None;
+    state.isr.clear();
+}
+
+/// Starts a broker whose partition was moved away while it was down, and has no leader now.
+async fn start_with_last_copy() -> (TestBroker, TopicPartition) {
+    let (test, tp) = start().await;
+    let image = with_change(with_change(test.image.clone(), tp, move_away), tp, lose_leader);
+    (TestBroker::start_with_image(test.kill().await, image, |_| {}).await, tp)
+}
+
+/// Shuts the broker down, which waits for all deletions. Returns the number of logs on its disk, also renamed ones.
+async fn logs_after_shutdown(test: TestBroker) -> usize {
+    test.shut_down(11).await.files().iter().filter(|path| path.ends_with("topic-id")).count()
+}
+
+#[tokio::test]
+async fn a_copy_stays_until_its_partition_has_a_leader() {
+    let (test, _) = start_with_last_copy().await;
+    assert_eq!(logs_after_shutdown(test).await, 1);
+    let (mut test, tp) = start_with_last_copy().await;
+    test.change(tp, move_away).await;
+    assert_eq!(logs_after_shutdown(test).await, 0);
+}
+
+#[tokio::test]
+async fn a_copy_stays_if_an_unclean_election_chose_a_shorter_log() {
+    let (mut test, tp) = start_with_last_copy().await;
+    test.change(tp, |state| {
+        move_away(state);
+        let chosen = ReplicaLogEnd { broker: broker(2), last_epoch: LeaderEpoch::NONE, log_end_offset: Offset::ZERO };
+        let leader_epoch = state.leader_epoch.next();
+        state.unclean = Some(UncleanReport { leader_epoch, chosen, others: Vec::new(), not_heard: Vec::new() });
+    })
+    .await;
+    test.change(tp, begin_return).await;
+    wait_until_reopened(&test, tp).await;
+    assert_eq!(test.log_end(tp), 0);
+    assert_eq!(logs_after_shutdown(test).await, 2, "the old log was renamed");
+}
+
+/// This is how an operator saves the records: by a move to this broker, and an unclean election.
+#[tokio::test]
+async fn the_last_copy_is_opened_again_if_its_partition_comes_back_without_a_leader() {
+    let (mut test, tp) = start_with_last_copy().await;
+    test.change(tp, |state| {
+        begin_return(state);
+        lose_leader(state);
+    })
+    .await;
+    assert_eq!(test.log_end(tp), 1);
+    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    wait_until_reopened(&test, tp).await;
+    assert_eq!(test.log_end(tp), 0, "another log has won");
+}
+
+#[tokio::test]
+async fn t53_a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_replica() {
+    let (mut test, tp) = start_with_last_copy().await;
+    let other = partition_of(TopicId::from_u128(7), 0);
+    let partitions = vec![PartitionState::new(vec![broker(2)], vec![broker(2)])];
+    let topic = TopicState { id: other.topic, name: "other".parse().unwrap(), partitions, configs: Default::default() };
+    test.replay(Record::TopicCreated { topic });
+    for tp in [tp, other] {
+        test.change(tp, |state| {
+            lose_leader(state);
+            state.log_search = Some(LogSearch { unheard: vec![broker(ME)] });
+        })
+        .await;
+    }
+    let end = PartitionLogEnd { partition: tp, last_epoch: LeaderEpoch::FIRST, log_end_offset: Offset::new(1) };
+    let mut reported = test.partitions.awaited_log_ends();
+    reported.sort_by_key(|end| !end.has_log());
+    assert_eq!(reported, [end, PartitionLogEnd::without_log(other)]);
+}
+
+/// Starts a broker on a data dir from run 11, although it was last in service in run 20. It is outside the ISR of a
+/// partition that broker 2 leads. `change` changes the partition before the start.
+async fn start_on_older_disk(change: impl FnOnce(&mut PartitionState)) -> (TestBroker, TopicPartition) {
+    let (test, tp) = start().await;
+    let mut image = with_change(test.image.clone(), tp, |state| {
+        move_away(state);
+        state.replicas.push(broker(ME));
+        change(state);
+    });
+    let mut me = broker_state(ME, 21);
+    (me.served_epoch, me.fenced) = (BrokerEpoch::new(20), true);
+    image.replay(&Record::BrokerRegistered { broker: me }).unwrap();
+    (TestBroker::start_with_image(test.kill().await, image, |_| {}).await, tp)
+}
+
+fn lost_after(served_epoch: i64) -> Vec<LostStorage> {
+    let served_epoch = BrokerEpoch::new(served_epoch);
+    vec![LostStorage { broker: broker(ME), served_epoch, found_in: served_epoch.next() }]
+}
+
+/// Compaction may have removed tombstones that the older log never had.
+#[tokio::test]
+async fn t52_a_log_from_an_older_disk_is_not_continued() {
+    let (mut test, tp) = start_on_older_disk(|_| {}).await;
+    wait_until_reopened(&test, tp).await;
+    assert_eq!((test.log_end(tp), test.partitions.lost()), (0, [tp].into()));
+    send_first_record(&test, tp);
+    test.change(tp, |state| state.storage_lost = lost_after(20)).await;
+    assert_eq!(test.log_end(tp), 1, "the new log stays");
+}
+
+/// The leader that the metadata names may have died with its disk.
+#[tokio::test]
+async fn t52_a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_responded() {
+    let (test, tp) = start_on_older_disk(|_| {}).await;
+    wait_until_reopened(&test, tp).await;
+    let dir = test.partition(tp).dir();
+    let is_kept = || dir.disk().exists(&dir.path().join(format!("{tp}.aside")));
+    assert!(is_kept());
+    send_first_record(&test, tp);
+    test.partitions.delete_replaced_logs();
+    eventually(|| !is_kept()).await;
+}
+
+#[tokio::test]
+async fn t52_a_log_from_an_older_disk_stays_until_another_broker_leads() {
+    let (mut test, tp) = start_on_older_disk(lose_leader).await;
+    test.change(tp, |state| state.storage_lost = lost_after(20)).await;
+    assert_eq!(test.log_end(tp), 1);
+    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    wait_until_reopened(&test, tp).await;
+    assert_eq!(test.log_end(tp), 0);
+}
+
+/// The replica has been in no ISR since its disk went missing, so compaction has waited for it.
+#[tokio::test]
+async fn t52_a_log_that_returns_with_all_that_it_had_is_continued() {
+    let (test, tp) = start_on_older_disk(|state| state.storage_lost = lost_after(11)).await;
+    assert_eq!((test.log_end(tp), test.partitions.returned()), (1, [tp].into()));
+}

@@ -1,0 +1,302 @@
+//! Tests of complete brokers, from start to shutdown. The fake controllers follow the rules of the metadata crate.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use highwater_broker::{BrokerConfig, Fatal};
+use highwater_env::{Env, channel};
+use highwater_metadata::Command;
+use highwater_protocol::v1::data_client::DataClient;
+use highwater_protocol::v1::metadata_client::MetadataClient;
+use highwater_protocol::v1::{self, Acks};
+use highwater_settings::BrokerSettings;
+use highwater_storage::sim::{Crash, SimDisk};
+use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, HostPort, TopicPartition};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
+
+use super::harness::{
+    batch, config, error_code, eventually, fetch_request, partition_of, produce_request, records, soon,
+};
+use crate::broker::{Broker, BrokerHandle};
+use crate::tests::link::fake::Fake;
+
+/// A running broker, and its disk.
+pub(super) struct Node {
+    pub handle: BrokerHandle,
+    pub disk: SimDisk,
+}
+
+pub(super) async fn start(fake: &Fake, id: u32, disk: SimDisk) -> Node {
+    start_with(fake, id, disk, |_| {}).await
+}
+
+/// Starts the only broker of a cluster. Its internal topics have one replica.
+pub(super) async fn start_alone(fake: &Fake, disk: SimDisk) -> Node {
+    start_with(fake, 1, disk, |settings| settings.internal_topics_replication_factor = 1).await
+}
+
+/// Starts broker `id`, and waits until it is in service. `change` can change its settings.
+pub(super) async fn start_with(fake: &Fake, id: u32, disk: SimDisk, change: impl FnOnce(&mut BrokerSettings)) -> Node {
+    start_with_config(fake, id, disk, |config| change(&mut config.settings)).await
+}
+
+/// Does the same as [`start_with`]. `change` can change the whole configuration.
+pub(super) async fn start_with_config(
+    fake: &Fake,
+    id: u32,
+    disk: SimDisk,
+    change: impl FnOnce(&mut BrokerConfig),
+) -> Node {
+    let mut config = config(id);
+    config.settings.controllers = fake.endpoints.clone();
+    change(&mut config);
+    let handle = soon(Broker::start(config, Env::real(), disk.mount(), None)).await.unwrap();
+    assert!(soon(handle.ready()).await);
+    Node { handle, disk }
+}
+
+impl Node {
+    pub(super) fn channel(&self) -> Channel {
+        channel(&Env::real().net, "127.0.0.1", self.handle.port())
+    }
+
+    /// Returns a channel as another node has it.
+    pub(super) fn channel_of_node(&self) -> Channel {
+        channel(&Env::real().net, "127.0.0.1", self.handle.internal_port)
+    }
+
+    pub(super) async fn produce(&self, tp: TopicPartition, value: &str) -> v1::ProducePartitionResult {
+        self.produce_batch(tp, batch(&[value])).await
+    }
+
+    pub(super) async fn produce_batch(&self, tp: TopicPartition, batch: Bytes) -> v1::ProducePartitionResult {
+        let (requests, outbound) = tokio::sync::mpsc::channel(1);
+        requests.send(produce_request(1, Acks::All, &[(tp, batch)])).await.unwrap();
+        let mut client = DataClient::new(self.channel());
+        let mut answers = soon(client.produce(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+        soon(answers.message()).await.unwrap().unwrap().partitions.remove(0)
+    }
+
+    pub(super) async fn read(&self, tp: TopicPartition) -> Vec<String> {
+        let (requests, outbound) = tokio::sync::mpsc::channel(1);
+        requests.send(fetch_request(1, Duration::from_secs(5), &[(tp, 0)])).await.unwrap();
+        let mut client = DataClient::new(self.channel());
+        let mut answers = soon(client.fetch(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+        let answer = soon(answers.message()).await.unwrap().unwrap();
+        records(&answer.partitions[0], 0).into_iter().map(|(_, value)| value).collect()
+    }
+
+    async fn health(&self) -> ServingStatus {
+        let mut health = HealthClient::new(self.channel());
+        soon(health.check(HealthCheckRequest::default())).await.unwrap().into_inner().status()
+    }
+
+    /// Returns whether this broker leads the partition.
+    pub(super) fn leads(&self, tp: TopicPartition) -> bool {
+        self.handle.api().partitions.find(tp).is_ok_and(|partition| partition.is_leader())
+    }
+
+    /// Shuts the broker down, and returns its disk. The page cache is lost.
+    pub(super) async fn stop(self) -> SimDisk {
+        soon(self.handle.shutdown()).await;
+        self.disk.crash(Crash::PowerLosingAll);
+        self.disk
+    }
+}
+
+fn leader(fake: &Fake, tp: TopicPartition) -> Option<u32> {
+    fake.image().partition(tp).unwrap().leader.map(BrokerId::get)
+}
+
+#[tokio::test]
+async fn a_started_broker_registers_serves_clients_and_reports_that_it_is_healthy() {
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    let tp = fake.create_topic("t", &[1], &[]);
+    eventually(|| node.leads(tp)).await;
+    assert_eq!(node.produce(tp, "a").await.error, None);
+    assert_eq!(node.read(tp).await, ["a"]);
+    soon(async {
+        while node.health().await != ServingStatus::Serving {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await;
+    let mut metadata = MetadataClient::new(node.channel());
+    let update = soon(metadata.get_metadata(v1::GetMetadataRequest::default())).await.unwrap().into_inner();
+    let port = update.brokers[0].endpoint.as_ref().unwrap().port;
+    assert_eq!((update.topics.len(), port), (1, u32::from(node.handle.port())));
+    let cluster_ids: Vec<_> = node.handle.api().partitions.data_dirs().map(|dir| dir.cluster_id()).collect();
+    assert_eq!(cluster_ids, [Some("c".to_owned())]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_port_that_is_in_use_is_reported_with_the_setting_that_chooses_another() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut config = BrokerConfig::default();
+    config.settings.internal_listen = Some(HostPort::new("127.0.0.1", taken.local_addr().unwrap().port()));
+    let error = soon(Broker::check_ports(&config, &Env::real())).await.unwrap_err();
+    assert!(error.to_string().ends_with("choose another port with broker.internal_listen"), "{error}");
+}
+
+#[tokio::test]
+async fn reflection_lists_the_services() {
+    use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+    use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+    use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+    use tonic_reflection::pb::v1::{ServerReflectionRequest, ServiceResponse};
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    let list = MessageRequest::ListServices(String::new());
+    let ask = ServerReflectionRequest { host: String::new(), message_request: Some(list) };
+    let mut client = ServerReflectionClient::new(node.channel());
+    let answers = soon(client.server_reflection_info(tokio_stream::once(ask))).await.unwrap();
+    let answer = soon(answers.into_inner().message()).await.unwrap().unwrap();
+    let Some(MessageResponse::ListServicesResponse(services)) = answer.message_response else { panic!("{answer:?}") };
+    let names: Vec<String> = services.service.into_iter().map(|ServiceResponse { name }| name).collect();
+    for name in ["highwater.v1.Data", "highwater.v1.Metadata", "highwater.v1.Coordinator", "grpc.health.v1.Health"] {
+        assert!(names.iter().any(|found| found == name), "{name} in {names:?}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn no_record_is_lost_when_the_leader_of_three_replicas_shuts_down() {
+    let fake = Fake::start(1).await;
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(start(&fake, id, SimDisk::new(id.into())).await);
+    }
+    let tp = fake.create_topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
+    eventually(|| nodes[0].leads(tp)).await;
+    for value in ["a", "b"] {
+        assert_eq!(nodes[0].produce(tp, value).await.error, None);
+    }
+    let first = nodes.remove(0);
+    let epoch = first.handle.api().link.broker_epoch();
+    let disk = first.stop().await;
+    assert_ne!(leader(&fake, tp), Some(1), "leadership has moved away before the broker has stopped");
+    let new = nodes.iter().find(|node| Some(node.handle.api().partitions.me().get()) == leader(&fake, tp)).unwrap();
+    eventually(|| new.leads(tp)).await;
+    assert_eq!(new.produce(tp, "c").await.error, None);
+    assert_eq!(new.read(tp).await, ["a", "b", "c"]);
+
+    // At its next registration, the broker reports the clean shutdown, and the broker epoch in which it was.
+    let heard = fake.state.lock().registrations.len();
+    fake.run(&Command::FenceBroker { broker: BrokerId::new(1), broker_epoch: epoch, reason: None }).unwrap();
+    let back = start(&fake, 1, disk).await;
+    let registration = fake.state.lock().registrations[heard].clone();
+    assert!(registration.clean_shutdown);
+    assert_eq!((registration.previous_broker_epoch, registration.cluster_id.as_str()), (epoch.get(), "c"));
+    eventually(|| fake.image().partition(tp).unwrap().isr.len() == 3).await;
+    let back_end = || back.handle.api().partitions.find(tp).unwrap().positions().unwrap().0.end.get();
+    eventually(|| back_end() == 3).await;
+}
+
+#[tokio::test]
+async fn a_follower_with_a_failed_disk_leaves_the_isr_and_writes_continue() {
+    let fake = Fake::start(1).await;
+    let one = start(&fake, 1, SimDisk::new(1)).await;
+    let two = start(&fake, 2, SimDisk::new(2)).await;
+    let tp = fake.create_topic("t", &[1, 2], &[("min.insync.replicas", "1")]);
+    eventually(|| one.leads(tp)).await;
+    assert_eq!(one.produce(tp, "a").await.error, None);
+    // The follower's disk fails. The follower reports its replica as unusable, and the controller removes it from the
+    // ISR.
+    two.disk.fail_syncs(Some("/data"));
+    let result = one.produce(tp, "b").await;
+    assert_eq!(result.error, None, "{result:?}");
+    assert_eq!(fake.image().partition(tp).unwrap().isr, [BrokerId::new(1)]);
+    assert_eq!(fake.image().partition(tp).unwrap().unusable, [BrokerId::new(2)]);
+    assert!(matches!(soon(two.handle.fatal()).await, Fatal::Storage(_)));
+}
+
+#[tokio::test]
+async fn after_an_unclean_restart_the_broker_reports_it_and_has_all_acknowledged_records() {
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    let tp = fake.create_topic("t", &[1], &[]);
+    eventually(|| node.leads(tp)).await;
+    assert_eq!(node.produce(tp, "a").await.error, None);
+    let broker = BrokerId::new(1);
+    let broker_epoch = node.handle.api().link.broker_epoch();
+    node.disk.crash(Crash::PowerLosingAll);
+    node.handle.api().link.close().await;
+    let disk = node.disk.clone();
+    drop(node);
+    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    let node = start(&fake, 1, disk).await;
+    let registration = fake.state.lock().registrations.last().cloned().unwrap();
+    assert!(!registration.clean_shutdown);
+    eventually(|| node.leads(tp)).await;
+    assert_eq!(node.read(tp).await, ["a"]);
+}
+
+#[tokio::test]
+async fn t18_a_broker_that_was_replaced_stops_without_a_clean_shutdown_marker() {
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    let broker = BrokerId::new(1);
+    let broker_epoch = node.handle.api().link.broker_epoch();
+    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.add_broker(1);
+    assert!(matches!(soon(node.handle.fatal()).await, Fatal::Cluster(_)));
+    let disk = node.stop().await;
+    assert!(disk.files().iter().all(|path| !path.to_string_lossy().contains("clean")), "{:?}", disk.files());
+}
+
+#[tokio::test]
+async fn t19_log_ends_are_reported_for_an_unclean_election_and_the_chosen_replica_leads() {
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    let epoch = fake.add_broker(2);
+    let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", "proactive")];
+    let tp = fake.create_topic("t", &[2, 1], &configs);
+    // Broker 2 is the only one in sync, and fails.
+    let mut isr = fake.image().partition(tp).unwrap().clone();
+    isr.isr = vec![BrokerId::new(2)];
+    let proposal = highwater_metadata::AlterPartition {
+        partition: tp,
+        leader_epoch: isr.leader_epoch,
+        partition_epoch: isr.partition_epoch,
+        new_isr: vec![highwater_metadata::IsrMember { broker: BrokerId::new(2), broker_epoch: BrokerEpoch::NONE }],
+        recovered: false,
+    };
+    let broker = BrokerId::new(2);
+    let broker_epoch = epoch;
+    fake.run(&Command::AlterPartitions { broker, broker_epoch, partitions: vec![proposal] }).unwrap();
+    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    eventually(|| leader(&fake, tp) == Some(1)).await;
+    assert!(fake.image().partition(tp).unwrap().unclean.is_some());
+    eventually(|| node.leads(tp)).await;
+    // The new leader reports when the partition has recovered, so that others can join the ISR.
+    eventually(|| !fake.image().partition(tp).unwrap().recovering).await;
+}
+
+#[tokio::test]
+async fn a_broker_without_a_replica_refuses_writes_as_not_the_leader() {
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    fake.add_broker(2);
+    let tp = fake.create_topic("t", &[2], &[]);
+    eventually(|| node.handle.api().partitions.image().partition(tp).is_some()).await;
+    assert_eq!(error_code(&node.produce(tp, "a").await.error), ErrorCode::NotLeader);
+    let missing = partition_of(tp.topic, 9);
+    assert_eq!(error_code(&node.produce(missing, "a").await.error), ErrorCode::UnknownPartition);
+}
+
+#[tokio::test]
+async fn a_stopping_broker_does_not_wait_for_missing_controllers() {
+    let fake = Fake::start(1).await;
+    let node = start_with(&fake, 1, SimDisk::new(1), |settings| settings.shutdown_timeout_ms = 3_600_000).await;
+    fake.set_active(None);
+    let disk = node.stop().await;
+    assert!(
+        disk.files().iter().any(|path| path.ends_with("clean-shutdown.json")),
+        "the shutdown is clean all the same"
+    );
+}

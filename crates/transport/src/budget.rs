@@ -1,0 +1,150 @@
+//! Budgets for the memory that requests take.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The number of bytes that one permit of a budget stands for.
+const PERMIT_BYTES: usize = 1 << 10;
+/// The largest size of an ordinary request. Clients send larger ones only if they are configured to.
+const ORDINARY_BYTES: usize = 1 << 20;
+
+/// Limits the bytes that requests take in memory. Clones share one budget.
+///
+/// A request that arrives in pieces takes its share piece by piece ([`grow`](Self::grow)). Beyond their first
+/// [`ORDINARY_BYTES`], all requests that have not fully arrived can take three quarters of the budget at most. So a
+/// few large requests that arrive slowly leave room for ordinary ones (T57).
+///
+/// Example: the budget is 256 MiB, and ten clients each send a request of 60 MiB over slow connections. Together
+/// these requests hold at most 192 MiB, and the first MiB of each. Ordinary requests share the other 54 MiB.
+#[derive(Clone)]
+pub struct Budget {
+    permits: Arc<Semaphore>,
+    permits_max: u32,
+    /// Permits for the bytes beyond [`ORDINARY_BYTES`] of requests that have not fully arrived.
+    large: Arc<Semaphore>,
+    large_max: u32,
+    /// The single permit of [`overdraft`](Self::overdraft).
+    overdraft: Arc<Semaphore>,
+    /// The number of requests that wait in [`grow`](Self::grow).
+    waiting: Arc<AtomicUsize>,
+}
+
+/// The additional share of the budget that a request took when more of it arrived.
+#[derive(Debug)]
+pub struct Growth {
+    pub permit: OwnedSemaphorePermit,
+    /// The caller drops this as soon as the whole request has arrived.
+    pub while_incomplete: OwnedSemaphorePermit,
+}
+
+/// The budget's permission to receive more of a request.
+#[derive(Debug)]
+pub enum BudgetGrant {
+    Growth(Option<Growth>),
+    /// The request may exceed the budget until all of it has arrived: see [`Budget::overdraft`].
+    Overdraft(Option<OwnedSemaphorePermit>),
+}
+
+/// Counts a request as waiting until this is dropped.
+struct WaitingCount(Arc<AtomicUsize>);
+
+impl Drop for WaitingCount {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Budget {
+    /// Makes a budget of `bytes`.
+    pub fn new(bytes: usize) -> Self {
+        let permits_max = u32::try_from(bytes / PERMIT_BYTES).unwrap_or(u32::MAX).max(1);
+        let large_max = permits_max - permits_max / 4;
+        Self {
+            permits: Arc::new(Semaphore::new(permits_max as usize)),
+            permits_max,
+            large: Arc::new(Semaphore::new(large_max as usize)),
+            large_max,
+            overdraft: Arc::new(Semaphore::new(1)),
+            waiting: Arc::default(),
+        }
+    }
+
+    /// Returns the number of permits for `bytes`: at least one, and at most all, so that a request larger than the
+    /// budget passes when it is alone.
+    fn permits_for(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes / PERMIT_BYTES + 1).unwrap_or(u32::MAX).min(self.permits_max)
+    }
+
+    /// Returns the number of bytes that are taken now.
+    pub fn used(&self) -> usize {
+        (self.permits_max as usize).saturating_sub(self.permits.available_permits()) * PERMIT_BYTES
+    }
+
+    /// Takes a share for `bytes`. Returns `None` if there is no room now.
+    pub fn try_acquire(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.permits).try_acquire_many_owned(self.permits_for(bytes)).ok()
+    }
+
+    /// Takes what a request needs in addition when it grows from `had` to `bytes`. Returns `None` if there is no room
+    /// now.
+    pub fn try_grow(&self, had: usize, bytes: usize) -> Option<Growth> {
+        let (all, large) = self.permits_to_grow(had, bytes);
+        let while_incomplete = Arc::clone(&self.large).try_acquire_many_owned(large).ok()?;
+        let permit = Arc::clone(&self.permits).try_acquire_many_owned(all).ok()?;
+        Some(Growth { permit, while_incomplete })
+    }
+
+    /// Takes the same as [`try_grow`](Self::try_grow), and waits for room. Several requests that have a share and
+    /// need more may wait for each other for ever, so the caller must wait for [`overdraft`](Self::overdraft) as
+    /// well.
+    pub async fn grow(&self, had: usize, bytes: usize) -> Option<Growth> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let _waiting = WaitingCount(Arc::clone(&self.waiting));
+        let (all, large) = self.permits_to_grow(had, bytes);
+        // The order matters. A large request that waits for the first permit is not yet in the queue for the second,
+        // so it does not delay ordinary requests.
+        let while_incomplete = Arc::clone(&self.large).acquire_many_owned(large).await.ok()?;
+        let permit = Arc::clone(&self.permits).acquire_many_owned(all).await.ok()?;
+        Some(Growth { permit, while_incomplete })
+    }
+
+    /// Waits until a request may grow from `had` to `bytes`, within the budget or by the overdraft.
+    pub async fn wait_for_grant(&self, had: usize, bytes: usize) -> BudgetGrant {
+        tokio::select! {
+            biased;
+            growth = self.grow(had, bytes) => BudgetGrant::Growth(growth),
+            // A request that has no share blocks no other, so it does not need the overdraft.
+            overdraft = self.overdraft(), if had > 0 => BudgetGrant::Overdraft(overdraft),
+        }
+    }
+
+    /// Returns whether a request waits in [`grow`](Self::grow).
+    pub fn is_short(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns how many more permits a request needs to grow from `had` to `bytes`, of all and of those for large
+    /// requests.
+    fn permits_to_grow(&self, had: usize, bytes: usize) -> (u32, u32) {
+        let all = |bytes| if bytes == 0 { 0 } else { self.permits_for(bytes) };
+        let large = |bytes| all(bytes).saturating_sub(self.permits_for(ORDINARY_BYTES)).min(self.large_max);
+        (all(bytes).saturating_sub(all(had)), large(bytes).saturating_sub(large(had)))
+    }
+
+    /// Lets one request at a time exceed the budget, for as long as it holds the returned permit.
+    ///
+    /// Example: the budget is 10 MiB, and two requests of 8 MiB have arrived by half. Each holds 4 MiB, and needs 4
+    /// MiB more, of which only 2 are left. One of them gets the overdraft. It arrives, is answered, and gives back
+    /// its 4 MiB, with which the other one continues.
+    pub async fn overdraft(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.overdraft).acquire_owned().await.ok()
+    }
+
+    /// Takes a share for `bytes`. Requests that wait for room get it in the order in which they asked.
+    pub async fn acquire(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        // The semaphore is never closed, so this never returns `None`.
+        Arc::clone(&self.permits).acquire_many_owned(self.permits_for(bytes)).await.ok()
+    }
+}

@@ -1,0 +1,195 @@
+//! Bounds the memory that slow clients occupy: answers that they have not read, and gRPC requests that have not fully
+//! arrived.
+//!
+//! **Invariants**
+//! - The unsent answers to all clients fit into `limits.unsent_bytes_max`. Beyond that, each connection can have one
+//!   small answer. So a consumer never waits for another connection to read.
+//! - Connections of other nodes do not count against these budgets, so clients can't hold up followers (T57).
+//!
+//! Example: the budget is 256 MiB, and a client asks for 56 MiB on each of ten connections, and reads nothing.
+//! 1. Four connections get their 56 MiB. The other six get [`SMALL_ANSWER_BYTES`].
+//! 2. A consumer asks for 50 MiB. It gets [`SMALL_ANSWER_BYTES`] at once, and so again with each request.
+//! 3. The [watchdog](super::watchdog) closes the connections that do not read. The consumer gets 50 MiB again.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use highwater_env::LogLimiter;
+use highwater_settings::Limits;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::budget::Budget;
+
+/// The most bytes of records in an answer for which the budget has no room. The first batch may be larger.
+pub const SMALL_ANSWER_BYTES: usize = 256 << 10;
+/// The longest wait for the connection's previous small answer to be sent, before the budget is tried again.
+const SMALL_ANSWER_WAIT: Duration = Duration::from_secs(1);
+
+/// The budgets that the connections of all clients share.
+pub struct ClientBudgets {
+    unsent_bytes: AtomicUsize,
+    unsent_bytes_max: usize,
+    /// The number of times that there was no room for an answer.
+    pub(super) answer_shortages: AtomicU64,
+    /// Limits the bytes of gRPC requests that are being received.
+    pub requests: Budget,
+    /// Limits the log lines about connections that are closed for being slow.
+    pub(super) closings: LogLimiter,
+}
+
+impl ClientBudgets {
+    pub(crate) fn new(limits: &Limits) -> Arc<Self> {
+        Arc::new(Self {
+            unsent_bytes: AtomicUsize::new(0),
+            unsent_bytes_max: limits.unsent_bytes_max,
+            answer_shortages: AtomicU64::new(0),
+            requests: Budget::new(limits.produce_bytes_max),
+            closings: LogLimiter::default(),
+        })
+    }
+
+    /// Returns the bytes that count against `limits.unsent_bytes_max` now.
+    pub fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes.load(Relaxed)
+    }
+}
+
+/// The memory that one connection occupies. All of its streams share this.
+pub struct ConnectionMemory {
+    pub budgets: Arc<ClientBudgets>,
+    /// The bytes of all answers that were made for the connection so far.
+    pub(super) made_bytes: AtomicU64,
+    /// The part of `made_bytes` that is no longer in memory.
+    pub(super) freed_bytes: AtomicU64,
+    /// The single permit for an answer beyond the budget.
+    small_answer: Arc<Semaphore>,
+    pub requests: RequestCounts,
+}
+
+/// Counts the gRPC requests that one connection is receiving.
+#[derive(Default)]
+pub struct RequestCounts {
+    /// The bytes of requests that have no share of [`ClientBudgets::requests`].
+    pub bytes_without_budget: AtomicUsize,
+    /// The number of streams whose incomplete message has a share of the budget, or waits for one.
+    pub streams_in_budget: AtomicUsize,
+    /// The number of streams that wait for the budget.
+    pub streams_waiting: AtomicUsize,
+    /// The number of times that a stream has had to wait for this broker: for the budget, or behind a whole message.
+    pub waits: AtomicU64,
+}
+
+impl std::fmt::Debug for ConnectionMemory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConnectionMemory").finish_non_exhaustive()
+    }
+}
+
+impl ConnectionMemory {
+    pub(crate) fn new(budgets: Arc<ClientBudgets>) -> Arc<Self> {
+        Arc::new(Self {
+            budgets,
+            made_bytes: AtomicU64::new(0),
+            freed_bytes: AtomicU64::new(0),
+            small_answer: Arc::new(Semaphore::new(1)),
+            requests: RequestCounts::default(),
+        })
+    }
+
+    /// Makes the counters for a connection of another node, whose answers are not limited.
+    pub fn unlimited() -> Arc<Self> {
+        Self::new(ClientBudgets::new(&Limits { unsent_bytes_max: usize::MAX, ..Limits::default() }))
+    }
+
+    /// Returns a share of no bytes, which [`AnswerShare::set_bytes`] can grow.
+    pub fn empty_share(self: &Arc<Self>) -> AnswerShare {
+        AnswerShare { memory: Arc::clone(self), reserved_bytes: 0, made_bytes: 0, _small_answer: None }
+    }
+
+    /// Reserves room for an answer of `bytes`. Returns `None` if there is none. An answer that is larger than the whole
+    /// budget has room if it is alone.
+    pub fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<AnswerShare> {
+        let budgets = &self.budgets;
+        let add = |used: usize| used.checked_add(bytes).filter(|sum| used == 0 || *sum <= budgets.unsent_bytes_max);
+        if bytes > 0 && budgets.unsent_bytes.fetch_update(Relaxed, Relaxed, add).is_err() {
+            budgets.answer_shortages.fetch_add(1, Relaxed);
+            return None;
+        }
+        Some(AnswerShare { memory: Arc::clone(self), reserved_bytes: bytes, made_bytes: 0, _small_answer: None })
+    }
+
+    /// Waits until the connection may have an answer of [`SMALL_ANSWER_BYTES`] beyond the budget. Returns `None` if the
+    /// client has not read the previous one in time. The caller then tries the budget again.
+    pub async fn wait_for_small_answer(self: &Arc<Self>) -> Option<AnswerShare> {
+        let permit = Arc::clone(&self.small_answer).acquire_owned();
+        let permit = tokio::time::timeout(SMALL_ANSWER_WAIT, permit).await.ok()?.ok()?;
+        Some(AnswerShare { memory: Arc::clone(self), reserved_bytes: 0, made_bytes: 0, _small_answer: Some(permit) })
+    }
+}
+
+/// An answer's part of `limits.unsent_bytes_max`. Drop it once the answer is sent.
+#[derive(Debug)]
+pub struct AnswerShare {
+    memory: Arc<ConnectionMemory>,
+    /// The bytes that count against the budget.
+    reserved_bytes: usize,
+    /// The bytes that wait for the client. 0 while the records are being read.
+    made_bytes: usize,
+    _small_answer: Option<OwnedSemaphorePermit>,
+}
+
+impl AnswerShare {
+    /// Returns the bytes that count against the budget.
+    pub fn bytes(&self) -> usize {
+        self.reserved_bytes
+    }
+
+    /// Notes that `bytes` wait for the client now. They count also if the budget has no room, because they are in
+    /// memory already.
+    pub fn set_bytes(&mut self, bytes: usize) {
+        let memory = &self.memory;
+        let reserved = std::mem::replace(&mut self.reserved_bytes, bytes);
+        if bytes > reserved {
+            memory.budgets.unsent_bytes.fetch_add(bytes - reserved, Relaxed);
+        } else if bytes < reserved {
+            memory.budgets.unsent_bytes.fetch_sub(reserved - bytes, Relaxed);
+        }
+        let made = std::mem::replace(&mut self.made_bytes, bytes);
+        if bytes != made {
+            let total = if bytes > made { &memory.made_bytes } else { &memory.freed_bytes };
+            total.fetch_add(bytes.abs_diff(made) as u64, Relaxed);
+        }
+    }
+}
+
+impl Drop for AnswerShare {
+    fn drop(&mut self) {
+        self.set_bytes(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn beyond_the_budget_each_connection_has_one_small_answer() {
+        let budgets = ClientBudgets::new(&Limits { unsent_bytes_max: 100, ..Limits::default() });
+        let [slow, other] = [(); 2].map(|()| ConnectionMemory::new(Arc::clone(&budgets)));
+        let mut large = slow.try_reserve(150).expect("an answer that is alone has room");
+        large.set_bytes(80);
+        assert!(other.try_reserve(21).is_none());
+        assert!(other.try_reserve(20).is_some());
+
+        let mut small = slow.wait_for_small_answer().await.unwrap();
+        small.set_bytes(30);
+        assert_eq!(budgets.unsent_bytes(), 110);
+        assert!(slow.wait_for_small_answer().await.is_none());
+        assert!(other.wait_for_small_answer().await.is_some());
+        assert!(other.try_reserve(0).is_some(), "an answer without records needs no room");
+        drop((large, small));
+        assert_eq!(budgets.unsent_bytes(), 0);
+    }
+}

@@ -1,0 +1,119 @@
+//! The ports of a broker. One port is for the other nodes of the cluster, which speak gRPC. All others are for clients,
+//! and serve gRPC and Kafka's protocol. The first bytes of a connection show which one it speaks.
+//!
+//! Example: `kcat -b 127.0.0.1:9092` and `highwater topic list -b 127.0.0.1:9092` connect to the same listener. The
+//! first sends the length of a request, so its connection goes to the server for Kafka's protocol. The second sends
+//! `PRI * HTTP/2.0`, so its connection goes to the gRPC server.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt};
+use highwater_env::{ClientProtocol, Listener, LogLimiter, refuse_http1};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::connections::{GuardedIo, RateCheck, Room, guard_connections};
+
+/// Number of connections that may wait for the server of their protocol.
+const WAITING_MAX: usize = 64;
+/// Number of bytes that a Kafka client must send within the time limit: the length, API key, version and correlation
+/// id of its first request.
+const KAFKA_HANDSHAKE_BYTES: usize = 12;
+
+/// Accepts connections, and passes each to the server of its protocol.
+pub struct ConnectionRouter {
+    room: Arc<Room>,
+    is_in_rate: RateCheck,
+    /// The text for HTTP/1.1 clients, which says what this port is.
+    description: String,
+    stop: CancellationToken,
+    clients: mpsc::Sender<GuardedIo>,
+    nodes: mpsc::Sender<GuardedIo>,
+    warnings: LogLimiter,
+}
+
+/// The connections that speak gRPC.
+pub struct GrpcConnections {
+    pub clients: mpsc::Receiver<GuardedIo>,
+    /// Connections that came in at the listener for other nodes.
+    pub nodes: mpsc::Receiver<GuardedIo>,
+}
+
+impl ConnectionRouter {
+    /// Makes a router. Also returns the connections for the gRPC servers. Cancelling `stop` ends accepting.
+    pub fn new(
+        room: Arc<Room>,
+        is_in_rate: RateCheck,
+        description: String,
+        stop: CancellationToken,
+    ) -> (Arc<Self>, GrpcConnections) {
+        let (clients, client_connections) = mpsc::channel(WAITING_MAX);
+        let (nodes, node_connections) = mpsc::channel(WAITING_MAX);
+        let router = Self { room, is_in_rate, description, stop, clients, nodes, warnings: LogLimiter::default() };
+        (Arc::new(router), GrpcConnections { clients: client_connections, nodes: node_connections })
+    }
+
+    /// Accepts the connections of `listener`, which has the name `name`. Returns those of Kafka clients. The others
+    /// go to a gRPC server.
+    pub fn accept(
+        self: &Arc<Self>,
+        listener: Box<dyn Listener>,
+        name: &str,
+        needs_login: bool,
+    ) -> mpsc::Receiver<GuardedIo> {
+        let (kafka, connections) = mpsc::channel(WAITING_MAX);
+        let accepted =
+            guard_connections(listener, name, needs_login, Arc::clone(&self.room), Arc::clone(&self.is_in_rate));
+        let this = Arc::clone(self);
+        tokio::spawn(async move { this.route_all(accepted, kafka).await });
+        connections
+    }
+
+    /// Passes on all accepted connections. Waits for the first bytes of several connections at the same time.
+    async fn route_all(&self, accepted: impl Stream<Item = io::Result<GuardedIo>>, kafka: mpsc::Sender<GuardedIo>) {
+        let mut accepted = pin!(accepted);
+        let mut beginning = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
+                Some(()) = beginning.next() => {}
+                next = accepted.next() => match next {
+                    Some(Ok(connection)) => beginning.push(self.route(connection, &kafka)),
+                    Some(Err(error)) => tracing::debug!(%error, "a connection was not accepted"),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    /// Passes the connection to the server of its protocol. Closes it if there is none.
+    async fn route(&self, mut connection: GuardedIo, kafka: &mpsc::Sender<GuardedIo>) {
+        // An error means that the peer closed the connection, or sent too little in time.
+        let Ok(first) = connection.peek().await else { return };
+        match ClientProtocol::detect(first) {
+            // An error means that the broker stops.
+            ClientProtocol::Http2 if connection.is_from_node() => _ = self.nodes.send(connection).await,
+            ClientProtocol::Http2 => _ = self.clients.send(connection).await,
+            ClientProtocol::Kafka if connection.is_from_node() => {
+                self.warn(&connection, "a Kafka client came to the port for other nodes; it has to use broker.listen");
+            }
+            ClientProtocol::Kafka => {
+                connection.expect(KAFKA_HANDSHAKE_BYTES);
+                let _ = kafka.send(connection).await;
+            }
+            ClientProtocol::Http1 => refuse_http1(connection, &self.description).await,
+            ClientProtocol::Tls => self.warn(&connection, "a client speaks TLS to a listener without it"),
+        }
+    }
+
+    /// Logs why a connection is closed.
+    fn warn(&self, connection: &GuardedIo, why: &str) {
+        if let Some(held_back) = self.warnings.admit() {
+            tracing::warn!(peer = ?connection.peer().address, held_back, "closed a connection: {why}");
+        }
+    }
+}
