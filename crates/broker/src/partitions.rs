@@ -52,6 +52,7 @@ use crate::partition::{Assignment, Partition, PartitionContext, PartitionError, 
 use crate::traces::Tracer;
 pub use last_run::LastRun;
 pub use log_moves::FutureReplica;
+pub use unknown::LeaderConfirmation;
 
 use copies::{CopyReport, FoundAtStart};
 use dir_choice::dir_for_new_log;
@@ -505,7 +506,6 @@ fn partition_view(state: &PartitionState) -> PartitionView {
     PartitionView {
         replicas: state.replicas.clone(),
         replication_factor: state.replication_factor(),
-        is_moving: state.is_moving(),
         isr: state.isr.clone(),
         elr: state.elr.clone(),
         unusable: state.unusable.clone(),

@@ -215,6 +215,7 @@ impl Broker {
         set_health(&health, &services, ServingStatus::NotServing).await;
         let local: Arc<dyn LocalPartitions> = core.clone();
         let others: Arc<dyn OtherBrokers> = Arc::new(GrpcBrokers::new(link.peers().clone()));
+        tasks::start_confirming_moves(&tasks, &core, Arc::clone(&others));
         let access = Arc::clone(core.partitions.access());
         let admin = Arc::new(AdminRequests::new(link.clone(), local, Arc::clone(&others), Arc::clone(&access)));
         let coordinators = Coordinators::start(&tasks, &core, &link);

@@ -55,6 +55,8 @@ pub struct BrokerReport {
     pub topics: BTreeMap<TopicId, TopicActivity>,
     /// Replicas on other brokers that lack records of partitions that this broker leads.
     pub lagging: Vec<LaggingReplica>,
+    /// Partitions without a leader that have moved away from this broker, and of which it still has a log.
+    pub kept_logs: Vec<TopicPartition>,
     /// Transactions that have been open for `broker.progress_time_max_ms`, in partitions that this broker leads.
     pub open_transactions: Vec<OpenTransaction>,
     /// Clients whose requests the broker has refused or delayed in the last 10 minutes, those with the most such

@@ -24,7 +24,7 @@
 //! has completed the ISR: a proposal of the leader, or a broker that is back.
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, UncleanElection};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TopicConfig, UncleanElection};
 
 use crate::partition_state::{Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
 
@@ -35,9 +35,7 @@ pub(crate) struct ElectionRules<'a> {
     pub active: &'a dyn Fn(BrokerId) -> bool,
     /// Drained by an operator: leads only if no other in-sync replica can.
     pub drained: &'a dyn Fn(BrokerId) -> bool,
-    /// `min.insync.replicas` as configured. An election bounds it by the replication factor (T15).
-    pub min_insync_replicas: usize,
-    pub unclean: UncleanElection,
+    pub config: &'a TopicConfig,
 }
 
 /// Replicas that stop or start being copies because of what is on their disks, and not because of who is in service.
@@ -110,7 +108,7 @@ pub(crate) fn decide_leadership(
         next.leader_epoch = next.leader_epoch.next();
     }
     if leader.is_some() {
-        end_log_search(&mut next);
+        end_log_search(&mut next, rules.config);
         next.log_ends.clear();
         next.unclean_asked = false;
     }
@@ -126,13 +124,23 @@ pub(crate) fn decide_leadership(
 /// In the lost history a replica may have been moved away while its broker was down. Then its log is outdated (see
 /// [`Newcomer`]), and ends in an earlier leader epoch than the logs that were written to after the move. So each
 /// replica whose log does not end in the same epoch as the leader's begins with an empty log.
-fn end_log_search(next: &mut PartitionState) {
+///
+/// A broker may also have been restored from the same backup as the metadata, so that nothing shows its age. In a
+/// compacted topic, a log that is shorter than the leader's may then lack tombstones that no other log has any more. So
+/// it is not continued either.
+fn end_log_search(next: &mut PartitionState, config: &TopicConfig) {
     if next.log_search.take().is_none() {
         return;
     }
-    let last_epoch = |broker| next.log_ends.iter().find(|end| end.broker == broker).map(|end| end.last_epoch);
-    let outdated =
-        replicas_where(next, |b| !next.isr.contains(&b) && last_epoch(b) != next.leader.and_then(last_epoch));
+    let end_of = |broker| next.log_ends.iter().find(|end| end.broker == broker);
+    let can_continue = |broker| match (end_of(broker), next.leader.and_then(end_of)) {
+        (Some(own), Some(leader)) => {
+            let may_lack_tombstones = config.cleanup_policy.compacts() && own.log_end_offset < leader.log_end_offset;
+            own.last_epoch == leader.last_epoch && !may_lack_tombstones
+        }
+        (own, leader) => own.is_none() && leader.is_none(),
+    };
+    let outdated = replicas_where(next, |b| !next.isr.contains(&b) && !can_continue(b));
     let leader_epoch = next.leader_epoch;
     next.last_known_elr.retain(|b| !outdated.contains(b));
     next.newcomers.retain(|newcomer| !outdated.contains(&newcomer.broker));
@@ -217,7 +225,7 @@ impl Replicas<'_> {
         let is_ready = |b: BrokerId| isr.contains(&b) && self.is_usable(b);
         self.next.is_moving()
             && !self.next.recovering
-            && self.next.move_waits_for(self.rules.min_insync_replicas, is_ready).is_empty()
+            && self.next.move_waits_for(self.rules.config.min_insync_replicas as usize, is_ready).is_empty()
     }
 
     /// Elects a leader that has every committed record. Returns it with its ISR, or `None` if no such replica can lead
@@ -276,7 +284,7 @@ impl Replicas<'_> {
     /// outside it (T14, T17). After an unclean election the ELR is empty as well: the other replicas may have another
     /// history than the new leader.
     fn eligible_outside(&self, isr: &[BrokerId], is_unclean: bool) -> (Vec<BrokerId>, Vec<BrokerId>) {
-        let min_insync = self.rules.min_insync_replicas.min(self.next.replication_factor()).max(1);
+        let min_insync = self.rules.config.min_insync_effective(self.next.replication_factor()).max(1);
         if isr.len() >= min_insync {
             return (Vec::new(), Vec::new());
         }
@@ -364,10 +372,10 @@ fn every_log_is_gone(state: &PartitionState) -> bool {
 /// With the policy `proactive` the election does not wait for brokers that are away. If broker 1 is back first, it is
 /// elected at once, and the report names broker 2 as not heard.
 fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) -> Option<UncleanReport> {
-    if !allows_unclean_election(offline, rules.unclean, rules.active) {
+    if !allows_unclean_election(offline, rules.config.unclean_election, rules.active) {
         return None;
     }
-    let policy = effective_policy(offline, rules.unclean);
+    let policy = effective_policy(offline, rules.config.unclean_election);
     let may_have_more = |b: &BrokerId| offline.lost_storage(*b).is_none() && !(rules.active)(*b);
     if policy != UncleanElection::Proactive && offline.last_known_elr.iter().any(may_have_more) {
         return None;

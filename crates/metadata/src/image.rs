@@ -358,9 +358,10 @@ impl ClusterImage {
         self.brokers.get(&broker).is_some_and(BrokerState::takes_load)
     }
 
-    /// Returns whether a data directory is cordoned. `path` is spelled as the broker reports it.
+    /// Returns whether a data directory is cordoned. Trailing and repeated slashes in `path` do not matter.
     pub fn is_cordoned(&self, broker: BrokerId, path: &str) -> bool {
-        self.cordoned_data_dirs.get(&broker).is_some_and(|paths| paths.contains(path))
+        let mut cordoned = self.cordoned_data_dirs.get(&broker).into_iter().flatten();
+        cordoned.any(|known| std::path::Path::new(known) == std::path::Path::new(path))
     }
 
     /// Returns the brokers that may join an ISR, with the broker epochs that a proposal has to state (KIP-841,

@@ -29,7 +29,6 @@ impl Bench {
         let view = PartitionView {
             replicas: ids.clone(),
             replication_factor: ids.len(),
-            is_moving: false,
             isr: ids.clone(),
             elr: Vec::new(),
             leader: Some(ids[0]),

@@ -9,8 +9,6 @@ pub struct PartitionView {
     /// The number of replicas by which `min.insync.replicas` is bounded. While replicas are being moved, it is smaller
     /// than the length of `replicas`.
     pub replication_factor: usize,
-    /// Replicas are being moved to other brokers.
-    pub is_moving: bool,
     pub isr: Vec<BrokerId>,
     /// Eligible leader replicas (KIP-966): they are outside the ISR, and have every committed record.
     pub elr: Vec<BrokerId>,
@@ -27,10 +25,10 @@ impl PartitionView {
     /// Returns whether `broker` has to fsync the committed records before it joins the ISR, whatever the topic's
     /// durability.
     ///
-    /// The join may end a move, and then the old replicas delete their logs. `durability=replicated` puts only the
-    /// newest records at risk in a power loss. It must not put records at risk that have been on disk for long.
+    /// `durability=replicated` puts only the newest records at risk in a power loss. Once a replica is in the ISR, others
+    /// may delete their logs, as at the end of a move. So it must have the older records on its disk by then.
     pub fn must_sync_to_join(&self, broker: BrokerId) -> bool {
-        self.is_moving && !self.isr.contains(&broker)
+        !self.isr.contains(&broker)
     }
 
     /// Returns whether the other replicas can take `acks=all` writes without `broker`, as far as the controller knows.

@@ -13,6 +13,7 @@ mod copies;
 mod service;
 
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -109,6 +110,8 @@ pub struct DataDir {
     runs: Mutex<(SlotFile, Runs)>,
     /// The broker epoch of the present run, once it is known.
     present_run: OnceLock<BrokerEpoch>,
+    /// The directories that were set aside, in this run or an earlier one.
+    set_aside: Mutex<BTreeSet<PathBuf>>,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
@@ -152,6 +155,7 @@ impl DataDir {
             disk.sync_dir_blocking(path).map_err(io)?;
         }
         let (mut partitions, mut copied, mut unneeded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut set_aside = BTreeSet::new();
         for entry in disk.read_dir(path).map_err(io)?.into_iter().filter(|entry| entry.is_dir) {
             let marked = [DELETED_SUFFIX, COPYING_SUFFIX].iter().find_map(|suffix| entry.name.strip_suffix(*suffix));
             if let Some(name) = marked {
@@ -160,6 +164,10 @@ impl DataDir {
                 copied.push(partition);
             } else if let Some(partition) = parse_partition(&entry.name) {
                 partitions.push(partition);
+            } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
+                let aside = path.join(&entry.name);
+                tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
+                set_aside.insert(aside);
             } else {
                 tracing::warn!(path = %path.display(), folder = entry.name, "not a partition's folder; left alone");
             }
@@ -182,6 +190,7 @@ impl DataDir {
             id,
             runs: Mutex::new((runs_file, runs)),
             present_run: OnceLock::new(),
+            set_aside: Mutex::new(set_aside),
             lock: Mutex::new(Some(lock)),
         };
         this.refresh_space().map_err(io)?;
@@ -380,15 +389,23 @@ impl DataDir {
         let dir = self.path.clone();
         let path = self.partition_path(partition);
         let done = disk::run_on(&*self.disk, move || set_folder_aside(&*disk, &dir, partition, &path));
-        done.await
-            .and_then(|done| done)
-            .map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
+        let done = done.await.and_then(|done| done);
+        let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
+        self.set_aside.lock().insert(aside.clone());
+        Ok(aside)
     }
 
     /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
     pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
-        let disk = self.disk.clone();
-        disk::run_on(&*self.disk, move || disk.remove_dir_all(&path)).await.and_then(|done| done)
+        let (disk, aside) = (self.disk.clone(), path.clone());
+        disk::run_on(&*self.disk, move || disk.remove_dir_all(&aside)).await??;
+        self.set_aside.lock().remove(&path);
+        Ok(())
+    }
+
+    /// Returns the number of logs that were set aside. One that is removed by hand counts until the next start.
+    pub fn count_set_aside(&self) -> usize {
+        self.set_aside.lock().len()
     }
 
     /// Deletes a partition's folder. It is durably gone when this returns. The partition's log must not be in use.

@@ -107,6 +107,7 @@ pub(super) async fn report(core: &Core) -> BrokerReport {
         data_dirs: data_dirs(core, &samples),
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
+        kept_logs: core.partitions.kept_logs_without_leader(),
         open_transactions: open_transactions(core, &replicas, &samples, now),
         troubled_clients: troubled_clients(core),
         traffic: samples.traffic.samples(),

@@ -1,6 +1,7 @@
 //! Descriptions of partitions, for administrators and metrics.
 
-use highwater_replication::ReplicaProgress;
+use highwater_metadata::LogExtent;
+use highwater_replication::{ReplicaProgress, last_epoch};
 use highwater_types::{LeaderEpoch, Offset};
 
 use super::{Partition, PartitionError, Role};
@@ -48,6 +49,18 @@ impl Partition {
             size_bytes: log.size_bytes(),
             replicas: leader.progress(),
         })
+    }
+
+    /// Returns how far this replica's log goes, in any role.
+    pub(crate) fn extent(&self) -> LogExtent {
+        let latest_epoch = self.latest_epoch().unwrap_or(LeaderEpoch::NONE);
+        let state = self.lock();
+        let log = state.log().ok();
+        LogExtent {
+            latest_epoch,
+            last_record_epoch: log.map_or(LeaderEpoch::NONE, |log| last_epoch(log.epochs(), super::log_offsets(log))),
+            end: log.map(|log| log.end_offset()),
+        }
     }
 
     /// Returns the positions of this replica's log and its high watermark, in any role.

@@ -101,9 +101,12 @@ impl LockedState {
         if let (Some(before), true) = (&self.view, view.leader == Some(partition.context.me)) {
             partition.context.metrics.isr_changed(&before.isr, &view.isr);
         }
+        // A replica that has left keeps its log until the others have fsynced the same records.
+        let has_left = |broker| !view.replicas.contains(broker);
+        let has_one_left = self.view.as_ref().is_some_and(|before| before.replicas.iter().any(has_left));
         self.view = Some(view.clone());
         self.note_whether_needed(partition);
-        if view.must_sync_to_join(partition.context.me) {
+        if has_one_left || view.must_sync_to_join(partition.context.me) {
             wakeups.request_flush();
         }
         match (view.leader, &mut self.role) {

@@ -161,14 +161,15 @@ impl Partitions {
         arriving.filter_map(describe).collect()
     }
 
-    /// Returns the number of logs that are in `dir` or on their way to it, whether they are open or not.
+    /// Returns the number of logs that are in `dir` or on their way to it, whether they are open or not. Logs that
+    /// were kept or set aside count too, because they may be the last ones of their partitions.
     pub fn count_logs(&self, dir: &Arc<DataDir>) -> usize {
         // The moves are read first. A log that arrives meanwhile is then in at least one of the two sets.
         let moves = self.log_moves.moves.lock().clone();
         let arriving = moves.iter().filter(|(_, log_move)| Arc::ptr_eq(&log_move.to, dir)).map(|(tp, _)| tp);
         let all = self.all();
         let present = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir)).map(|(tp, _)| tp);
-        arriving.chain(present).collect::<BTreeSet<_>>().len()
+        arriving.chain(present).collect::<BTreeSet<_>>().len() + self.count_kept_logs(dir) + dir.count_set_aside()
     }
 
     /// Runs work that must end before the logs are closed.

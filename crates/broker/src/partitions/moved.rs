@@ -48,15 +48,8 @@ pub(super) struct ReplacedLog {
 
 impl Disposal {
     pub(super) fn of_outdated(partition: &Partition, state: &PartitionState) -> Self {
-        let extent = extent_of(partition);
+        let extent = partition.extent();
         if state.leader_supersedes(extent) { Self::Replace(extent) } else { Self::SetAside }
-    }
-}
-
-pub(super) fn extent_of(partition: &Partition) -> LogExtent {
-    LogExtent {
-        latest_epoch: partition.latest_epoch().unwrap_or(LeaderEpoch::NONE),
-        end: partition.positions().ok().map(|(offsets, _)| offsets.end),
     }
 }
 
@@ -85,7 +78,7 @@ impl Partitions {
         if !is_left_over || !self.must_begin_empty(tp, image) {
             return partition;
         }
-        let disposal = if extent_of(&partition).latest_epoch == LeaderEpoch::NONE && !partition.is_unopened() {
+        let disposal = if partition.extent().latest_epoch == LeaderEpoch::NONE && !partition.is_unopened() {
             Disposal::Delete
         } else {
             Disposal::SetAside
@@ -194,8 +187,7 @@ async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<
         let path = dir.set_aside(tp).await?;
         tracing::warn!(
             partition = %tp, path = %path.display(),
-            "an outdated log was set aside, because it may have records that the leader lacks; this replica begins \
-             with an empty log"
+            "a log was set aside, because it may have records that the leader lacks; remove it if nobody needs them"
         );
     } else {
         dir.delete_partition(tp).await?;

@@ -95,6 +95,8 @@ pub struct DescribedReplica {
     pub broker: BrokerId,
     /// The replica has acknowledged all records below this offset. `None`: it has not fetched from this leader yet.
     pub acknowledged: Option<Offset>,
+    /// The replica has fsynced all records below this offset. `None`: it has not fetched from this leader yet.
+    pub durable: Option<Offset>,
     pub in_sync: bool,
     /// Milliseconds since the replica last had all of the leader's log. `None`: not known.
     pub behind_ms: Option<u64>,

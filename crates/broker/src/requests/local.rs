@@ -19,6 +19,7 @@ impl LocalPartitions for Core {
         let replica = |progress: &ReplicaProgress| DescribedReplica {
             broker: progress.broker,
             acknowledged: progress.log_end,
+            durable: progress.durable,
             in_sync: progress.in_isr,
             behind_ms: progress.behind_for.map(|behind| behind.as_millis() as u64),
         };

@@ -32,6 +32,7 @@ pub(super) fn described_partition(
     let replica = |it: DescribedReplica| v1::ReplicaProgress {
         broker_id: it.broker.get(),
         acknowledged_offset: it.acknowledged.map_or(-1, Offset::get),
+        durable_offset: it.durable.map(Offset::get),
         in_sync: it.in_sync,
         behind_ms: it.behind_ms,
     };
@@ -58,6 +59,7 @@ pub(super) fn described_partition_from_wire(
     let replica = |it: v1::ReplicaProgress| DescribedReplica {
         broker: BrokerId::new(it.broker_id),
         acknowledged: Some(it.acknowledged_offset).filter(|offset| *offset >= 0).map(Offset::new),
+        durable: it.durable_offset.map(Offset::new),
         in_sync: it.in_sync,
         behind_ms: it.behind_ms,
     };

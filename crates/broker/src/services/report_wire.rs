@@ -61,6 +61,7 @@ pub(super) fn broker_report(report: BrokerReport) -> ReportBrokerResponse {
         data_dirs: report.data_dirs.into_iter().map(data_dir).collect(),
         topics: report.topics.into_iter().map(topic).collect(),
         lagging: report.lagging.into_iter().map(follower).collect(),
+        kept_logs: report.kept_logs.into_iter().map(Into::into).collect(),
         open_transactions: report.open_transactions.into_iter().map(transaction).collect(),
         troubled_clients: report.troubled_clients.into_iter().map(client_trouble).collect(),
         traffic: report.traffic.into_iter().map(traffic).collect(),
@@ -113,6 +114,7 @@ pub(super) fn broker_report_from_wire(wire: ReportBrokerResponse) -> BrokerRepor
         data_dirs: wire.data_dirs.into_iter().map(data_dir_from_wire).collect(),
         topics: wire.topics.into_iter().filter_map(topic).collect(),
         lagging: wire.lagging.into_iter().filter_map(follower).collect(),
+        kept_logs: wire.kept_logs.into_iter().map(Some).filter_map(partition_from_wire).collect(),
         open_transactions: wire.open_transactions.into_iter().filter_map(transaction).collect(),
         troubled_clients: wire.troubled_clients.into_iter().filter_map(client_trouble_from_wire).collect(),
         traffic: wire.traffic.into_iter().map(traffic).collect(),
@@ -306,6 +308,7 @@ mod tests {
                 not_before: TimestampMs::new(21),
                 not_after: TimestampMs::new(22),
             }],
+            kept_logs: vec![TopicPartition::new(TopicId::from_u128(9), highwater_types::PartitionId::new(2))],
             uncreated_topics: vec![(TopicName::new("__consumer_offsets").unwrap(), "too few brokers".to_owned())],
             changed_settings: [("broker.rack".to_owned(), "north".to_owned())].into(),
         };

@@ -3,6 +3,7 @@
 mod carry_proposals;
 mod checkpoint;
 mod compact;
+mod confirm_moves;
 mod export_traces;
 mod follow_access;
 mod follow_metadata;
@@ -27,6 +28,7 @@ use crate::controller_link::ClusterLink;
 use crate::coordinator::Coordinators;
 use crate::core::Core;
 use crate::partition::{IsrProposal, Partition};
+use crate::requests::OtherBrokers;
 
 /// Number of partitions that a task works on before it lets other tasks run.
 const PARTITIONS_PER_TURN: usize = 32;
@@ -62,6 +64,12 @@ pub(crate) fn start_without_cluster(tracker: &TaskTracker, core: &Arc<Core>) {
         tracker.spawn(run_until(stop(), export_traces::run(Arc::clone(core), Arc::clone(tracer))));
     }
     tracker.spawn(run_until(stop(), measure::run(Arc::clone(core))));
+}
+
+/// Starts the task that deletes the logs of partitions that have moved away.
+pub(crate) fn start_confirming_moves(tracker: &TaskTracker, core: &Core, others: Arc<dyn OtherBrokers>) {
+    let stop = core.stopping.clone().cancelled_owned();
+    tracker.spawn(run_until(stop, confirm_moves::run(Arc::clone(&core.partitions), others)));
 }
 
 /// Starts the task that samples the lag of the groups that this broker coordinates.

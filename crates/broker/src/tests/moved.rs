@@ -10,6 +10,7 @@ use highwater_types::{BrokerEpoch, LeaderEpoch, MetadataVersion, Offset, Produce
 
 use super::harness::*;
 use crate::partition::PartitionError;
+use crate::partitions::LeaderConfirmation;
 
 /// Starts a broker that leads a partition with one record.
 async fn start() -> (TestBroker, TopicPartition) {
@@ -61,12 +62,35 @@ fn with_change(mut image: ClusterImage, tp: TopicPartition, change: impl FnOnce(
     image
 }
 
+/// Plays the new leader: its replicas have the one record, and have fsynced their logs up to `durable`.
+pub(super) fn confirm_move(test: &TestBroker, tp: TopicPartition, durable: i64) {
+    let leader_epoch = test.image.partition(tp).unwrap().leader_epoch;
+    let leader = LeaderConfirmation { leader_epoch, high_watermark: Offset::new(1), durable: Offset::new(durable) };
+    test.core.partitions.confirm_move(tp, leader);
+}
+
+/// The leader that the metadata names may have died with its disk, or have the records only in its page cache.
+#[tokio::test]
+async fn a_log_that_has_moved_away_stays_until_the_new_replicas_have_fsynced_its_records() {
+    let (mut test, tp) = start().await;
+    test.change(tp, move_away).await;
+    confirm_move(&test, tp, 0);
+    assert_eq!(test.core.partitions.unconfirmed_moves(&test.image), [tp]);
+    let dir = std::sync::Arc::clone(test.core.partitions.data_dirs().next().unwrap());
+    assert_eq!(test.core.partitions.count_logs(&dir), 1);
+    test.change(tp, lose_leader).await;
+    confirm_move(&test, tp, 1);
+    assert_eq!(test.core.partitions.kept_logs_without_leader(), [tp]);
+    assert_eq!(logs_after_shutdown(test).await, 1);
+}
+
 #[tokio::test]
 async fn t23_a_broker_deletes_its_copy_once_the_partition_has_moved_away() {
     let (mut test, tp) = start().await;
     test.change(tp, move_away).await;
     let error = test.core.partitions.find(tp).err().unwrap();
     assert!(matches!(error, PartitionError::NotLeader { leader: Some(leader), .. } if leader == broker(2)), "{error}");
+    confirm_move(&test, tp, 1);
     eventually(|| !has_folder(&test, tp)).await;
 }
 
@@ -75,6 +99,7 @@ async fn a_broker_that_was_away_when_its_partition_moved_deletes_the_copy_when_i
     let (test, tp) = start().await;
     let image = with_change(test.image.clone(), tp, move_away);
     let test = TestBroker::start_with_image(test.kill().await, image, |_| {}).await;
+    confirm_move(&test, tp, 1);
     eventually(|| !has_folder(&test, tp)).await;
 }
 
@@ -182,6 +207,17 @@ async fn a_new_replica_that_restarts_keeps_the_records_of_earlier_leader_epochs_
 }
 
 #[tokio::test]
+async fn a_kept_log_is_deleted_once_its_partition_has_come_back_and_the_leader_has_responded() {
+    let (mut test, tp) = start().await;
+    test.change(tp, move_away).await;
+    test.change(tp, begin_return).await;
+    wait_until_reopened(&test, tp).await;
+    send_first_record(&test, tp);
+    test.core.partitions.delete_replaced_logs();
+    assert_eq!(logs_after_shutdown(test).await, 1);
+}
+
+#[tokio::test]
 async fn a_new_replica_syncs_what_it_copies_whatever_the_durability() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
@@ -214,6 +250,7 @@ async fn a_copy_stays_until_its_partition_has_a_leader() {
     assert_eq!(logs_after_shutdown(test).await, 1);
     let (mut test, tp) = start_with_last_copy().await;
     test.change(tp, move_away).await;
+    confirm_move(&test, tp, 1);
     assert_eq!(logs_after_shutdown(test).await, 0);
 }
 

@@ -25,18 +25,15 @@ const RESERVED_FOR: Duration = Duration::from_secs(60);
 /// Identifies a process that asks for a broker id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Applicant {
-    /// The lock of an empty data dir. It stays the same when a supervisor restarts the process.
-    EmptyDataDir(String),
-    /// A process with records may be the real broker, whose id another process has taken. A restart lets it in at once.
+    /// The lock of its data dir. It stays the same when a supervisor restarts the process.
+    DataDir(String),
+    /// A process whose file system does not identify locks.
     Process(IncarnationId),
 }
 
 impl Applicant {
     fn of(registration: &Registration) -> Self {
-        match (&registration.cluster_id, &registration.data_dir_lock) {
-            (None, Some(lock)) => Self::EmptyDataDir(lock.clone()),
-            _ => Self::Process(registration.incarnation),
-        }
+        registration.data_dir_lock.clone().map_or(Self::Process(registration.incarnation), Self::DataDir)
     }
 }
 
@@ -151,10 +148,10 @@ mod tests {
             }))
         }
 
-        /// A process with an empty data dir is rejected. The broker's heartbeats arrive for `heard_for`, and it stops.
-        fn stop_broker_beside_other_process(heard_for: Duration) -> Self {
+        /// A process with another data dir is rejected. The broker's heartbeats arrive for `heard_for`, and it stops.
+        fn stop_broker_beside(has_data: bool, heard_for: Duration) -> Self {
             let mut this = Self::new();
-            assert!(matches!(this.start_process("other", false), Err(CommandError::DuplicateRegistration { .. })));
+            assert!(matches!(this.start_process("other", has_data), Err(CommandError::DuplicateRegistration { .. })));
             for pause in [Duration::from_secs(1), heard_for] {
                 this.now += pause;
                 this.rivals.on_heartbeat(BROKER, this.now);
@@ -166,21 +163,28 @@ mod tests {
 
     #[test]
     fn t18_a_process_that_ran_beside_a_broker_does_not_take_its_id_when_the_broker_restarts() {
-        let mut controller = Controller::stop_broker_beside_other_process(Duration::from_secs(1));
+        let mut controller = Controller::stop_broker_beside(false, Duration::from_secs(1));
         assert!(matches!(controller.start_process("other", false), Err(CommandError::BrokerIdReserved { .. })));
         assert_eq!(controller.start_process("real", true), Ok(()));
     }
 
     #[test]
+    fn a_clone_with_an_older_data_dir_stays_a_rival_when_it_restarts() {
+        let mut controller = Controller::stop_broker_beside(true, Duration::from_secs(1));
+        assert!(matches!(controller.start_process("other", true), Err(CommandError::BrokerIdReserved { .. })));
+        assert_eq!(controller.start_process("real", true), Ok(()));
+    }
+
+    #[test]
     fn t18_a_rival_replaces_a_broker_that_stays_away() {
-        let mut controller = Controller::stop_broker_beside_other_process(Duration::from_secs(1));
+        let mut controller = Controller::stop_broker_beside(false, Duration::from_secs(1));
         controller.now += RESERVED_FOR;
         assert_eq!(controller.start_process("other", false), Ok(()));
     }
 
     #[test]
     fn t18_late_heartbeats_of_a_dead_broker_do_not_keep_its_successor_out() {
-        let mut controller = Controller::stop_broker_beside_other_process(Duration::from_millis(100));
+        let mut controller = Controller::stop_broker_beside(false, Duration::from_millis(100));
         assert_eq!(controller.start_process("other", false), Ok(()));
     }
 }

@@ -13,7 +13,7 @@ use crate::kinds::{
     COPIES_LOST, FindingKind, GROUPS_UNAVAILABLE, PARTITIONS_UNAVAILABLE, RECORDS_GIVEN_UP, TRANSACTIONS_UNAVAILABLE,
     WRITES_REFUSED,
 };
-use crate::report::ClusterReport;
+use crate::report::{BrokerReport, ClusterReport};
 use crate::scan::{PartitionOfTopic, Scan};
 use crate::words::{brokers, by_number, list, partitions_of};
 
@@ -156,8 +156,21 @@ fn copies_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
         finding.why += &format!(" The metadata was restored from a backup, and replicas may have moved to {unheard}.");
         finding.advice = format!("Start {unheard}. {}", finding.advice);
     }
+    let keepers = brokers_with_kept_logs(scan, affected);
+    if !keepers.is_empty() {
+        let (has, keepers) = (by_number(keepers.len(), "has", "have"), brokers(&keepers));
+        finding.why += &format!(" From before a move, {keepers} still {has} older records.");
+        finding.advice +=
+            &format!(" To save the older records, first add {keepers} to the replicas: `highwater topic move`.");
+    }
     finding.commands.push(commands::elect_unclean_leaders(&affected.topic.name));
     finding
+}
+
+/// Returns the brokers that still have a log of one of the partitions, although they are not its replicas any more.
+fn brokers_with_kept_logs(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> BTreeSet<BrokerId> {
+    let keeps_one = |report: &BrokerReport| report.kept_logs.iter().any(|tp| tp.topic == affected.topic.id);
+    scan.report.brokers.iter().filter(|(_, report)| keeps_one(report)).map(|(id, _)| *id).collect()
 }
 
 fn writes_refused(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {

@@ -68,6 +68,28 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
 }
 
 #[test]
+fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
+    let mut scene = Scene::new(2, &[("logs", &[&[2]])]);
+    let topic = scene.topic("logs");
+    let tp = highwater_types::TopicPartition::new(topic.id, highwater_types::PartitionId::new(0));
+    let partition = &mut topic.partitions[0];
+    (partition.leader, partition.isr) = (None, Vec::new());
+    partition.storage_lost =
+        vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) }];
+    scene.broker(1).kept_logs = vec![tp];
+    scene.assert_finds(
+        "copies_lost: `logs`: its only partition can be neither written nor read. No copy is left that has all records \
+         for certain: broker 2 has lost its copy. From before a move, broker 1 still has older records. If a disk is \
+         missing, mount it, and start its broker again. Otherwise go on with the longest copy that is left: records that \
+         only other copies had are lost for good. To save the older records, first add broker 1 to the replicas: \
+         `highwater topic move`.\n  \
+         highwater explain broker 2\n  \
+         highwater topic describe logs\n  \
+         highwater topic elect-leaders logs --unclean",
+    );
+}
+
+#[test]
 fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_given_up() {
     let mut scene = Scene::new(3, &[("logs", &[&[1, 2]]), ("recreated", &[&[1, 2]])]);
     let end = |broker, offset| ReplicaLogEnd {

@@ -48,15 +48,7 @@ pub(super) fn leave_cut_leaders(
         let next = find_leader_beyond_cut(image, topic, old, unreachable)?;
         // The other replicas are in the ELR until they join the new leader's ISR.
         let config = topic.config();
-        let min_insync = config.min_insync_replicas as usize;
-        let state = brokers.decide_leadership(
-            old,
-            old.clone(),
-            &[next],
-            &CopyChanges::NONE,
-            min_insync,
-            config.unclean_election,
-        )?;
+        let state = brokers.decide_leadership(old, old.clone(), &[next], &CopyChanges::NONE, &config)?;
         Some(Record::PartitionChanged { partition: *partition, state })
     });
     Decision::new(moved.collect(), CommandResponse::Done)

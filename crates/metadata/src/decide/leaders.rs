@@ -149,9 +149,7 @@ fn ask_for_unclean_election(
     let config = topic.config();
     let mut next = old.clone();
     next.unclean_asked = true;
-    let min_insync = config.min_insync_replicas as usize;
-    let settled =
-        brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, min_insync, config.unclean_election);
+    let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &config);
     match &settled {
         Some(state) if state.leader.is_some() => (ElectionOutcome::Elected, settled),
         _ => (ElectionOutcome::Awaited, settled),

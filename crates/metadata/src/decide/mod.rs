@@ -288,15 +288,12 @@ impl<'a> Brokers<'a> {
     ) -> Vec<Record> {
         let mut records = Vec::new();
         for topic in self.image.topics.values() {
-            let mut rules = None;
+            let mut config = None;
             for (partition, old) in topic.iter() {
                 let mut next = old.clone();
                 let Some(copies) = prepare(partition, topic, &mut next) else { continue };
-                let (min_insync_replicas, unclean) = *rules.get_or_insert_with(|| {
-                    let config = topic.config();
-                    (config.min_insync_replicas as usize, config.unclean_election)
-                });
-                let settled = self.decide_leadership(old, next, &old.isr, &copies, min_insync_replicas, unclean);
+                let config = config.get_or_insert_with(|| topic.config());
+                let settled = self.decide_leadership(old, next, &old.isr, &copies, config);
                 records.extend(settled.map(|state| Record::PartitionChanged { partition, state }));
             }
         }
@@ -310,15 +307,13 @@ impl<'a> Brokers<'a> {
         next: PartitionState,
         isr: &[BrokerId],
         copies: &CopyChanges,
-        min_insync_replicas: usize,
-        unclean: highwater_types::UncleanElection,
+        config: &highwater_types::TopicConfig,
     ) -> Option<PartitionState> {
         let rules = ElectionRules {
             unfenced: &|b| self.get(b).is_some_and(|b| !b.fenced),
             active: &|b| self.get(b).is_some_and(BrokerState::is_active),
             drained: &|b| self.get(b).is_some_and(|b| b.drained),
-            min_insync_replicas,
-            unclean,
+            config,
         };
         election::decide_leadership(old, next, isr, copies, &rules)
     }

@@ -105,8 +105,7 @@ fn decide_proposal(
         next.unsynced.retain(|b| old.isr.contains(b) || !isr.contains(b));
     }
     let brokers = Brokers::unchanged(image);
-    let min_insync = config.min_insync_replicas as usize;
-    let settled = brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, min_insync, config.unclean_election);
+    let settled = brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, &config);
     Ok(settled.map_or_else(|| (old.clone(), false), |state| (state, true)))
 }
 
@@ -171,9 +170,7 @@ pub(super) fn report_log_ends(
             next.log_ends.retain(|known| known.broker != broker);
             next.log_ends.push(ReplicaLogEnd { broker, last_epoch, log_end_offset });
         }
-        let min_insync = config.min_insync_replicas as usize;
-        let settled =
-            brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, min_insync, config.unclean_election);
+        let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &config);
         records.extend(settled.map(|state| Record::PartitionChanged { partition: end.partition, state }));
     }
     Ok(Decision::new(records, CommandResponse::Done))

@@ -76,9 +76,7 @@ pub(super) fn reassign_partitions(
             let counts_all = mutation::is_on(Mutation::OldReplicaGoesTooEarly);
             let isr = if counts_all { next.replicas.clone() } else { old.isr.clone() };
             let config = topic.config();
-            let min_insync = config.min_insync_replicas as usize;
-            let changed =
-                brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, min_insync, config.unclean_election);
+            let changed = brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, &config);
             records.extend(changed.map(|state| Record::PartitionChanged { partition, state }));
         });
         results.push((partition, result));

@@ -197,9 +197,7 @@ fn apply_configs_to_partitions(
             // Replicas may have acknowledged records so far that are only in their page cache.
             next.unsynced.clone_from(&next.replicas);
         }
-        let min_insync = after.min_insync_replicas as usize;
-        let settled =
-            brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, min_insync, after.unclean_election);
+        let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &after);
         let state = settled.or_else(|| {
             // The leader has yet to learn the new minimum, and may advance the high watermark by the old one until
             // then. A new partition epoch makes the controller refuse its ISR proposals for so long (T16).

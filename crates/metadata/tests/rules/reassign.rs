@@ -268,6 +268,7 @@ fn a_data_dir_stays_cordoned_across_restarts_until_it_is_uncordoned_or_its_broke
     }
     cluster.restart_unclean(1);
     let image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+    assert!(image.is_cordoned(b(1), "/a/"));
     assert!(image.is_cordoned(b(1), "/a") && !image.is_cordoned(b(1), "/b"));
     cluster.run(&set(1, false)).unwrap();
     cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();

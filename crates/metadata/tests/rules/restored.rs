@@ -128,6 +128,23 @@ fn t53_the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twi
     assert_eq!(test.cluster.image.restored_at, [copy.version].into());
 }
 
+/// Broker 3 may be from the same backup as the metadata, and lack tombstones that compaction has removed since.
+#[test]
+fn after_a_restore_a_shorter_log_of_a_compacted_topic_is_not_continued() {
+    for (policy, begins_empty) in [("compact", true), ("delete", false)] {
+        let mut test = ClusterWithDataDirs::new(&[("cleanup.policy", policy)]);
+        let copy = test.cluster.image.clone();
+        test.cluster.fence(3);
+        test.show_metadata();
+        test.restore(&copy);
+        (1..=3).for_each(|id| test.register(id));
+        [(1, 200), (2, 200), (3, 100)].into_iter().for_each(|(id, end)| test.cluster.report_end(id, 0, end));
+        let state = test.cluster.partition();
+        assert_eq!((state.leader, state.newcomer(b(2))), (Some(b(1)), None));
+        assert_eq!(state.newcomer(b(3)).is_some(), begins_empty, "{policy}");
+    }
+}
+
 #[test]
 fn t53_a_restore_is_detected_once_and_brokers_that_register_later_change_nothing() {
     let mut test = ClusterWithDataDirs::new(&[]);

@@ -221,7 +221,7 @@ impl Leader {
     /// - It has fetched in this leader epoch, and has all committed records and all records from before the epoch (T9).
     /// - It does not have records that the leader has deleted.
     /// - Its broker may join ([`Self::is_eligible`]: T8, T10).
-    /// - During a move, it has fsynced the committed records ([`crate::PartitionView::must_sync_to_join`]).
+    /// - It has fsynced the committed records ([`crate::PartitionView::must_sync_to_join`]).
     /// - It keeps up. While the high watermark stands still, having reached it proves little (T14).
     ///
     /// A replica with the whole log counts as keeping up. Otherwise a replica that was fenced for a moment could not
@@ -236,7 +236,7 @@ impl Leader {
             && acknowledged >= self.high_watermark
             && acknowledged >= self.epoch_start
             && progress.log_start() >= self.log.start
-            && (!self.view.must_sync_to_join(broker) || progress.has_synced_backlog())
+            && progress.has_synced_backlog()
             && self.is_eligible(broker, progress)
             && (!self.is_behind(progress) || progress.has_whole_log(self.log.end, self.config.durability))
     }

@@ -117,9 +117,8 @@ fn t46_a_replica_without_space_leaves_at_once_and_joins_again_once_it_has_caught
 }
 
 #[test]
-fn during_a_move_a_replica_joins_only_once_it_has_synced_what_it_copied() {
+fn a_replica_joins_only_once_it_has_synced_what_it_copied() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
-    let _ = test.on_view(&PartitionView { is_moving: true, ..view(&[1, 2], 8) }, &[1, 2, 3]);
     let mut fetch = |end, durable| {
         let _ = test.append(end);
         let _ = test.fetch(2, end);
@@ -128,10 +127,4 @@ fn during_a_move_a_replica_joins_only_once_it_has_synced_what_it_copied() {
     assert!(!proposes(&fetch(100, 0), 3), "the log is only in the page cache");
     assert!(!proposes(&fetch(110, 99), 3));
     assert!(proposes(&fetch(120, 100), 3), "records that were written since need no fsync");
-}
-
-#[test]
-fn without_a_move_a_replica_joins_with_records_in_its_page_cache() {
-    let mut test = TestLeader::replicated(&[1, 2], 2);
-    assert!(proposes(&test.try_fetch(&TestLeader::fetch_at(3, 100, 0)).unwrap().effects, 3));
 }

@@ -36,7 +36,6 @@ pub(super) fn view(isr: &[u32], partition_epoch: i32) -> PartitionView {
     PartitionView {
         replicas: vec![b(1), b(2), b(3)],
         replication_factor: 3,
-        is_moving: false,
         isr: isr.iter().map(|id| b(*id)).collect(),
         elr: Vec::new(),
         leader: Some(b(1)),

@@ -33,7 +33,6 @@ impl Controller {
         let view = PartitionView {
             replicas: brokers.to_vec(),
             replication_factor: brokers.len(),
-            is_moving: false,
             isr: brokers.to_vec(),
             elr: Vec::new(),
             leader: Some(brokers[0]),

@@ -39,7 +39,6 @@ impl Controller {
         let view = PartitionView {
             replicas: replicas.to_vec(),
             replication_factor: replicas.len(),
-            is_moving: false,
             isr: replicas.to_vec(),
             elr: Vec::new(),
             leader: Some(replicas[0]),

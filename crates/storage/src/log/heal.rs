@@ -16,8 +16,8 @@ use std::io::{self, IoSlice};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use highwater_record::{Batch, EpochHistory, filler};
-use highwater_types::{LeaderEpoch, Offset, TimestampMs};
+use highwater_record::{Batch, EndTransactionMarker, EpochHistory, TransactionResult, control_batch, filler, stamp};
+use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 use super::Log;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
@@ -272,6 +272,16 @@ fn fillers(mut base: Offset, end: Offset, epoch: LeaderEpoch) -> Vec<Batch> {
     all
 }
 
+/// Returns an abort marker for `offset`. The epochs of the lost one are not known, so it has the lowest, which fence
+/// nobody.
+fn rebuild_abort_marker(producer: ProducerId, offset: Offset, epoch: LeaderEpoch) -> Batch {
+    let marker = EndTransactionMarker { result: TransactionResult::Abort, coordinator_epoch: 0 };
+    let built = control_batch(marker, producer, ProducerEpoch::new(0), TimestampMs::NONE);
+    let mut bytes = Vec::from(built.expect("a marker fits into a batch"));
+    stamp(&mut bytes, offset, epoch);
+    Batch::from_bytes(bytes.into()).expect("a marker that was just built is valid")
+}
+
 fn write_batches(file: &dyn DiskFile, position: u64, batches: &[Batch]) -> io::Result<u64> {
     let slices: Vec<IoSlice<'_>> = batches.iter().map(|batch| IoSlice::new(batch.bytes())).collect();
     file.write_at(position, &slices)?;
@@ -326,14 +336,24 @@ impl Log {
         })
     }
 
-    /// Returns the empty batches that heal a damaged range of which no replica has another copy. Returns none if the
-    /// leader epochs of these offsets are not known.
+    /// Returns the batches that heal a corrupt range of which no replica has another copy. Returns none if the leader
+    /// epochs of these offsets are not known.
+    ///
+    /// The batches are empty, except for abort markers, which are rebuilt from the list of aborted transactions. Without
+    /// its marker, an aborted transaction would end with the producer's next commit, and its records would be visible.
     pub fn fillers_for(&self, range: DamagedRange) -> Vec<Batch> {
         let mut all = Vec::new();
+        let mut markers = self.producers.states.abort_markers(range.start, range.end).peekable();
         let mut base = range.start;
         while base < range.end {
             let Some(epoch) = self.epochs.epoch_at(base) else { return Vec::new() };
-            let end = self.epochs.end_of(epoch, range.end).map_or(range.end, |(_, end)| end.min(range.end));
+            if let Some((producer, offset)) = markers.next_if(|(_, offset)| *offset == base) {
+                all.push(rebuild_abort_marker(producer, offset, epoch));
+                base = offset.next();
+                continue;
+            }
+            let limit = markers.peek().map_or(range.end, |(_, offset)| *offset);
+            let end = self.epochs.end_of(epoch, range.end).map_or(limit, |(_, end)| end.min(limit));
             all.extend(fillers(base, end, epoch));
             base = end;
         }

@@ -125,8 +125,9 @@ async fn move_all_logs(admin: &Admin, broker: BrokerId, path: &Path) -> Outcome 
         } else if progress.1.elapsed() >= timeout {
             return Err(Failure::failed(format!(
                 "{} log(s) are left in {}, and nothing was copied in {}. The log of broker {broker} names those that \
-                 it can't open or copy. Run the command again, or move these replicas to other brokers with \
-                 `highwater topic move`",
+                 it can't open or copy, and those that it has kept or set aside, which are never moved. Run the \
+                 command again, move these replicas to other brokers with `highwater topic move`, or remove the logs \
+                 that nobody needs while the broker is stopped",
                 source.log_count,
                 path.display(),
                 format_duration(timeout)

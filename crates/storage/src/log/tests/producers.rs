@@ -225,3 +225,21 @@ fn t33_a_marker_raises_the_producer_epoch_so_late_records_are_refused() {
     let late = f.log.append_marker(&end_of(1, 0, false), EPOCH, ms(0));
     assert!(matches!(late, Err(AppendError::Producer(_))), "{late:?}");
 }
+
+#[test]
+fn an_aborted_transaction_stays_aborted_if_its_marker_is_given_up() {
+    let mut f = Fixture::small();
+    f.append(numbered(1, 3, 0, 2, true));
+    f.append(end_of(1, 3, false));
+    f.append(numbered(1, 3, 2, 2, true));
+    f.append(end_of(1, 3, true));
+    f.commit();
+    let marker_position = f.all()[0].bytes().len() as u64;
+    f.hardware.flip_bit(&f.path(0, "log"), marker_position + 30, 3).unwrap();
+    f.log.note_damage(range(2, 3));
+    f.heal_all(&f.log.fillers_for(range(2, 3)));
+    f.drop_cache();
+    let aborted = by_reading(&f).aborted_in(offset(0), offset(6));
+    let extents: Vec<_> = aborted.iter().map(|one| (one.first_offset.get(), one.last_offset.get())).collect();
+    assert_eq!(extents, [(0, 2)], "a follower that copies the log must find the same transaction");
+}
