@@ -24,7 +24,11 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 # The pages of one list share a folder and what runs in it. Each list begins with a new folder, and with free ports.
-PAGES = [["README.md", "docs/guides/command-line.md", "docs/guides/thin-clients.md"], ["docs/guides/security.md"]]
+PAGES = [
+    ["README.md"],
+    ["docs/getting-started/first-cluster.md", "docs/guides/command-line.md", "docs/guides/thin-clients.md"],
+    ["docs/guides/security.md"],
+]
 BLOCK = re.compile(r"(?:^<!-- (?P<mark>.+?) -->\n)?^```(?P<language>\w*)\n(?P<code>.*?)^```$", re.MULTILINE | re.DOTALL)
 NOT_RUN, BESIDE = "not run: ", "run beside the blocks after it, once it says: "
 BLOCK_TIME_MAX_S = 120

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// 1. Add a constant here, and make it [`SUPPORTED`](Self::SUPPORTED).
 /// 2. Return it from `Record::required_level` in `highwater-metadata`, for the records that need it. The first decision
 ///    with such a record then raises the level of the cluster, or is refused while a node is too old.
-/// 3. Add it to the table of levels in `docs/guides/deployment.md`.
+/// 3. Say in `docs/guides/upgrades.md` which change raises the level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FeatureLevel(u32);
