@@ -72,7 +72,7 @@ async fn t46_a_write_without_space_is_refused_with_a_clear_error_and_succeeds_on
         partitions.iter().find(|it| it.leader.map(NodeId::Broker) == Some(SMALL)).expect("each broker has one").id;
     let write = async |patience| {
         let client: &Client = &scene.client;
-        let config = ProducerConfig { delivery_timeout: patience, ..ProducerConfig::default() };
+        let config = ProducerConfig::default().delivery_timeout(patience);
         let producer = client.producer(config).expect("allowed");
         let record = ProducerRecord::new(alone).partition(own.get()).value("v");
         producer.send(record).await.expect("room in the buffer").await

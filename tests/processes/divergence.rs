@@ -28,7 +28,7 @@ async fn t1_records_that_only_a_dead_leader_had_are_truncated_when_it_comes_back
     // With `acks=leader` the leader acknowledges these records although its followers are paused. They may be lost,
     // so they have a history of their own.
     let lone = highwater_testkit::History::new();
-    let producer = ProducerConfig { acks: Acks::Leader, ..ProducerConfig::default() };
+    let producer = ProducerConfig::default().acks(Acks::Leader);
     let config = WritersConfig { first_writer: 91, writers: 1, producer, ..WritersConfig::new(TOPIC, PARTITIONS) };
     let lone_writers = Writers::start(&scene.client, &lone, &config);
     wait_until("records that only the leader has", || lone.acknowledged() >= 20).await;

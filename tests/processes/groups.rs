@@ -91,7 +91,7 @@ async fn p5_the_partitions_of_a_dead_member_go_to_the_others() {
 async fn p5_a_static_member_that_returns_in_time_gets_its_partitions_back_and_no_others_move() {
     let mut scene = Scene::new().await;
     let writers = scene.start_writers();
-    let config = |name: &str| GroupConfig { instance_id: Some(name.to_owned()), ..GroupConfig::new(GROUP) };
+    let config = |name: &str| GroupConfig::new(GROUP).instance_id(Some(name.to_owned()));
     let start = |number, name| Member::start(&scene.cluster.bootstrap(), &scene.history, number, TOPIC, config(name));
     let (one, two) = (start(1, "a"), start(2, "b"));
     crate::common::wait_until("all shared out", || {

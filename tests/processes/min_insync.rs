@@ -23,12 +23,10 @@ async fn t15_with_too_few_in_sync_replicas_writes_are_refused_and_reads_go_on() 
 
     // The outcome of a retry that is in flight at the delivery timeout is unknown. So no retry begins before then.
     let (delivery_timeout, retry_backoff) = (Duration::from_secs(4), Duration::from_secs(60));
-    let config = ProducerConfig {
-        delivery_timeout,
-        retry_backoff,
-        retry_backoff_max: retry_backoff,
-        ..ProducerConfig::default()
-    };
+    let config = ProducerConfig::default()
+        .delivery_timeout(delivery_timeout)
+        .retry_backoff(retry_backoff)
+        .retry_backoff_max(retry_backoff);
     let producer = scene.client.producer(config).expect("the settings are allowed");
     let refused = producer.send(ProducerRecord::new(TOPIC).partition(0).value("refused")).await.expect("accepted");
     let error = tokio::time::timeout(SOON, refused).await.expect("an answer").expect_err("too few are in sync");

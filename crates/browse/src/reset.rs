@@ -34,6 +34,8 @@ pub enum ResetError {
     NoPartition { topic: String, partition: PartitionId, count: usize },
     #[error("group {group:?} has committed nothing in {place} to go on or back from")]
     NothingCommitted { group: String, place: String },
+    #[error("offsets can't be reset to {0:?}")]
+    Unsupported(StartAt),
 }
 
 /// The offsets of a partition, before the committed one is changed.
@@ -87,25 +89,25 @@ pub async fn plan_reset(
         }
         _ => BTreeMap::new(),
     };
-    let planned: Vec<PlannedReset> = present
-        .iter()
-        .filter_map(|(id, offsets)| {
-            let change = match to {
-                ResetTo::By(count) => OffsetChange::By(count),
-                ResetTo::At(StartAt::Beginning) => OffsetChange::To(offsets.range.start),
-                ResetTo::At(StartAt::End) => OffsetChange::To(offsets.range.end),
-                ResetTo::At(StartAt::Offset(offset) | StartAt::Position(Position { offset, .. })) => {
-                    OffsetChange::To(offset)
-                }
-                // If no record is that new, the group goes on at the end.
-                ResetTo::At(StartAt::Timestamp(_)) => {
-                    OffsetChange::To(by_time.get(id).copied().unwrap_or(offsets.range.end))
-                }
-            };
-            Some(PlannedReset { partition: *id, before: offsets.committed, after: offsets.apply(change)? })
-        })
-        .collect();
-    let is_planned = |id: &&PartitionId| planned.iter().any(|it| it.partition == **id);
+    let mut planned = Vec::new();
+    for (id, offsets) in &present {
+        let change = match to {
+            ResetTo::By(count) => OffsetChange::By(count),
+            ResetTo::At(StartAt::Beginning) => OffsetChange::To(offsets.range.start),
+            ResetTo::At(StartAt::End) => OffsetChange::To(offsets.range.end),
+            ResetTo::At(StartAt::Offset(offset) | StartAt::Position(Position { offset, .. })) => {
+                OffsetChange::To(offset)
+            }
+            // If no record is that new, the group goes on at the end.
+            ResetTo::At(StartAt::Timestamp(_)) => {
+                OffsetChange::To(by_time.get(id).copied().unwrap_or(offsets.range.end))
+            }
+            ResetTo::At(other) => return Err(ResetError::Unsupported(other)),
+        };
+        let before = offsets.committed;
+        planned.extend(offsets.apply(change).map(|after| PlannedReset { partition: *id, before, after }));
+    }
+    let is_planned = |id: &&PartitionId| planned.iter().any(|reset: &PlannedReset| reset.partition == **id);
     let place = match partitions.iter().find(|id| !is_planned(id)) {
         Some(id) => format!("partition {id} of topic {topic:?}"),
         None if planned.is_empty() => format!("topic {topic:?}"),

@@ -189,6 +189,7 @@ impl ConnectArgs {
                 Some(user) => Failure::failed(format!("log in as {user:?}: {error}")),
                 None => Failure::failed(error),
             },
+            _ => Failure::failed(error),
         })
     }
 

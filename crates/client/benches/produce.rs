@@ -115,7 +115,7 @@ async fn client() -> Client {
 
 /// Sends `count` records, waits until all are acknowledged, and returns how long that took.
 async fn produce(client: &Client, partitioning: Partitioning, value: Bytes, count: u64) -> Duration {
-    let config = ProducerConfig { partitioning, ..Default::default() };
+    let config = ProducerConfig::default().partitioning(partitioning);
     let producer = client.producer(config).expect("sound settings");
     let topic = TopicRef::from("t");
     let began = Instant::now();

@@ -19,7 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let from = arg("from which topic?")?;
     let to = arg("to which topic?")?;
     let client = Client::connect(servers).await?;
-    let mut config = GroupConfig { auto_commit: false, ..GroupConfig::new(group) };
+    let mut config = GroupConfig::new(group).auto_commit(false);
     config.consumer.isolation = IsolationLevel::ReadCommitted;
     let mut consumer = client.group_consumer(config)?;
     consumer.subscribe(from.as_str());

@@ -10,6 +10,7 @@ use highwater_types::{ErrorCode, LeaderEpoch, Offset, Outcome, PartitionId};
 
 /// Why connecting to a cluster failed.
 #[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConnectError {
     /// A bootstrap address could not be parsed.
     #[error("{address:?} is not the address of a broker; write host:port, as in 127.0.0.1:9092")]
@@ -57,6 +58,7 @@ pub enum ConnectError {
 /// A setting has a value that can't be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{setting} can't be {value}: {allowed}")]
+#[non_exhaustive]
 pub struct InvalidSetting {
     /// The setting's name.
     pub setting: &'static str,
@@ -126,6 +128,7 @@ pub struct FlushError {
 /// position. Other partitions are not affected. After [`ConsumeError::Unavailable`] nothing has stopped: repeat the
 /// same call.
 #[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConsumeError {
     /// The topic does not exist, or it was deleted while it was read. Brokers also say so of topics that no ACL lets the
     /// user see.
@@ -301,6 +304,7 @@ impl ConsumeError {
 /// Why offsets were not committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("commit offsets of group {group:?}: {message} ({code}){}", outcome_text(*outcome))]
+#[non_exhaustive]
 pub struct CommitError {
     /// The group's id.
     pub group: String,
@@ -351,6 +355,7 @@ impl CommitError {
 
 /// Why a transaction, or its producer, failed. After a [fatal](Self::is_fatal) error, make a new producer.
 #[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
 pub enum TransactionError {
     /// A setting has a value that can't be used.
     #[error(transparent)]
@@ -446,6 +451,7 @@ impl TransactionError {
 /// Why an administrative request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}: {message}{}", outcome_text(*outcome))]
+#[non_exhaustive]
 pub struct AdminError {
     /// The request that failed, such as `create topic "orders"`.
     pub what: String,

@@ -22,6 +22,10 @@
 //! # Ok(()) }
 //! ```
 //!
+//! Configurations begin with their defaults, and have a setter for each field, as in
+//! `ProducerConfig::default().acks(Acks::Leader)`. Configurations and errors are `#[non_exhaustive]`, so that later
+//! versions can add settings and variants.
+//!
 //! Network, clock and randomness come from `highwater_env`, so that clients also run in a simulation.
 #![warn(missing_docs)]
 
@@ -40,6 +44,7 @@ mod missing_topics;
 mod offsets;
 mod producer;
 mod refusal_log;
+mod setters;
 
 pub use admin::{
     Activity, Admin, BrokerActivity, BrokerCheck, BrokerStanding, ClusterCheck, ClusterDescription, ClusterEvent,

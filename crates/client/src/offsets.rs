@@ -20,6 +20,7 @@ use crate::metadata::TopicMetadata;
 
 /// The result of an offset look-up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TimestampedOffset {
     /// The offset. `None` if the partition has no record with such a timestamp.
     pub offset: Option<Offset>,

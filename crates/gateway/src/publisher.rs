@@ -251,10 +251,8 @@ impl PublisherSession {
         // The topic is checked first, so that a request to a missing topic leaves no transactional id behind.
         state.find_topic(topic).await?;
         let buffer_bytes = state.limits.publish_bytes_max;
-        let config = TransactionalConfig {
-            producer: ProducerConfig { buffer_bytes, delivery_timeout: DELIVERY_TIMEOUT, ..ProducerConfig::default() },
-            ..TransactionalConfig::new(transactional_id(publisher, topic))
-        };
+        let config = TransactionalConfig::new(transactional_id(publisher, topic))
+            .producer(ProducerConfig::default().buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT));
         // The producer is opened before the group is asked. An attempt that was cancelled may have left its
         // transaction open, and the group answers only after the end of that transaction. Opening the producer ends
         // it. From then on nobody else can change the group's offset.

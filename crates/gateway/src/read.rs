@@ -51,7 +51,7 @@ impl Reading {
                 ends.retain(|id, _| starts.contains_key(id));
             }
         }
-        let mut consumer = client.consumer(ConsumerConfig { isolation, ..consumer_config(limits) });
+        let mut consumer = client.consumer(consumer_config(limits).isolation(isolation));
         let assigned = match &starts {
             StartPositions::All(at) => consumer.assign_topic(&request.topic, *at).await,
             StartPositions::Some(starts) => {
@@ -171,14 +171,12 @@ fn parse_starts(request: &v1::ReadRequest) -> Result<StartPositions, v1::Error> 
 }
 
 pub(crate) fn consumer_config(limits: &GatewayLimits) -> ConsumerConfig {
-    ConsumerConfig {
-        poll_records_max: POLL_RECORDS_MAX,
-        partition_bytes_max: 1 << 20,
-        fetch_bytes_max: 2 << 20,
-        prefetch_bytes: limits.prefetch_bytes,
-        decompressed_bytes_max: 64 << 20,
-        ..ConsumerConfig::default()
-    }
+    ConsumerConfig::default()
+        .poll_records_max(POLL_RECORDS_MAX)
+        .partition_bytes_max(1 << 20)
+        .fetch_bytes_max(2 << 20)
+        .prefetch_bytes(limits.prefetch_bytes)
+        .decompressed_bytes_max(64 << 20)
 }
 
 /// Splits records into answers of about `bytes_max` bytes.

@@ -127,7 +127,7 @@ impl GatewayState {
         let make = || async {
             let buffer_bytes = self.limits.publish_bytes_max;
             let config =
-                ProducerConfig { acks, buffer_bytes, delivery_timeout: DELIVERY_TIMEOUT, ..Default::default() };
+                ProducerConfig::default().acks(acks).buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT);
             self.client().await?.producer(config).map_err(|error| error.into_error())
         };
         cell.get_or_try_init(make).await

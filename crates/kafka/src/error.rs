@@ -147,6 +147,8 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
         E::PolicyViolation => K::PolicyViolation,
         // Kafka has no such error. At this one, all producers send the same batches again, in order.
         E::SequenceUnconfirmed => K::NotEnoughReplicas,
+        // `ErrorCode` is non-exhaustive. A test fails if one of its codes gets here.
+        _ => K::UnknownServerError,
     }
 }
 
@@ -186,6 +188,13 @@ mod tests {
 
     fn retriable() -> impl Iterator<Item = ErrorCode> {
         ErrorCode::ALL.iter().copied().filter(|code| code.is_retriable())
+    }
+
+    #[test]
+    fn every_error_code_is_mapped() {
+        let is_unknown = |code: &ErrorCode| from_code_of_any_responder(*code) == ResponseError::UnknownServerError;
+        let unknown: Vec<_> = ErrorCode::ALL.iter().copied().filter(is_unknown).collect();
+        assert_eq!(unknown, [ErrorCode::Internal]);
     }
 
     #[test]

@@ -223,6 +223,8 @@ fn grpc_code(code: ErrorCode) -> Code {
         E::Conflict | E::ConcurrentTransactions | E::UnstableOffsetCommit | E::SequenceUnconfirmed => Code::Aborted,
         E::UnsupportedCompression | E::Unsupported => Code::Unimplemented,
         E::Internal => Code::Internal,
+        // `ErrorCode` is non-exhaustive. A test fails if one of its codes gets here.
+        _ => Code::Unknown,
     }
 }
 
@@ -257,6 +259,7 @@ mod tests {
     fn every_error_code_round_trips_through_a_status() {
         for &code in ErrorCode::ALL {
             let error = v1::Error::new(code, "why").with_valid_offsets(3, 9);
+            assert_ne!(status_from_error(error.clone()).code(), Code::Unknown, "{code} has no gRPC status code");
             let back = error_from_status(&status_from_error(error.clone()));
             assert_eq!(back, error);
             assert_eq!(v1::Error::from(RequestError::from(error.clone())), error);

@@ -18,6 +18,7 @@ macro_rules! error_codes {
         /// the wire and are never reused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
         #[repr(i32)]
+        #[non_exhaustive]
         pub enum ErrorCode { $($(#[$doc])* $name = $number,)* }
 
         impl ErrorCode {

@@ -84,7 +84,7 @@ async fn keep_writing(client: Client) {
 
 /// Reads as the only member of a group, which needs this time for each record.
 async fn keep_reading(client: Client, group: &str, time: Duration) {
-    let config = GroupConfig { auto_commit_interval: Duration::from_millis(100), ..GroupConfig::new(group) };
+    let config = GroupConfig::new(group).auto_commit_interval(Duration::from_millis(100));
     let mut member = client.group_consumer(config).expect("valid settings");
     member.subscribe("orders");
     loop {
@@ -104,7 +104,7 @@ async fn next(member: &mut GroupConsumer) -> String {
 async fn a_member_hangs_at_a_record(client: &Client, at: &str) {
     succeeds(at, "produce payments", "1\n2\npoison\n4\n");
     let join = || {
-        let config = GroupConfig { auto_commit: false, client_id: "app-1".to_owned(), ..GroupConfig::new("billing") };
+        let config = GroupConfig::new("billing").auto_commit(false).client_id("app-1".to_owned());
         let mut member = client.group_consumer(config).expect("valid settings");
         member.subscribe("payments");
         member

@@ -61,7 +61,7 @@ impl Members {
         let life = &self.lives[&host];
         life.set(life.get() + 1);
         let number = host_number * LIVES + life.get();
-        let config = GroupConfig { instance_id: (host_number == 1).then(|| host.clone()), ..GroupConfig::new(GROUP) };
+        let config = GroupConfig::new(GROUP).instance_id((host_number == 1).then(|| host.clone()));
         let client = connect(world, &host, PATIENCE).await?;
         members::run_member(&client, self.history.clone(), number, TOPIC, config, self.stop.subscribe()).await;
         Ok(())

@@ -363,7 +363,7 @@ fn topic(name: &str) -> NewTopic {
 }
 
 fn patient_producer() -> ProducerConfig {
-    ProducerConfig { delivery_timeout: DELIVERY, ..ProducerConfig::default() }
+    ProducerConfig::default().delivery_timeout(DELIVERY)
 }
 
 /// Converts an error into the type that turmoil asks for.

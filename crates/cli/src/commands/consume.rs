@@ -179,7 +179,7 @@ impl Consume {
 
     fn config(&self) -> ConsumerConfig {
         let isolation = if self.committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
-        ConsumerConfig { isolation, rack: self.rack.clone(), ..ConsumerConfig::default() }
+        ConsumerConfig::default().isolation(isolation).rack(self.rack.clone())
     }
 
     /// Returns the present start and end of each partition that is to be read.

@@ -98,7 +98,7 @@ impl Events {
     async fn print_events(&self) -> Outcome {
         let client = self.connect.connect().await?;
         let admin = client.admin();
-        let mut filter = EventFilter { since: self.since, topic: self.topic.clone(), broker: self.broker };
+        let mut filter = EventFilter::default().since(self.since).topic(self.topic.clone()).broker(self.broker);
         let mut printed = PrintedEvents::default();
         let events = printed.take_new(admin.events(filter.clone()).await?);
         if events.is_empty() && !self.follow {

@@ -110,6 +110,7 @@ impl From<GroupListing> for GroupRow {
         let protocol = match group.protocol {
             GroupProtocol::Consumer => "consumer",
             GroupProtocol::Classic => "classic",
+            _ => "unknown",
         };
         Self { group: group.group_id, protocol, protocol_type: group.protocol_type, state: group.state }
     }

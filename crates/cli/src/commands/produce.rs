@@ -144,7 +144,7 @@ impl Produce {
 
     async fn create_producer(&self) -> Outcome<Producer> {
         let client = self.connect.connect().await?;
-        let mut config = ProducerConfig { acks: self.acks, compression: self.compression, ..ProducerConfig::default() };
+        let mut config = ProducerConfig::default().acks(self.acks).compression(self.compression);
         config.linger = std::time::Duration::from_millis(self.linger_ms);
         config.batch_bytes = self.batch_bytes.unwrap_or(config.batch_bytes);
         config.delivery_timeout = self.connect.timeout;

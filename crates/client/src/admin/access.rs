@@ -12,6 +12,7 @@ use crate::admin::{Admin, admin_client};
 
 /// A user who can log in with a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct UserDescription {
     /// The user's name. In ACLs, the user is the principal `User:NAME`.
     pub name: String,
@@ -21,6 +22,7 @@ pub struct UserDescription {
 
 /// A quota: the amount that clients may use of each broker in a second.
 #[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
 pub struct QuotaDescription {
     /// The clients that share the quota.
     pub entity: QuotaEntity,

@@ -23,6 +23,7 @@ pub struct ClusterCheck {
 
 /// The health of a controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ControllerCheck {
     /// The controller.
     pub id: ControllerId,
@@ -34,6 +35,7 @@ pub struct ControllerCheck {
 
 /// The state of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum BrokerStanding {
     /// The broker can lead partitions.
     InService,

@@ -17,6 +17,7 @@ use crate::{AdminError, CommitError, OffsetAt};
 
 /// The protocol of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum GroupProtocol {
     /// The protocol of KIP-848, in which the coordinator assigns the partitions.
     Consumer,
@@ -26,6 +27,7 @@ pub enum GroupProtocol {
 
 /// A group in a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupListing {
     /// The group's id.
     pub group_id: String,
@@ -57,6 +59,7 @@ pub struct GroupDescription {
 
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MemberDescription {
     /// The member's id.
     pub member_id: String,

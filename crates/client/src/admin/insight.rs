@@ -12,9 +12,11 @@ use crate::AdminError;
 use crate::admin::check::standing_from_wire;
 use crate::admin::{Admin, BrokerStanding};
 use crate::connector::BrokerChannel;
+use crate::setters::setters;
 
 /// The part of a cluster that [`Admin::explain`] explains.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum Subject {
     /// The whole cluster.
     Cluster,
@@ -83,6 +85,7 @@ pub struct Finding {
 
 /// Selects events. The default selects all that the cluster has kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct EventFilter {
     /// Only events from this time on.
     pub since: Option<TimestampMs>,
@@ -91,6 +94,12 @@ pub struct EventFilter {
     /// Only events of this broker.
     pub broker: Option<BrokerId>,
 }
+
+setters!(EventFilter {
+    since: Option<TimestampMs>,
+    topic: Option<String>,
+    broker: Option<BrokerId>,
+});
 
 /// A change of the cluster, such as the death of a broker or the election of a leader.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

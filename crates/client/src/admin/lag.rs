@@ -14,6 +14,7 @@ use crate::consumer::group::offsets;
 
 /// The lag of a group in one partition: how far it is behind the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionLag {
     /// The topic.
     pub topic: TopicName,

@@ -23,6 +23,7 @@ pub struct ReplicaMove {
 
 /// Moves that the cluster proposes.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MovePlan {
     /// The moves. Nothing is moved before they are given to [`Admin::move_as_planned`].
     pub moves: Vec<ReplicaMove>,

@@ -15,6 +15,7 @@ use crate::coordinator::Coordinator;
 
 /// The state of a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TransactionDescription {
     /// The transactional id.
     pub transactional_id: String,
@@ -36,6 +37,7 @@ pub struct TransactionDescription {
 
 /// A producer, as the leader of a partition knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ProducerDescription {
     /// The producer's id.
     pub producer_id: ProducerId,
@@ -54,6 +56,7 @@ pub struct ProducerDescription {
 /// An open transaction in a partition that no coordinator knows of. Nobody will end it by itself, and `read_committed`
 /// consumers wait for ever.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct HangingTransaction {
     /// The topic.
     pub topic: TopicName,

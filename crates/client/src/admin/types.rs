@@ -56,6 +56,7 @@ impl TopicAlteration {
 
 /// A config of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TopicConfigEntry {
     /// The config's name.
     pub key: String,
@@ -75,6 +76,7 @@ impl From<v1::TopicConfigEntry> for TopicConfigEntry {
 
 /// A partition, as its leader reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionDescription {
     /// The partition's id.
     pub partition: PartitionId,
@@ -98,6 +100,7 @@ pub struct PartitionDescription {
 
 /// The progress of a replica that copies its leader's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReplicaProgress {
     /// The broker that holds the replica.
     pub broker: BrokerId,
@@ -136,6 +139,7 @@ impl From<v1::PartitionDescription> for PartitionDescription {
 
 /// The nodes of a cluster, and the state of its partitions as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClusterDescription {
     /// The cluster's id.
     pub cluster_id: String,
@@ -159,6 +163,7 @@ pub struct ClusterDescription {
 
 /// A controller of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ControllerDescription {
     /// The controller's id.
     pub id: ControllerId,

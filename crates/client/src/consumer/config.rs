@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use highwater_types::IsolationLevel;
 
+use crate::setters::setters;
+
 /// The policy for a position that is not in the log. It may lie before the log's start, because retention or
 /// `delete_records` removed the records, or after the log's end.
 ///
 /// A truncated log is always an error: see [`ConsumeError::LogTruncated`](crate::ConsumeError::LogTruncated).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
 pub enum OffsetReset {
     /// [`poll`](crate::Consumer::poll) returns
     /// [`ConsumeError::OffsetOutOfRange`](crate::ConsumeError::OffsetOutOfRange).
@@ -24,6 +27,7 @@ pub enum OffsetReset {
 
 /// Settings of a consumer.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct ConsumerConfig {
     /// The policy for a position that is not in the log.
     pub offset_reset: OffsetReset,
@@ -52,6 +56,19 @@ pub struct ConsumerConfig {
     /// error.
     pub decompressed_bytes_max: usize,
 }
+
+setters!(ConsumerConfig {
+    offset_reset: OffsetReset,
+    isolation: IsolationLevel,
+    rack: Option<String>,
+    poll_records_max: usize,
+    partition_bytes_max: u32,
+    fetch_bytes_max: u32,
+    prefetch_bytes: usize,
+    fetch_bytes_min: u32,
+    fetch_wait_max: Duration,
+    decompressed_bytes_max: usize,
+});
 
 impl Default for ConsumerConfig {
     fn default() -> Self {

@@ -42,6 +42,7 @@ pub struct Position {
 
 /// The place at which to begin reading a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum StartAt {
     /// At the first record in the log.
     Beginning,

@@ -25,6 +25,7 @@ pub struct ClusterMetadata {
 
 /// A broker of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct BrokerMetadata {
     /// The broker's id.
     pub id: BrokerId,

@@ -8,8 +8,11 @@ use highwater_record::Compression;
 
 use crate::InvalidSetting;
 use crate::producer::partitioner::Partitioner;
+use crate::setters::setters;
 
 /// When a record counts as delivered. [`ProducerConfig`] says what each choice guarantees.
+///
+/// These are the three values of Kafka's protocol, so applications can match on them exhaustively.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Acks {
     /// Once the record was handed to the connection. Nobody says whether it arrived.
@@ -60,6 +63,7 @@ impl std::fmt::Display for Acks {
 
 /// The way in which a partition is chosen for records that name none.
 #[derive(Clone, Default)]
+#[non_exhaustive]
 pub enum Partitioning {
     /// Records with a key go to the partition that the key's hash selects, which is the same as with Kafka's default
     /// partitioner. Records without a key stay with one partition until a batch is full. They then move on to another
@@ -106,6 +110,7 @@ impl std::fmt::Debug for Partitioning {
 /// All strategies keep the order within a partition, with one exception: a record whose outcome is unknown may still
 /// appear after later ones.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct ProducerConfig {
     /// When a record counts as delivered.
     pub acks: Acks,
@@ -152,6 +157,24 @@ pub struct ProducerConfig {
     /// OpenTelemetry. Default: no spans.
     pub trace_parent: Option<fn() -> Option<String>>,
 }
+
+setters!(ProducerConfig {
+    acks: Acks,
+    compression: Compression,
+    compression_level: Option<i32>,
+    batch_bytes: usize,
+    linger: Duration,
+    in_flight_max: usize,
+    request_bytes_max: usize,
+    buffer_bytes: usize,
+    delivery_timeout: Duration,
+    request_timeout: Duration,
+    retry_backoff: Duration,
+    retry_backoff_max: Duration,
+    idle_timeout: Duration,
+    partitioning: Partitioning,
+    trace_parent: Option<fn() -> Option<String>>,
+});
 
 impl Default for ProducerConfig {
     fn default() -> Self {

@@ -160,6 +160,7 @@ impl From<u32> for PartitionNumber {
 
 /// The place of an acknowledged record.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct RecordMetadata {
     /// The topic.
     pub topic: TopicName,

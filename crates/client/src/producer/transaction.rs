@@ -31,10 +31,12 @@ use crate::deadline::from_now;
 use crate::producer::sequences::ProducerSession;
 use crate::producer::shared::ProducerShared;
 use crate::producer::{Acks, Delivery, Producer, ProducerConfig, ProducerRecord};
+use crate::setters::setters;
 use crate::{AdminError, CommitError, FlushError, InvalidSetting, ProduceError, TransactionError};
 
 /// Settings of a transactional producer.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct TransactionalConfig {
     /// Identifies the producer over its restarts. Only one producer can use an id at a time: a new producer with the
     /// same id fences the previous one, and aborts the transaction that it left open.
@@ -45,6 +47,8 @@ pub struct TransactionalConfig {
     /// Settings for sending the records. They need `acks: All`, with idempotence.
     pub producer: ProducerConfig,
 }
+
+setters!(TransactionalConfig { transactional_id: String, timeout: Duration, producer: ProducerConfig });
 
 impl TransactionalConfig {
     /// Makes the default settings: a transaction may be open for one minute.

@@ -49,7 +49,7 @@ async fn t42_lag_is_as_the_coordinator_counts_it_with_and_without_a_commit() {
     assert_eq!(all["g"], soon(admin.group_lag("g")).await.unwrap());
     assert_eq!(all["g"][0].committed.as_ref().map(|it| it.committed_at.get()), Some(1000));
 
-    let mut member = client.group_consumer(GroupConfig { auto_commit: false, ..GroupConfig::new("g") }).unwrap();
+    let mut member = client.group_consumer(GroupConfig::new("g").auto_commit(false)).unwrap();
     member.subscribe("t");
     while member.assignment().len() < 2 {
         let _ = soon(member.poll(Duration::from_millis(20))).await;

@@ -168,7 +168,7 @@ async fn t57_more_streams_than_fit_on_a_connection_block_neither_each_other_nor_
 async fn an_idle_producer_closes_its_stream_and_opens_another_for_the_next_record() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    let config = ProducerConfig { idle_timeout: Duration::from_millis(20), ..quick() };
+    let config = quick().idle_timeout(Duration::from_millis(20));
     let producer = fake.client().await.producer(config).unwrap();
     for value in ["a", "b"] {
         soon(producer.send(record(value)).await.unwrap()).await.unwrap();
@@ -222,31 +222,24 @@ async fn timeouts_of_duration_max_work() {
     fake.create_topic("t", &[1]);
     let long = Duration::MAX;
     let client = fake.builder().connect_timeout(long).request_timeout(long).topic_wait(long).build().await.unwrap();
-    let config = ProducerConfig {
-        linger: long,
-        delivery_timeout: long,
-        request_timeout: long,
-        retry_backoff: Duration::from_millis(1),
-        retry_backoff_max: long,
-        idle_timeout: long,
-        ..ProducerConfig::default()
-    };
+    let config = ProducerConfig::default()
+        .linger(long)
+        .delivery_timeout(long)
+        .request_timeout(long)
+        .retry_backoff(Duration::from_millis(1))
+        .retry_backoff_max(long)
+        .idle_timeout(long);
     fake.on_produce([OnProduce::Drop]);
     let producer = client.producer(config).unwrap();
     let delivery = soon(producer.send(record("a"))).await.unwrap();
     soon(producer.flush()).await.unwrap();
     soon(delivery).await.unwrap();
 
-    let fetching = ConsumerConfig { fetch_wait_max: long, ..ConsumerConfig::default() };
+    let fetching = ConsumerConfig::default().fetch_wait_max(long);
     let mut consumer = client.consumer(fetching.clone());
     soon(consumer.assign_topic("t", StartAt::Beginning)).await.unwrap();
     assert_eq!(soon(consumer.poll(long)).await.unwrap().len(), 1);
-    let config = GroupConfig {
-        auto_commit_interval: long,
-        max_poll_interval: long,
-        consumer: fetching,
-        ..GroupConfig::new("g")
-    };
+    let config = GroupConfig::new("g").auto_commit_interval(long).max_poll_interval(long).consumer(fetching);
     let mut member = client.group_consumer(config).unwrap();
     member.subscribe("t");
     assert_eq!(soon(member.poll(long)).await.unwrap().len(), 1);

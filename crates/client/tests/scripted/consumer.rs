@@ -11,7 +11,7 @@ use highwater_client::{
 use highwater_env::{Env, WallClock};
 
 fn quick() -> ConsumerConfig {
-    ConsumerConfig { fetch_wait_max: Duration::from_millis(100), ..Default::default() }
+    ConsumerConfig::default().fetch_wait_max(Duration::from_millis(100))
 }
 
 /// Starts a cluster with a topic of one partition, which has the values 0 to `records` in batches of 10.
@@ -62,7 +62,7 @@ fn at(consumer: &Consumer) -> i64 {
 #[tokio::test]
 async fn everything_is_read_in_order_and_the_position_follows() {
     let fake = cluster(1, 1000).await;
-    let mut consumer = consumer(&fake, ConsumerConfig { poll_records_max: 7, ..quick() }, StartAt::Beginning).await;
+    let mut consumer = consumer(&fake, quick().poll_records_max(7), StartAt::Beginning).await;
     assert_eq!(at(&consumer), 0);
     let first = soon(consumer.poll(Duration::from_secs(10))).await.unwrap();
     assert_eq!(first.len(), 7);
@@ -111,7 +111,7 @@ async fn partitions_of_a_topic_take_turns() {
             fake.with_log("t", partition, |log| log.append_values(&["v"; 5]));
         }
     }
-    let mut consumer = fake.client().await.consumer(ConsumerConfig { poll_records_max: 30, ..quick() });
+    let mut consumer = fake.client().await.consumer(quick().poll_records_max(30));
     soon(consumer.assign_topic("t", StartAt::Beginning)).await.unwrap();
     assert_eq!(consumer.assignment().len(), 3);
     let mut next = [0i64; 3];
@@ -128,7 +128,7 @@ async fn partitions_of_a_topic_take_turns() {
 async fn fetching_runs_ahead_of_polling_up_to_a_limit() {
     let fake = cluster(1, 1000).await;
     let batch = fake.with_log("t", 0, |log| log.batches[50].bytes().len()) as u32;
-    let config = ConsumerConfig { partition_bytes_max: batch * 4, ..quick() };
+    let config = quick().partition_bytes_max(batch * 4);
     let mut consumer = consumer(&fake, config, StartAt::Beginning).await;
     until("fetches without a poll", || !fake.lock().fetched.is_empty()).await;
     // There is no event to wait for that shows that the consumer has stopped fetching.
@@ -141,7 +141,7 @@ async fn fetching_runs_ahead_of_polling_up_to_a_limit() {
 #[tokio::test]
 async fn t41_a_truncated_log_is_reported_and_reading_stops_until_a_seek() {
     let fake = cluster(1, 100).await;
-    let config = ConsumerConfig { offset_reset: OffsetReset::Earliest, ..quick() };
+    let config = quick().offset_reset(OffsetReset::Earliest);
     let mut consumer = consumer(&fake, config, StartAt::Beginning).await;
     expect(&mut consumer, 0, 100).await;
     until("an open fetch", || fake.lock().fetched.last().unwrap().1.partitions[0].fetch_offset == 100).await;
@@ -192,8 +192,7 @@ async fn a_change_of_leader_and_broken_streams_are_hidden_from_the_application()
     fake.lock().names_leader = true;
     let refuse = OnFetch::Refuse(error(ErrorCode::Throttled));
     fake.on_fetch([OnFetch::Drop, refuse, OnFetch::Serve, OnFetch::Drop]);
-    let mut consumer =
-        consumer(&fake, ConsumerConfig { partition_bytes_max: 500, poll_records_max: 10, ..quick() }, offset(0)).await;
+    let mut consumer = consumer(&fake, quick().partition_bytes_max(500).poll_records_max(10), offset(0)).await;
     expect(&mut consumer, 0, 100).await;
     fake.change_leader_silently("t", 0, Some(2));
     expect(&mut consumer, 100, 200).await;
@@ -210,12 +209,10 @@ async fn an_offset_out_of_range_is_an_error_with_the_valid_range_or_resets() {
     let error = soon(strict.poll(Duration::from_secs(10))).await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::OffsetOutOfRange);
     assert!(error.to_string().contains("20 to 100"), "{error}");
-    let mut earliest =
-        consumer(&fake, ConsumerConfig { offset_reset: OffsetReset::Earliest, ..quick() }, offset(5)).await;
+    let mut earliest = consumer(&fake, quick().offset_reset(OffsetReset::Earliest), offset(5)).await;
     expect(&mut earliest, 20, 80).await;
     drop((strict, earliest));
-    let mut latest =
-        consumer(&fake, ConsumerConfig { offset_reset: OffsetReset::Latest, ..quick() }, offset(500)).await;
+    let mut latest = consumer(&fake, quick().offset_reset(OffsetReset::Latest), offset(500)).await;
     let asked =
         || fake.lock().fetched.iter().map(|(_, request)| request.partitions[0].fetch_offset).collect::<Vec<_>>();
     until("the reset", || asked().iter().skip_while(|at| **at != 500).any(|at| *at == 100)).await;
@@ -238,7 +235,7 @@ async fn an_offset_out_of_range_resets_to_the_first_record_of_an_age() {
     let client = fake.builder().env(Env { clock: Arc::new(StandingClock), ..Env::real() }).build().await.unwrap();
     // The timestamp of each record is 1000 plus its offset.
     let offset_reset = OffsetReset::ByDuration(Duration::from_millis(958));
-    let mut reader = client.consumer(ConsumerConfig { offset_reset, ..quick() });
+    let mut reader = client.consumer(quick().offset_reset(offset_reset));
     soon(reader.assign([("t", 0, offset(500))])).await.unwrap();
     expect(&mut reader, 42, 58).await;
 }
@@ -328,7 +325,7 @@ async fn a_cancelled_poll_loses_nothing() {
 }
 
 fn in_rack() -> ConsumerConfig {
-    ConsumerConfig { rack: Some("b".into()), ..quick() }
+    quick().rack(Some("b".into()))
 }
 
 fn asked_of(fake: &Fake, broker: u32) -> usize {

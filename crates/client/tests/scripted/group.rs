@@ -17,8 +17,8 @@ use tokio::sync::Notify;
 use crate::fake::{Fake, OnCall, OnFetch, error, soon, until};
 
 fn config() -> GroupConfig {
-    let fetching = ConsumerConfig { fetch_wait_max: Duration::from_millis(50), ..Default::default() };
-    GroupConfig { consumer: fetching, auto_commit_interval: Duration::from_secs(3600), ..GroupConfig::new("g") }
+    let fetching = ConsumerConfig::default().fetch_wait_max(Duration::from_millis(50));
+    GroupConfig::new("g").consumer(fetching).auto_commit_interval(Duration::from_secs(3600))
 }
 
 /// Starts a cluster with a topic "t", whose partitions have 100 records each.
@@ -131,7 +131,7 @@ async fn t41_a_log_that_was_truncated_below_the_committed_offset_is_reported_and
     soon(one.commit_sync(&[OffsetToCommit::after(&records[89])])).await.unwrap();
     soon(one.close()).await.unwrap();
     fake.on_fetch([OnFetch::Diverge { leader_epoch: 4, end_offset: 50 }]);
-    let mut two = member(&fake, GroupConfig { offset_reset: OffsetReset::Latest, ..config() }).await;
+    let mut two = member(&fake, config().offset_reset(OffsetReset::Latest)).await;
     two.subscribe("t");
     let error = soon(two.poll(Duration::from_secs(10))).await.unwrap_err();
     let ConsumeError::LogTruncated { diverged_at, .. } = error else { panic!("{error}") };
@@ -182,7 +182,7 @@ impl RebalanceListener for Events {
 async fn a_second_member_takes_over_where_the_first_one_committed_while_it_still_held_the_partition() {
     let fake = cluster(1, 2).await;
     let events = Events::default();
-    let mut one = member(&fake, GroupConfig { auto_commit: false, ..config() }).await;
+    let mut one = member(&fake, config().auto_commit(false)).await;
     one.subscribe_with("t", events.clone());
     poll(&mut one).await;
     assert_eq!(events.all(), [("assigned", vec![0, 1])]);
@@ -356,7 +356,7 @@ async fn p5_a_member_drops_its_partitions_before_the_coordinator_gives_them_to_o
 async fn a_member_that_does_not_poll_leaves_the_group_and_comes_back_with_the_next_poll() {
     let fake = cluster(1, 1).await;
     let events = Events::default();
-    let mut one = member(&fake, GroupConfig { max_poll_interval: Duration::from_millis(200), ..config() }).await;
+    let mut one = member(&fake, config().max_poll_interval(Duration::from_millis(200))).await;
     one.subscribe_with("t", events.clone());
     poll(&mut one).await;
     until("it has left", || members(&fake) == 0).await;
@@ -371,7 +371,7 @@ async fn a_member_that_does_not_poll_leaves_the_group_and_comes_back_with_the_ne
 #[tokio::test]
 async fn a_static_member_says_that_it_may_be_back() {
     let fake = cluster(1, 1).await;
-    let mut one = member(&fake, GroupConfig { instance_id: Some("i".into()), ..config() }).await;
+    let mut one = member(&fake, config().instance_id(Some("i".into()))).await;
     one.subscribe("t");
     poll(&mut one).await;
     soon(one.close()).await.unwrap();
@@ -437,7 +437,7 @@ async fn without_a_committed_offset_the_reset_policy_decides_where_to_begin() {
     for (reset, first) in
         [(OffsetReset::Earliest, Some(0)), (OffsetReset::Latest, Some(100)), (OffsetReset::Error, None)]
     {
-        let config = GroupConfig { offset_reset: reset, auto_commit: false, ..config() };
+        let config = config().offset_reset(reset).auto_commit(false);
         let mut one = member(&fake, config).await;
         one.subscribe("t");
         let found = loop {
@@ -460,7 +460,7 @@ async fn without_a_committed_offset_the_reset_policy_decides_where_to_begin() {
 async fn the_start_position_is_committed_before_any_record_is_read() {
     let fake = cluster(1, 1).await;
     // The interval of auto commits is an hour, so none is due by itself.
-    let mut one = member(&fake, GroupConfig { offset_reset: OffsetReset::Latest, ..config() }).await;
+    let mut one = member(&fake, config().offset_reset(OffsetReset::Latest)).await;
     one.subscribe("t");
     let polling = async {
         while committed(&fake) != BTreeMap::from([(0, 100)]) {
@@ -471,7 +471,7 @@ async fn the_start_position_is_committed_before_any_record_is_read() {
     append(&fake, 0, 100..110);
     drop(one);
     until("it has left", || members(&fake) == 0).await;
-    let mut two = member(&fake, GroupConfig { offset_reset: OffsetReset::Latest, ..config() }).await;
+    let mut two = member(&fake, config().offset_reset(OffsetReset::Latest)).await;
     two.subscribe("t");
     assert_eq!(poll(&mut two).await[0].offset.get(), 100);
 }
@@ -481,7 +481,7 @@ async fn the_start_position_is_committed_before_any_record_is_read() {
 async fn a_partition_that_was_added_later_is_read_from_its_beginning_by_a_group_that_began_at_the_end() {
     let fake = cluster(1, 2).await;
     fake.lock().coordination.groups.entry("g".to_owned()).or_default().added_later.insert(1);
-    let mut one = member(&fake, GroupConfig { offset_reset: OffsetReset::Latest, ..config() }).await;
+    let mut one = member(&fake, config().offset_reset(OffsetReset::Latest)).await;
     one.subscribe("t");
     let records = poll(&mut one).await;
     assert_eq!((records[0].partition.get(), records[0].offset.get()), (1, 0));
@@ -491,7 +491,7 @@ async fn a_partition_that_was_added_later_is_read_from_its_beginning_by_a_group_
 #[tokio::test]
 async fn auto_commit_follows_the_polls_and_the_stream_gives_every_record() {
     let fake = cluster(1, 1).await;
-    let mut one = member(&fake, GroupConfig { auto_commit_interval: Duration::from_millis(20), ..config() }).await;
+    let mut one = member(&fake, config().auto_commit_interval(Duration::from_millis(20))).await;
     one.subscribe(Subscription::pattern("t.*"));
     let values: Vec<_> = soon(one.stream().take(100).map(|record| record.unwrap().offset.get()).collect()).await;
     assert_eq!(values, (0..100).collect::<Vec<_>>());

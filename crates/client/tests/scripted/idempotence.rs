@@ -48,7 +48,7 @@ async fn t29_every_record_is_stored_once_and_in_order_whatever_happens_to_the_an
         _ => OnProduce::Accept,
     });
     fake.on_produce(script);
-    let config = ProducerConfig { batch_bytes: 300, in_flight_max: 8, ..quick() };
+    let config = quick().batch_bytes(300).in_flight_max(8);
     let producer = fake.client().await.producer(config).unwrap();
     let sent = join_all((0..4).map(|partition| send_numbers(&producer, partition, 0..2000))).await;
     for deliveries in sent {
@@ -119,7 +119,7 @@ async fn after_a_batch_failed_with_an_unknown_outcome_the_next_one_uses_a_new_se
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::Ignore]);
     let timeout = Duration::from_millis(200);
-    let config = ProducerConfig { delivery_timeout: timeout, request_timeout: timeout, ..quick() };
+    let config = quick().delivery_timeout(timeout).request_timeout(timeout);
     let producer = fake.client().await.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome), (ErrorCode::RequestTimedOut, Outcome::Unknown));
@@ -169,9 +169,9 @@ async fn idempotence_is_on_by_default_with_acks_all_only() {
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
     for acks in [Acks::None, Acks::Leader] {
-        let refused = client.producer(ProducerConfig { acks, ..quick() }.idempotence(true)).err().unwrap();
+        let refused = client.producer(quick().acks(acks).idempotence(true)).err().unwrap();
         assert_eq!(refused.setting, "idempotence");
-        let producer = client.producer(ProducerConfig { acks, ..quick() }).unwrap();
+        let producer = client.producer(quick().acks(acks)).unwrap();
         soon(producer.send(record("a")).await.unwrap()).await.unwrap();
         soon(producer.close()).await.unwrap();
     }
@@ -207,7 +207,7 @@ async fn t51_nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_
         fake.on_produce((0..400).map(one));
         let backoff = Duration::from_millis(10);
         let timeout = Duration::from_millis(30);
-        let config = ProducerConfig { batch_bytes: 300, retry_backoff: backoff, delivery_timeout: timeout, ..quick() };
+        let config = quick().batch_bytes(300).retry_backoff(backoff).delivery_timeout(timeout);
         let producer = fake.client().await.producer(config).unwrap();
         let mut deliveries = Vec::new();
         for number in 0..3000 {
@@ -248,7 +248,7 @@ async fn t60_a_record_that_the_leader_refuses_fails_alone_and_the_others_keep_th
         // Batches queue up while the first request waits. So the next request has several, some of them with refused
         // records.
         fake.on_produce([OnProduce::Hold]);
-        let config = ProducerConfig { batch_bytes: 400, compression: codec, ..quick() }.idempotence(idempotent);
+        let config = quick().batch_bytes(400).compression(codec).idempotence(idempotent);
         let producer = fake.client().await.producer(config).unwrap();
         let mut deliveries = Vec::new();
         for number in 0..200 {
@@ -285,7 +285,7 @@ async fn t60_a_record_with_a_distant_timestamp_or_without_a_key_does_not_stop_th
     fake.set_config("t", "cleanup.policy", "delete,compact");
     let client = fake.client().await;
     client.metadata_when(|image| image.topic("t").is_some_and(|topic| topic.is_compacted())).await;
-    let producer = client.producer(ProducerConfig { linger: Duration::from_secs(100), ..quick() }).unwrap();
+    let producer = client.producer(quick().linger(Duration::from_secs(100))).unwrap();
     let keyed = |value: &str, time| record(value).key("k").timestamp(TimestampMs::new(time));
     let mut deliveries = vec![producer.send(keyed("old", i64::MIN)).await.unwrap()];
     let refused = producer.send(record("no key")).await.unwrap_err();

@@ -40,8 +40,10 @@ async fn a_missing_right_ends_the_question_at_once_and_names_the_subject() {
 async fn events_are_selected_by_the_broker_and_come_with_the_newest_first() {
     let fake = Fake::start(1).await;
     let admin = fake.client().await.admin();
-    let filter =
-        EventFilter { since: Some(TimestampMs::new(5)), topic: Some("t".to_owned()), broker: Some(BrokerId::new(3)) };
+    let filter = EventFilter::default()
+        .since(Some(TimestampMs::new(5)))
+        .topic(Some("t".to_owned()))
+        .broker(Some(BrokerId::new(3)));
     let events = soon(admin.events(filter)).await.unwrap();
     assert_eq!(events.iter().map(|event| event.at.get()).collect::<Vec<_>>(), [2000, 1000]);
     soon(admin.events(EventFilter::default())).await.unwrap();

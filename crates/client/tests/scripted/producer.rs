@@ -12,12 +12,10 @@ use highwater_client::{
 };
 
 pub fn quick() -> ProducerConfig {
-    ProducerConfig {
-        retry_backoff: Duration::from_millis(2),
-        retry_backoff_max: Duration::from_millis(10),
-        delivery_timeout: Duration::from_secs(15),
-        ..Default::default()
-    }
+    Default::default()
+        .retry_backoff(Duration::from_millis(2))
+        .retry_backoff_max(Duration::from_millis(10))
+        .delivery_timeout(Duration::from_secs(15))
 }
 
 pub fn record(value: impl Into<String>) -> ProducerRecord {
@@ -94,7 +92,7 @@ async fn a_timeout_of_every_attempt_leaves_the_outcome_unknown() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce(vec![OnProduce::Refuse(error(ErrorCode::RequestTimedOut)); 1000]);
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(300), ..quick() };
+    let config = quick().delivery_timeout(Duration::from_millis(300));
     let producer = fake.client().await.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome), (ErrorCode::RequestTimedOut, Outcome::Unknown));
@@ -112,8 +110,7 @@ async fn a_record_that_is_refused_until_its_timeout_fails_with_the_brokers_reaso
     // There is no time for a third attempt: the timeout ends during a pause.
     let backoff = Duration::from_millis(150);
     let delivery_timeout = Duration::from_millis(300);
-    let config =
-        ProducerConfig { delivery_timeout, retry_backoff: backoff, retry_backoff_max: backoff * 10, ..quick() };
+    let config = quick().delivery_timeout(delivery_timeout).retry_backoff(backoff).retry_backoff_max(backoff * 10);
     let producer = fake.client().await.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome), (ErrorCode::NotEnoughReplicas, Outcome::NotApplied), "{failed}");
@@ -125,7 +122,7 @@ async fn a_silent_broker_is_given_up_at_the_delivery_timeout_with_the_outcome_un
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::Ignore]);
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(200), ..quick() };
+    let config = quick().delivery_timeout(Duration::from_millis(200));
     let producer = fake.client().await.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome), (ErrorCode::RequestTimedOut, Outcome::Unknown));
@@ -142,7 +139,7 @@ async fn without_a_leader_nothing_is_sent_and_the_outcome_is_known() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.change_leader("t", 0, None);
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(200), ..quick() };
+    let config = quick().delivery_timeout(Duration::from_millis(200));
     let producer = fake.client().await.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome, failed.attempts), (ErrorCode::RequestTimedOut, Outcome::NotApplied, 0));
@@ -163,7 +160,7 @@ async fn a_dead_leader_that_never_took_the_request_leaves_the_outcome_known() {
     fake.publish();
     let moved = |image: &highwater_client::ClusterMetadata| image.brokers().any(|broker| broker.address.port == 1);
     client.metadata_when(moved).await;
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(300), ..quick() };
+    let config = quick().delivery_timeout(Duration::from_millis(300));
     let producer = client.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome), (ErrorCode::RequestTimedOut, Outcome::NotApplied), "{failed}");
@@ -225,7 +222,7 @@ async fn each_partition_keeps_its_order_over_retries_with_many_requests_in_fligh
         _ => OnProduce::Accept,
     });
     fake.on_produce(script);
-    let config = ProducerConfig { batch_bytes: 500, request_bytes_max: 1500, in_flight_max: 8, ..quick() };
+    let config = quick().batch_bytes(500).request_bytes_max(1500).in_flight_max(8);
     let producer = fake.client().await.producer(config).unwrap();
     let sent = join_all((0..4).map(|partition| send_numbers(&producer, partition, 0..2000))).await;
     for delivery in sent.into_iter().flatten() {
@@ -240,7 +237,7 @@ async fn each_partition_keeps_its_order_over_retries_with_many_requests_in_fligh
 async fn order_holds_while_the_leader_moves_back_and_forth() {
     let fake = Fake::start(2).await;
     fake.create_topic("t", &[1]);
-    let producer = fake.client().await.producer(ProducerConfig { batch_bytes: 300, ..quick() }).unwrap();
+    let producer = fake.client().await.producer(quick().batch_bytes(300)).unwrap();
     let moving = async {
         for turn in 0..20 {
             fake.change_leader("t", 0, Some(1 + (turn + 1) % 2));
@@ -296,7 +293,7 @@ async fn a_full_buffer_makes_send_wait_and_an_answer_lets_it_go_on() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::Hold]);
-    let producer = fake.client().await.producer(ProducerConfig { buffer_bytes: 2000, ..quick() }).unwrap();
+    let producer = fake.client().await.producer(quick().buffer_bytes(2000)).unwrap();
     let mut sent = Vec::new();
     let waiting = loop {
         let mut sending = Box::pin(producer.send(record("x".repeat(100))));
@@ -324,7 +321,7 @@ async fn a_buffer_that_stays_full_is_an_error_and_a_cancelled_send_reserves_noth
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::Ignore]);
-    let config = ProducerConfig { buffer_bytes: 1000, delivery_timeout: Duration::from_millis(400), ..quick() };
+    let config = quick().buffer_bytes(1000).delivery_timeout(Duration::from_millis(400));
     let producer = fake.client().await.producer(config).unwrap();
     let first = producer.send(record("x".repeat(800))).await.unwrap();
     let given_up = tokio::time::timeout(Duration::from_millis(50), producer.send(record("y".repeat(800)))).await;
@@ -338,7 +335,7 @@ async fn a_buffer_that_stays_full_is_an_error_and_a_cancelled_send_reserves_noth
 async fn acks_none_gets_no_answer_keeps_order_and_close_waits_until_all_is_read() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    let config = ProducerConfig { acks: Acks::None, batch_bytes: 1000, ..quick() };
+    let config = quick().acks(Acks::None).batch_bytes(1000);
     let producer = fake.client().await.producer(config).unwrap();
     for delivery in send_numbers(&producer, 0, 0..5000).await {
         assert_eq!(soon(delivery).await.unwrap().offset, None);
@@ -352,7 +349,7 @@ async fn acks_none_sends_nothing_twice() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::AppendThenDrop]);
-    let producer = fake.client().await.producer(ProducerConfig { acks: Acks::None, ..quick() }).unwrap();
+    let producer = fake.client().await.producer(quick().acks(Acks::None)).unwrap();
     soon(producer.send(record("a")).await.unwrap()).await.unwrap();
     until("the first one is there", || fake.values("t", 0) == ["a"]).await;
     // Records may be lost until the producer notices that the stream is broken. That is at-most-once delivery.
@@ -369,7 +366,7 @@ async fn batches_queue_while_one_is_in_flight_and_then_go_together() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::Hold]);
-    let config = ProducerConfig { batch_bytes: 1000, ..quick() }.idempotence(false);
+    let config = quick().batch_bytes(1000).idempotence(false);
     let producer = fake.client().await.producer(config).unwrap();
     let first = producer.send(record("first")).await.unwrap();
     until("it is in flight", || fake.requests() == 1).await;
@@ -386,13 +383,13 @@ async fn batches_queue_while_one_is_in_flight_and_then_go_together() {
 async fn linger_gathers_records_and_flush_does_not_wait_for_it() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    let config = ProducerConfig { linger: Duration::from_millis(100), ..quick() };
+    let config = quick().linger(Duration::from_millis(100));
     let producer = fake.client().await.producer(config).unwrap();
     for delivery in send_numbers(&producer, 0, 0..10).await {
         soon(delivery).await.unwrap();
     }
     assert_eq!(fake.requests(), 1);
-    let config = ProducerConfig { linger: Duration::from_secs(100), ..quick() };
+    let config = quick().linger(Duration::from_secs(100));
     let slow = fake.client().await.producer(config).unwrap();
     let deliveries = send_numbers(&slow, 0, 0..10).await;
     soon(slow.flush()).await.unwrap();
@@ -406,7 +403,7 @@ async fn invalid_records_are_refused_and_write_nothing() {
     fake.set_config("t", "max.message.bytes", "2000");
     let client = fake.client().await;
     client.metadata_when(|image| image.topic("t").is_some_and(|topic| !topic.configs.is_empty())).await;
-    let producer = client.producer(ProducerConfig { buffer_bytes: 1 << 20, ..quick() }).unwrap();
+    let producer = client.producer(quick().buffer_bytes(1 << 20)).unwrap();
     let refused = [
         (ProducerRecord::new("nope").value("v"), ErrorCode::UnknownTopic),
         (ProducerRecord::new("no good").value("v"), ErrorCode::InvalidTopicName),
@@ -443,7 +440,7 @@ async fn t21_records_for_a_deleted_topic_never_reach_a_new_topic_of_the_same_nam
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce(vec![OnProduce::Refuse(error(ErrorCode::NotEnoughReplicas)); 5]);
-    let config = ProducerConfig { retry_backoff: Duration::from_secs(1), ..quick() };
+    let config = quick().retry_backoff(Duration::from_secs(1));
     let producer = fake.client().await.producer(config).unwrap();
     let lost = producer.send(record("old")).await.unwrap();
     until("one attempt", || fake.requests() == 1).await;
@@ -461,7 +458,7 @@ async fn a_closed_producer_refuses_and_a_dropped_one_still_delivers() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
-    let producer = client.producer(ProducerConfig { linger: Duration::from_secs(60), ..quick() }).unwrap();
+    let producer = client.producer(quick().linger(Duration::from_secs(60))).unwrap();
     let deliveries = send_numbers(&producer, 0, 0..10).await;
     soon(producer.close()).await.unwrap();
     assert!(deliveries.into_iter().all(|delivery| delivery.now_or_never().is_some_and(|result| result.is_ok())));
@@ -469,7 +466,7 @@ async fn a_closed_producer_refuses_and_a_dropped_one_still_delivers() {
     assert_eq!((refused.code, refused.outcome), (ErrorCode::InvalidRequest, Outcome::NotApplied));
     soon(producer.close()).await.unwrap();
 
-    let dropped = client.producer(ProducerConfig { linger: Duration::from_secs(60), ..quick() }).unwrap();
+    let dropped = client.producer(quick().linger(Duration::from_secs(60))).unwrap();
     let delivery = dropped.send(record("kept")).await.unwrap();
     drop((dropped, client));
     soon(delivery).await.unwrap();
@@ -481,7 +478,7 @@ async fn every_codec_arrives_whole_with_headers_and_nulls() {
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
     for codec in Compression::ALL {
-        let producer = client.producer(ProducerConfig { compression: codec, ..quick() }).unwrap();
+        let producer = client.producer(quick().compression(codec)).unwrap();
         let headers = record("v".repeat(1000)).key("k").header("h", "1").header("h", "2").null_header("n");
         soon(producer.send(headers).await.unwrap()).await.unwrap();
         let batch = fake.with_log("t", 0, |log| log.batches.pop()).unwrap();
@@ -498,11 +495,11 @@ async fn round_robin_uses_all_partitions_and_invalid_settings_are_refused() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1, 1, 1]);
     let client = fake.client().await;
-    let producer = client.producer(ProducerConfig { partitioning: Partitioning::RoundRobin, ..quick() }).unwrap();
+    let producer = client.producer(quick().partitioning(Partitioning::RoundRobin)).unwrap();
     for _ in 0..9 {
         soon(producer.send(record("v")).await.unwrap()).await.unwrap();
     }
     assert!((0..3).all(|partition| fake.values("t", partition).len() == 3));
-    let error = client.producer(ProducerConfig { batch_bytes: 0, ..quick() }).err().unwrap();
+    let error = client.producer(quick().batch_bytes(0)).err().unwrap();
     assert_eq!(error.setting, "batch_bytes");
 }

@@ -65,7 +65,7 @@ async fn the_span_of_a_record_ends_with_its_outcome_and_travels_in_its_headers()
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
-    let producer = client.producer(ProducerConfig { trace_parent: Some(current), ..quick() }).unwrap();
+    let producer = client.producer(quick().trace_parent(Some(current))).unwrap();
 
     fake.on_produce([OnProduce::Hold]);
     let delivery = soon(producer.send(record("a"))).await.unwrap();

@@ -23,7 +23,7 @@ async fn cluster() -> (Arc<Fake>, Client) {
 }
 
 fn config() -> TransactionalConfig {
-    TransactionalConfig { producer: quick(), ..TransactionalConfig::new("tx") }
+    TransactionalConfig::new("tx").producer(quick())
 }
 
 async fn producer(client: &Client) -> TransactionalProducer {
@@ -246,7 +246,7 @@ async fn read_committed_consumers_see_only_committed_records_and_others_see_all_
         (IsolationLevel::ReadCommitted, vec!["a", "a", "d", "d"]),
         (IsolationLevel::ReadUncommitted, fake.values("t", 0).iter().map(String::as_str).collect()),
     ] {
-        let config = ConsumerConfig { isolation, fetch_wait_max: Duration::from_millis(50), ..Default::default() };
+        let config = ConsumerConfig::default().isolation(isolation).fetch_wait_max(Duration::from_millis(50));
         let mut consumer = client.consumer(config);
         soon(consumer.assign([("t", 0, StartAt::Beginning)])).await.unwrap();
         let mut found = Vec::new();
@@ -264,8 +264,8 @@ async fn read_committed_consumers_see_only_committed_records_and_others_see_all_
 #[tokio::test]
 async fn invalid_settings_are_refused() {
     let (fake, client) = cluster().await;
-    let weak = TransactionalConfig { producer: ProducerConfig { acks: Acks::Leader, ..quick() }, ..config() };
-    for bad in [weak, TransactionalConfig::new(""), TransactionalConfig { timeout: Duration::ZERO, ..config() }] {
+    let weak = config().producer(quick().acks(Acks::Leader));
+    for bad in [weak, TransactionalConfig::new(""), config().timeout(Duration::ZERO)] {
         let refused = client.transactional_producer(bad).await.err().unwrap();
         assert!(matches!(refused, TransactionError::Setting(_)), "{refused}");
     }

@@ -163,16 +163,14 @@ pub async fn read_one(
 
 /// Returns a configuration with which a consumer reads little more than it returns.
 fn consumer_config() -> ConsumerConfig {
-    ConsumerConfig {
+    ConsumerConfig::default()
         // Retention may delete the first records while they are read.
-        offset_reset: OffsetReset::Earliest,
-        poll_records_max: 256,
-        partition_bytes_max: 256 << 10,
-        fetch_bytes_max: 2 << 20,
-        prefetch_bytes: 4 << 20,
-        decompressed_bytes_max: 64 << 20,
-        ..ConsumerConfig::default()
-    }
+        .offset_reset(OffsetReset::Earliest)
+        .poll_records_max(256)
+        .partition_bytes_max(256 << 10)
+        .fetch_bytes_max(2 << 20)
+        .prefetch_bytes(4 << 20)
+        .decompressed_bytes_max(64 << 20)
 }
 
 /// Limits the ranges to the records that come after those of the previous page.

@@ -110,18 +110,16 @@ fn member_config(
     };
     let mut consumer = read::consumer_config(&state.limits);
     consumer.isolation = wire::parse_isolation(join.isolation_level)?;
-    let config = GroupConfig {
-        instance_id: Some(join.instance_id.clone()).filter(|id| !id.is_empty()),
+    let config = GroupConfig::new(&join.group_id)
+        .instance_id(Some(join.instance_id.clone()).filter(|id| !id.is_empty()))
         // The client says when to commit.
-        auto_commit: false,
-        offset_reset,
-        max_poll_interval: release_wait(join.release_wait_ms) + POLL_SLACK,
-        client_id: join.client_id.clone(),
+        .auto_commit(false)
+        .offset_reset(offset_reset)
+        .max_poll_interval(release_wait(join.release_wait_ms) + POLL_SLACK)
+        .client_id(join.client_id.clone())
         // The broker then matches patterns only against topics that the client may see.
-        on_behalf_of: Some(thin_client.identity().clone()),
-        consumer,
-        ..GroupConfig::new(&join.group_id)
-    };
+        .on_behalf_of(Some(thin_client.identity().clone()))
+        .consumer(consumer);
     let mut subscription = Subscription::topics(join.topics.iter().cloned());
     if !join.topic_pattern.is_empty() {
         subscription = subscription.and_pattern(&join.topic_pattern);

@@ -45,7 +45,7 @@ impl WritersConfig {
             name: None,
             burst: 3,
             every: Duration::from_millis(5),
-            producer: ProducerConfig { acks: Acks::All, ..ProducerConfig::default() },
+            producer: ProducerConfig::default().acks(Acks::All),
         }
     }
 }

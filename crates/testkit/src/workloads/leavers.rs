@@ -44,7 +44,7 @@ pub async fn commit_after_leaving(
 
 /// Joins the group and leaves it. Returns who the member was; `None` if it could not join or leave.
 async fn join_and_leave(client: &Client, group: &str, topic: &str) -> Option<GroupMetadata> {
-    let config = GroupConfig { auto_commit: false, ..GroupConfig::new(group) };
+    let config = GroupConfig::new(group).auto_commit(false);
     let mut consumer = client.group_consumer(config).ok()?;
     consumer.subscribe(topic);
     let until = Instant::now() + JOIN_MAX;

@@ -85,8 +85,7 @@ pub async fn run_member(
     mut stopping: watch::Receiver<bool>,
 ) {
     let group: Arc<str> = config.group_id.as_str().into();
-    let mut consumer =
-        client.group_consumer(GroupConfig { auto_commit: false, ..config }).expect("the settings of a test's member");
+    let mut consumer = client.group_consumer(config.auto_commit(false)).expect("the settings of a test's member");
     let recorder = Arc::new(MemberRecorder { history, group, number, state: Mutex::default() });
     consumer.subscribe_with(topic, AssignmentRecorder(Arc::clone(&recorder)));
     let mut last_commit = Instant::now();

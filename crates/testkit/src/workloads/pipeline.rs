@@ -78,7 +78,7 @@ pub async fn run_pipeline(
     [from, to]: [&str; 2],
     mut stopping: watch::Receiver<bool>,
 ) {
-    let mut config = GroupConfig { auto_commit: false, ..GroupConfig::new(group) };
+    let mut config = GroupConfig::new(group).auto_commit(false);
     config.consumer.isolation = IsolationLevel::ReadCommitted;
     config.consumer.poll_records_max = 200;
     let mut consumer = client.group_consumer(config).expect("the settings of a test's consumer");

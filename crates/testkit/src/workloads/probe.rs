@@ -41,7 +41,7 @@ impl Probe {
     /// # Panics
     /// If the producer refuses its settings.
     pub async fn check_all(&self, targets: &ProbeTargets) -> Vec<Sign> {
-        let config = ProducerConfig { delivery_timeout: self.patience, ..ProducerConfig::default() };
+        let config = ProducerConfig::default().delivery_timeout(self.patience);
         self.history.record(writer_event(self.writer, &config));
         let producer = self.client.producer(config).expect("the settings of a probe are allowed");
         let admin = self.client.admin();

@@ -76,7 +76,7 @@ impl Reader {
         if self.isolation == IsolationLevel::ReadCommitted {
             history.record(Event::ReadsCommitted { reader: self.number });
         }
-        client.consumer(ConsumerConfig { isolation: self.isolation, ..ConsumerConfig::default() })
+        client.consumer(ConsumerConfig::default().isolation(self.isolation))
     }
 }
 

@@ -47,14 +47,12 @@ pub fn keeps_event(name: &str, bound: Bound) -> Event {
 /// Settings for two writers, whose numbers begin with `first`. Their batches are many and small compared to a
 /// segment. So a batch that is sent again may find that retention has deleted everything before it.
 pub fn writers(topic: &str, partitions: u32, first: u32, delivery: Duration) -> WritersConfig {
-    let producer = ProducerConfig {
-        acks: Acks::All,
-        idempotence: Some(true),
-        batch_bytes: 512,
-        in_flight_max: 5,
-        delivery_timeout: delivery,
-        ..ProducerConfig::default()
-    };
+    let producer = ProducerConfig::default()
+        .acks(Acks::All)
+        .idempotence(true)
+        .batch_bytes(512)
+        .in_flight_max(5)
+        .delivery_timeout(delivery);
     WritersConfig {
         writers: 2,
         first_writer: first,

@@ -60,8 +60,7 @@ impl ChangingRights {
     /// If the producer refuses its settings.
     pub async fn change_repeatedly(self, mut stopping: watch::Receiver<bool>) {
         // Without idempotence, the producer needs no right but the one to write.
-        let config =
-            ProducerConfig { idempotence: Some(false), delivery_timeout: DELIVERY, ..ProducerConfig::default() };
+        let config = ProducerConfig::default().idempotence(false).delivery_timeout(DELIVERY);
         self.history.record(writer_event(self.writer, &config));
         let client = self.connect().await;
         let producer = client.producer(config).expect("the settings of a test's producer are allowed");

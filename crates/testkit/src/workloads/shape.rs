@@ -19,17 +19,15 @@ pub fn draw(random: &dyn Entropy, topic: &str, partitions: u32, acks: Acks, deli
         3 => (16, 20, 100),
         _ => (64, 5, 40),
     };
-    let idempotence = Some(acks == Acks::All && random.below(4) > 0);
-    let producer = ProducerConfig {
-        acks,
-        idempotence,
-        compression,
-        linger: Duration::from_millis(one_of(&[0, 0, 5, 50])),
-        batch_bytes: one_of(&[200, 4_096, 65_536]) as usize,
-        in_flight_max: one_of(&[1, 5, 20]) as usize,
-        delivery_timeout: delivery,
-        ..ProducerConfig::default()
-    };
+    let idempotence = acks == Acks::All && random.below(4) > 0;
+    let producer = ProducerConfig::default()
+        .acks(acks)
+        .idempotence(idempotence)
+        .compression(compression)
+        .linger(Duration::from_millis(one_of(&[0, 0, 5, 50])))
+        .batch_bytes(one_of(&[200, 4_096, 65_536]) as usize)
+        .in_flight_max(one_of(&[1, 5, 20]) as usize)
+        .delivery_timeout(delivery);
     let keys = one_of(&[0, 7, 1_000]);
     WritersConfig {
         writers: 1,

@@ -47,7 +47,7 @@ pub struct Consume {
 impl Consume {
     pub async fn run(self, target: &mut BenchTarget) -> Outcome {
         if self.target_args.topic.is_none() {
-            let config = ProducerConfig { compression: self.compression, ..ProducerConfig::default() };
+            let config = ProducerConfig::default().compression(self.compression);
             let records = (self.fill_mb * 1_000_000).div_ceil(self.record_size.into());
             fill(&target.client, config, &target.topic, records, self.record_size as usize).await?;
         }

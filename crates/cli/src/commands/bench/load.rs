@@ -51,7 +51,7 @@ pub struct LoadArgs {
 
 impl LoadArgs {
     pub fn to_load(&self) -> Outcome<Load> {
-        let mut config = ProducerConfig { acks: self.acks, compression: self.compression, ..ProducerConfig::default() };
+        let mut config = ProducerConfig::default().acks(self.acks).compression(self.compression);
         if self.no_idempotence {
             config.idempotence = Some(false);
         }

@@ -179,7 +179,7 @@ async fn run_member(
     mut stopping: watch::Receiver<bool>,
 ) -> Outcome {
     let client = Client::connect(&bootstrap).await.map_err(Failure::failed)?;
-    let config = GroupConfig { auto_commit: false, ..GroupConfig::new(format!("{topic}-group")) };
+    let config = GroupConfig::new(format!("{topic}-group")).auto_commit(false);
     let mut consumer = client.group_consumer(config).map_err(Failure::failed)?;
     consumer.subscribe_with(topic.as_str(), listener);
     loop {

@@ -91,6 +91,7 @@ pub const fn broker_state(standing: BrokerStanding, is_drained: bool) -> &'stati
         BrokerStanding::ShuttingDown => "shutting down",
         BrokerStanding::Stopped => "stopped in good order",
         BrokerStanding::Unreachable => "unreachable",
+        _ => "unknown",
     }
 }
 

@@ -42,7 +42,8 @@ fn matters(broker: BrokerId, subject: &Subject, metadata: &ClusterMetadata) -> b
         Subject::Topic(name) => {
             metadata.topic(name).is_some_and(|topic| topic.partitions.iter().any(|it| it.replicas.contains(&broker)))
         }
-        Subject::Cluster | Subject::Group(_) => true,
+        // The clients of a group, or of the whole cluster, may need any broker.
+        _ => true,
     }
 }
 

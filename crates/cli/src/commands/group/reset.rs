@@ -120,7 +120,7 @@ impl ResetOffsets {
 fn failure(error: ResetError) -> Failure {
     match error {
         ResetError::Admin(error) => error.into(),
-        ResetError::NoPartition { .. } => Failure::failed(error),
+        ResetError::NoPartition { .. } | ResetError::Unsupported(_) => Failure::failed(error),
         ResetError::NothingCommitted { .. } => Failure::failed(format!("{error}; use --to")),
     }
 }

@@ -76,7 +76,7 @@ async fn count_by_first_word(
     isolation: IsolationLevel,
 ) -> Outcome<BTreeMap<String, usize>> {
     let ends = client.admin().list_offsets(topic, OffsetAt::Latest).await?;
-    let mut consumer = client.consumer(ConsumerConfig { isolation, ..ConsumerConfig::default() });
+    let mut consumer = client.consumer(ConsumerConfig::default().isolation(isolation));
     consumer.assign_topic(topic, StartAt::Beginning).await?;
     let mut found = BTreeMap::new();
     let began = Instant::now();

@@ -7,9 +7,11 @@ use highwater_security::ClientIdentity;
 
 use crate::InvalidSetting;
 use crate::consumer::{ConsumerConfig, OffsetReset};
+use crate::setters::setters;
 
 /// The way in which the coordinator divides the partitions among the members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
 pub enum Assignor {
     /// The assignor that the group has already. For a new group, the brokers' configured default.
     #[default]
@@ -81,6 +83,7 @@ impl<T: Into<String>> From<Vec<T>> for Subscription {
 /// Two settings are the coordinator's: the session timeout, which is how long a silent member stays in the group, and
 /// the interval of the heartbeats.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct GroupConfig {
     /// The group's id.
     pub group_id: String,
@@ -113,6 +116,19 @@ pub struct GroupConfig {
     /// Settings for fetching records. Their `offset_reset` is not used.
     pub consumer: ConsumerConfig,
 }
+
+setters!(GroupConfig {
+    group_id: String,
+    instance_id: Option<String>,
+    auto_commit: bool,
+    auto_commit_interval: Duration,
+    offset_reset: OffsetReset,
+    assignor: Assignor,
+    max_poll_interval: Duration,
+    client_id: String,
+    on_behalf_of: Option<ClientIdentity>,
+    consumer: ConsumerConfig,
+});
 
 impl GroupConfig {
     /// Makes the default settings: auto commit every 5 s, a new group begins at the first record, and at most 5 minutes

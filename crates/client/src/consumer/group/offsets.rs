@@ -41,6 +41,7 @@ impl OffsetToCommit {
 
 /// The committed offset of a group in one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CommittedOffset {
     /// The topic.
     pub topic: TopicName,
