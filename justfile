@@ -1,0 +1,161 @@
+# The checks of Highwater. `just NAME` runs one of them with all its output.
+# `.ci/run NAME` first installs the tools that the check needs, and prints its output only if it fails.
+
+set shell := ["bash", "-euo", "pipefail", "-c"]
+
+target := env("CARGO_TARGET_DIR", "target")
+binary := target / "release/highwater"
+
+# Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
+first_seed := "89000"
+
+# List the recipes
+help:
+    @just --list --unsorted
+
+# Everything that a change must pass
+ci:
+    .ci/run
+
+# Everything that a release must pass; takes hours
+release-check: ci advisories package deliberate-bugs simulation-long chaos fresh-clone
+
+# Check the formatting
+[group("source")]
+fmt:
+    cargo fmt --all --check
+
+# Run clippy
+[group("source")]
+lint:
+    cargo clippy --workspace --all-targets --locked -- -D warnings
+
+# Build the API documentation, without warnings
+[group("source")]
+doc:
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+
+# Build the book in docs/, and check the links of all pages
+[group("source")]
+book:
+    mdbook build
+    python3 tests/docs/links.py
+
+# Check the licenses and sources of the dependencies
+[group("source")]
+deny:
+    cargo deny --locked check licenses bans sources
+
+# Run the Rust tests with nextest, each with a timeout; `just test truncat` runs those with that text in their names
+[group("debug build")]
+[positional-arguments]
+test *arguments:
+    cargo nextest run --workspace --locked "$@"
+
+# Run the Rust tests and the doctests, with the README's command
+[group("debug build")]
+cargo-test:
+    cargo test --workspace
+
+# Simulate every seed that has ever failed, and four new ones; shares its build with the tests
+[group("debug build")]
+simulation:
+    cargo test --workspace --locked --test simulation --no-run
+    "{{ target }}/debug/highwater-sim" --regressions tests/sim/seeds.txt
+    "{{ target }}/debug/highwater-sim" --seeds 4 --seed {{ first_seed }}
+
+# Build the production binary
+[group("release binary")]
+release:
+    cargo build --release --locked
+
+# Run the quick start
+[group("release binary")]
+quickstart: release
+    timeout 600 "{{ binary }}" quickstart
+
+# Run the code blocks of the README and of the guides
+[group("release binary")]
+code-blocks: release
+    cargo build --workspace --locked --example readme
+    timeout 600 python3 tests/docs/run.py "{{ binary }}"
+
+# Test docker-compose.yml under faults; skipped if no Docker engine runs
+[group("release binary")]
+containers: release
+    timeout 1500 tests/containers/compose.sh "{{ binary }}"
+
+# Lint the files in deploy/
+[group("release binary")]
+deploy: release
+    timeout 900 tests/deploy/check.sh "{{ binary }}"
+
+# Open the console in Chromium
+[group("release binary")]
+console: release
+    timeout 400 tests/console/run.sh "{{ binary }}"
+
+# Test a Python client that is generated from the .proto files
+[group("release binary")]
+thin-client: release
+    python3 -m venv --clear "{{ target }}/thin-client"
+    "{{ target }}/thin-client/bin/pip" install --quiet --disable-pip-version-check --requirement tests/thin/requirements.txt
+    timeout 180 "$(realpath "{{ target }}")/thin-client/bin/python" tests/thin/thin_client.py "{{ binary }}"
+
+# Test with Kafka's own clients; takes pytest's arguments
+[group("release binary")]
+[positional-arguments]
+kafka *arguments: release
+    timeout 2400 tests/kafka/run.sh "{{ binary }}" "$@"
+
+# Compare responses with those recorded from Apache Kafka
+[group("release binary")]
+conformance: release
+    timeout 900 tests/conformance/run.sh "{{ binary }}"
+
+# Check the dependencies against the RustSec database
+[group("before a release")]
+advisories:
+    cargo deny --locked check advisories
+
+# Package the client and the crates that it needs, and build each from its archive
+[group("before a release")]
+package:
+    cargo package --locked -p highwater-{types,security,record,protocol,env,client}
+
+# Check that the simulation catches each deliberate bug, and that the release binary contains none
+[group("before a release")]
+deliberate-bugs: release
+    #!/usr/bin/env bash
+    set -euo pipefail
+    cargo test --locked --profile sim -p highwater-tests --features mutations --test mutations -- --nocapture
+    # The description of a bug is in every binary that has the bugs compiled in.
+    mark=$("{{ target }}/sim/highwater-sim" --mutations | awk -F '\t' 'NR == 1 { print $4 }')
+    grep -aqF -- "${mark:?}" "{{ target }}/sim/highwater-sim"
+    if grep -aqF -- "$mark" "{{ binary }}"; then
+      echo "{{ binary }} contains the deliberate bugs"
+      exit 1
+    fi
+
+# Simulate random seeds
+[group("before a release")]
+simulation-long time="30m":
+    cargo run --locked --profile sim -p highwater-tests --bin highwater-sim -- --for {{ time }}
+
+# Run a cluster of real processes under load and faults
+[group("before a release")]
+chaos minutes="10": release
+    cargo run --locked --release -p highwater-chaos -- --minutes {{ minutes }}
+
+# Run the README's two commands in a new clone of HEAD
+[group("before a release")]
+fresh-clone:
+    #!/usr/bin/env bash
+    set -euo pipefail
+    clone=$(mktemp -d)
+    trap 'rm -rf "$clone"' EXIT
+    git clone --quiet . "$clone"
+    cd "$clone"
+    unset CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG
+    time cargo run -- quickstart
+    time cargo test --workspace
