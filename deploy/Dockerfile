@@ -1,7 +1,9 @@
 # Two ways to the same image, a few files on an empty base:
 #   docker build -f deploy/Dockerfile -t highwater .                        # from source, with nothing but Docker
-#   cargo build --profile dist && deploy/image-root.sh target/dist/highwater target/image \
+#   cargo build --release && deploy/image-root.sh target/release/highwater target/image \
 #     && docker build -f deploy/Dockerfile -t highwater --target prebuilt target/image    # from a binary, offline
+# The binary in the image is stripped. This writes its symbols to target/highwater.debug, as image-root.sh does above:
+#   docker build -f deploy/Dockerfile --target symbols --output target .
 
 # First, so that builders which go through the stages in order need no registry for it.
 FROM scratch AS prebuilt
@@ -15,7 +17,10 @@ CMD ["server"]
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked && deploy/image-root.sh target/dist/highwater /image
+RUN cargo build --release --locked && deploy/image-root.sh target/release/highwater /image
+
+FROM scratch AS symbols
+COPY --from=build /highwater.debug /
 
 FROM scratch
 COPY --from=build --chown=65532:65532 /image /

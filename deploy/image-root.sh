@@ -1,13 +1,15 @@
 #!/bin/sh
-# Makes the root folder of the container image: the binary without its debug information, the few libraries that it is
-# linked to, and a user that is not root.
-#   deploy/image-root.sh target/dist/highwater target/image
+# Creates the root directory of the container image: the stripped binary, the few libraries that it is linked to, and a
+# user that is not root. The symbols go to highwater.debug, beside that directory.
+#   deploy/image-root.sh target/release/highwater target/image
 set -eu
 binary=$1 root=$2
 rm -rf "$root"
 mkdir -p "$root/etc" "$root/data" "$root/tmp"
-install -m 755 "$binary" "$root/highwater"
-strip "$root/highwater"
+symbols=$(dirname "$root")/highwater.debug
+objcopy --only-keep-debug "$binary" "$symbols"
+objcopy --strip-all --add-gnu-debuglink="$symbols" "$binary" "$root/highwater"
+chmod 755 "$root/highwater"
 # The loader and the libraries, where the binary looks for them.
 ldd "$binary" | awk '$2 == "=>" && $3 ~ /^\// { print $3 } $1 ~ /^\// { print $1 }' | while read -r library; do
   mkdir -p "$root$(dirname "$library")"

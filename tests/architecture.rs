@@ -166,14 +166,47 @@ fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
     for krate in ["controller", "broker", "client", "browse", "console", "gateway", "kafka"] {
         let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
         for_each_source(&src, &mut |path, text| {
-            let code = text.split("#[cfg(test)]").next().unwrap_or(text);
-            for word in ["SystemTime", "tokio::net", "std::net::Tcp", "Instant::now()", "rand::rng", "OsRng"] {
-                // `tokio::time::Instant` is allowed, because a simulation controls it.
-                let allowed = word == "Instant::now()" && code.contains("tokio::time::");
-                assert!(allowed || !code.contains(word), "{} names {word}", path.display());
+            let code = without_test_items(text);
+            for word in ["SystemTime", "tokio::net", "std::net::Tcp", "rand::rng", "OsRng"] {
+                assert!(!code.contains(word), "{} names {word}", path.display());
             }
+            assert!(!may_read_std_clock(&code), "{} uses more of std::time than Duration", path.display());
         });
     }
+}
+
+/// Returns whether code imports or names anything of `std::time` but `Duration`. Without that, an `Instant` is tokio's,
+/// which a simulation controls.
+fn may_read_std_clock(code: &str) -> bool {
+    let is_nested = |rest: &str| words(rest.split(';').next().unwrap_or(rest)).any(|word| word == "time");
+    code.split("std::time").skip(1).any(|rest| !rest.starts_with("::Duration"))
+        || code.split("std::{").skip(1).any(is_nested)
+}
+
+/// Returns the code without the items that have `#[cfg(test)]`. In code that rustfmt has formatted, an item ends at the
+/// first line that has the attribute's indentation and ends with `;` or `}`. A field ends with `,`.
+fn without_test_items(text: &str) -> String {
+    let indentation = |line: &str| line.len() - line.trim_start().len();
+    let mut code = String::new();
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        if line.trim() == "#[cfg(test)]" {
+            lines.find(|last| indentation(last) == indentation(line) && last.ends_with([';', '}', ',']));
+        } else {
+            code.extend([line, "\n"]);
+        }
+    }
+    code
+}
+
+#[test]
+fn the_scan_for_clocks_sees_all_code_outside_of_test_items() {
+    let finds = |text: &str| may_read_std_clock(&without_test_items(text));
+    assert!(finds("#[cfg(test)]\nmod tests;\nuse std::time::Instant;\n"));
+    assert!(finds("use tokio::time::sleep;\nuse std::time::{Duration, Instant};\n"));
+    assert!(finds("use std::{fmt, time::Instant};\n"));
+    assert!(!finds("use std::time::Duration;\nuse tokio::time::Instant;\n"));
+    assert!(!finds("#[cfg(test)]\nmod tests {\n    use super::*;\n    use std::time::Instant;\n}\n"));
 }
 
 /// Requests, coordinators and protocols call the partitions. If a partition used their code, the modules would depend
@@ -182,7 +215,7 @@ fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
 fn the_partitions_of_a_broker_do_not_use_the_code_that_calls_them() {
     let partition = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/broker/src/partition");
     for_each_source(&partition, &mut |path, text| {
-        let code = text.split("#[cfg(test)]").next().unwrap_or(text);
+        let code = without_test_items(text);
         let callers =
             ["produce", "fetch", "requests", "services", "coordinator", "transaction", "replication", "insight"];
         for module in callers {
@@ -197,7 +230,7 @@ fn the_partitions_of_a_broker_do_not_use_the_code_that_calls_them() {
 fn the_requests_of_a_broker_have_no_protobuf_in_them() {
     let requests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/broker/src/requests");
     for_each_source(&requests, &mut |path, text| {
-        let code = text.split("#[cfg(test)]").next().unwrap_or(text);
+        let code = without_test_items(text);
         assert!(!code.contains("highwater_protocol::"), "{} uses protobuf", path.display());
     });
 }
@@ -216,6 +249,17 @@ fn no_log_event_has_a_field_with_the_name_of_its_text() {
             assert!(!is_taken, "{} has an event with the field `message`: {fields}", path.display());
         }
     });
+}
+
+/// A new crate must say `publish = false`, or it would become a public API by accident.
+#[test]
+fn only_the_client_and_its_dependencies_can_be_published() {
+    let mut needed = dependencies().remove("client").expect("the client");
+    needed.retain(|name| name.starts_with("highwater-"));
+    needed.insert("highwater-client".to_owned());
+    let public = packages().into_iter().filter(|package| package["publish"].is_null());
+    let public: BTreeSet<_> = public.map(|package| package["name"].as_str().expect("name").to_owned()).collect();
+    assert_eq!(public, needed);
 }
 
 /// No program has deliberate bugs, except for one of the tests, and that only with a feature that must be asked for.

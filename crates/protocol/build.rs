@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use prost::Message as _;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    // A symbolic link to the root's `proto/`. `cargo package` follows it, so the package contains the files.
+    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
     let client = ["common", "data", "metadata", "admin", "coordinator", "insight", "records"]
         .map(|f| format!("highwater/v1/{f}.proto"));
     let internal = ["replication", "controller", "raft", "transaction", "report"]

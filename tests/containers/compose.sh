@@ -90,8 +90,11 @@ deploy/image-root.sh "$binary" "$work/image"
 docker build -q -f deploy/Dockerfile -t "$HIGHWATER_IMAGE" --target prebuilt "$work/image" >>"$work/said" 2>&1
 size=$(docker image inspect -f '{{.Size}}' "$HIGHWATER_IMAGE")
 say "image: $((size / 1000000)) MB"
-# Images for users are smaller, because they have the binary of the profile `dist`.
-[ "$size" -lt 50000000 ] || fail "an image of $size bytes; it should have less than 50 MB"
+# The limit catches a debug build or a stray directory in the image. It is no reason to compile the binary differently.
+[ "$size" -lt 100000000 ] || fail "an image of $size bytes; it should have less than 100 MB"
+has_symbols() { readelf --section-headers --wide "$1" 2>/dev/null | grep -F ' .symtab ' >/dev/null; }
+! has_symbols "$work/image/highwater" || fail "the binary in the image is not stripped"
+has_symbols "$work/highwater.debug" || fail "the symbols are not kept beside the image"
 
 up "first start"
 

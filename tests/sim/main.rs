@@ -4,6 +4,13 @@
 //! The oracle checks the guarantees of `docs/concepts/guarantees.md` at the end of each run. The same seed always gives the
 //! same history, so a failure can be repeated.
 
+// Without this flag turmoil can't seed tokio's scheduler, and a seed would no longer determine its history.
+#[cfg(not(tokio_unstable))]
+compile_error!(
+    "the simulation needs `--cfg tokio_unstable`. .cargo/config.toml sets it, but the variable RUSTFLAGS replaces that \
+     setting: unset RUSTFLAGS, or add the flag to it"
+);
+
 mod args;
 mod budget;
 mod cluster;

@@ -15,15 +15,19 @@ pub fn write(page: &mut Page) {
     }
 }
 
-/// Returns the processor time of this process in seconds, in user and kernel mode. These are the fields 14 and 15 of
-/// `/proc/self/stat` (see proc(5)). They are counted from the last `)`, because the second field, a name in
-/// parentheses, may contain any character.
+/// Returns the CPU time of this process in seconds, in user and kernel mode.
 fn cpu_seconds() -> Option<f64> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let ticks = cpu_ticks(&std::fs::read_to_string("/proc/self/stat").ok()?)?;
+    Some(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+}
+
+/// Returns the sum of the fields 14 and 15 of `/proc/self/stat` (see proc(5)). They are counted from the last `)`,
+/// because the second field, a name in parentheses, may contain any character.
+fn cpu_ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
-    Some((user + system) as f64 / rustix::param::clock_ticks_per_second() as f64)
+    Some(user + system)
 }
 
 fn resident_bytes() -> Option<u64> {
@@ -34,9 +38,28 @@ fn resident_bytes() -> Option<u64> {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
     #[test]
-    fn a_process_uses_memory_and_time() {
-        assert!(super::resident_bytes().unwrap() > 100_000);
-        assert!(super::cpu_seconds().unwrap() < 1e6);
+    fn cpu_time_is_user_plus_system_time_whatever_the_process_is_called() {
+        let stat = "4711 (a) b (c) S 1 4711 4711 0 -1 4194304 101 102 103 104 700 50 3000 4000 20 0 9 0 12345";
+        assert_eq!(cpu_ticks(stat), Some(750));
+        assert_eq!(cpu_ticks("4711 (a) S 1 4711"), None);
+    }
+
+    #[test]
+    fn cpu_time_grows_while_the_process_is_busy() {
+        let (before, began) = (cpu_seconds().unwrap(), Instant::now());
+        while cpu_seconds().unwrap() < before + 0.1 {
+            assert!(began.elapsed() < Duration::from_secs(30), "CPU time stays near {before} s");
+        }
+    }
+
+    #[test]
+    fn resident_memory_includes_a_written_buffer() {
+        let buffer = std::hint::black_box(vec![1_u8; 64 << 20]);
+        assert!(resident_bytes().unwrap() >= buffer.len() as u64);
     }
 }

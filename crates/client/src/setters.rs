@@ -2,7 +2,7 @@
 
 /// Gives a struct one chainable setter for each listed field, named after the field.
 macro_rules! setters {
-    ($config:ident { $($field:ident: $value:ty,)* }) => {
+    ($config:ident { $($field:ident: $value:ty),* $(,)? }) => {
         impl $config {
             $(
                 #[doc = concat!("Sets [`", stringify!($field), "`](#structfield.", stringify!($field), ").")]

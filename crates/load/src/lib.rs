@@ -2,9 +2,6 @@
 //! - [`Load`] sends records and measures the time until their acknowledgement.
 //! - [`fill`] writes records that [`read_to_ends`] then reads as fast as it can.
 //! - [`Arrivals`] measures the time until the records of a [`Load`] reach a consumer.
-//!
-//! The functions return boxed futures. So their loops are compiled here, with the optimisation of this crate, and not in
-//! the crate that awaits them.
 
 mod arrivals;
 mod read;

@@ -452,8 +452,6 @@ impl Command {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    // `inline` moves the large parser into the only caller, the controller, which compiles without optimisation.
-    #[inline]
     pub fn from_json(bytes: &[u8]) -> Result<Self, JsonError> {
         serde_json::from_slice(bytes).map_err(|source| JsonError { what: "a command", source })
     }
