@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_client::{Acks, Compression, ErrorCode, Offset, Outcome, ProducerConfig, TimestampMs};
+use highwater_client::{Acks, Compression, ErrorCode, Offset, Outcome, TimestampMs};
 use highwater_env::{Entropy as _, SeededEntropy};
 use highwater_record::{BatchHeader, split};
 

@@ -12,7 +12,7 @@ use highwater_client::{
 };
 
 pub fn quick() -> ProducerConfig {
-    Default::default()
+    ProducerConfig::default()
         .retry_backoff(Duration::from_millis(2))
         .retry_backoff_max(Duration::from_millis(10))
         .delivery_timeout(Duration::from_secs(15))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::fake::{Fake, OnProduce, error, soon};
 use crate::producer::{quick, record};
-use highwater_client::{ConsumerConfig, ErrorCode, ProducerConfig, StartAt};
+use highwater_client::{ConsumerConfig, ErrorCode, StartAt};
 use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use highwater_client::{
     Acks, Client, ConsumerConfig, ErrorCode, GroupMetadata, IsolationLevel, LeaderEpoch, Offset, OffsetToCommit,
-    Outcome, PartitionId, Position, ProducerConfig, StartAt, Transaction, TransactionError, TransactionalConfig,
-    TransactionalProducer,
+    Outcome, PartitionId, Position, StartAt, Transaction, TransactionError, TransactionalConfig, TransactionalProducer,
 };
 use highwater_protocol::v1;
 use highwater_record::split;
