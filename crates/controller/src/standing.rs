@@ -51,6 +51,8 @@ struct StandingState {
     rebuilds_from_survivors: bool,
     /// The last log position of the controller with the longest log, as far as others have told.
     newest_log_id: Mutex<Option<LogId>>,
+    /// The highest position that a leader has reported as committed since this controller started.
+    leader_commit: Mutex<Option<LogId>>,
 }
 
 impl Standing {
@@ -79,6 +81,7 @@ impl Standing {
             identity: tokio::sync::Mutex::new(identity),
             rebuilds_from_survivors: config.settings.rebuild_from_survivors,
             newest_log_id: Mutex::default(),
+            leader_commit: Mutex::default(),
         })))
     }
 
@@ -130,6 +133,12 @@ impl Standing {
         *newest = (*newest).max(last_log_id);
     }
 
+    /// Notes the position up to which a leader has committed its log.
+    pub(crate) fn note_leader_commit(&self, committed: Option<LogId>) {
+        let mut highest = self.0.leader_commit.lock();
+        *highest = (*highest).max(committed);
+    }
+
     /// Returns whether this controller may vote for a candidate whose log ends at `last_log_id`. A complete
     /// controller always may; Raft then compares the logs.
     pub(crate) fn may_vote_for(&self, last_log_id: Option<LogId>) -> bool {
@@ -139,13 +148,17 @@ impl Standing {
     }
 
     /// Waits until a leader has sent this controller all committed metadata, and then marks it as complete.
-    /// That is certain once an entry of the leader's own term is applied here.
+    /// That is certain once two things are applied here:
+    /// - An entry of the leader's own term, which follows everything that earlier leaders have committed.
+    /// - The leader's commit position. Entries arrive in batches: if the leader has committed 300 entries in its term,
+    ///   the first 64 are applied here while the others, which the lost disk may have acknowledged, are still missing.
     pub(crate) async fn wait_until_complete(self, raft: Raft) {
         let mut metrics = raft.metrics();
         let complete = metrics.wait_for(|now| {
             let applied = now.last_applied.map(|id| id.leader_id.term);
-            !self.is_incomplete()
-                || (now.vote.committed && now.current_leader.is_some() && applied == Some(now.current_term))
+            let is_in_term = now.vote.committed && now.current_leader.is_some() && applied == Some(now.current_term);
+            let leader_commit = *self.0.leader_commit.lock();
+            !self.is_incomplete() || (is_in_term && leader_commit.is_some() && now.last_applied >= leader_commit)
         });
         if complete.await.is_ok() && self.is_incomplete() && self.mark_complete().await.is_ok() {
             tracing::info!("this controller has the cluster's metadata now, and votes from here on");

@@ -340,6 +340,28 @@ async fn t52_a_controller_with_an_empty_disk_gets_all_metadata_from_the_others()
     }
 }
 
+/// The leader sends at most 64 entries at a time, and all of these are of its own term.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn t52_a_controller_with_an_empty_disk_does_not_vote_before_the_last_batch() {
+    let mut quorum = Quorum::start(3).await;
+    let _broker = LiveBroker::start(&quorum, 1).await;
+    for number in 1..=200 {
+        quorum.execute_somewhere(&create_topic(&format!("topic-{number}"), 1)).await;
+    }
+    let follower = quorum.active().await % 3 + 1;
+    quorum.kill(follower).await;
+    replace_disk(&mut quorum, follower);
+    quorum.restart(follower).await;
+    let handle = &quorum.running[&follower];
+    // The test polls without a pause, because the batches follow each other within milliseconds.
+    let deadline = Instant::now() + DEADLINE;
+    while handle.is_incomplete() {
+        assert!(Instant::now() < deadline, "controller {follower} does not catch up");
+        tokio::task::yield_now().await;
+    }
+    assert!(handle.image().topic_by_name("topic-200").is_some());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t52_two_controllers_that_lost_their_disks_wait_for_the_third_and_for_an_operator() {
     let mut quorum = Quorum::start(3).await;

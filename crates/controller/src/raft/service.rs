@@ -148,6 +148,7 @@ impl RaftService for RaftCalls {
         check_vote(from, &request.vote)?;
         check_entries(&request)?;
         self.check_leader(from, request.vote.leader_id.term).await?;
+        self.standing.note_leader_commit(request.leader_commit);
         let result = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
         if !matches!(result, AppendEntriesResponse::HigherVote(_)) {
             self.contact.restart();
