@@ -121,7 +121,7 @@ advisories:
 # Package the client and the crates that it needs, and build each from its archive
 [group("before a release")]
 package:
-    cargo package --locked -p highwater-{types,security,record,protocol,env,client}
+    cargo package --locked --package=highwater-{types,security,record,protocol,env,client}
 
 # Check that the simulation catches each deliberate bug, and that the release binary contains none
 [group("before a release")]
