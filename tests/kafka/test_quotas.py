@@ -12,11 +12,15 @@ from kafka.protocol.admin import AlterClientQuotasRequest, DescribeClientQuotasR
 from cluster import SOON_S, until
 
 # Bytes per second. A client that was idle may use the quota of 10 seconds at once.
-RATE = 200_000
+RATE = 50_000
 BURST = 10 * RATE
-RECORD = bytes(10_000)
-BATCH = 50_000
-COUNT = 300
+# The first record alone exceeds the burst. So a client is told to wait even if it is slower than its quota.
+RECORDS = [bytes(BURST + 2 * RATE)] + [bytes(2_500)] * 60
+TOTAL = sum(map(len, RECORDS))
+COUNT = len(RECORDS)
+BATCH = 12_500
+# kafka-python forgets the waits that are older than two such windows.
+KEEP_METRICS = {"metrics_sample_window_ms": 3_600_000}
 
 numbers = itertools.count()
 
@@ -43,16 +47,18 @@ def produce_by_confluent(bootstrap, topic, client_id):
     waits = [0]
     config = {"bootstrap.servers": bootstrap, "client.id": client_id, "batch.size": BATCH, "linger.ms": 20}
     producer = confluent_kafka.Producer({**config, "throttle_cb": lambda event: waits.append(event.throttle_time)})
-    for _ in range(COUNT):
-        producer.produce(topic, RECORD)
+    for record in RECORDS:
+        producer.produce(topic, record)
         producer.poll(0)
     assert producer.flush(SOON_S) == 0
     return max(waits)
 
 
 def produce_by_kafka_python(bootstrap, topic, client_id):
-    producer = kafka.KafkaProducer(bootstrap_servers=bootstrap, client_id=client_id, batch_size=BATCH, linger_ms=20)
-    sent = [producer.send(topic, RECORD) for _ in range(COUNT)]
+    producer = kafka.KafkaProducer(
+        bootstrap_servers=bootstrap, client_id=client_id, batch_size=BATCH, linger_ms=20, **KEEP_METRICS
+    )
+    sent = [producer.send(topic, record) for record in RECORDS]
     for it in sent:
         it.get(SOON_S)
     told = longest_wait(producer)
@@ -77,7 +83,7 @@ def consume_by_confluent(bootstrap, topic, client_id):
 
 
 def consume_by_kafka_python(bootstrap, topic, client_id):
-    consumer = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_id=client_id, group_id=None)
+    consumer = kafka.KafkaConsumer(bootstrap_servers=bootstrap, client_id=client_id, group_id=None, **KEEP_METRICS)
     partition = kafka.TopicPartition(topic, 0)
     consumer.assign([partition])
     consumer.seek(partition, 0)
@@ -99,7 +105,7 @@ def test_a_producer_is_held_to_its_rate_and_told_to_wait(cluster, new_topic, lim
     began = time.monotonic()
     told_s = produce(cluster.kafka, topic, client_id)
     # The client does not wait after its last batch.
-    assert time.monotonic() - began >= 0.9 * (COUNT * len(RECORD) - BURST - 2 * BATCH) / RATE
+    assert time.monotonic() - began >= 0.9 * (TOTAL - BURST - 2 * BATCH) / RATE
     assert told_s > 0
 
 
@@ -110,7 +116,7 @@ def test_a_consumer_is_held_to_its_rate_and_told_to_wait(cluster, new_topic, lim
     began = time.monotonic()
     told_s = consume(cluster.kafka, topic, client_id)
     # An answer has the records of one second at most, and the client does not wait after the last one.
-    assert time.monotonic() - began >= 0.9 * (COUNT * len(RECORD) - BURST - RATE) / RATE
+    assert time.monotonic() - began >= 0.9 * (TOTAL - BURST - RATE) / RATE
     assert told_s > 0
 
 
