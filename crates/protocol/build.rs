@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let all = protox::compile(client.iter().chain(&internal).chain([&collector]), [&root])?;
     // The fields of type `bytes` become `Bytes`: slices of the receive buffer instead of copies.
     // `src/access.rs` implements `Debug` for credentials, without their keys.
-    let secrets = [".highwater.v1.ScramCredential"];
+    let secrets = [".highwater.v1.ScramCredential", ".highwater.v1.CredentialChange"];
     tonic_prost_build::configure().bytes(".").skip_debug(secrets).compile_fds(all)?;
     Ok(())
 }

@@ -34,6 +34,11 @@ groups:
         expr: min by (instance, certificate) (highwater_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }}: the certificate {{ $labels.certificate }} expires within 14 days"}
+      - alert: HighwaterTlsReloadRejected
+        expr: max by (instance) (highwater_tls_reload_rejected) == 1
+        for: 1m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} rejects its changed TLS files; revocations have no effect there"}
       - alert: HighwaterNodeDown
         expr: up{job=~"highwater-.*"} == 0
         for: 1m

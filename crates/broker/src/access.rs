@@ -3,7 +3,8 @@
 //! **Invariants**
 //! - Both protocols ask here, with the same questions, so they give the same answers.
 //! - There is access control if this broker has super users (`security.super_users`), or if the cluster has ACLs. So no
-//!   setting of one broker turns the ACLs off. Without either, everybody may do everything.
+//!   setting of one broker turns the ACLs off. Without either, everybody may do everything. Clients can't cause
+//!   that: a broker without super users does not let them delete the last ACL.
 //! - Each decision uses the newest metadata that this broker has. A command that changes ACLs is answered once all
 //!   brokers in service have that metadata.
 //! - Before a broker has metadata, it refuses with an error after which clients try again. "Not authorized" would end
@@ -142,19 +143,16 @@ impl AccessControl {
         &self.audit
     }
 
-    /// Wakes the sessions whenever users or ACLs change, and warns if the cluster has ACLs and this broker no super
-    /// users. Runs until the metadata ends.
+    /// Wakes the sessions whenever users or ACLs change, and warns if this broker lacks super users although the
+    /// cluster has users or ACLs. Runs until the metadata ends.
     pub(crate) async fn announce_changes(&self) {
         let Some(mut images) = self.images.get().cloned() else { return };
         let mut known = Arc::<Access>::default();
         loop {
             let newest = Arc::clone(&images.borrow_and_update().access);
             if !Arc::ptr_eq(&known, &newest) {
-                if self.super_users.is_empty() && known.acls.is_empty() && !newest.acls.is_empty() {
-                    tracing::warn!(
-                        "the cluster has ACLs, and security.super_users is empty on this broker; the ACLs apply, also \
-                         to the super users of other brokers; set it as on those"
-                    );
+                if let Some(warning) = self.warning_after_change(&known, &newest) {
+                    tracing::warn!("{warning}");
                 }
                 known = newest;
                 self.changes.send_replace(());
@@ -165,6 +163,33 @@ impl AccessControl {
         }
     }
 
+    /// Returns the warning that a change of users or ACLs calls for. Each state is reported once, when it begins.
+    fn warning_after_change(&self, before: &Access, after: &Access) -> Option<&'static str> {
+        let has_users_only = |access: &Access| access.acls.is_empty() && !access.credentials.is_empty();
+        if self.has_super_users() {
+            return None;
+        }
+        match (before.acls.is_empty(), after.acls.is_empty()) {
+            (true, false) => Some(
+                "the cluster has ACLs, and security.super_users is empty on this broker; the ACLs apply, also to the \
+                 super users of other brokers; set it as on those",
+            ),
+            (false, true) => Some(
+                "access control is off: the last ACL was deleted, and security.super_users is empty on this broker; \
+                 every client that can connect may do everything",
+            ),
+            (true, true) if has_users_only(after) && !has_users_only(before) => Some(
+                "access control is off: the cluster has users but no ACL, and security.super_users is empty on this \
+                 broker; every client that can connect may do everything, also change the passwords of others",
+            ),
+            (true, true) | (false, false) => None,
+        }
+    }
+
+    pub(crate) fn has_super_users(&self) -> bool {
+        !self.super_users.is_empty()
+    }
+
     /// Returns a receiver that is notified after each change of users or ACLs.
     pub(crate) fn watch_changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
@@ -172,7 +197,7 @@ impl AccessControl {
 
     /// Returns whether there is access control. That is assumed until the broker has its first metadata.
     pub fn is_enabled(&self) -> bool {
-        !self.super_users.is_empty() || self.images.get().is_some_and(|images| may_have_acls(&images.borrow()))
+        self.has_super_users() || self.images.get().is_some_and(|images| may_have_acls(&images.borrow()))
     }
 
     /// Returns whether `caller` needs ACLs for what it does.
@@ -213,7 +238,7 @@ impl AccessControl {
 
     /// Returns the prepared ACLs of `image`. Returns `None` if there is no access control.
     pub(crate) fn acls_of(&self, image: &ClusterImage) -> Option<Arc<AclIndex>> {
-        if self.super_users.is_empty() && !may_have_acls(image) {
+        if !self.has_super_users() && !may_have_acls(image) {
             return None;
         }
         let rules = self.rules.read().clone();
@@ -325,6 +350,10 @@ impl AccessControl {
             _ if *principal == Principal::anonymous() => {
                 let why = "the client has not logged in, by a certificate, a password or a token";
                 Refusal { reason: format!("{refused}; {why}"), remedy: None }
+            }
+            // A certificate or a token can have this name. The suggested ACL would be for all users.
+            _ if *principal == Principal::everybody() => {
+                Refusal { reason: format!("{refused}; no ACL can name only this user"), remedy: None }
             }
             _ => Refusal {
                 reason: refused,

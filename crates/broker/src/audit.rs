@@ -225,7 +225,7 @@ impl Description {
                 ("elect preferred leaders", or_all_topics(list(topics, ", ", Clone::clone)), String::new())
             }
             Command::CreateAcls { acls } => ("create ACLs", list(acls, "; ", ToString::to_string), String::new()),
-            Command::DeleteAcls { filters } => ("delete ACLs", list(filters, "; ", describe_filter), String::new()),
+            Command::DeleteAcls { filters, .. } => ("delete ACLs", list(filters, "; ", describe_filter), String::new()),
             Command::AlterCredentials { changes } => {
                 // The credential itself is a secret.
                 let describe = |CredentialChange { user, mechanism, credential }: &CredentialChange| {

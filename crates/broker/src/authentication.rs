@@ -153,6 +153,22 @@ impl Authentication {
         password: &str,
         address: Option<IpAddr>,
     ) -> Result<Session, RequestError> {
+        loop {
+            let session = self.password_session(user, self.verify_password(user, password, address).await?);
+            // A credential that was replaced during the check may be one of the same password, with another salt.
+            if !session.is_revoked() {
+                return Ok(session);
+            }
+        }
+    }
+
+    /// Verifies a password against the user's current credential, and returns that credential.
+    async fn verify_password(
+        &self,
+        user: &str,
+        password: &str,
+        address: Option<IpAddr>,
+    ) -> Result<VerifiedPassword, RequestError> {
         let access = self.access.newest().ok_or_else(no_metadata)?;
         let hash = self.hash(user, password);
         // The last mechanism is the strongest that the user has.
@@ -166,14 +182,13 @@ impl Authentication {
         };
         let verified = VerifiedPassword { access: Arc::clone(&self.access), mechanism, credential: credential.clone() };
         if self.remembers(&access, &hash) {
-            return self.begin_session(user, verified, address).await;
+            return Ok(verified);
         }
         let password = password.to_owned();
         let turn = self.checks.wait_for_turn(address).await;
         // Another call of the same client may have had its password checked meanwhile.
         if self.remembers(&access, &hash) {
-            drop(turn);
-            return self.begin_session(user, verified, address).await;
+            return Ok(verified);
         }
         let checked = tokio::task::spawn_blocking(move || {
             // The check goes on if the client disconnects, so its turn goes on, too. Otherwise, clients that disconnect
@@ -185,22 +200,11 @@ impl Authentication {
             return Err(self.refuse(user, address, "the user does not exist, or the password is wrong").await);
         }
         self.remember(access, hash);
-        self.begin_session(user, verified, address).await
+        Ok(verified)
     }
 
-    /// Returns the session of a user whose password was right. Fails if the password has changed during the check,
-    /// which a SCRAM client can delay.
-    async fn begin_session(
-        &self,
-        user: &str,
-        password: VerifiedPassword,
-        address: Option<IpAddr>,
-    ) -> Result<Session, RequestError> {
-        let session = Session::new(Principal::user(user), self.expiry(None), Some(password));
-        if session.is_revoked() {
-            return Err(self.refuse(user, address, "the password was changed or deleted during the login").await);
-        }
-        Ok(session)
+    fn password_session(&self, user: &str, password: VerifiedPassword) -> Session {
+        Session::new(Principal::user(user), self.expiry(None), Some(password))
     }
 
     /// Checks the token of a client that connects from `address`. `act_as` is the user that the client wants to be; empty
@@ -244,6 +248,10 @@ impl Authentication {
 
     /// Verifies the last message of a SCRAM client at `address`. Returns the server's last message and the session.
     /// Fails with [`ErrorCode::AuthenticationFailed`] if the proof is wrong.
+    ///
+    /// If the credential was replaced during the exchange, the session is revoked from the start. The connection is
+    /// then closed before any request, and the client reconnects. The exchange does not fail, because the new
+    /// credential may be of the same password, and Java clients do not retry after a failed authentication.
     pub async fn finish_scram(
         &self,
         login: ScramLogin,
@@ -252,7 +260,7 @@ impl Authentication {
     ) -> Result<(String, Session), RequestError> {
         let ScramLogin { user, server, password } = login;
         match (server.verify(message), password) {
-            (Ok(response), Some(password)) => Ok((response, self.begin_session(&user, password, address).await?)),
+            (Ok(response), Some(password)) => Ok((response, self.password_session(&user, password))),
             (Ok(_), None) => Err(self.refuse(&user, address, "the user does not exist").await),
             (Err(error), _) => Err(self.refuse(&user, address, &error.to_string()).await),
         }
@@ -314,6 +322,7 @@ impl Authentication {
 mod tests {
     use futures::FutureExt;
     use highwater_metadata::ClusterImage;
+    use highwater_security::{SCRAM_ITERATIONS_MIN, ScramClient};
     use highwater_types::MetadataVersion;
     use tokio::sync::watch;
 
@@ -351,10 +360,15 @@ mod tests {
 
     /// Returns metadata in which each of these users has the given password.
     fn image_with(passwords: &[(&str, &str)]) -> Arc<ClusterImage> {
+        image_with_salt(passwords, b"salt")
+    }
+
+    fn image_with_salt(passwords: &[(&str, &str)], salt: &[u8]) -> Arc<ClusterImage> {
         let mut image = ClusterImage::default();
         image.version = MetadataVersion::new(1);
         for (user, password) in passwords {
-            let credential = ScramCredential::from_password(ScramMechanism::Sha256, password, b"salt", 1);
+            let credential =
+                ScramCredential::from_password(ScramMechanism::Sha256, password, salt, SCRAM_ITERATIONS_MIN);
             let credentials = BTreeMap::from([(ScramMechanism::Sha256, credential)]);
             Arc::make_mut(&mut image.access).credentials.insert((*user).to_owned(), credentials);
         }
@@ -381,6 +395,37 @@ mod tests {
             images.send_replace(image_with(afterwards));
             assert!(session.has_ended());
             crate::tests::harness::soon(ended).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_credential_that_is_stored_during_a_scram_exchange_does_not_fail_it() {
+        let cases = [("old", b"salt", false), ("old", b"more", true), ("new", b"salt", true)];
+        for (stored, salt, is_revoked) in cases {
+            let images = watch::Sender::new(image_with(&[("ops", "old")]));
+            let authentication = start(&images);
+            let (first, client) = ScramClient::start(ScramMechanism::Sha256, "ops", "old", "nonce");
+            let first = ScramClientFirst::parse(first.as_bytes()).unwrap();
+            let (challenge, login) = authentication.begin_scram(ScramMechanism::Sha256, first).unwrap();
+            images.send_replace(image_with_salt(&[("ops", stored)], salt));
+            let (proof, _) = client.respond(challenge.as_bytes()).unwrap();
+            let (_, session) = authentication.finish_scram(login, proof.as_bytes(), None).await.unwrap();
+            assert_eq!(session.has_ended(), is_revoked, "{stored} {salt:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_password_is_verified_again_if_its_credential_is_replaced_during_the_check() {
+        for (stored, expected) in [("old", Ok(false)), ("new", Err(ErrorCode::AuthenticationFailed))] {
+            let images = watch::Sender::new(image_with(&[("ops", "old")]));
+            let authentication = start(&images);
+            let all = u32::try_from(CHECKS_MAX).unwrap();
+            let other_checks = authentication.checks.all().acquire_many(all).await.unwrap();
+            let mut login = std::pin::pin!(authentication.by_password("ops", "old", None));
+            assert!(login.as_mut().now_or_never().is_none());
+            images.send_replace(image_with_salt(&[("ops", stored)], b"more"));
+            drop(other_checks);
+            assert_eq!(login.await.map(|session| session.has_ended()).map_err(|error| error.code), expected);
         }
     }
 

@@ -391,6 +391,7 @@ impl BrokerHandle {
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             servers.iter().for_each(JoinHandle::abort);
         }
+        self.core.partitions.access().audit().flush_all();
         tracing::info!(broker = %self.core.config.settings.id, "the broker has stopped");
     }
 }

@@ -379,7 +379,11 @@ pub fn parse_password_user(text: &str) -> Result<String, String> {
     if name.contains(':') {
         return Err("must not contain a colon, because gRPC clients send NAME:PASSWORD (RFC 7617)".to_owned());
     }
-    highwater_client::Principal::user(&name).check().map_err(|why| format!("no ACL could name this user: {why}"))?;
+    let principal = highwater_client::Principal::user(&name);
+    if let Some(meaning) = principal.reserved_for() {
+        return Err(format!("stands for {meaning}; choose another name"));
+    }
+    principal.check().map_err(|why| format!("no ACL could name this user: {why}"))?;
     Ok(name)
 }
 
@@ -481,7 +485,7 @@ mod tests {
         assert_eq!(parse_user_name("alice"), Ok("alice".to_owned()));
         assert!(parse_user_name("User:alice").is_err());
         assert_eq!(parse_password_user("alice"), Ok("alice".to_owned()));
-        for wrong in ["User:alice", "team:alice", "alice*", "alice "] {
+        for wrong in ["User:alice", "team:alice", "alice*", "alice ", "*", "ANONYMOUS"] {
             assert!(parse_password_user(wrong).is_err(), "{wrong}");
         }
     }

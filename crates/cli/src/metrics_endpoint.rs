@@ -58,6 +58,9 @@ impl Scrape {
             let seconds = u64::try_from(certificate.not_after.get() / 1000).unwrap_or(0);
             page.add(&families::CERTIFICATE_EXPIRY, &[&certificate.name], seconds);
         }
+        if let Some(tls) = &self.tls {
+            page.add(&families::TLS_RELOAD_REJECTED, &[], u64::from(tls.reload_error().is_some()));
+        }
         if let Some(controller) = &self.controller {
             controller.write(&mut page);
         }

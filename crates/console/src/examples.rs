@@ -78,6 +78,7 @@ pub fn busy() -> ClusterReport {
             is_unreachable: false,
             unreachable_for: None,
             certificates: Vec::new(),
+            tls: highwater_types::TlsStatus::default(),
         }],
         brokers: BTreeMap::from([(one, activity(2.0)), (two, activity(1.0))]),
         groups: vec![GroupReport {

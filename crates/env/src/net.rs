@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::Stream;
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{CertificateValidity, ErrorCode, HostPort, NodeName, RequestError};
+use highwater_types::{CertificateValidity, ErrorCode, HostPort, NodeName, RequestError, TlsStatus};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
@@ -176,6 +176,11 @@ pub trait Net: Send + Sync + 'static {
     /// Returns the validity periods of the certificates and CAs that new connections use. Empty without TLS.
     fn certificates(&self) -> Vec<CertificateValidity> {
         Vec::new()
+    }
+
+    /// Returns the outcome of the last reload of the TLS files, and whether they accept the other nodes.
+    fn tls_status(&self) -> TlsStatus {
+        TlsStatus::default()
     }
 }
 

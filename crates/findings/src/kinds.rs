@@ -67,6 +67,10 @@ finding_kinds! {
     NO_ACTIVE_CONTROLLER = Risk, "no_active_controller",
         "No controller is active, although enough of them answer. Until one is, no leader can be elected.",
         "Wait some seconds. If that does not help, look at the logs of the controllers.";
+    CERTIFICATE_REJECTED = Risk, "certificate_rejected",
+        "A node is cut off from the cluster, because other nodes no longer accept its certificate: it is revoked, or \
+         its CA was removed.",
+        "Give the node a new certificate, or remove the node if it is meant to be locked out.";
     CONTROLLER_UNREACHABLE = Risk, "controller_unreachable",
         "A controller does not answer. The others do its work.",
         "Start it again, or replace it.";
@@ -124,6 +128,10 @@ finding_kinds! {
         "A certificate of a node, or a CA that it trusts, has expired or expires within 14 days. A short-lived one is \
          reported in the last quarter of its validity period. After the expiry, new connections fail.",
         "Renew the certificate, or remove the CA from its file if it is no longer used.";
+    TLS_RELOAD_REJECTED = Risk, "tls_reload_rejected",
+        "A node has rejected its changed TLS files, and uses the previous ones. New certificates, CAs and revocation \
+         lists have no effect there, and a restart can fail.",
+        "Correct the file that the finding names. The node tries again every 10 seconds.";
     GROUP_FALLS_BEHIND = Risk, "group_falls_behind",
         "A consumer group reads more slowly than producers write. It will not catch up.",
         "Start more members, or make them faster.";
@@ -151,6 +159,9 @@ finding_kinds! {
     GROUP_WITHOUT_MEMBERS = Notice, "group_without_members",
         "A consumer group has no members any more, and new records wait for it.",
         "Start its members. Delete the group if nobody needs it any more.";
+    ACCESS_CONTROL_OFF = Notice, "access_control_off",
+        "The cluster has users, but no ACL and no super users. Every client that can connect may do everything.",
+        "Set `security.super_users` on all brokers, and create ACLs for the other users.";
     ACCESS_SETTINGS_DIFFER = Notice, "access_settings_differ",
         "Brokers differ in a setting that decides what clients may do. A client's permissions depend on the broker \
          that it asks.",

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use highwater_metadata::ClusterImage;
 use highwater_types::{
-    BrokerId, CertificateValidity, ControllerId, GroupId, Offset, TimestampMs, TopicId, TopicName, TopicPartition,
+    BrokerId, CertificateValidity, ControllerId, GroupId, Offset, TimestampMs, TlsStatus, TopicId, TopicName,
+    TopicPartition,
 };
 
 /// The metadata, and the reports of the nodes that have answered.
@@ -45,6 +46,7 @@ pub struct ControllerReport {
     pub unreachable_for: Option<Duration>,
     /// The certificates and CAs that the controller uses. Empty if it has not answered.
     pub certificates: Vec<CertificateValidity>,
+    pub tls: TlsStatus,
 }
 
 /// A broker's report about itself and the partitions that it leads.
@@ -70,6 +72,7 @@ pub struct BrokerReport {
     pub connections: u64,
     /// The certificates and CAs that the broker uses.
     pub certificates: Vec<CertificateValidity>,
+    pub tls: TlsStatus,
     /// Internal topics that clients need now, and that this broker can't create, with the reason.
     pub uncreated_topics: Vec<(TopicName, String)>,
     /// The settings of the broker's process that differ from their defaults, as a map from name to value.

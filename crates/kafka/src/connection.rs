@@ -28,7 +28,7 @@ use crate::frame::{BudgetShare, Frame, FrameError, FrameReader, RequestHeader};
 use crate::listener::KafkaListener;
 use crate::login::{self, Login};
 use crate::metrics::CloseReason;
-use crate::produce_gate::ProduceGate;
+use crate::request_gate::RequestGates;
 use crate::response_writer::ResponseWriter;
 
 /// The time that librdkafka may be silent between AddOffsetsToTxn and EndTxn: see [`Connection::is_adding_offsets`].
@@ -72,7 +72,7 @@ impl ConnectionError {
             Self::Request(CloseConnection::UnknownApi { .. } | CloseConnection::UnknownVersion { .. }) => {
                 CloseReason::Unknown
             }
-            Self::Request(CloseConnection::Refused(_) | CloseConnection::QuotaExceeded) => CloseReason::Refused,
+            Self::Request(CloseConnection::Refused(_) | CloseConnection::QuotaExceeded(_)) => CloseReason::Refused,
             Self::Request(
                 CloseConnection::NotLoggedIn { .. } | CloseConnection::LoginFailed | CloseConnection::LoginEnded { .. },
             )
@@ -114,7 +114,7 @@ struct Connection {
     reader: FrameReader<ReadHalf<GuardedIo>>,
     writer: ResponseWriter<WriteHalf<GuardedIo>>,
     produce_requests: Pipeline,
-    produce_gate: ProduceGate,
+    gates: RequestGates,
     /// The means to report that the client has authenticated. `None` once that is done.
     unauthenticated: Option<ConnectionInfo>,
     /// The request that was read last, until it starts.
@@ -193,7 +193,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
         reader,
         writer,
         produce_requests: Pipeline::new(),
-        produce_gate: ProduceGate::default(),
+        gates: RequestGates::default(),
         unauthenticated,
         next_request: None,
         in_progress: None,
@@ -412,7 +412,7 @@ impl Connection {
             is_flexible,
             share: BudgetShare::default(),
         };
-        if api.key == ApiKey::Produce && !self.produce_gate.admits(&call)? {
+        if !self.gates.admit(api.key, &call)? {
             self.next_request = Some(frame);
             return Ok(());
         }

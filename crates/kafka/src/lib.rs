@@ -20,8 +20,8 @@ mod layout;
 mod listener;
 mod login;
 mod metrics;
-mod produce_gate;
 mod reply;
+mod request_gate;
 mod response_writer;
 
 pub use apis::{SUPPORTED, Supported, can_be_read};

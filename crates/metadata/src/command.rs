@@ -318,6 +318,10 @@ pub enum Command {
     /// Deletes the ACLs that match any of the filters.
     DeleteAcls {
         filters: Vec<AclFilter>,
+        /// The command fails if it would delete the last ACL. A broker without super users sets this, because its
+        /// access control ends with the last ACL.
+        #[serde(default)]
+        must_leave_one: bool,
     },
     /// Changes how users log in. Either all changes apply, or none.
     AlterCredentials {

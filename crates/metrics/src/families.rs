@@ -170,6 +170,8 @@ families! {
     BUILD_INFO: Gauge "highwater_build_info" ["version"] "Always 1; the version is in the label.";
     CERTIFICATE_EXPIRY: Gauge "highwater_certificate_expiry_timestamp_seconds" ["certificate"]
         "When a certificate of this node, or a CA that it trusts, expires, in seconds since 1970.";
+    TLS_RELOAD_REJECTED: Gauge "highwater_tls_reload_rejected" []
+        "1 while this node rejects its changed TLS files, and uses the previous ones.";
     PROCESS_CPU: Counter "process_cpu_seconds_total" [] "Processor time, user and system.";
     PROCESS_MEMORY: Gauge "process_resident_memory_bytes" [] "Resident memory.";
     PROCESS_FDS: Gauge "process_open_fds" [] "Open file descriptors.";

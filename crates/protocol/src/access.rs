@@ -159,6 +159,17 @@ impl fmt::Debug for v1::ScramCredential {
     }
 }
 
+/// Leaves out `stored_key_if_unchanged`, from which a weak password can be guessed.
+impl fmt::Debug for v1::CredentialChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CredentialChange")
+            .field("user", &self.user)
+            .field("mechanism", &self.mechanism)
+            .field("credential", &self.credential)
+            .finish_non_exhaustive()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -252,6 +263,8 @@ mod tests {
         let credential = ScramCredential::from_password(sha256, "secret", &[7; 32], SCRAM_ITERATIONS_MIN);
         let wire = v1::ScramCredential::from(credential.clone());
         assert_eq!(format!("{wire:?}"), "ScramCredential { iterations: 4096, .. }");
+        let change = v1::CredentialChange { stored_key_if_unchanged: "secret".into(), ..Default::default() };
+        assert!(!format!("{change:?}").contains("secret"));
         assert_eq!(scram_credential(sha256, wire.clone()), Ok(credential));
         assert!(scram_credential(sha512, wire.clone()).is_err());
         assert!(scram_credential(sha256, v1::ScramCredential { iterations: 1, ..wire.clone() }).is_err());

@@ -49,6 +49,17 @@ impl Principal {
         Self::user("*")
     }
 
+    /// Returns what this principal stands for, if that is not one user. No user with a password can have such a name.
+    pub fn reserved_for(&self) -> Option<&'static str> {
+        if *self == Self::everybody() {
+            Some("all users in an ACL")
+        } else if *self == Self::anonymous() {
+            Some("clients that have not authenticated")
+        } else {
+            None
+        }
+    }
+
     /// Splits a list of principals at semicolons, as in Kafka's `super.users`, and at each comma that `User:` follows.
     /// Other commas belong to a name: `User:CN=a,O=b,User:c` has two items. Items are trimmed, and empty ones left out.
     pub fn split_list(list: &str) -> Vec<&str> {

@@ -7,10 +7,9 @@ use highwater_env::CertificateNames;
 use highwater_types::{CertificateValidity, TimestampMs};
 use time::{Date, Month, OffsetDateTime, Time};
 
-use crate::der::{BOOLEAN, Der, Element, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE};
+use crate::der::{BOOLEAN, Der, Element, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, UTC_TIME};
 use crate::distinguished_name;
 
-const UTC_TIME: u8 = 0x17;
 /// The tag of the extensions: `[3] EXPLICIT`.
 const EXTENSIONS: u8 = 0xa3;
 /// The tag of a URI among the alternative names: `[6] IMPLICIT IA5String`.
@@ -33,6 +32,8 @@ pub(crate) struct Certificate<'a> {
     pub issuer: &'a [u8],
     /// The subject's distinguished name: the content of its DER sequence.
     pub subject: &'a [u8],
+    /// The content of the `SubjectPublicKeyInfo`.
+    pub key_info: &'a [u8],
     pub not_before: OffsetDateTime,
     pub not_after: OffsetDateTime,
     /// The URIs among the subject alternative names.
@@ -64,6 +65,7 @@ impl<'a> Certificate<'a> {
             serial,
             issuer,
             subject,
+            key_info: fields.expect(SEQUENCE)?,
             not_before,
             not_after,
             uris: Vec::new(),
@@ -120,6 +122,11 @@ impl<'a> Certificate<'a> {
             uris,
             hosts: self.hosts.clone(),
         })
+    }
+
+    /// Returns whether the certificate names itself as its issuer, as that of a root CA does.
+    pub fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
     }
 
     pub fn period(&self) -> Period {

@@ -12,6 +12,7 @@ use rustls::{Error, RootCertStore};
 
 use crate::certificate::{Certificate, Period};
 use crate::errors::describe;
+use crate::revocation::RevocationLists;
 
 /// Why files can't be used for TLS.
 #[derive(Debug, thiserror::Error)]
@@ -90,14 +91,30 @@ impl Contents {
 
     /// Returns the CAs in a file.
     pub fn cas(&self, path: &Path) -> Result<Cas, TlsFileError> {
-        let certificates: Vec<CertificateDer<'_>> = self.parse(path, "certificate")?;
+        Cas::new(self.parse(path, "certificate")?, path)
+    }
+
+    /// Returns the CAs in a file that are not revoked, and the revocation lists in the file `lists`.
+    pub fn unrevoked_cas(&self, path: &Path, lists: Option<&PathBuf>) -> Result<(Cas, RevocationLists), TlsFileError> {
+        let revoked = RevocationLists::load(self, lists, &self.cas(path)?.roots)?;
+        let left = revoked.without_revoked(&self.parse(path, "certificate")?);
+        if left.is_empty() {
+            let problem = "is revoked, and the file has no other CA; replace it".to_owned();
+            return Err(TlsFileError::BadCertificate { path: path.to_owned(), problem });
+        }
+        Ok((Cas::new(left, path)?, revoked))
+    }
+}
+
+impl Cas {
+    fn new(certificates: Vec<CertificateDer<'_>>, path: &Path) -> Result<Self, TlsFileError> {
         let period = certificates.iter().filter_map(|der| Some(Certificate::parse(der)?.period())).min();
         let mut roots = RootCertStore::empty();
         for certificate in certificates {
             roots.add(certificate).map_err(|error| bad_certificate(path, &error))?;
         }
         let malformed = || TlsFileError::BadCertificate { path: path.to_owned(), problem: "is malformed".to_owned() };
-        Ok(Cas { roots: Arc::new(roots), period: period.ok_or_else(malformed)? })
+        Ok(Self { roots: Arc::new(roots), period: period.ok_or_else(malformed)? })
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use highwater_env::{BoxedIo, Listener, ListenerRole, LogLimiter, Net};
-use highwater_types::CertificateValidity;
+use highwater_types::{CertificateValidity, TlsStatus};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_util::task::AbortOnDropHandle;
@@ -61,6 +61,15 @@ impl TlsNet {
             Process::Server(credentials) => credentials.reload(),
             Process::Client(credentials) => credentials.reload(),
             Process::Web(_) => ReloadOutcome::Unchanged,
+        }
+    }
+
+    /// Returns why the last reload has rejected the files. `None`: they are in use.
+    pub fn reload_error(&self) -> Option<String> {
+        match &self.process {
+            Process::Server(credentials) => credentials.reload_error(),
+            Process::Client(credentials) => credentials.reload_error(),
+            Process::Web(_) => None,
         }
     }
 }
@@ -166,5 +175,16 @@ impl Net for TlsNet {
             Process::Server(credentials) => credentials.current().certificates.clone(),
             Process::Client(_) | Process::Web(_) => Vec::new(),
         }
+    }
+
+    fn tls_status(&self) -> TlsStatus {
+        let peers = match &self.process {
+            Process::Server(credentials) => {
+                let configs = credentials.current();
+                configs.seen_nodes.verify(&configs)
+            }
+            Process::Client(_) | Process::Web(_) => Vec::new(),
+        };
+        TlsStatus { reload_error: self.reload_error(), peers }
     }
 }

@@ -18,6 +18,7 @@ use crate::credentials::provider;
 use crate::distinguished_name;
 use crate::errors::format_time;
 use crate::files::{Contents, TlsFileError, bad_certificate};
+use crate::signature::is_signed_by;
 
 /// A certificate with its key and the CAs between it and the root.
 ///
@@ -81,8 +82,7 @@ impl OwnCertificate {
         Ok(())
     }
 
-    /// Checks that this certificate can replace `in_use`: it has the advertised names that `in_use` has, and does not
-    /// omit an intermediate CA that it still needs.
+    /// Checks that this certificate can replace `in_use`: it has the advertised names that `in_use` has.
     pub fn check_replaces(&self, in_use: &Self, advertised: &AdvertisedNames) -> Result<(), TlsFileError> {
         let names_node = |own: &Self, node| own.names.nodes().any(|named| named == node);
         if let Some(node) = advertised.nodes.iter().find(|&&node| names_node(in_use, node) && !names_node(self, node)) {
@@ -93,13 +93,42 @@ impl OwnCertificate {
             let hosts = &self.names.hosts;
             return self.reject(format!("is not valid for {host}, which this node advertises; it names {hosts:?}"));
         }
-        let Some(last) = self.chain().last().filter(|last| last.issuer != last.subject) else { return Ok(()) };
-        if in_use.chain().skip(1).any(|ca| ca.subject == last.issuer && ca.subject != ca.issuer) {
-            let issuer = distinguished_name::to_text(last.issuer).unwrap_or_default();
-            return self
-                .reject(format!("must be followed by that of the intermediate CA {issuer}, as the one in use is"));
-        }
         Ok(())
+    }
+
+    /// Checks that a renewed chain leads to a root, as far as this node can tell without the CAs of its clients.
+    ///
+    /// If `in_use` has an intermediate CA, a leaf alone is accepted only from an issuer that is known to be a root: the
+    /// one at which `in_use` ends, or a root among `cluster_cas`. Any other issuer is probably an intermediate CA.
+    pub fn check_chain_is_complete(
+        &self,
+        in_use: &Self,
+        cluster_cas: &[CertificateDer<'_>],
+    ) -> Result<(), TlsFileError> {
+        let name = |name| distinguished_name::to_text(name).unwrap_or_default();
+        for (der, issuer) in self.key.cert.iter().zip(self.chain().skip(1)) {
+            if is_signed_by(der, issuer.key_info) == Some(false) {
+                let issuer = name(issuer.subject);
+                return self
+                    .reject(format!("is followed by a CA with the name of its issuer, {issuer}, and another key"));
+            }
+        }
+        let Some(last) = self.chain().last().filter(|last| !last.is_self_issued()) else { return Ok(()) };
+        let intermediates: Vec<_> = in_use.chain().skip(1).filter(|ca| !ca.is_self_issued()).collect();
+        let Some(highest) = intermediates.last() else { return Ok(()) };
+        let mut cluster_cas = cluster_cas.iter().filter_map(|der| Certificate::parse(der));
+        let is_of_root =
+            last.issuer == highest.issuer || cluster_cas.any(|ca| ca.is_self_issued() && ca.subject == last.issuer);
+        let issuer = name(last.issuer);
+        if intermediates.iter().any(|ca| ca.subject == last.issuer) {
+            self.reject(format!("must be followed by that of the intermediate CA {issuer}, as the one in use is"))
+        } else if self.key.cert.len() == 1 && !is_of_root {
+            self.reject(format!(
+                "must be followed by that of its issuer, {issuer}, as the one in use is; append it even if it is a root"
+            ))
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that other nodes accept the certificate, both from a server and from a client. `cas` are those in the file

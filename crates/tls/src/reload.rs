@@ -39,6 +39,8 @@ pub(crate) struct Credentials<S: Source> {
     current: watch::Sender<Arc<S::Configs>>,
     /// Locked for a whole reload, so that a slow one can't overwrite the result of a later one.
     last_reload: Mutex<LastReload>,
+    /// The error of the last reload. It has its own lock, so that reading it never waits for the disk.
+    reload_error: Mutex<Option<String>>,
 }
 
 struct LastReload {
@@ -52,7 +54,8 @@ impl<S: Source> Credentials<S> {
     pub fn load(source: S) -> Result<Self, TlsFileError> {
         let contents = Contents::read(source.paths())?;
         let current = watch::Sender::new(Arc::new(source.build(&contents, None)?));
-        Ok(Self { source, current, last_reload: Mutex::new(LastReload { contents, rejected: None }) })
+        let last_reload = Mutex::new(LastReload { contents, rejected: None });
+        Ok(Self { source, current, last_reload, reload_error: Mutex::default() })
     }
 
     pub fn current(&self) -> Arc<S::Configs> {
@@ -64,8 +67,19 @@ impl<S: Source> Credentials<S> {
         self.current.subscribe()
     }
 
+    /// Returns why the last reload has rejected the files. `None`: they are in use.
+    pub fn reload_error(&self) -> Option<String> {
+        self.reload_error.lock().clone()
+    }
+
     pub fn reload(&self) -> ReloadOutcome {
         let mut last = self.last_reload.lock();
+        let outcome = self.apply_files(&mut last);
+        *self.reload_error.lock() = last.rejected.as_ref().map(|(error, _)| error.clone());
+        outcome
+    }
+
+    fn apply_files(&self, last: &mut LastReload) -> ReloadOutcome {
         let previous = last.rejected.take();
         let (error, contents) = match Contents::read(self.source.paths()) {
             Ok(contents) if contents == last.contents => return ReloadOutcome::Unchanged,

@@ -7,15 +7,15 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use rustls::RootCertStore;
-use rustls::pki_types::{CertificateRevocationListDer, TrustAnchor};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::VerifierBuilderError;
 use time::OffsetDateTime;
 
-use crate::certificate::parse_time;
-use crate::credentials::provider;
-use crate::der::{BIT_STRING, BOOLEAN, Der, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE};
+use crate::certificate::{Certificate, parse_time};
+use crate::der::{BOOLEAN, Der, GENERALIZED_TIME, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, UTC_TIME};
 use crate::distinguished_name;
 use crate::files::{Contents, TlsFileError};
+use crate::signature::is_signed_by;
 
 /// The tag of a list's extensions: `[0] EXPLICIT`.
 const EXTENSIONS: u8 = 0xa0;
@@ -41,6 +41,28 @@ impl RevocationLists {
         Ok(Self { lists, path: path.clone() })
     }
 
+    /// Returns `cas` without the intermediate CAs that are revoked, and without those that descend only from these.
+    /// rustls treats each CA of a file as a trust anchor, and does not look anchors up in the lists.
+    ///
+    /// Example: a file has the CAs Root, Sales and Shop, each signed by the one before it. A list of Root revokes
+    /// Sales. Only Root is left.
+    pub fn without_revoked<'a>(&self, cas: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+        let lists: Vec<List<'_>> = self.lists.iter().filter_map(|der| List::parse(der)).collect();
+        let all: Vec<_> = cas.iter().filter_map(|der| Some((der, Certificate::parse(der)?))).collect();
+        let mut kept: Vec<_> = all.iter().collect();
+        loop {
+            let is_revoked = |ca: &Certificate<'_>| {
+                let has_lost_issuer = all.iter().any(|(_, other)| other.subject == ca.issuer)
+                    && !kept.iter().any(|(_, other)| other.subject == ca.issuer);
+                !ca.is_self_issued() && (has_lost_issuer || lists.iter().any(|list| list.revokes(ca)))
+            };
+            let Some(revoked) = kept.iter().position(|(_, ca)| is_revoked(ca)) else {
+                return kept.into_iter().map(|(der, _)| (*der).clone()).collect();
+            };
+            kept.remove(revoked);
+        }
+    }
+
     /// Returns the error for lists that rustls does not accept.
     pub fn refused(&self, error: &VerifierBuilderError) -> TlsFileError {
         TlsFileError::BadRevocationList { path: self.path.clone(), problem: error.to_string() }
@@ -58,6 +80,8 @@ struct List<'a> {
     number: Option<(usize, &'a [u8])>,
     /// The list has version 2 and extensions, as rustls requires.
     has_extensions: bool,
+    /// The content of the sequence of revoked certificates.
+    entries: &'a [u8],
 }
 
 impl<'a> List<'a> {
@@ -68,7 +92,9 @@ impl<'a> List<'a> {
         let _signature_algorithm = fields.expect(SEQUENCE)?;
         let issuer = fields.expect(SEQUENCE)?;
         let this_update = parse_time(fields.read()?)?;
-        let mut list = Self { der, issuer, scope: None, this_update, number: None, has_extensions: false };
+        let _next_update = fields.read_if(UTC_TIME).or_else(|| fields.read_if(GENERALIZED_TIME));
+        let entries = fields.read_if(SEQUENCE).map_or(&[][..], |entries| entries.content);
+        let mut list = Self { der, issuer, scope: None, this_update, number: None, has_extensions: false, entries };
         let Some(field) = std::iter::from_fn(|| fields.read()).find(|field| field.tag == EXTENSIONS) else {
             return Some(list);
         };
@@ -89,19 +115,11 @@ impl<'a> List<'a> {
         Some(list)
     }
 
-    /// Verifies the list's signature. Returns `None` if the list or the key is malformed.
-    fn is_signed_by(&self, ca: &TrustAnchor<'_>) -> Option<bool> {
-        let mut list = Der(Der(self.der).expect(SEQUENCE)?);
-        let (signed, signed_with) = (list.read()?.encoded, list.expect(SEQUENCE)?);
-        let mut key_info = Der(&ca.subject_public_key_info);
-        let key_type = key_info.expect(SEQUENCE)?;
-        // The first byte of a bit string counts its unused bits.
-        let (signature, key) = (list.expect(BIT_STRING)?.get(1..)?, key_info.expect(BIT_STRING)?.get(1..)?);
-        Some(provider().signature_verification_algorithms.all.iter().any(|algorithm| {
-            algorithm.signature_alg_id().as_ref() == signed_with
-                && algorithm.public_key_alg_id().as_ref() == key_type
-                && algorithm.verify_signature(key, signed, signature).is_ok()
-        }))
+    /// Returns whether the list has this certificate.
+    fn revokes(&self, certificate: &Certificate<'_>) -> bool {
+        let mut entries = Der(self.entries);
+        let mut serials = std::iter::from_fn(|| Der(entries.expect(SEQUENCE)?).expect(INTEGER));
+        self.issuer == certificate.issuer && serials.any(|serial| serial == certificate.serial)
     }
 
     fn version(&self) -> (OffsetDateTime, Option<(usize, &'a [u8])>) {
@@ -121,7 +139,11 @@ fn newest_lists(
     let lists: Option<Vec<List<'_>>> = all.iter().map(|der| List::parse(der)).collect();
     let mut lists = lists.ok_or("a list is malformed")?;
     for list in &lists {
-        if cas.roots.iter().any(|ca| *ca.subject == *list.issuer && list.is_signed_by(ca) != Some(true)) {
+        if cas
+            .roots
+            .iter()
+            .any(|ca| *ca.subject == *list.issuer && is_signed_by(list.der, &ca.subject_public_key_info) != Some(true))
+        {
             return Err(format!(
                 "a list of {} is not signed by the key of each trusted CA with that name; remove the list if another \
                  CA has signed it, and give a new CA another name than the one that it replaces",

@@ -18,7 +18,7 @@ use crate::credentials::{HTTP1, HTTP2, client_config, client_verifier, own_paths
 use crate::files::{Contents, TlsFileError};
 use crate::own_certificate::OwnCertificate;
 use crate::reload::Source;
-use crate::revocation::RevocationLists;
+use crate::seen_nodes::SeenNodes;
 use crate::trust::PeerRole;
 
 /// One generation of the configurations of a server.
@@ -33,6 +33,8 @@ pub(crate) struct ServerConfigs {
     /// The verifiers of the listeners that ask for certificates.
     client_verifiers: BTreeMap<ListenerId, Arc<dyn ClientCertVerifier>>,
     pub certificates: Vec<CertificateValidity>,
+    /// Shared by all generations.
+    pub seen_nodes: Arc<SeenNodes>,
 }
 
 /// An owned [`ListenerRole`].
@@ -125,8 +127,11 @@ impl Source for ServerTls {
     }
 
     fn build(&self, files: &Contents, in_use: Option<&ServerConfigs>) -> Result<ServerConfigs, TlsFileError> {
-        let mut builder = Builder { files, in_use, built: ServerConfigs::default() };
+        let seen_nodes = in_use.map(|in_use| Arc::clone(&in_use.seen_nodes)).unwrap_or_default();
+        let built = ServerConfigs { seen_nodes, ..ServerConfigs::default() };
+        let mut builder = Builder { files, in_use, cluster_cas: Vec::new(), built };
         if let Some(cluster) = &self.cluster {
+            builder.cluster_cas = files.parse(&cluster.ca, "certificate")?;
             builder.add_nodes(cluster)?;
         }
         for (name, listener) in self.tls_listeners() {
@@ -145,6 +150,7 @@ impl Source for ServerTls {
 struct Builder<'a> {
     files: &'a Contents,
     in_use: Option<&'a ServerConfigs>,
+    cluster_cas: Vec<CertificateDer<'static>>,
     built: ServerConfigs,
 }
 
@@ -160,7 +166,11 @@ impl Builder<'_> {
         match self.in_use.and_then(|in_use| in_use.listeners.get(id)) {
             // A certificate that has expired while in use must not block the renewal of others, or a revocation.
             Some(in_use) if in_use.own.key.cert == own.key.cert => {}
-            Some(in_use) => own.check_for_servers().and_then(|()| own.check_replaces(&in_use.own, advertised))?,
+            Some(in_use) => {
+                own.check_for_servers()?;
+                own.check_replaces(&in_use.own, advertised)?;
+                own.check_chain_is_complete(&in_use.own, &self.cluster_cas)?;
+            }
             None => own.check_for_servers()?,
         }
         self.built.certificates.push(own.period.describe(id.name(), &files.certificate));
@@ -169,8 +179,7 @@ impl Builder<'_> {
 
     fn add_nodes(&mut self, cluster: &ClusterTls) -> Result<(), TlsFileError> {
         let own = self.own_certificate(&ListenerId::Nodes, &cluster.own, &cluster.advertised)?;
-        let cas = self.files.cas(&cluster.ca)?;
-        let revoked = RevocationLists::load(self.files, cluster.revocation_lists.as_ref(), &cas.roots)?;
+        let (cas, revoked) = self.files.unrevoked_cas(&cluster.ca, cluster.revocation_lists.as_ref())?;
         let clients = client_verifier(&cas.roots, &revoked, true)?;
         let in_use = self.in_use.and_then(|in_use| in_use.listeners.get(&ListenerId::Nodes));
         let has_expired_in_use = in_use.is_some_and(|in_use| in_use.own.key.cert == own.key.cert)
@@ -194,8 +203,7 @@ impl Builder<'_> {
         let clients = match &listener.client_auth {
             ClientAuth::None => None,
             ClientAuth::Requested { ca, revocation_lists } | ClientAuth::Required { ca, revocation_lists } => {
-                let cas = self.files.cas(ca)?;
-                let revoked = RevocationLists::load(self.files, revocation_lists.as_ref(), &cas.roots)?;
+                let (cas, revoked) = self.files.unrevoked_cas(ca, revocation_lists.as_ref())?;
                 self.built.certificates.push(cas.period.describe(&format!("client_ca:{name}"), ca));
                 Some(client_verifier(&cas.roots, &revoked, required)?)
             }

@@ -36,6 +36,12 @@ pub(crate) enum PeerRole {
     Server(ServerName<'static>),
 }
 
+impl PeerRole {
+    fn is_node(&self) -> bool {
+        matches!(self, Self::Server(_) | Self::Client(ListenerId::Nodes))
+    }
+}
+
 /// An open connection that fails once its peer is no longer trusted.
 pub(crate) struct TrustedConnection {
     open: OpenConnection,
@@ -57,6 +63,9 @@ impl TrustedConnection {
         let OpenConnection::Tls(stream, other) = &open else { return Self { open, watcher: None } };
         let Some(chain) = stream.get_ref().1.peer_certificates() else { return Self { open, watcher: None } };
         let (chain, other) = (chain.to_vec(), other.clone());
+        if role.is_node() {
+            configs.borrow().seen_nodes.insert(&chain);
+        }
         let distrust = Arc::<Distrust>::default();
         let shared = Arc::clone(&distrust);
         let task = tokio::spawn(async move {
@@ -93,7 +102,7 @@ async fn wait_until_invalid(
     role: &PeerRole,
     mut configs: watch::Receiver<Arc<ServerConfigs>>,
 ) -> rustls::Error {
-    let is_node = matches!(role, PeerRole::Server(_) | PeerRole::Client(ListenerId::Nodes));
+    let is_node = role.is_node();
     let connected_at = UnixTime::now();
     loop {
         let expiry = async { if is_node { pending().await } else { sleep(time_to_next_expiry(chain)).await } };

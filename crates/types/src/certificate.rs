@@ -1,6 +1,6 @@
-//! The validity period of a certificate that a node uses.
+//! What a node reports about its TLS: its certificates, its last reload, and the certificates of others.
 
-use crate::TimestampMs;
+use crate::{NodeName, TimestampMs};
 
 /// The longest notice of an expiry: 14 days.
 const NOTICE_MAX_MS: i64 = 14 * 24 * 3600 * 1000;
@@ -27,6 +27,25 @@ impl CertificateValidity {
         let period_ms = self.not_after.get().saturating_sub(self.not_before.get());
         self.not_after.get().saturating_sub(now.get()) < NOTICE_MAX_MS.min(period_ms / 4)
     }
+}
+
+/// The state of a node's TLS. Empty without TLS.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TlsStatus {
+    /// The reason for which the node has rejected the current contents of its TLS files. `None`: it uses them.
+    pub reload_error: Option<String>,
+    /// The last certificate of each node with which this node has completed a handshake since its start.
+    pub peers: Vec<PeerCertificate>,
+}
+
+/// A certificate that another node has presented.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerCertificate {
+    pub node: NodeName,
+    /// The time of the last handshake, by the clock of the reporting node.
+    pub seen_at: TimestampMs,
+    /// Why the current CAs and revocation lists reject the certificate, as in "is revoked". `None`: they accept it.
+    pub problem: Option<String>,
 }
 
 #[cfg(test)]

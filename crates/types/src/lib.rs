@@ -23,7 +23,7 @@ pub mod units;
 pub mod utc;
 pub mod words;
 
-pub use certificate::CertificateValidity;
+pub use certificate::{CertificateValidity, PeerCertificate, TlsStatus};
 pub use config::kafka::{
     ConfigSupport, ConfigType, DescribedConfig, KAFKA_TOPIC_CONFIGS, KafkaConfigError, KafkaConfigInfo,
     ValueTranslation, changed_list, describe_topic_configs, kafka_topic_config, topic_config_is_list,

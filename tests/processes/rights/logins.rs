@@ -87,8 +87,25 @@ async fn a_kafka_client_can_only_log_in_and_has_one_guess_of_a_password_on_each_
     let accepted = kafka.call(1, &plain(PASSWORD)).await;
     assert_eq!((accepted.error_code, accepted.session_lifetime_ms), (0, 0), "by default, a login has no end");
 
+    guarded.admin.admin().set_password(USER, PASSWORD).await.unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(kafka.call(12, &all_topics()).await.brokers.len(), 1, "the same password keeps the session");
+
     guarded.admin.admin().delete_user(USER).await.unwrap_or_else(|error| panic!("{error}"));
     assert!(kafka.read_frame().await.is_err(), "the idle connection of a deleted user stays open");
+    let users = guarded.admin.admin().describe_users().await.unwrap_or_else(|error| panic!("{error}"));
+    assert!(users.is_empty(), "a credential of one mechanism is left: {users:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_kafka_connection_is_closed_after_its_session_has_expired() {
+    let guarded = start(&format!("max_reauth_ms = {LOGIN_MS_MAX}")).await;
+    let mut kafka = connect(&guarded).await;
+    kafka.call(1, &handshake("PLAIN")).await;
+    let began = std::time::Instant::now();
+    assert_eq!(kafka.call(1, &plain(PASSWORD)).await.error_code, 0);
+    // Without the expiry, the connection would stay open for `kafka.idle_ms`, which is 10 minutes.
+    kafka.read_frame().await.expect_err("the connection is closed");
+    assert!(began.elapsed().as_millis() >= LOGIN_MS_MAX.unsigned_abs().into(), "it was closed before the expiry");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,11 +1,15 @@
 //! ACLs and quotas also apply to sessions and streams that are already open, and to thin clients.
 
+use std::time::{Duration, Instant};
+
 use highwater_client::Operation::{Describe, Read, Write};
 use highwater_client::{ErrorCode, Permission, QuotaKey};
 use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::v1::metadata_client::MetadataClient;
 use highwater_protocol::v1::records_client::RecordsClient;
 use highwater_protocol::{error_from_status, v1};
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -15,7 +19,7 @@ use super::grpc_requests::{self, describe, publish};
 use super::table::refusals;
 use super::{GuardedCluster, MESSAGE_BYTES_MAX, Right, Target};
 use crate::common::{SOON, TOPIC};
-use crate::kafka::{batch, fetch, produce, values_of};
+use crate::kafka::{batch, fetch, name, produce, values_of};
 use crate::kafka_versions::in_transaction;
 
 async fn next<T>(answers: &mut Streaming<T>) -> Result<T, Status> {
@@ -101,7 +105,7 @@ async fn check_quotas_of_thin_clients(guarded: &GuardedCluster) {
     let refused = thin.publish(publish(target, 1)).await.expect_err("the quota is used up");
     assert_eq!(error_from_status(&refused).error_code(), ErrorCode::Throttled);
     let (mut kafka, request) = (target.kafka().await, produce(-1, batch(0..1)));
-    let held = timeout(std::time::Duration::from_millis(500), kafka.call(9, &request)).await;
+    let held = timeout(Duration::from_millis(500), kafka.call(9, &request)).await;
     assert!(held.is_err(), "a new connection waits for the debt of its user: {held:?}");
 
     let start = Some(v1::ReadStart { at: Some(v1::read_start::At::Offset(1)) });
@@ -121,4 +125,22 @@ async fn open_streams_lose_a_right_at_once_and_thin_clients_have_the_quotas_of_t
     }
     check_transaction_without_its_id(&guarded).await;
     check_quotas_of_thin_clients(&guarded).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_client_waits_for_its_mutation_quota_on_a_new_connection() {
+    const OLD_VERSION: i16 = 5;
+    let guarded = GuardedCluster::start("protocols = \"DEFAULT:SSL\"\nallow_everyone_if_no_acl = true").await;
+    guarded.set_quota(QuotaKey::ControllerMutationRate, 1.0).await;
+    let create = async |topic: &str, partitions| {
+        let topic = CreatableTopic::default().with_name(name(topic)).with_num_partitions(partitions);
+        let request = CreateTopicsRequest::default().with_topics(vec![topic.with_replication_factor(1)]);
+        let created = guarded.target.kafka().await.call(OLD_VERSION, &request.with_timeout_ms(30_000)).await;
+        assert_eq!(created.topics[0].error_code, 0, "{created:?}");
+    };
+    // The burst allows 10 partitions, so the other 3 are a debt of 3 s.
+    let began = Instant::now();
+    create("first", 13).await;
+    create("second", 1).await;
+    assert!(began.elapsed() >= Duration::from_secs(3), "{:?}", began.elapsed());
 }

@@ -78,6 +78,9 @@ fn a_refusal_suggests_an_acl_only_if_that_helps() {
     assert_eq!(requests, [("", 1), ("User:alice", 2)]);
     let ClientTrouble { reason, command, .. } = &remembered[1];
     assert_eq!(format!("{reason}; this lists it: {command}"), refusal(Operation::Delete));
+    let star = ClientIdentity { principal: Principal::everybody(), address: None };
+    let error = access.authorize(&star, Operation::Read, ResourceType::Topic, "t").unwrap_err();
+    assert!(!error.message.contains("acl create"), "{error}");
 }
 
 #[test]
@@ -149,4 +152,27 @@ fn a_broker_without_super_users_obeys_the_acls_of_the_cluster() {
     assert_eq!(alter(), Err(ErrorCode::ClusterNotAuthorized));
     assert!(!access.allows(&client, Operation::Read, ResourceType::Topic, "salaries"));
     assert!(access.acls_of(&image).is_some(), "coordinators filter subscriptions by the ACLs");
+}
+
+#[test]
+fn a_broker_without_super_users_warns_once_when_the_cluster_gets_users_or_loses_its_last_acl() {
+    let (empty, mut users) = (Access::default(), Access::default());
+    users.credentials.insert("alice".to_owned(), BTreeMap::new());
+    let mut acls = users.clone();
+    acls.acls.insert(Acl {
+        resource_type: ResourceType::Topic,
+        name: "t".to_owned(),
+        pattern_type: PatternType::Prefixed,
+        principal: Principal::user("alice"),
+        host: "*".to_owned(),
+        operation: Operation::All,
+        permission: Permission::Allow,
+    });
+    let changes = [(&empty, &users), (&users, &users), (&users, &acls), (&acls, &acls), (&acls, &users)];
+    let warnings = |super_users| {
+        let access = AccessControl::new(super_users, false);
+        changes.map(|(before, after)| Some(access.warning_after_change(before, after)?.contains("control is off")))
+    };
+    assert_eq!(warnings(Vec::new()), [Some(true), None, Some(false), None, Some(true)]);
+    assert_eq!(warnings(vec![Principal::user("admin")]), [None; 5]);
 }

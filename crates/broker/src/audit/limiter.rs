@@ -91,6 +91,19 @@ impl AuditLimiter {
         self.flush_where(|window| window.began.elapsed() >= window.interval + window.interval / 10);
     }
 
+    /// Writes the last suppressed line of every window. A broker calls this when it shuts down. `Drop` would not do,
+    /// because the process can exit while other parts still hold the limiter.
+    pub(crate) fn flush_all(&self) {
+        self.flush_where(|_| true);
+    }
+
+    /// Returns the number of events that no line has reported yet.
+    #[cfg(test)]
+    pub(crate) fn unreported(&self) -> u64 {
+        let sources = self.sources.lock();
+        sources.values().flat_map(Windows::values).filter_map(|window| Some(window.suppressed.as_ref()?.0)).sum()
+    }
+
     fn flush_where(&self, is_over: impl Fn(&Window) -> bool) {
         let mut due = Vec::new();
         self.sources.lock().retain(|_, windows| {
@@ -107,13 +120,6 @@ impl AuditLimiter {
         for (count, write) in due {
             write(count - 1);
         }
-    }
-}
-
-/// A broker that shuts down reports what it has suppressed.
-impl Drop for AuditLimiter {
-    fn drop(&mut self) {
-        self.flush_where(|_| true);
     }
 }
 

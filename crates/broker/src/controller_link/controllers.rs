@@ -121,6 +121,7 @@ fn find_unreachable(
             is_unreachable,
             unreachable_for: silent_ms.filter(|_| is_unreachable).map(Duration::from_millis),
             certificates: answer.iter().flat_map(|answer| answer.certificates.clone()).map(Into::into).collect(),
+            tls: answer.as_ref().and_then(|answer| answer.tls.clone()).unwrap_or_default().into(),
         }
     };
     controllers.iter().zip(answers).map(check).collect()
@@ -137,7 +138,7 @@ mod tests {
     }
 
     fn answer(silent: Vec<SilentController>) -> DescribeSilentResponse {
-        DescribeSilentResponse { silent, certificates: Vec::new() }
+        DescribeSilentResponse { silent, ..Default::default() }
     }
 
     fn silent(controller_id: u64, silent_ms: u64) -> SilentController {

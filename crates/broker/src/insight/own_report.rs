@@ -48,7 +48,10 @@ impl OwnReporter {
 
 impl SelfReport for OwnReporter {
     fn broker(&self) -> BoxFuture<'_, BrokerReport> {
-        Box::pin(async { BrokerReport { certificates: self.net.certificates(), ..report(&self.core).await } })
+        Box::pin(async {
+            let report = report(&self.core).await;
+            BrokerReport { certificates: self.net.certificates(), tls: self.net.tls_status(), ..report }
+        })
     }
 
     fn groups(&self) -> BoxFuture<'_, Vec<GroupReport>> {
@@ -114,6 +117,7 @@ pub(super) async fn report(core: &Core) -> BrokerReport {
         produce_p99: core.partitions.metrics().produce_took.counts().p99_since(samples.produce_took.oldest().1),
         connections: core.connections.count_clients(),
         certificates: Vec::new(),
+        tls: highwater_types::TlsStatus::default(),
         uncreated_topics: uncreated_topics(core),
         changed_settings: core.config.changed_settings.clone(),
     }

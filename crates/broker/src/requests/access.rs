@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use highwater_metadata::{ClientQuotas, Command, CommandResponse, CredentialChange, QuotaChange};
-use highwater_security::{Acl, AclFilter, Operation, ScramMechanism};
+use highwater_security::{Acl, AclFilter, Operation, ScramCredential, ScramMechanism};
 use highwater_types::{ErrorCode, RequestError};
 
 use super::{AdminRequests, Caller, unexpected_answer};
@@ -12,8 +12,15 @@ use super::{AdminRequests, Caller, unexpected_answer};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DescribedUser {
     pub name: String,
-    /// The SCRAM mechanisms for which the user has a credential, each with its number of iterations.
-    pub credentials: Vec<(ScramMechanism, u32)>,
+    pub credentials: Vec<DescribedCredential>,
+}
+
+/// The parts of a SCRAM credential that are not secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DescribedCredential {
+    pub mechanism: ScramMechanism,
+    pub iterations: u32,
+    pub salt: Vec<u8>,
 }
 
 impl AdminRequests {
@@ -43,11 +50,12 @@ impl AdminRequests {
     }
 
     /// Deletes the ACLs that match any of the filters. Returns which ones each filter matched, once no broker in service
-    /// uses them any more.
+    /// uses them any more. Fails if that would turn this broker's access control off, unless the caller is a node.
     pub async fn delete_acls(&self, caller: &Caller, filters: Vec<AclFilter>) -> Result<Vec<Vec<Acl>>, RequestError> {
         self.check_is_enabled()?;
         self.access.check_cluster(caller, Operation::Alter)?;
-        match self.execute(caller, Command::DeleteAcls { filters }).await? {
+        let must_leave_one = !self.access.has_super_users() && !caller.is_node;
+        match self.execute(caller, Command::DeleteAcls { filters, must_leave_one }).await? {
             CommandResponse::AclsDeleted { deleted } => Ok(deleted),
             other => Err(unexpected_answer(&other)),
         }
@@ -57,9 +65,14 @@ impl AdminRequests {
     pub async fn describe_users(&self, caller: &Caller) -> Result<Vec<DescribedUser>, RequestError> {
         let image = self.link.known_image().await?;
         self.access.check_cluster(caller, Operation::Describe)?;
+        let describe = |(mechanism, credential): (&ScramMechanism, &ScramCredential)| DescribedCredential {
+            mechanism: *mechanism,
+            iterations: credential.iterations,
+            salt: credential.salt.clone(),
+        };
         let users = image.access.credentials.iter().map(|(name, credentials)| DescribedUser {
             name: name.clone(),
-            credentials: credentials.iter().map(|(mechanism, it)| (*mechanism, it.iterations)).collect(),
+            credentials: credentials.iter().map(describe).collect(),
         });
         Ok(users.collect())
     }
@@ -68,6 +81,25 @@ impl AdminRequests {
     pub async fn alter_credentials(&self, caller: &Caller, changes: Vec<CredentialChange>) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
         self.execute(caller, Command::AlterCredentials { changes }).await.map(drop)
+    }
+
+    /// Like [`Self::alter_credentials`], but keeps the credential of a password that is set again, and with it the
+    /// user's sessions. Each change comes with the stored key that its password has under the current salt.
+    ///
+    /// The kept credential is stored again, and not left out. So the password is right afterwards even if this broker's
+    /// metadata is stale.
+    pub async fn alter_credentials_unless_unchanged(
+        &self,
+        caller: &Caller,
+        changes: Vec<(CredentialChange, Vec<u8>)>,
+    ) -> Result<(), RequestError> {
+        let image = self.link.known_image().await?;
+        let keep_unchanged = |(change, stored_key): (CredentialChange, Vec<u8>)| {
+            let current = image.access.credential(&change.user, change.mechanism);
+            let unchanged = current.filter(|current| current.has_stored_key(&stored_key));
+            CredentialChange { credential: change.credential.map(|new| unchanged.cloned().unwrap_or(new)), ..change }
+        };
+        self.alter_credentials(caller, changes.into_iter().map(keep_unchanged).collect()).await
     }
 
     /// Returns all quotas. They apply with access control and without.

@@ -26,7 +26,7 @@ use highwater_env::{Entropy, LogLimiter};
 pub use highwater_storage::ProducerDescription;
 use highwater_types::{BrokerId, ErrorCode, RequestError};
 
-pub use self::access::DescribedUser;
+pub use self::access::{DescribedCredential, DescribedUser};
 pub use self::admin::{
     AdminRequests, AlterTopic, CreateTopic, DescribedPartition, DescribedReplica, LocalPartitions, OtherBrokers,
     PartitionResults, TopicToDelete,

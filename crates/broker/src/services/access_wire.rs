@@ -7,7 +7,7 @@ use highwater_protocol::{scram_credential, scram_mechanism, v1};
 use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaError, QuotaValue};
 use highwater_types::RequestError;
 
-use crate::requests::DescribedUser;
+use crate::requests::{DescribedCredential, DescribedUser};
 
 /// Decodes the filter of a request. Without one, the request is about all ACLs.
 pub(super) fn filter(filter: Option<v1::AclFilter>) -> Result<AclFilter, RequestError> {
@@ -29,18 +29,22 @@ pub(super) fn deleted(by_filter: Vec<Vec<Acl>>) -> v1::DeleteAclsResponse {
 }
 
 pub(super) fn user_info(user: DescribedUser) -> v1::UserInfo {
-    let mechanism = |(mechanism, iterations): (highwater_security::ScramMechanism, u32)| v1::UserMechanism {
+    let mechanism = |DescribedCredential { mechanism, iterations, salt }| v1::UserMechanism {
         mechanism: mechanism.code().into(),
         iterations,
+        salt: salt.into(),
     };
     v1::UserInfo { name: user.name, mechanisms: user.credentials.into_iter().map(mechanism).collect() }
 }
 
-pub(super) fn credential_changes(changes: Vec<v1::CredentialChange>) -> Result<Vec<CredentialChange>, RequestError> {
+/// Decodes changes of credentials, each with its `stored_key_if_unchanged`.
+pub(super) fn credential_changes(
+    changes: Vec<v1::CredentialChange>,
+) -> Result<Vec<(CredentialChange, Vec<u8>)>, RequestError> {
     let decode = |change: v1::CredentialChange| {
         let mechanism = scram_mechanism(change.mechanism)?;
         let credential = change.credential.map(|it| scram_credential(mechanism, it)).transpose()?;
-        Ok(CredentialChange { user: change.user, mechanism, credential })
+        Ok((CredentialChange { user: change.user, mechanism, credential }, change.stored_key_if_unchanged.to_vec()))
     };
     changes.into_iter().map(decode).collect()
 }

@@ -352,7 +352,7 @@ impl Admin for AdminService {
     async fn alter_users(&self, request: Request<AlterUsersRequest>) -> Answer<AlterUsersResponse> {
         let caller = caller_of(&request);
         let changes = access_wire::credential_changes(request.into_inner().changes).map_err(status_from_error)?;
-        respond(self.requests.alter_credentials(&caller, changes).await, |()| AlterUsersResponse {})
+        respond(self.requests.alter_credentials_unless_unchanged(&caller, changes).await, |()| AlterUsersResponse {})
     }
 
     async fn describe_quotas(&self, request: Request<DescribeQuotasRequest>) -> Answer<DescribeQuotasResponse> {

@@ -144,6 +144,7 @@ mod tests {
         let own = |id: &BrokerId| (*id, BrokerReport { data_dirs: vec![dir.clone()], ..BrokerReport::default() });
         let controller = |id| ControllerReport {
             certificates: Vec::new(),
+            tls: highwater_types::TlsStatus::default(),
             id: ControllerId::new(id),
             is_voter: id < 4,
             is_unreachable: false,

@@ -68,6 +68,7 @@ pub(super) fn broker_report(report: BrokerReport) -> ReportBrokerResponse {
         produce_p99_us: report.produce_p99.map(micros),
         connections: report.connections,
         certificates: report.certificates.into_iter().map(Into::into).collect(),
+        tls: Some(report.tls.into()),
         uncreated_topics: report.uncreated_topics.into_iter().map(|(topic, why)| (topic.into(), why)).collect(),
         changed_settings: report.changed_settings.into_iter().collect(),
     }
@@ -121,6 +122,7 @@ pub(super) fn broker_report_from_wire(wire: ReportBrokerResponse) -> BrokerRepor
         produce_p99: wire.produce_p99_us.map(Duration::from_micros),
         connections: wire.connections,
         certificates: wire.certificates.into_iter().map(Into::into).collect(),
+        tls: wire.tls.unwrap_or_default().into(),
         uncreated_topics: wire.uncreated_topics.into_iter().filter_map(uncreated_topic).collect(),
         changed_settings: wire.changed_settings.into_iter().collect(),
     }
@@ -309,6 +311,14 @@ mod tests {
                 not_after: TimestampMs::new(22),
             }],
             kept_logs: vec![TopicPartition::new(TopicId::from_u128(9), highwater_types::PartitionId::new(2))],
+            tls: highwater_types::TlsStatus {
+                reload_error: Some("can't read node.key".to_owned()),
+                peers: vec![highwater_types::PeerCertificate {
+                    node: highwater_types::NodeName::Broker(BrokerId::new(23)),
+                    seen_at: TimestampMs::new(24),
+                    problem: Some("is revoked".to_owned()),
+                }],
+            },
             uncreated_topics: vec![(TopicName::new("__consumer_offsets").unwrap(), "too few brokers".to_owned())],
             changed_settings: [("broker.rack".to_owned(), "north".to_owned())].into(),
         };

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_findings::TroubleKind;
-use highwater_metadata::Command;
+use highwater_metadata::{Command, CredentialChange};
 use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::v1::insight_client::InsightClient;
 use highwater_protocol::v1::{self, CoordinatorKind};
-use highwater_security::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
+use highwater_security::{
+    Acl, Operation, PatternType, Permission, Principal, ResourceType, ScramCredential, ScramMechanism,
+};
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ErrorCode, TopicPartition};
 
@@ -142,4 +144,53 @@ async fn a_client_that_may_not_describe_the_cluster_is_refused_and_the_report_sa
     let found: Vec<_> = clients.iter().map(|it| (it.kind, &*it.address, it.requests, &*it.reason)).collect();
     assert_eq!(found, [(TroubleKind::Denied, "127.0.0.1", 2, refused[0].message())]);
     node.stop().await;
+}
+
+#[tokio::test]
+async fn a_broker_that_shuts_down_reports_the_audit_lines_that_it_has_suppressed() {
+    let fake = Fake::start(1).await;
+    let node = start_secured(&fake).await;
+    let access = std::sync::Arc::clone(node.handle.partitions().access());
+    // The interval for these lines is 10 minutes, so only the shutdown can report them.
+    let admitted = [(); 3].map(|()| access.audit().admit_outside_commit(&Caller::local(), "g"));
+    assert_eq!((admitted, access.audit().unreported()), ([Some(0), None, None], 2));
+    node.handle.shutdown().await;
+    assert_eq!(access.audit().unreported(), 0);
+}
+
+#[tokio::test]
+async fn only_a_node_can_delete_the_last_acl_through_a_broker_without_super_users() {
+    let fake = Fake::start(1).await;
+    let node = super::whole::start_alone(&fake, SimDisk::new(1)).await;
+    allow(&fake, &node, Operation::Alter, ResourceType::Cluster, highwater_security::CLUSTER_NAME).await;
+    let delete_all = async |is_node| {
+        let (caller, filters) = (Caller { is_node, ..Caller::local() }, vec![highwater_security::AclFilter::ALL]);
+        soon(node.handle.api().admin.delete_acls(&caller, filters)).await
+    };
+    let error = delete_all(false).await.unwrap_err();
+    assert!(error.message.contains("no ACL would be left"), "{error}");
+    assert_eq!(delete_all(true).await.unwrap().concat().len(), 1);
+}
+
+#[tokio::test]
+async fn a_password_that_is_set_again_keeps_its_credential_and_its_sessions() {
+    let fake = Fake::start(1).await;
+    let node = start_secured(&fake).await;
+    let (api, caller, mechanism) = (node.handle.api(), Caller::local(), ScramMechanism::Sha512);
+    let set_password = async |password, salt: &[u8]| {
+        let users = soon(api.admin.describe_users(&caller)).await.unwrap();
+        let current_salt = users.first().map(|user| user.credentials[0].salt.clone()).unwrap_or_default();
+        let with_salt = |salt| ScramCredential::from_password(mechanism, password, salt, 1);
+        let change = CredentialChange { user: "ops".to_owned(), mechanism, credential: Some(with_salt(salt)) };
+        let changes = vec![(change, with_salt(&current_salt).stored_key)];
+        soon(api.admin.alter_credentials_unless_unchanged(&caller, changes)).await.unwrap();
+    };
+    set_password("old", b"1").await;
+    let session = api.authentication.by_password("ops", "old", None).await.unwrap();
+    set_password("old", b"2").await;
+    assert!(!session.has_ended());
+    set_password("new", b"3").await;
+    assert!(session.has_ended());
+    let users = soon(api.admin.describe_users(&caller)).await.unwrap();
+    assert_eq!(users[0].credentials[0].salt, b"3", "a new password gets a new salt");
 }

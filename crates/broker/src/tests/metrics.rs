@@ -104,6 +104,7 @@ async fn every_metric_family_of_a_broker_exists_from_the_start() {
         "highwater_cluster_",
         "highwater_build_",
         "highwater_certificate_",
+        "highwater_tls_",
         "highwater_kafka_",
         "process_",
     ];

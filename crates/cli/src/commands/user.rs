@@ -71,6 +71,8 @@ struct List {
 
 /// Give a user another password. Connections and streams that use the old password are closed.
 ///
+/// The password is replaced for both SCRAM mechanisms. Setting the same password again closes nothing.
+///
 /// This needs the rights of an administrator, also for one's own password.
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -144,6 +144,11 @@ fn check_listener_tls(security: &SecuritySettings, mistakes: &mut Vec<SettingMis
             wrong("security.client_ca", format!("must be set, as listener {name} asks clients for a certificate"));
         }
     }
+    let asks_for_none = |name: &&String| security.client_auth_of(name) == ClientAuthMode::None;
+    for name in security.listener_client_cas.0.keys().filter(asks_for_none) {
+        let what = format!("has {name}, which has no effect, as security.listener_client_auth has {name}:none");
+        wrong("security.listener_client_cas", what);
+    }
     let has_client_ca = security.client_ca.is_some() || !security.listener_client_cas.0.is_empty();
     if security.client_certificate_required
         && !security.protocols.0.values().any(|it| it.is_encrypted())
@@ -436,7 +441,9 @@ mod tests {
         let (key, required) =
             (("listener_certificate_keys", "DEFAULT:a.key"), ("listener_client_auth", "DEFAULT:required"));
         assert!(with(&[ssl, certificate, key]).is_empty(), "the node needs no certificate of its own");
-        assert!(with(&[ssl, certificate, key, required, ("listener_client_cas", "DEFAULT:ca.pem")]).is_empty());
+        let (ca, none) = (("listener_client_cas", "DEFAULT:ca.pem"), ("listener_client_auth", "DEFAULT:none"));
+        assert!(with(&[ssl, certificate, key, required, ca]).is_empty());
+        assert_eq!(with(&[ssl, certificate, key, none, ca]), ["security.listener_client_cas"]);
         assert_eq!(with(&[certificate, key]), ["security.listener_certificates"]);
         assert_eq!(with(&[ssl, certificate]), ["security.listener_certificate_keys"]);
         assert_eq!(with(&[ssl, certificate, key, required]), ["security.client_ca"]);

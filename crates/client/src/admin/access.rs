@@ -2,8 +2,8 @@
 
 use highwater_protocol::{scram_mechanism, v1};
 use highwater_security::{
-    Acl, AclFilter, QuotaEntity, QuotaError, QuotaKey, SCRAM_ITERATIONS_DEFAULT, SCRAM_SALT_BYTES, ScramCredential,
-    ScramMechanism,
+    Acl, AclFilter, QuotaEntity, QuotaError, QuotaKey, SCRAM_ITERATIONS_DEFAULT, SCRAM_ITERATIONS_MAX,
+    SCRAM_ITERATIONS_MIN, SCRAM_SALT_BYTES, ScramCredential, ScramMechanism,
 };
 use highwater_types::{ErrorCode, RequestError};
 
@@ -76,30 +76,47 @@ impl Admin {
     /// Returns the users who can log in with a password, in the order of their names.
     pub async fn describe_users(&self) -> Result<Vec<UserDescription>, AdminError> {
         let what = "list users";
-        let send = |channel| async move { admin_client(channel).describe_users(v1::DescribeUsersRequest {}).await };
-        let answer = self.call_read_only(what, send).await?;
+        let users = self.user_infos(what).await?;
         let describe = |user: v1::UserInfo| {
             let mechanisms = user.mechanisms.iter().map(|it| scram_mechanism(it.mechanism));
             let mechanisms = mechanisms.collect::<Result<_, _>>().map_err(|error| unreadable(what, &error))?;
             Ok(UserDescription { name: user.name, mechanisms })
         };
-        answer.users.into_iter().map(describe).collect()
+        users.into_iter().map(describe).collect()
+    }
+
+    async fn user_infos(&self, what: &str) -> Result<Vec<v1::UserInfo>, AdminError> {
+        let send = |channel| async move { admin_client(channel).describe_users(v1::DescribeUsersRequest {}).await };
+        Ok(self.call_read_only(what, send).await?.users)
     }
 
     /// Sets the password of a user. Creates the user if there is none with this name.
     ///
     /// The password does not leave this process. Brokers get a credential for each [`ScramMechanism`]. They can check a
     /// password with it, and can't compute the password from it.
+    ///
+    /// A new password ends the sessions that use the old one. Setting the same password again does not.
     pub async fn set_password(&self, user: &str, password: &str) -> Result<(), AdminError> {
         let what = format!("set the password of user {user:?}");
         if user.is_empty() || password.is_empty() {
             let message = "a user needs a name, and a password that is not empty";
             return Err(AdminError::new(what, ErrorCode::InvalidRequest, message));
         }
+        let known = self.user_infos(&what).await?.into_iter().find(|known| known.name == user);
+        let current = known.map(|known| known.mechanisms).unwrap_or_default();
         let change = |mechanism: &ScramMechanism| {
             let salt = self.random_salt();
             let credential = ScramCredential::from_password(*mechanism, password, &salt, SCRAM_ITERATIONS_DEFAULT);
-            credential_change(user, *mechanism, Some(credential))
+            let mut change = credential_change(user, *mechanism, Some(credential));
+            let is_comparable = |current: &&v1::UserMechanism| {
+                let has_usual_cost = (SCRAM_ITERATIONS_MIN..=SCRAM_ITERATIONS_MAX).contains(&current.iterations);
+                current.mechanism == change.mechanism && has_usual_cost
+            };
+            if let Some(current) = current.iter().find(is_comparable) {
+                let unchanged = ScramCredential::from_password(*mechanism, password, &current.salt, current.iterations);
+                change.stored_key_if_unchanged = unchanged.stored_key.into();
+            }
+            change
         };
         let changes = ScramMechanism::VALUES.iter().map(change).collect();
         let request = v1::AlterUsersRequest { changes };
@@ -177,6 +194,7 @@ fn credential_change(
         user: user.to_owned(),
         mechanism: mechanism.code().into(),
         credential: credential.map(v1::ScramCredential::from),
+        ..Default::default()
     }
 }
 

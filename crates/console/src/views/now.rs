@@ -232,6 +232,7 @@ mod tests {
             is_unreachable: id == 3,
             unreachable_for: None,
             certificates: Vec::new(),
+            tls: highwater_types::TlsStatus::default(),
         };
         let text = controllers(&[1, 2, 3].map(controller), Some(ControllerId::new(2))).into_string();
         assert!(

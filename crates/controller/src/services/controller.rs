@@ -267,7 +267,7 @@ impl ControllerService for ControllerCalls {
         };
         let silent = self.peers.silent_controllers().into_iter().map(one).collect();
         let certificates = self.net.certificates().into_iter().map(Into::into).collect();
-        Ok(Response::new(DescribeSilentResponse { silent, certificates }))
+        Ok(Response::new(DescribeSilentResponse { silent, certificates, tls: Some(self.net.tls_status().into()) }))
     }
 
     async fn add_controller(

@@ -1,4 +1,4 @@
-//! Brokers that disagree about what clients may do.
+//! Brokers that disagree about what clients may do, and clusters with users but without access control.
 //!
 //! The findings name brokers and settings, and no values: reading those needs `DescribeConfigs` on the cluster.
 
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_types::BrokerId;
 
 use crate::finding::{Finding, Subject};
-use crate::kinds::{ACCESS_CONTROL_MISSING, ACCESS_SETTINGS_DIFFER};
+use crate::kinds::{ACCESS_CONTROL_MISSING, ACCESS_CONTROL_OFF, ACCESS_SETTINGS_DIFFER};
 use crate::report::ClusterReport;
 use crate::words::{brokers, by_number, sentence};
 
@@ -25,6 +25,8 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
             let has_acls = !report.image.access.acls.is_empty();
             if has_acls || !by_value.is_empty() {
                 found.push(describe_missing(&without, has_acls));
+            } else if !report.image.access.credentials.is_empty() {
+                found.push(describe_off());
             }
         }
         if by_value.len() > 1 {
@@ -59,6 +61,18 @@ fn describe_missing(without: &BTreeSet<BrokerId>, has_acls: bool) -> Finding {
         why: why.to_owned(),
         advice: format!("Set `{SUPER_USERS}` there, and restart. An empty environment variable overrides the file."),
         ..ACCESS_CONTROL_MISSING.finding()
+    }
+}
+
+fn describe_off() -> Finding {
+    Finding {
+        subjects: vec![Subject::Cluster],
+        what: "The cluster has users, but access control is off.".to_owned(),
+        why: "There is no ACL, and no broker has super users. Every client that can connect may do everything, also \
+              change the passwords of others."
+            .to_owned(),
+        advice: ACCESS_CONTROL_OFF.advice.to_owned(),
+        ..ACCESS_CONTROL_OFF.finding()
     }
 }
 

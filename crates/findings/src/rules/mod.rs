@@ -12,6 +12,7 @@ mod moves;
 mod partitions;
 mod replicas;
 mod space;
+mod tls;
 mod transactions;
 
 pub use addresses::unreachable_address;
@@ -38,15 +39,20 @@ const DESCRIBED_MAX: usize = 3;
 /// Applies all rules.
 pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     let scan = Scan::new(report);
-    let mut found = controllers::find(report);
+    let mut found = tls::find_rejected_certificates(report);
+    // A controller with a rejected certificate needs no second finding that it does not answer.
+    let rejected: Vec<Subject> = found.iter().flat_map(|finding| finding.subjects.clone()).collect();
+    let is_explained = |finding: &Finding| finding.subjects.iter().all(|subject| rejected.contains(subject));
+    found.extend(controllers::find(report).into_iter().filter(|finding| !is_explained(finding)));
     found.extend(partitions::find(&scan));
-    // Findings about partitions name the brokers that cause them. These brokers need no finding of their own.
+    // The findings so far name the brokers that cause them. These brokers need no finding of their own.
     let blamed: BTreeSet<BrokerId> = found.iter().flat_map(|finding| &finding.subjects).filter_map(broker_of).collect();
     found.extend(brokers::find(&scan, &blamed));
     found.extend(replicas::find(&scan, &blamed));
     found.extend(disks::find(report));
     found.extend(groups::find(report));
     found.extend(transactions::find(report));
+    found.extend(tls::find_rejected_reloads(report));
     found.extend(certificates::find(report));
     found.extend(access::find(report));
     found.extend(addresses::find(report));

@@ -1,6 +1,6 @@
 use highwater_types::*;
 
-use super::scene::Scene;
+use super::scene::{Scene, ago, b};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
@@ -33,4 +33,39 @@ fn an_expired_certificate_stays_a_finding() {
     scene.broker(3).certificates = vec![certificate(&scene, "DEFAULT", -1)];
     let texts = scene.texts();
     assert!(texts.len() == 1 && texts[0].contains("`DEFAULT.pem` has expired (since"), "{texts:?}");
+}
+
+#[test]
+fn a_rejected_reload_is_one_finding_for_all_nodes_with_that_error() {
+    let mut scene = Scene::with_payments();
+    let error = Some("the certificate in node.pem is revoked".to_owned());
+    scene.broker(2).tls.reload_error.clone_from(&error);
+    scene.report.controllers[1].tls.reload_error = error;
+    scene.assert_finds(
+        "tls_reload_rejected: Broker 2 and controller 2 have rejected changed TLS files. The certificate in node.pem \
+         is revoked. All previous files stay in use, so new certificates, CAs and revocation lists have no effect. \
+         Correct the file. Nodes try again every 10 seconds.",
+    );
+}
+
+#[test]
+fn a_node_that_is_cut_off_is_explained_by_the_last_certificate_that_it_has_presented() {
+    let mut scene = Scene::with_payments();
+    let seen = |seconds_ago, problem: Option<&str>| {
+        let nodes = [NodeName::Broker(b(3)), NodeName::Controller(ControllerId::new(3))];
+        nodes
+            .map(|node| PeerCertificate { node, seen_at: ago(seconds_ago), problem: problem.map(str::to_owned) })
+            .to_vec()
+    };
+    let codes = |scene: &Scene| Vec::from_iter(highwater_findings::find(&scene.report).iter().map(|found| found.code));
+    scene.broker(1).tls.peers = seen(600, Some("is revoked"));
+    assert_eq!(codes(&scene), [""; 0], "both nodes answer");
+
+    scene.fence(3, highwater_metadata::FenceCause::ConnectionClosed, ago(60));
+    scene.report.controllers[2].is_unreachable = true;
+    assert_eq!(codes(&scene), ["certificate_rejected"; 2]);
+    assert!(scene.texts()[0].contains("The certificate of broker 3 is revoked."), "{:?}", scene.texts());
+
+    scene.report.controllers[0].tls.peers = seen(300, None);
+    assert_eq!(codes(&scene), ["controller_unreachable", "broker_down"], "the certificate was renewed");
 }

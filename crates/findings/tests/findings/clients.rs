@@ -90,3 +90,19 @@ fn brokers_that_disagree_about_access_control_are_reported() {
     set(&mut scene, 3, "allow_everyone_if_no_acl", "true");
     scene.assert_finds(&differs("allow_everyone_if_no_acl"));
 }
+
+#[test]
+fn a_cluster_with_users_and_without_access_control_is_reported() {
+    let mut scene = Scene::with_payments();
+    assert_eq!(scene.texts(), Vec::<String>::new());
+    std::sync::Arc::make_mut(&mut scene.image().access).credentials.entry("alice".to_owned()).or_default();
+    scene.assert_finds(
+        "access_control_off: The cluster has users, but access control is off. There is no ACL, and no broker has \
+         super users. Every client that can connect may do everything, also change the passwords of others. Set \
+         `security.super_users` on all brokers, and create ACLs for the other users.",
+    );
+    for broker in 1..=3 {
+        scene.broker(broker).changed_settings.insert("security.super_users".to_owned(), "User:admin".to_owned());
+    }
+    assert_eq!(scene.texts(), Vec::<String>::new());
+}

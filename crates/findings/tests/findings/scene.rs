@@ -61,6 +61,7 @@ impl Scene {
             is_unreachable: false,
             unreachable_for: None,
             certificates: Vec::new(),
+            tls: highwater_types::TlsStatus::default(),
         };
         let report = ClusterReport {
             now: NOW,

@@ -13,9 +13,6 @@ use super::mutations::Mutations;
 use super::{Call, CloseConnection, Handler};
 use crate::layout::{Layout, array, int8, int32, int32s, text};
 
-/// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
-const KNOWS_THROTTLING: i16 = 3;
-
 pub(super) struct CreatePartitions;
 
 impl Handler for CreatePartitions {
@@ -32,7 +29,7 @@ impl Handler for CreatePartitions {
     ) -> Result<CreatePartitionsResponse, CloseConnection> {
         let deadline = Deadline::after_ms(request.timeout_ms);
         let topics = deduplicate(request.topics, |topic| topic.name.clone());
-        let mutations = &Mutations::new(call, KNOWS_THROTTLING);
+        let mutations = &Mutations::new(call, Self::KEY);
         let add = |(topic, is_duplicate): (CreatePartitionsTopic, bool)| async move {
             let added = match is_duplicate {
                 true => Err(ItemError::duplicate_topic(&topic.name)),

@@ -24,8 +24,6 @@ use crate::layout::{Layout, array, int8, int16, int32, int32s, text};
 /// In place of a number: the cluster's default (KIP-464). Also stated if the request has the replicas of each
 /// partition.
 const DEFAULT_SIZE: i32 = -1;
-/// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
-const KNOWS_THROTTLING: i16 = 6;
 
 pub(super) struct CreateTopics;
 
@@ -46,7 +44,7 @@ impl Handler for CreateTopics {
     async fn handle(call: &Call, request: CreateTopicsRequest) -> Result<CreateTopicsResponse, CloseConnection> {
         let deadline = Deadline::after_ms(request.timeout_ms);
         let topics = deduplicate(request.topics, |topic| topic.name.clone());
-        let mutations = &Mutations::new(call, KNOWS_THROTTLING);
+        let mutations = &Mutations::new(call, Self::KEY);
         let create = |(topic, is_duplicate): (CreatableTopic, bool)| async move {
             let name = topic.name.clone();
             let created = match is_duplicate {

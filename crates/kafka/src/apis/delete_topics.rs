@@ -13,9 +13,6 @@ use super::{Call, CloseConnection, Handler};
 use crate::apis::topics::{topic_id, uuid_of};
 use crate::layout::{Layout, array, int32, text, texts, uuid};
 
-/// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
-const KNOWS_THROTTLING: i16 = 5;
-
 pub(super) struct DeleteTopics;
 
 impl Handler for DeleteTopics {
@@ -33,7 +30,7 @@ impl Handler for DeleteTopics {
         // A request that has the name and the id of the same topic lists it twice, too.
         let identities: Vec<_> = topics.iter().map(|topic| identity(call, topic)).collect();
         let duplicates = duplicates(identities.iter().filter_map(|identity| identity.clone().ok()));
-        let mutations = &Mutations::new(call, KNOWS_THROTTLING);
+        let mutations = &Mutations::new(call, Self::KEY);
         let delete = |(topic, identity): (DeleteTopicState, Result<TopicIdentity, ItemError>)| {
             let is_duplicate = identity.as_ref().is_ok_and(|identity| duplicates.contains(identity));
             async move {

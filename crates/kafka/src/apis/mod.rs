@@ -24,7 +24,7 @@ mod groups;
 mod init_producer_id;
 mod list_offsets;
 mod metadata;
-mod mutations;
+pub(crate) mod mutations;
 mod offset_for_leader_epoch;
 mod operations;
 pub(crate) mod produce;
@@ -293,10 +293,8 @@ pub(crate) enum CloseConnection {
     LoginFailed,
     #[error("the client's login has ended, and it sent a request of {api:?} before it had logged in again")]
     LoginEnded { api: ApiKey },
-    #[error(
-        "a produce request waited for the quota producer_byte_rate for too long, or while others waited for its memory"
-    )]
-    QuotaExceeded,
+    #[error("a request waited for the quota {0} for too long, or while others waited for its memory")]
+    QuotaExceeded(highwater_security::QuotaKey),
     /// Records of a producer with `acks=0` were refused. It reads no response, so closing the connection is the only
     /// signal.
     #[error("records that were sent with acks=0 were refused: {0}")]

@@ -5,14 +5,24 @@ use std::time::Duration;
 
 use highwater_broker::quotas::MeteredClient;
 use highwater_security::QuotaKey;
+use kafka_protocol::messages::ApiKey;
 
 use super::Call;
 use super::admin_items::ItemError;
 
+/// Returns whether a request creates or deletes partitions, and is too old for the error THROTTLING_QUOTA_EXCEEDED.
+pub(crate) fn throttles_by_delay(api: ApiKey, version: i16) -> bool {
+    matches!(
+        (api, version),
+        (ApiKey::CreateTopics, ..6) | (ApiKey::CreatePartitions, ..3) | (ApiKey::DeleteTopics, ..5)
+    )
+}
+
 /// Charges the client for the partitions that one request creates or deletes.
 ///
 /// Newer clients know the error THROTTLING_QUOTA_EXCEEDED. If they have used up their quota, nothing is done, and they
-/// try again. For older clients everything is done, and then they have to wait.
+/// try again. For older clients everything is done, and then they have to wait, also on a new connection
+/// (`request_gate.rs`).
 pub(super) struct Mutations<'a> {
     call: &'a Call,
     /// `None`: nothing limits the client.
@@ -22,12 +32,11 @@ pub(super) struct Mutations<'a> {
 }
 
 impl<'a> Mutations<'a> {
-    /// `knows_error` is the first version of the API whose clients know the error.
-    pub(super) fn new(call: &'a Call, knows_error: i16) -> Self {
+    pub(super) fn new(call: &'a Call, api: ApiKey) -> Self {
         Self {
             call,
             client: call.metered_client(),
-            client_knows_error: call.version >= knows_error,
+            client_knows_error: !throttles_by_delay(api, call.version),
             has_refused: AtomicBool::new(false),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_broker::requests::DescribedUser;
+use highwater_broker::requests::{DescribedCredential, DescribedUser};
 use highwater_metadata::CredentialChange;
 use highwater_security::{SCRAM_ITERATIONS_MAX, SCRAM_ITERATIONS_MIN, ScramCredential, ScramMechanism};
 use kafka_protocol::error::ResponseError;
@@ -44,7 +44,7 @@ impl Handler for DescribeUserScramCredentials {
 }
 
 fn describe(user: &DescribedUser) -> DescribeUserScramCredentialsResult {
-    let info = |(mechanism, iterations): &(ScramMechanism, u32)| {
+    let info = |DescribedCredential { mechanism, iterations, .. }: &DescribedCredential| {
         let iterations = i32::try_from(*iterations).unwrap_or(i32::MAX);
         CredentialInfo::default().with_mechanism(mechanism.code()).with_iterations(iterations)
     };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use highwater_security::{Acl, AclFilter};
+use highwater_security::{Acl, AclFilter, Principal};
 
 use super::Decision;
 use crate::access::ACLS_MAX;
@@ -30,15 +30,24 @@ pub(super) fn create_acls(image: &ClusterImage, acls: &[Acl]) -> Result<Decision
 }
 
 /// Deletes the ACLs that match any of the filters. Answers which ones each filter matched.
-pub(super) fn delete_acls(image: &ClusterImage, filters: &[AclFilter]) -> Decision {
+pub(super) fn delete_acls(
+    image: &ClusterImage,
+    filters: &[AclFilter],
+    must_leave_one: bool,
+) -> Result<Decision, CommandError> {
     let matches = |filter: &AclFilter| image.access.acls.iter().filter(|acl| filter.matches(acl)).cloned().collect();
     let deleted: Vec<Vec<Acl>> = filters.iter().map(matches).collect();
     let all: BTreeSet<&Acl> = deleted.iter().flatten().collect();
+    if must_leave_one && !all.is_empty() && all.len() == image.access.acls.len() {
+        let message = "no ACL would be left, and security.super_users is empty on the broker that was asked, so every \
+                       client could do everything; set security.super_users on all brokers first";
+        return Err(CommandError::InvalidRequest { message: message.to_owned() });
+    }
     let records = match all.is_empty() {
         true => Vec::new(),
         false => vec![Record::AclsDeleted { acls: all.into_iter().cloned().collect() }],
     };
-    Decision::new(records, CommandResponse::AclsDeleted { deleted })
+    Ok(Decision::new(records, CommandResponse::AclsDeleted { deleted }))
 }
 
 /// Sets and removes credentials of users. Either all changes apply, or none. `seed` must be random.
@@ -51,6 +60,12 @@ pub(super) fn alter_credentials(
     for change in changes {
         if change.user.is_empty() {
             return Err(CommandError::InvalidRequest { message: "a user needs a name".to_owned() });
+        }
+        if change.credential.is_some()
+            && let Some(meaning) = Principal::user(&change.user).reserved_for()
+        {
+            let message = format!("the user name {:?} stands for {meaning}; choose another one", change.user);
+            return Err(CommandError::InvalidRequest { message });
         }
         if !seen.insert((&change.user, change.mechanism)) {
             let message = format!("user {:?} has two changes for {}", change.user, change.mechanism);

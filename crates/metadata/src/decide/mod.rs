@@ -220,7 +220,7 @@ fn decide_command(
             Ok(Decision::new(vec![removed], CommandResponse::Done))
         }
         Command::CreateAcls { acls } => access::create_acls(image, acls),
-        Command::DeleteAcls { filters } => Ok(access::delete_acls(image, filters)),
+        Command::DeleteAcls { filters, must_leave_one } => access::delete_acls(image, filters, *must_leave_one),
         Command::AlterCredentials { changes } => access::alter_credentials(image, changes, seed),
         Command::AlterQuotas { changes, validate_only: _ } => quotas::alter_quotas(image, changes),
         Command::AlterMoveThrottles { changes } => brokers::alter_move_throttles(image, changes),

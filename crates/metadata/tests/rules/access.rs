@@ -64,11 +64,40 @@ fn a_deletion_says_what_each_filter_matched_and_leaves_the_other_acls_of_the_res
         AclFilter { name: Some("other".to_owned()), ..AclFilter::ALL },
         AclFilter { operation: Some(Operation::Write), ..AclFilter::ALL },
     ];
-    let delete = Command::DeleteAcls { filters };
+    let delete = Command::DeleteAcls { filters, must_leave_one: false };
     let deleted = vec![vec![read, write.clone()], Vec::new(), vec![write]];
     assert_eq!(cluster.run(&delete).unwrap(), CommandResponse::AclsDeleted { deleted });
     assert_eq!(acls(&cluster), [of_bob]);
     assert_eq!(decide(&cluster.image, &delete, 1).unwrap().records, []);
+}
+
+#[test]
+fn a_deletion_that_must_leave_an_acl_fails_as_a_whole_if_none_would_be_left() {
+    let mut cluster = Cluster::new(1);
+    let delete = |users: &[&str], must_leave_one| {
+        let filter = |user: &&str| AclFilter { principal: Some(Principal::user(user)), ..AclFilter::ALL };
+        Command::DeleteAcls { filters: users.iter().map(filter).collect(), must_leave_one }
+    };
+    cluster.run(&create(&["alice", "bob"].map(|user| acl(user, Operation::Read, "t")))).unwrap();
+    assert!(is_invalid(cluster.run(&delete(&["alice", "bob"], true))));
+    assert_eq!(acls(&cluster).len(), 2);
+    cluster.run(&delete(&["alice", "alice"], true)).unwrap();
+    assert!(is_invalid(cluster.run(&delete(&["bob"], true))));
+    cluster.run(&delete(&["bob"], false)).unwrap();
+    assert_eq!(acls(&cluster), []);
+}
+
+#[test]
+fn a_user_with_a_reserved_name_can_be_deleted_but_not_created() {
+    for name in ["*", "ANONYMOUS"] {
+        let mut cluster = Cluster::new(1);
+        assert!(is_invalid(cluster.run(&alter_users(&[(name, Sha256, true)]))));
+        let credential = Some(ScramCredential::from_password(Sha256, "password", b"salt", 1));
+        let stored = CredentialChange { user: name.to_owned(), mechanism: Sha256, credential };
+        cluster.image.replay(&highwater_metadata::Record::CredentialChanged(stored)).unwrap();
+        let deletion = decide(&cluster.image, &alter_users(&[(name, Sha256, false)]), 1);
+        assert!(deletion.is_ok(), "{deletion:?}");
+    }
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn the_first_acl_user_or_quota_waits_for_all_brokers_and_then_keeps_older_ones_o
         cluster.run(&change).unwrap();
 
         // The level stays when the last ACL is gone.
-        cluster.run(&Command::DeleteAcls { filters: vec![AclFilter::ALL] }).unwrap();
+        cluster.run(&Command::DeleteAcls { filters: vec![AclFilter::ALL], must_leave_one: false }).unwrap();
         cluster.fence(2);
         for id in [2, 3] {
             let older = older_build(&mut cluster, id);

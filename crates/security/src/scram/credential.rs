@@ -78,8 +78,12 @@ impl ScramCredential {
     /// This takes milliseconds of processor time. If the user does not exist, call it on the credential of
     /// [`Self::of_unknown_user`], so that the answer takes as long.
     pub fn verify_password(&self, mechanism: ScramMechanism, password: &str) -> bool {
-        let given = Self::from_password(mechanism, password, &self.salt, self.iterations);
-        given.stored_key.ct_eq(&self.stored_key).into()
+        self.has_stored_key(&Self::from_password(mechanism, password, &self.salt, self.iterations).stored_key)
+    }
+
+    /// Compares the stored key in constant time.
+    pub fn has_stored_key(&self, stored_key: &[u8]) -> bool {
+        self.stored_key.ct_eq(stored_key).into()
     }
 }
 

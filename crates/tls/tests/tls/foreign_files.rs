@@ -101,6 +101,29 @@ async fn a_list_of_another_ca_with_the_same_name_is_rejected_and_locks_nobody_ou
     assert!(matches!(scene.server.reload(), ReloadOutcome::Refused { repeated: false, .. }));
 }
 
+#[tokio::test]
+async fn a_revoked_intermediate_ca_is_not_trusted_although_it_is_in_the_file_of_cas() {
+    let scene = Revoking::start();
+    let (root, dir) = (&scene.signer, &scene.dir);
+    let (sales, other) = (Signer::with_serial("Sales", root, 20), Signer::with_serial("Other", root, 21));
+    let shop = Signer::with_serial("Shop", &sales, 22);
+    let echo = Echo::start(&scene.server, ListenerRole::Clients("SSL")).await;
+    let connects = async |signer: &Signer, chain: &str| {
+        let client = client(dir, Some(dir.write("bob", &signer.issue(&params("bob"), chain))));
+        connect_and_ping(&client, "localhost", echo.port).await.is_ok()
+    };
+    dir.write_text("clients.pem", &[&*shop.pem, &root.pem, &sales.pem, &other.pem].concat());
+    for (number, revoked, is_trusted) in [(1, [22], true), (2, [20], false)] {
+        assert_eq!(scene.connects_with(&[&root.revoke(number, 2, &revoked)]).await, Ok(true));
+        let of_sales = [connects(&sales, "").await, connects(&sales, &sales.pem).await, connects(&shop, "").await];
+        assert_eq!(of_sales, [is_trusted; 3], "the root revokes {revoked:?}");
+        assert!(connects(&other, "").await);
+    }
+    dir.write_text("clients.pem", &sales.pem);
+    let error = scene.connects_with(&[&root.revoke(2, 2, &[20])]).await.unwrap_err();
+    assert!(error.contains("clients.pem is revoked, and the file has no other CA"), "{error}");
+}
+
 fn load_as_client(ca: &Ca, own: &CertificateFiles) -> Result<(), String> {
     let tls = ClientTls { ca: Some(ca.files().certificate), own: Some(own.clone()) };
     TlsNet::client(Arc::new(TcpNet), tls).map(drop).map_err(|error| error.to_string())

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::{BoxedIo, ListenerRole, TcpNet};
-use highwater_tls::{ClientAuth, ClientTls, ClusterTlsMode, TlsNet};
+use highwater_env::{BoxedIo, ListenerRole, Net as _, TcpNet};
+use highwater_tls::{
+    AdvertisedNames, ClientAuth, ClientTls, ClusterTls, ClusterTlsMode, ReloadOutcome, ServerTls, TlsNet,
+};
 use time::OffsetDateTime;
 use tokio::io::AsyncReadExt as _;
 
-use crate::harness::{Ca, Echo, client, connect_and_ping, node, node_that_trusts, ping, server};
-use crate::pki::{Signer, params};
+use crate::harness::{Ca, Echo, broker, client, connect_and_ping, node, node_that_trusts, ping, server};
+use crate::pki::{Signer, broker_params, params};
 
 const CLIENTS: ListenerRole<'_> = ListenerRole::Clients("SSL");
 
@@ -77,4 +79,46 @@ async fn a_node_closes_its_connections_in_both_directions_to_a_node_whose_ca_is_
     closed(&mut incoming).await;
     closed(&mut outgoing).await;
     ping(&mut trusted).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_whose_certificate_has_expired_still_applies_a_revocation_and_reports_the_revoked_node() {
+    let (dir, signer) = (Ca::new(), Signer::new("Cluster", None, 2900));
+    let ca = dir.write_text("cluster.pem", &signer.pem);
+    let revocation_lists = Some(dir.write_text("revoked.pem", &signer.revoke(1, 1, &[])));
+    let mut other = broker_params(2);
+    other.serial_number = Some(7.into());
+    let other = node_that_trusts(&ca, dir.write("other", &signer.issue(&other, "")), ClusterTlsMode::Require);
+    // On a busy machine, a short-lived certificate can expire before the handshake.
+    for seconds in [1, 4, 30] {
+        let mut own = broker_params(1);
+        let not_after = OffsetDateTime::now_utc() + Duration::from_secs(seconds);
+        own.not_after = not_after;
+        let cluster = Some(ClusterTls {
+            own: dir.write("own", &signer.issue(&own, "")),
+            advertised: AdvertisedNames::default(),
+            ca: ca.clone(),
+            revocation_lists: revocation_lists.clone(),
+            mode: ClusterTlsMode::Require,
+        });
+        let Ok(this) = TlsNet::server(Arc::new(TcpNet), ServerTls { cluster, ..ServerTls::default() }) else {
+            continue;
+        };
+        let echo = Echo::start(&this, ListenerRole::Nodes).await;
+        let Ok(mut connection) = connect_and_ping(&other, "localhost", echo.port).await else { continue };
+        // A certificate is valid throughout its last second.
+        while OffsetDateTime::now_utc() <= not_after + Duration::from_secs(1) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let peers = || Vec::from_iter(this.tls_status().peers.into_iter().map(|peer| (peer.node, peer.problem)));
+        assert_eq!(peers(), [(broker(2), None)]);
+        ping(&mut connection).await.unwrap();
+
+        dir.write_text("revoked.pem", &signer.revoke(2, 2, &[7]));
+        assert!(matches!(this.reload(), ReloadOutcome::Replaced));
+        closed(&mut connection).await;
+        assert_eq!(peers(), [(broker(2), Some("is revoked".to_owned()))]);
+        return;
+    }
+    panic!("the other node could not connect");
 }

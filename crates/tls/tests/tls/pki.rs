@@ -31,7 +31,18 @@ pub fn broker_params(id: u32) -> CertificateParams {
 impl Signer {
     /// Creates a CA that expires at the start of `last_year`. Without a `parent`, it is a root.
     pub fn new(name: &str, parent: Option<&Self>, last_year: i32) -> Self {
-        let (mut params, key) = (params(name), KeyPair::generate().unwrap());
+        Self::from_params(params(name), parent, last_year)
+    }
+
+    /// Creates an intermediate CA with this serial number.
+    pub fn with_serial(name: &str, parent: &Self, serial: u64) -> Self {
+        let mut params = params(name);
+        params.serial_number = Some(serial.into());
+        Self::from_params(params, Some(parent), 2900)
+    }
+
+    fn from_params(mut params: CertificateParams, parent: Option<&Self>, last_year: i32) -> Self {
+        let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = date_time_ymd(last_year, 1, 1);
         let signed = parent.map_or_else(|| params.self_signed(&key), |parent| params.signed_by(&key, &parent.issuer));

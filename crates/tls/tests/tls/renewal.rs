@@ -20,6 +20,7 @@ struct Node {
     net: TlsNet,
     cluster: Signer,
     public: Signer,
+    public_root: Signer,
     /// The roots of `cluster` and `public`.
     roots: [PathBuf; 2],
 }
@@ -45,7 +46,7 @@ impl Node {
         let (ca, mode) = (roots[0].clone(), ClusterTlsMode::Require);
         let nodes = ClusterTls { own, advertised, ca, revocation_lists: None, mode };
         let tls = ServerTls { cluster: Some(nodes), clients: clients.into(), monitoring: None };
-        Self { dir, net: TlsNet::server(Arc::new(TcpNet), tls).unwrap(), cluster, public, roots }
+        Self { dir, net: TlsNet::server(Arc::new(TcpNet), tls).unwrap(), cluster, public, public_root, roots }
     }
 
     /// Checks that each listener serves a client that trusts only the root of that listener's certificate.
@@ -61,6 +62,7 @@ impl Node {
         self.dir.write(file, renewed);
         let ReloadOutcome::Refused { error, .. } = self.net.reload() else { panic!("accepted one that {problem}") };
         assert!(error.to_string().contains(&format!("{file}.pem {problem}")), "{error}");
+        assert_eq!(self.net.tls_status().reload_error, Some(error.to_string()));
         self.assert_serves_clients().await;
     }
 
@@ -102,6 +104,31 @@ async fn the_certificate_of_a_listener_may_have_any_ca_and_is_validated_too() {
     let node = Node::start();
     node.assert_serves_clients().await;
     node.assert_rejects_unusable("public", &node.public).await;
+}
+
+#[tokio::test]
+async fn a_renewal_by_another_intermediate_ca_needs_the_certificate_of_that_ca() {
+    let node = Node::start();
+    let renew = |signer: &Signer, chain| signer.issue(&params("public"), chain);
+    let next = Signer::new("Next issuing", Some(&node.public_root), 2904);
+    node.assert_rejects("public", &renew(&next, ""), "must be followed by that of its issuer, CN=Next issuing").await;
+    let with_new_key = Signer::new("Public issuing", Some(&node.public_root), 2904);
+    node.assert_rejects("public", &renew(&with_new_key, &node.public.pem), "is followed by a CA with the name").await;
+    for renewed in [renew(&next, &next.pem), renew(&node.public_root, "")] {
+        node.dir.write("public", &renewed);
+        assert!(matches!(node.net.reload(), ReloadOutcome::Replaced));
+        assert_eq!(node.net.tls_status().reload_error, None);
+        node.assert_serves_clients().await;
+    }
+}
+
+#[test]
+fn the_certificate_of_a_node_may_move_from_an_intermediate_ca_to_a_new_root_of_the_cluster() {
+    let node = Node::start();
+    let root = Signer::new("Next cluster", None, 2901);
+    node.dir.write_text("cluster.pem", &root.pem);
+    node.dir.write("node", &root.issue(&broker_params(1), ""));
+    assert!(matches!(node.net.reload(), ReloadOutcome::Replaced));
 }
 
 #[tokio::test]
