@@ -1,6 +1,8 @@
 //! Why a controller does not start.
 
-use highwater_types::ControllerId;
+use std::path::PathBuf;
+
+use highwater_types::{ControllerId, UnsupportedFormat};
 
 use crate::store::StoreError;
 
@@ -17,6 +19,8 @@ pub enum StartError {
     Listen { host: String, port: u16, reason: String },
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error("the controller's data directory {path} {format}", path = path.display())]
+    Format { path: PathBuf, format: UnsupportedFormat },
     #[error(
         "the data dir belongs to cluster {found}, and the configuration asks for cluster {asked}: set the right \
          one, or start with an empty data dir"

@@ -18,21 +18,21 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use highwater_types::ControllerId;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::{ControllerId, FormatHeader, FormatVersion};
 use serde::{Deserialize, Serialize};
 
 use crate::config::ControllerConfig;
 use crate::error::StartError;
-use crate::raft::{LogId, Raft};
+use crate::raft::{LogId, Raft, decode};
 use crate::store::{MetaKey, MetaOp, MetaStore, StoreError};
 
 /// The controller and cluster that a store belongs to, and whether the store is complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Identity {
+    format_version: FormatVersion,
     controller: ControllerId,
     /// The cluster's id. Empty until it is known.
-    #[serde(default)]
     cluster_id: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_incomplete: bool,
@@ -62,11 +62,18 @@ impl Standing {
         let stored = store.load().await?.identity;
         let identity = match stored {
             Some(bytes) => {
-                serde_json::from_slice(&bytes).map_err(|error| StoreError::Damaged(format!("the identity: {error}")))?
+                let format = decode::<FormatHeader>("the identity", &bytes)?.check();
+                format.map_err(|format| StartError::Format { path: config.settings.data_dir.clone(), format })?;
+                decode("the identity", &bytes)?
             }
             None => {
                 let controller = config.settings.id;
-                let identity = Identity { controller, cluster_id: String::new(), is_incomplete: true };
+                let identity = Identity {
+                    format_version: FormatVersion::CURRENT,
+                    controller,
+                    cluster_id: String::new(),
+                    is_incomplete: true,
+                };
                 store.write(vec![identity_op(&identity)]).await?;
                 identity
             }
@@ -176,6 +183,5 @@ pub(crate) fn check_cluster_id(config: &ControllerConfig, found: &str) -> Result
 }
 
 fn identity_op(identity: &Identity) -> MetaOp {
-    // The fields are plain values, whose serialization into memory can't fail.
-    MetaOp::Put(MetaKey::Identity, serde_json::to_vec(identity).unwrap_or_default().into())
+    MetaOp::Put(MetaKey::Identity, serde_json::to_vec(identity).expect("an identity serializes").into())
 }

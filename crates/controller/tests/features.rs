@@ -1,15 +1,16 @@
-//! Tests how controllers treat nodes of older builds, which state no feature level.
+//! Tests how controllers treat nodes below the feature level of the cluster, and data directories of other formats.
 
 #![allow(clippy::unwrap_used)]
 
 mod common;
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use common::{FakeBroker, Quorum, eventually, registration};
-use highwater_controller::ControllerHandle;
+use highwater_controller::{Controller, ControllerHandle, MemStore, MetaKey, MetaOp, MetaStore, StartError};
 use highwater_env::{Env, ListenerRole};
-use highwater_metadata::{ClusterImage, Command};
+use highwater_metadata::ClusterImage;
 use highwater_protocol::internal::raft_client::RaftClient;
 use highwater_protocol::internal::raft_server::{Raft, RaftServer};
 use highwater_protocol::internal::{RaftMessage, RegisterBroker};
@@ -56,7 +57,8 @@ async fn start_older_controller() -> v1::Endpoint {
 /// the requests change nothing. Returns the errors.
 async fn ask_for_votes(quorum: &Quorum, to: u64, level: FeatureLevel) -> Vec<v1::Error> {
     let vote = json!({ "leader_id": { "term": 0, "node_id": 3 }, "committed": false });
-    let envelope = json!({ "from": 3, "to": to, "body": { "term": 0, "vote": vote, "last_log_id": null } });
+    let envelope =
+        json!({ "from": 3, "to": to, "cluster": "", "body": { "term": 0, "vote": vote, "last_log_id": null } });
     let message = RaftMessage { payload: envelope.to_string().into(), feature_level: level.get() };
     let mut raft = RaftClient::new(highwater_env::channel(&Env::real().net, "127.0.0.1", quorum.ports[&to]));
     let answers = [raft.pre_vote(message.clone()).await, raft.vote(message).await];
@@ -72,13 +74,8 @@ async fn wait_for_refusal<T>(reason: &str, request: impl AsyncFn(u64) -> Result<
     assert_eq!(refused.await.code(), v1::ErrorCode::InvalidRequest);
 }
 
-fn set_quota(validate_only: bool) -> Command {
-    let change = json!({ "entity": { "user": "alice" }, "key": "producer_byte_rate", "value": 5.0 });
-    Command::AlterQuotas { changes: vec![serde_json::from_value(change).unwrap()], validate_only }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_controller_holds_up_the_first_quota_and_after_it_older_nodes_are_refused() {
+async fn nodes_below_the_level_of_the_cluster_are_rejected() {
     let mut quorum = Quorum::start(3).await;
     let is_member = |it: &ControllerHandle| !it.is_incomplete() && it.image().controllers.len() == 3;
     let is_founded = || async { quorum.running.values().all(is_member).then_some(()) };
@@ -86,22 +83,10 @@ async fn an_older_controller_holds_up_the_first_quota_and_after_it_older_nodes_a
     quorum.kill(3).await;
 
     // Controller 3 comes back with an older build.
-    let check_quota = async |id| {
-        assert_eq!(ask_for_votes(&quorum, id, FeatureLevel::BASE).await, []);
-        quorum.execute(id, &set_quota(true)).await
-    };
-    wait_for_refusal("try again: controller 3", check_quota).await;
-
     for id in [1, 2] {
+        let rejected = ask_for_votes(&quorum, id, FeatureLevel::new(0)).await;
+        assert_eq!(rejected.iter().filter(|error| error.message.contains("newer build")).count(), 2, "{rejected:?}");
         assert_eq!(ask_for_votes(&quorum, id, FeatureLevel::SUPPORTED).await, []);
-    }
-    quorum.execute_somewhere(&set_quota(false)).await;
-    for (id, handle) in &quorum.running {
-        let is_raised = || async { (handle.image().feature_level() == FeatureLevel::ACCESS_CONTROL).then_some(()) };
-        eventually("the raised level", is_raised).await;
-        let refused = ask_for_votes(&quorum, *id, FeatureLevel::BASE).await;
-        assert_eq!(refused.iter().filter(|error| error.message.contains("newer build")).count(), 2, "{refused:?}");
-        assert_eq!(ask_for_votes(&quorum, *id, FeatureLevel::SUPPORTED).await, []);
     }
 
     let older = v1::AddControllerRequest { controller_id: 4, endpoint: Some(start_older_controller().await) };
@@ -111,4 +96,23 @@ async fn an_older_controller_holds_up_the_first_quota_and_after_it_older_nodes_a
     let older = RegisterBroker { feature_level: 0, ..registration(1, 1) };
     let register = async |id| FakeBroker::register_as(quorum.ports[&id], older.clone(), ClusterImage::default()).await;
     wait_for_refusal("broker 1 supports only level 0", register).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_of_an_unreleased_or_a_newer_format_is_rejected_and_left_unchanged() {
+    let mut quorum = Quorum::start(1).await;
+    quorum.kill(1).await;
+    let config = quorum.config_with(1, |_| {});
+    for (identity, advice) in [
+        (r#"{"controller":1,"cluster_id":"c"}"#, "start with an empty data directory"),
+        (r#"{"format_version":2,"controller":"in a later format"}"#, "start this node with the newer release"),
+    ] {
+        let store = Arc::new(MemStore::default());
+        store.write(vec![MetaOp::Put(MetaKey::Identity, identity.into())]).await.unwrap();
+        let before = store.load().await.unwrap();
+        let error = Controller::start(config.clone(), Env::real(), store.clone()).await.err().unwrap();
+        assert!(matches!(&error, StartError::Format { path, .. } if *path == config.settings.data_dir), "{error}");
+        assert!(error.to_string().contains(advice), "{error}");
+        assert_eq!(store.load().await.unwrap(), before);
+    }
 }

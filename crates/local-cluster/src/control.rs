@@ -45,15 +45,11 @@ enum ControlRequest {
 struct ControlResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     error: Option<String>,
-    #[serde(default)]
     bootstrap: String,
-    #[serde(default)]
     nodes: Vec<String>,
     /// Names of the nodes that have a process.
-    #[serde(default)]
     running: Vec<String>,
     /// Names of nodes that have ended, each with its exit status in words.
-    #[serde(default)]
     ended: Vec<(String, String)>,
 }
 

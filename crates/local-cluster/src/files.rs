@@ -15,17 +15,13 @@ pub struct ClusterLayout {
     controllers: BTreeMap<u64, u16>,
     brokers: BTreeMap<u32, u16>,
     /// Controllers that were added while the cluster ran. They are not among the initial voters.
-    #[serde(default)]
     joined: BTreeSet<u64>,
     /// The port of each proxy, by the port of the node behind it. Empty: the cluster has no proxies.
-    #[serde(default)]
     proxies: BTreeMap<u16, u16>,
     /// The ports on which brokers listen for other nodes, by broker id, in a cluster with proxies. Without proxies each
     /// broker takes any free port.
-    #[serde(default)]
     internal: BTreeMap<u32, u16>,
     /// The ports of the brokers' consoles, by broker id.
-    #[serde(default)]
     consoles: BTreeMap<u32, u16>,
 }
 

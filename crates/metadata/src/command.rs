@@ -27,13 +27,10 @@ pub struct Registration {
     pub client_endpoint: HostPort,
     pub internal_endpoint: HostPort,
     /// The addresses of further listeners.
-    #[serde(default)]
     pub listeners: Vec<NamedEndpoint>,
     /// The number of partitions for which the process has file descriptors; `None` if no limit is known.
-    #[serde(default)]
     pub partitions_max: Option<u32>,
     /// The highest level that the broker's build supports.
-    #[serde(default)]
     pub feature_level: FeatureLevel,
     pub rack: Option<String>,
     /// The process before this one shut down cleanly, with all its data on disk. This counts only if
@@ -44,9 +41,7 @@ pub struct Registration {
     /// The identity of the locked file in the data dir, as the running kernel names it. If two processes state the same
     /// identity, both have held the same lock, so the older process is gone. `None` if the identity proves nothing, as
     /// on network file systems.
-    #[serde(default)]
     pub data_dir_lock: Option<String>,
-    #[serde(default)]
     pub known_metadata: KnownMetadata,
 }
 
@@ -159,7 +154,6 @@ pub enum Command {
         broker: BrokerId,
         broker_epoch: BrokerEpoch,
         /// Why the broker counts as gone. `None`: not known.
-        #[serde(default)]
         reason: Option<FenceReason>,
     },
     /// The broker has received the metadata, and has reported what it can't serve. It may lead from now on.
@@ -202,19 +196,15 @@ pub enum Command {
         unset_configs: BTreeSet<String>,
         /// Changes of configs that are lists. They apply to the lists at the time of the decision, so two clients that
         /// each change one item do not undo each other's change.
-        #[serde(default)]
         list_changes: Vec<ListChange>,
         /// The number of partitions that the topic should have. 0: as many as it has, plus those in `assignments`.
         partitions: u32,
         /// Refuse the command if the topic has this number of partitions already.
-        #[serde(default)]
         must_grow: bool,
         /// The replicas of each new partition, the preferred leader first. If this is empty, the controller places
         /// them.
-        #[serde(default)]
         assignments: Vec<Vec<BrokerId>>,
         /// Only answers what the topic would be, and changes nothing.
-        #[serde(default)]
         validate_only: bool,
     },
     /// Elects leaders of these partitions (KIP-460); of all partitions if the set is empty.
@@ -275,20 +265,15 @@ pub enum Command {
         /// The data is damaged or offline. The replica still counts as a copy, and leads if there is no better one.
         unusable: BTreeSet<TopicPartition>,
         /// The partitions in `unusable` whose logs can't be opened, so that the broker can't say where they end.
-        #[serde(default)]
         unopened: BTreeSet<TopicPartition>,
         /// The data is lost. The replica does not count as a copy any more.
-        #[serde(default)]
         lost: BTreeSet<TopicPartition>,
         /// The lost data may be in a data dir that is missing now, and can come back with it.
-        #[serde(default)]
         lost_may_return: bool,
         /// The data was reported as lost, and its data dir is back with everything that it had.
-        #[serde(default)]
         returned: BTreeSet<TopicPartition>,
         /// Recovery had to cut the log where synced records may have been (T43). The replica does not count as a full
         /// copy.
-        #[serde(default)]
         doubtful: BTreeSet<TopicPartition>,
     },
     /// Reports partitions that the broker should lead, but whose logs know a later leader epoch than the metadata.
@@ -320,7 +305,6 @@ pub enum Command {
         filters: Vec<AclFilter>,
         /// The command fails if it would delete the last ACL. A broker without super users sets this, because its
         /// access control ends with the last ACL.
-        #[serde(default)]
         must_leave_one: bool,
     },
     /// Changes how users log in. Either all changes apply, or none.
@@ -452,8 +436,7 @@ impl Command {
     }
 
     pub fn to_json(&self) -> Vec<u8> {
-        // Serializing plain structs with string keys into memory can't fail.
-        serde_json::to_vec(self).unwrap_or_default()
+        serde_json::to_vec(self).expect("a command serializes")
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Self, JsonError> {
@@ -463,8 +446,7 @@ impl Command {
 
 impl CommandResponse {
     pub fn to_json(&self) -> Vec<u8> {
-        // Serializing plain structs with string keys into memory can't fail.
-        serde_json::to_vec(self).unwrap_or_default()
+        serde_json::to_vec(self).expect("a response serializes")
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Self, JsonError> {

@@ -30,8 +30,8 @@ pub enum CopyFound {
     Log {
         /// The last run of the broker in which this data dir was in service.
         data_dir_served: BrokerEpoch,
-        /// The run in which the log was created. `None` if that is not known, and [`BrokerEpoch::NONE`] if the log is
-        /// older than this field.
+        /// The run in which the log was created. `None` if that is not known, and [`BrokerEpoch::NONE`] if the log was
+        /// created before the broker had a broker epoch.
         created_in: Option<BrokerEpoch>,
     },
 }

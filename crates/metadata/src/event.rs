@@ -74,7 +74,6 @@ pub enum EventKind {
     MoveBegan {
         from: Vec<BrokerId>,
         to: Vec<BrokerId>,
-        #[serde(default)]
         reason: MoveReason,
         partitions: EventPartitions,
     },

@@ -2,19 +2,20 @@
 //!
 //! No command raises the level. The first decision that needs a higher level raises it, or is refused.
 //!
-//! **Example.** Brokers 1 and 2 support level 1, and broker 3 runs an older build.
-//! 1. An operator creates the first ACL. The command is refused, and the error names broker 3.
-//! 2. Broker 3 is upgraded, and registers with level 1.
-//! 3. The operator repeats the command. Its records are `FeatureRaised` and `AclsCreated`.
-//! 4. Somebody starts broker 3 with the older build again. Its registration is refused, and its process ends.
+//! **Example.** Assume that a release adds a record of level 2. Brokers 1 and 2 run it, and broker 3 supports level 1.
+//! 1. An operator sends a command that needs the new record. The command is rejected, and the error names broker 3.
+//! 2. Broker 3 is upgraded, and registers with level 2.
+//! 3. The operator repeats the command. Its records are `FeatureRaised` and the new one.
+//! 4. Somebody starts broker 3 with the older release again. Its registration is rejected, and its process ends.
 //!
 //! A controller that the active one has never heard from does not hold up the level, so that a cluster works while a
-//! controller is down. That is safe. An older controller can't read `FeatureRaised`, so the majority that commits the
-//! record supports the level. That majority gives an older controller no votes.
+//! controller is down. That is safe. A controller can't parse a `FeatureRaised` above its own level, so the majority
+//! that commits the record supports the level. That majority gives an older controller no votes.
 
 use std::collections::BTreeMap;
 
 use highwater_types::{ControllerId, FeatureLevel};
+use serde::{Deserialize, Deserializer};
 
 use crate::error::CommandError;
 use crate::image::ClusterImage;
@@ -31,51 +32,59 @@ pub struct UnsupportedLevel {
     pub level: FeatureLevel,
 }
 
-/// Fails if `level` is too high for this build.
-pub(crate) fn check_supported(level: FeatureLevel) -> Result<(), UnsupportedLevel> {
-    if level > FeatureLevel::SUPPORTED { Err(UnsupportedLevel { level }) } else { Ok(()) }
+impl UnsupportedLevel {
+    /// Fails if `level` is too high for this build.
+    pub fn check(level: FeatureLevel) -> Result<(), Self> {
+        if level > FeatureLevel::SUPPORTED { Err(Self { level }) } else { Ok(()) }
+    }
+}
+
+/// Parses the level of a [`Record::FeatureRaised`]. Fails if the level is too high for this build.
+pub(crate) fn deserialize_supported<'de, D: Deserializer<'de>>(deserializer: D) -> Result<FeatureLevel, D::Error> {
+    let level = FeatureLevel::deserialize(deserializer)?;
+    UnsupportedLevel::check(level).map(|()| level).map_err(serde::de::Error::custom)
 }
 
 impl Record {
-    /// Returns the level that the cluster must have before this record is written.
-    fn required_level(&self) -> FeatureLevel {
+    /// Returns the level that the cluster must have before this record is written. A new kind of record needs a new
+    /// level, because older releases can't parse it.
+    pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
-            Self::AclsCreated { .. }
+            Self::ClusterCreated { .. }
+            | Self::BrokerRegistered { .. }
+            | Self::BrokerChanged { .. }
+            | Self::BrokerDrained { .. }
+            | Self::DataDirCordoned { .. }
+            | Self::BrokerUnregistered { .. }
+            | Self::TopicCreated { .. }
+            | Self::TopicDeleted { .. }
+            | Self::TopicConfigured { .. }
+            | Self::PartitionsAdded { .. }
+            | Self::PartitionChanged { .. }
+            | Self::ProducerIdsAllocated { .. }
+            | Self::ControllerChanged { .. }
+            | Self::ControllerRemoved { .. }
+            | Self::TermBegan { .. }
+            | Self::MetadataRestored { .. }
+            | Self::AclsCreated { .. }
             | Self::AclsDeleted { .. }
             | Self::CredentialChanged(_)
             | Self::LoginSecretChosen { .. }
-            | Self::QuotaChanged(_) => FeatureLevel::ACCESS_CONTROL,
-            _ => FeatureLevel::BASE,
+            | Self::QuotaChanged(_)
+            | Self::MoveThrottleChanged(_)
+            | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
         }
     }
 }
 
-impl ClusterImage {
-    /// Returns the level that a controller must support to get votes. Unlike [`Self::feature_level`], it is 0 while a
-    /// build with access control and without levels is upgraded, so that its controllers can still be elected.
-    pub fn raised_level(&self) -> FeatureLevel {
-        self.raised_level
-    }
-
-    /// Returns the level that a broker must support to join the cluster.
-    ///
-    /// Some builds had access control and no feature levels. Users, ACLs or quotas that they have written count as
-    /// [`FeatureLevel::ACCESS_CONTROL`].
-    pub fn feature_level(&self) -> FeatureLevel {
-        let has_access_control = !self.access.is_empty() || !self.quotas.is_empty();
-        self.raised_level.max(if has_access_control { FeatureLevel::ACCESS_CONTROL } else { FeatureLevel::BASE })
-    }
-}
-
-/// Returns the record that has to come before `records`, if they need a higher level than the cluster has. Fails if a
-/// broker or controller is known to lack that level.
-pub(crate) fn raise_level_for(
-    records: &[Record],
+/// Returns the record that raises the cluster to `level`; `None` if the cluster has that level. Fails if a broker or
+/// controller is known to lack it.
+pub(crate) fn raise_level(
+    level: FeatureLevel,
     image: &ClusterImage,
     controller_levels: &BTreeMap<ControllerId, FeatureLevel>,
 ) -> Result<Option<Record>, CommandError> {
-    let level = records.iter().map(Record::required_level).max().unwrap_or_default();
-    if level <= image.raised_level {
+    if level <= image.feature_level {
         return Ok(None);
     }
     let brokers = image.brokers.values().filter(|broker| broker.feature_level < level);
@@ -88,10 +97,73 @@ pub(crate) fn raise_level_for(
     let nodes: Vec<String> = brokers.chain(controllers).collect();
     if nodes.is_empty() {
         Ok(Some(Record::FeatureRaised { level }))
-    } else if level <= image.feature_level() {
-        // A build without levels has written such records already. Its nodes could not read `FeatureRaised`.
-        Ok(None)
     } else {
         Err(CommandError::UpgradeNeeded { level, nodes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_types::{BrokerEpoch, BrokerId, HostPort, IncarnationId};
+
+    use super::*;
+    use crate::image::{BrokerState, ControllerState};
+
+    const NEXT: FeatureLevel = FeatureLevel::new(FeatureLevel::SUPPORTED.get() + 1);
+
+    fn add_broker(image: &mut ClusterImage, id: u32, feature_level: FeatureLevel, fenced: bool) {
+        let broker = BrokerState {
+            id: BrokerId::new(id),
+            incarnation: IncarnationId::from_u128(id.into()),
+            broker_epoch: BrokerEpoch::FIRST,
+            client_endpoint: HostPort::new("host", 9092),
+            internal_endpoint: HostPort::new("host", 9094),
+            listeners: Vec::new(),
+            partitions_max: None,
+            feature_level,
+            rack: None,
+            fenced,
+            shutting_down: false,
+            drained: false,
+            served_epoch: BrokerEpoch::FIRST,
+            data_dir_lock: None,
+            changed_at: None,
+        };
+        image.brokers.insert(broker.id, broker);
+    }
+
+    #[test]
+    fn the_level_is_raised_once_all_registered_brokers_support_it() {
+        let mut image = ClusterImage::default();
+        add_broker(&mut image, 1, NEXT, false);
+        add_broker(&mut image, 2, FeatureLevel::SUPPORTED, false);
+        add_broker(&mut image, 3, FeatureLevel::SUPPORTED, true);
+        let raise = |image: &ClusterImage| raise_level(NEXT, image, &BTreeMap::new());
+        let rejected = raise(&image).unwrap_err();
+        assert!(!rejected.code().is_retriable());
+        let message = rejected.to_string();
+        assert!(message.contains("try again: broker 2, broker 3 ("), "{message}");
+        assert!(message.ends_with("`highwater cluster remove-broker 3`)"), "{message}");
+
+        add_broker(&mut image, 2, NEXT, false);
+        image.brokers.remove(&BrokerId::new(3));
+        assert_eq!(raise(&image), Ok(Some(Record::FeatureRaised { level: NEXT })));
+        image.feature_level = NEXT;
+        assert_eq!(raise(&image), Ok(None));
+        assert_eq!(raise_level(FeatureLevel::INITIAL, &image, &BTreeMap::new()), Ok(None));
+    }
+
+    #[test]
+    fn only_a_member_of_the_quorum_that_has_stated_a_lower_level_holds_up_the_level() {
+        let mut image = ClusterImage::default();
+        let [one, two, three, removed] = [1, 2, 3, 4].map(ControllerId::new);
+        for id in [one, two, three] {
+            image.controllers.insert(id, ControllerState { id, endpoint: HostPort::new("host", 9093) });
+        }
+        let mut levels = BTreeMap::from([(two, FeatureLevel::SUPPORTED), (removed, FeatureLevel::SUPPORTED)]);
+        let rejected = raise_level(NEXT, &image, &levels).unwrap_err();
+        assert!(rejected.to_string().ends_with("try again: controller 2"), "{rejected}");
+        levels.insert(two, NEXT);
+        assert_eq!(raise_level(NEXT, &image, &levels), Ok(Some(Record::FeatureRaised { level: NEXT })));
     }
 }

@@ -45,14 +45,12 @@ pub struct MetadataHistory {
     pub terms: Vec<MetadataTerm>,
     /// The brokers that were registered at that version; of more than 200, those with the highest ids. After a restore
     /// of the metadata, any of them may have the logs of a partition.
-    #[serde(default)]
     pub brokers: Vec<BrokerId>,
 }
 
 impl MetadataHistory {
     pub fn to_json(&self) -> Vec<u8> {
-        // Serializing a plain struct of numbers into memory can't fail.
-        serde_json::to_vec(self).unwrap_or_default()
+        serde_json::to_vec(self).expect("a history serializes")
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Self, JsonError> {

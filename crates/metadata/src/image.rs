@@ -44,7 +44,6 @@ pub struct BrokerState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions_max: Option<u32>,
     /// The highest level that the broker's build supports.
-    #[serde(default)]
     pub feature_level: FeatureLevel,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
@@ -58,7 +57,6 @@ pub struct BrokerState {
     pub drained: bool,
     /// The last broker epoch in which the broker was unfenced; [`BrokerEpoch::NONE`] if it never was. By this number a
     /// starting broker tells whether its disks are those of its last run in service (see [`crate::DataDirsFound`]).
-    #[serde(default = "no_epoch")]
     pub served_epoch: BrokerEpoch,
     /// The identity of the lock on the broker's data dir, where it proves something (see
     /// [`Registration::data_dir_lock`]).
@@ -83,10 +81,6 @@ pub enum BrokerStanding {
     Stopped,
     /// The broker was in service in this run, and the controllers do not hear from it any more.
     Unreachable,
-}
-
-fn no_epoch() -> BrokerEpoch {
-    BrokerEpoch::NONE
 }
 
 fn is_false(value: &bool) -> bool {
@@ -141,7 +135,6 @@ pub struct TopicState {
     /// The partitions, in the order of their numbers, without gaps.
     pub partitions: Vec<PartitionState>,
     /// The valid overrides of the topic's configs.
-    #[serde(default)]
     pub configs: BTreeMap<String, String>,
 }
 
@@ -174,8 +167,9 @@ impl TopicState {
 
 /// The metadata of the whole cluster. Cloning it is cheap, because topics are shared until they change.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(from = "StoredImage")]
 pub struct ClusterImage {
+    /// The level that a node must support to use this metadata. It only grows.
+    pub feature_level: FeatureLevel,
     pub version: MetadataVersion,
     /// Empty until the cluster is created.
     pub cluster_id: String,
@@ -209,10 +203,7 @@ pub struct ClusterImage {
     pub cordoned_data_dirs: BTreeMap<BrokerId, BTreeSet<String>>,
     /// The newest events, oldest first; at most [`EVENTS_MAX`](crate::EVENTS_MAX).
     pub events: Arc<VecDeque<Event>>,
-    /// The level of the last [`crate::Record::FeatureRaised`]; see [`Self::feature_level`]. A snapshot has it
-    /// outside of the image.
-    #[serde(skip)]
-    pub(crate) raised_level: FeatureLevel,
+    /// The ids of `topics` by name. A snapshot omits them, so parse it with [`Self::from_json`].
     #[serde(skip)]
     pub(crate) names: BTreeMap<TopicName, TopicId>,
 }
@@ -236,70 +227,6 @@ pub struct ProducerIdCounter(pub ProducerId);
 impl Default for ProducerIdCounter {
     fn default() -> Self {
         Self(ProducerId::new(0))
-    }
-}
-
-/// The stored fields of an image. `names` follows from them.
-#[derive(Deserialize)]
-struct StoredImage {
-    version: MetadataVersion,
-    #[serde(default)]
-    cluster_id: String,
-    #[serde(default)]
-    next_broker_epoch: BrokerEpochCounter,
-    #[serde(default)]
-    next_producer_id: ProducerIdCounter,
-    #[serde(default)]
-    brokers: BTreeMap<BrokerId, BrokerState>,
-    #[serde(default)]
-    topics: BTreeMap<TopicId, Arc<TopicState>>,
-    #[serde(default)]
-    controllers: BTreeMap<ControllerId, ControllerState>,
-    #[serde(default)]
-    terms: Vec<MetadataTerm>,
-    #[serde(default)]
-    restored_at: BTreeSet<MetadataVersion>,
-    #[serde(default)]
-    restorations: u32,
-    #[serde(default)]
-    deleted_topics: Arc<BTreeMap<MetadataVersion, TopicId>>,
-    #[serde(default)]
-    access: Arc<Access>,
-    #[serde(default)]
-    quotas: Arc<ClientQuotas>,
-    #[serde(default)]
-    throttles: MoveThrottles,
-    #[serde(default)]
-    removed_brokers: BTreeMap<BrokerId, IncarnationId>,
-    #[serde(default)]
-    cordoned_data_dirs: BTreeMap<BrokerId, BTreeSet<String>>,
-    #[serde(default)]
-    events: Arc<VecDeque<Event>>,
-}
-
-impl From<StoredImage> for ClusterImage {
-    fn from(content: StoredImage) -> Self {
-        Self {
-            names: content.topics.values().map(|topic| (topic.name.clone(), topic.id)).collect(),
-            version: content.version,
-            cluster_id: content.cluster_id,
-            next_broker_epoch: content.next_broker_epoch,
-            next_producer_id: content.next_producer_id,
-            brokers: content.brokers,
-            topics: content.topics,
-            controllers: content.controllers,
-            terms: content.terms,
-            restored_at: content.restored_at,
-            restorations: content.restorations,
-            deleted_topics: content.deleted_topics,
-            access: content.access,
-            quotas: content.quotas,
-            throttles: content.throttles,
-            removed_brokers: content.removed_brokers,
-            cordoned_data_dirs: content.cordoned_data_dirs,
-            events: content.events,
-            raised_level: FeatureLevel::BASE,
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{CredentialChange, QuotaChange, ThrottleChange};
 use crate::event::{FenceReason, derive_events};
-use crate::features::{UnsupportedLevel, check_supported};
+use crate::features::{UnsupportedLevel, deserialize_supported};
 use crate::image::{
     BrokerEpochCounter, BrokerState, ClusterImage, ControllerState, JsonError, ProducerIdCounter, TopicState,
 };
@@ -26,7 +26,6 @@ const DELETED_TOPICS_MAX: usize = 10_000;
 /// fields are ignored.
 ///
 /// Records have the time of their decision, by the clock of the active controller ([`crate::Decision::decided_at`]).
-/// Records that an earlier version of the program has written have no time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 #[expect(clippy::large_enum_variant, reason = "most records are of the largest variant")]
@@ -44,21 +43,16 @@ pub enum Record {
         broker_epoch: BrokerEpoch,
         fenced: bool,
         shutting_down: bool,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<TimestampMs>,
+        at: TimestampMs,
         /// Why the broker is fenced, if that is new and known.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<FenceReason>,
-        /// The level that the broker supports, if the image has another one. The record then changes nothing else.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        feature_level: Option<FeatureLevel>,
     },
     /// An operator has drained the broker, or has ended that.
     BrokerDrained {
         broker: BrokerId,
         drained: bool,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<TimestampMs>,
+        at: TimestampMs,
     },
     /// An operator has cordoned or uncordoned a data directory of the broker.
     DataDirCordoned {
@@ -69,16 +63,14 @@ pub enum Record {
     /// The broker is not a part of the cluster any more.
     BrokerUnregistered {
         broker: BrokerId,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<TimestampMs>,
+        at: TimestampMs,
     },
     TopicCreated {
         topic: TopicState,
     },
     TopicDeleted {
         topic: TopicId,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<TimestampMs>,
+        at: TimestampMs,
     },
     /// All overrides of the topic. They replace the earlier ones.
     TopicConfigured {
@@ -100,23 +92,19 @@ pub enum Record {
     },
     ControllerChanged {
         controller: ControllerState,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<TimestampMs>,
+        at: TimestampMs,
     },
     ControllerRemoved {
         controller: ControllerId,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<TimestampMs>,
+        at: TimestampMs,
     },
     /// The first record of each term of an active controller.
     TermBegan {
         /// Random, and never 0.
         id: u64,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        controller: Option<ControllerId>,
+        controller: ControllerId,
         /// When the term began. That can be long before its first record.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<TimestampMs>,
+        at: TimestampMs,
     },
     /// The metadata was restored from an older copy, which ended at version `at`: a broker knows another continuation.
     /// Numbers that were given out in that continuation are skipped.
@@ -141,6 +129,7 @@ pub enum Record {
     MoveThrottleChanged(ThrottleChange),
     /// From here on, the metadata is only for nodes that support this level.
     FeatureRaised {
+        #[serde(deserialize_with = "deserialize_supported")]
         level: FeatureLevel,
     },
 }
@@ -163,8 +152,7 @@ pub enum ReplayError {
 
 impl Record {
     pub fn to_json(&self) -> Vec<u8> {
-        // Serializing plain structs with string keys into memory can't fail.
-        serde_json::to_vec(self).unwrap_or_default()
+        serde_json::to_vec(self).expect("a record serializes")
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Self, JsonError> {
@@ -184,14 +172,13 @@ impl ClusterImage {
                 self.brokers.insert(broker.id, broker.clone());
                 self.removed_brokers.remove(&broker.id);
             }
-            Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, feature_level, .. } => {
+            Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, .. } => {
                 let state = self.brokers.get_mut(broker).filter(|b| b.broker_epoch == *broker_epoch);
                 let unknown = || ReplayError::UnknownBroker { version, broker: *broker, broker_epoch: *broker_epoch };
                 let state = state.ok_or_else(unknown)?;
                 state.fenced = *fenced;
                 state.shutting_down = *shutting_down;
-                state.changed_at = *at;
-                state.feature_level = feature_level.unwrap_or(state.feature_level);
+                state.changed_at = Some(*at);
                 if !fenced {
                     state.served_epoch = *broker_epoch;
                 }
@@ -260,7 +247,10 @@ impl ClusterImage {
             }
             Record::QuotaChanged(change) => Arc::make_mut(&mut self.quotas).apply(change),
             Record::MoveThrottleChanged(change) => self.throttles.apply(change),
-            Record::FeatureRaised { level } => self.raised_level = check_supported(*level).map(|()| *level)?,
+            Record::FeatureRaised { level } => {
+                UnsupportedLevel::check(*level)?;
+                self.feature_level = *level;
+            }
         }
         self.note_events(events);
         self.version = version.plus(1);

@@ -1,14 +1,12 @@
 //! Snapshots: an image as JSON, for a controller's disk and for nodes that are far behind.
 //!
-//! A reader ignores the fields of an image that it does not know. So a build without access control would drop all ACLs
-//! of a snapshot, and allow everything. To prevent that, the image is wrapped once the feature level was raised:
-//! `{"feature_level":1,"image":{...}}`. Builds without feature levels can't read that. Later builds check the level
-//! before they read the image.
+//! A reader ignores the fields of an image that it does not know. It checks the feature level first, because an image of
+//! a higher level may have fields that must not be ignored.
 
 use highwater_types::FeatureLevel;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-use crate::features::{UnsupportedLevel, check_supported};
+use crate::features::UnsupportedLevel;
 use crate::image::{ClusterImage, JsonError};
 
 /// The reason why a snapshot can't be used.
@@ -20,38 +18,24 @@ pub enum SnapshotError {
     Unsupported(#[from] UnsupportedLevel),
 }
 
-/// The snapshot of a cluster whose feature level was raised.
-#[derive(Serialize, Deserialize)]
-struct WrappedImage<I> {
-    feature_level: FeatureLevel,
-    image: I,
-}
-
-/// The part of a snapshot that is read first. An image that is not wrapped has no such field.
+/// The only field that a snapshot has at every feature level.
 #[derive(Deserialize)]
 struct SnapshotHeader {
-    feature_level: Option<FeatureLevel>,
+    feature_level: FeatureLevel,
 }
 
 impl ClusterImage {
     /// Returns a snapshot of the image.
     pub fn to_json(&self) -> Vec<u8> {
-        let json = match self.raised_level {
-            FeatureLevel::BASE => serde_json::to_vec(self),
-            feature_level => serde_json::to_vec(&WrappedImage { feature_level, image: self }),
-        };
-        // Serializing maps with simple keys and plain structs into memory can't fail.
-        json.unwrap_or_default()
+        serde_json::to_vec(self).expect("an image serializes")
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let malformed = |source| JsonError { what: "a metadata snapshot", source };
         let header: SnapshotHeader = serde_json::from_slice(bytes).map_err(malformed)?;
-        let Some(raised_level) = header.feature_level else {
-            return Ok(serde_json::from_slice(bytes).map_err(malformed)?);
-        };
-        check_supported(raised_level)?;
-        let wrapped: WrappedImage<Self> = serde_json::from_slice(bytes).map_err(malformed)?;
-        Ok(Self { raised_level, ..wrapped.image })
+        UnsupportedLevel::check(header.feature_level)?;
+        let mut image: Self = serde_json::from_slice(bytes).map_err(malformed)?;
+        image.names = image.topics.values().map(|topic| (topic.name.clone(), topic.id)).collect();
+        Ok(image)
     }
 }

@@ -58,8 +58,7 @@ impl Checkpoint {
             put(&offset.get().to_be_bytes());
         }
         put(&self.closed_at.map_or(-1, Offset::get).to_be_bytes());
-        // The offset plus one is stored, because older versions wrote zeroes here.
-        put(&self.doubt.map_or(0, |from| from.get().saturating_add(1)).to_be_bytes());
+        put(&self.doubt.map_or(-1, Offset::get).to_be_bytes());
         let crc = crc32c::crc32c(&slot[..SLOT_LEN - 4]);
         slot[SLOT_LEN - 4..].copy_from_slice(&crc.to_be_bytes());
         slot
@@ -78,7 +77,7 @@ impl Checkpoint {
             recovery_point: offset(2)?,
             high_watermark: offset(3)?,
             closed_at: offset(4),
-            doubt: number(5).and_then(|next| next.checked_sub(1)).filter(|from| *from >= 0).map(Offset::new),
+            doubt: offset(5),
         };
         Some((number(0)? as u64, checkpoint))
     }

@@ -2,7 +2,7 @@
 //!
 //! **Invariants**
 //! - One process uses it at a time (a lock file).
-//! - It belongs to one broker of one cluster (`meta.json`).
+//! - It belongs to one broker of one cluster, and has a known [`FormatVersion`] (`meta.json`).
 //! - It says in which runs of that broker it was in service (`runs`, see [`ServiceRun`]).
 //! - Its clean-shutdown marker is removed durably before anything else changes.
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
@@ -18,7 +18,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TimestampMs, TopicPartition};
+use highwater_types::{
+    BrokerEpoch, BrokerId, FormatHeader, FormatVersion, LeaderEpoch, TimestampMs, TopicPartition, UnsupportedFormat,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::config::LogConfig;
@@ -43,18 +45,14 @@ const RUNS_FILE: &str = "runs";
 const DELETED_SUFFIX: &str = ".deleted";
 const ASIDE_SUFFIX: &str = ".aside";
 const SMALL_FILE_BYTES_MAX: u64 = 64 << 10;
-const META_VERSION: u32 = 1;
 
 /// The owner of a data dir.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct DataDirMeta {
-    version: u32,
+    format_version: FormatVersion,
     broker_id: BrokerId,
     /// The id of the cluster. It is known once the broker has registered for the first time.
     cluster_id: Option<String>,
-    /// The data dir has a `runs` file. Data dirs of the first format have none.
-    #[serde(default)]
-    has_runs: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,6 +73,8 @@ pub enum DataDirError {
         path = path.display()
     )]
     Foreign { path: PathBuf, expected: String, found: String },
+    #[error("the data directory {path} {format}", path = path.display())]
+    Format { path: PathBuf, format: UnsupportedFormat },
     #[error("{path} can't be read: {what}", path = path.display())]
     Damaged { path: PathBuf, what: String },
     #[error("the data dir {path} is offline: {why}", path = path.display())]
@@ -132,15 +132,21 @@ impl DataDir {
             _ => io(error),
         })?;
         let id = disk.file_id(path).map_err(io)?;
+        if let Some(header) = read_json::<FormatHeader>(&*disk, &path.join(META_FILE))? {
+            header.check().map_err(|format| DataDirError::Format { path: path.to_owned(), format })?;
+        }
         let found: Option<DataDirMeta> = read_json(&*disk, &path.join(META_FILE))?;
         let created = found.is_none();
-        let meta =
-            found.unwrap_or(DataDirMeta { version: META_VERSION, broker_id: broker, cluster_id: None, has_runs: true });
-        if meta.broker_id != broker || meta.version != META_VERSION {
+        let meta = found.unwrap_or(DataDirMeta {
+            format_version: FormatVersion::CURRENT,
+            broker_id: broker,
+            cluster_id: None,
+        });
+        if meta.broker_id != broker {
             return Err(DataDirError::Foreign {
                 path: path.to_owned(),
-                expected: format!("broker {broker} (format {META_VERSION})"),
-                found: format!("broker {} (format {})", meta.broker_id, meta.version),
+                expected: format!("broker {broker}"),
+                found: format!("broker {}", meta.broker_id),
             });
         }
         if created {
@@ -175,11 +181,8 @@ impl DataDir {
         remove_unneeded(&*disk, path, &unneeded).map_err(io)?;
         partitions.sort_unstable();
         let was_clean = marker.map(|marker| marker.broker_epoch);
-        let runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_else(|| match meta.has_runs {
-            // An unreadable file proves nothing, so the data dir counts as one that was never in service.
-            true => Runs::default(),
-            false => Runs::of_first_format(was_clean),
-        });
+        // An unreadable file proves nothing, so the data dir counts as one that was never in service.
+        let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
         let this = Self {
             disk,
             path: path.to_owned(),
@@ -256,22 +259,6 @@ impl DataDir {
         let bytes = serde_json::to_vec(&next).map_err(|error| io(error.into()))?;
         runs.0.replace(&bytes).map_err(io)?;
         runs.1 = next;
-        drop(runs);
-        let mut meta = self.meta.lock();
-        if !meta.has_runs {
-            let noted = DataDirMeta { has_runs: true, ..meta.clone() };
-            match write_json(&*self.disk, &self.path.join(META_FILE), &noted) {
-                Ok(()) => *meta = noted,
-                // The disk may be full. The next run tries again, and until then the `runs` file says enough.
-                Err(error) => {
-                    tracing::warn!(
-                        path = %self.path.display(),
-                        %error,
-                        "can't note in meta.json that there is a `runs` file; the next start tries again"
-                    )
-                }
-            }
-        }
         Ok(())
     }
 

@@ -48,7 +48,6 @@ impl EpochRecord {
         let (kind, epoch, offset) = match self {
             Self::Assign(epoch, start) => (1_u8, epoch, start),
             Self::TruncateFrom(offset) => (2, LeaderEpoch::NONE, offset),
-            // Older versions write 0 here, and ignore another number.
             Self::Clear { following } => (3, LeaderEpoch::NONE, Offset::new(following.into())),
         };
         let mut record = [0; RECORD_LEN];

@@ -14,17 +14,15 @@ use serde::{Deserialize, Serialize};
 /// 2. Return it from `Record::required_level` in `highwater-metadata`, for the records that need it. The first decision
 ///    with such a record then raises the level of the cluster, or is refused while a node is too old.
 /// 3. Say in `docs/guides/upgrades.md` which change raises the level.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FeatureLevel(u32);
 
 impl FeatureLevel {
-    /// The level of a new cluster, and of builds that state no level.
-    pub const BASE: Self = Self(0);
-    /// Users, ACLs and quotas. A broker without this level would allow everything.
-    pub const ACCESS_CONTROL: Self = Self(1);
+    /// The level of version 0.1.0, and of every new cluster.
+    pub const INITIAL: Self = Self(1);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::ACCESS_CONTROL;
+    pub const SUPPORTED: Self = Self::INITIAL;
 
     pub const fn new(level: u32) -> Self {
         Self(level)
@@ -32,6 +30,12 @@ impl FeatureLevel {
 
     pub const fn get(self) -> u32 {
         self.0
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::INITIAL
     }
 }
 

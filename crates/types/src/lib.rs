@@ -8,6 +8,7 @@ mod config;
 mod epoch;
 mod error;
 mod feature_level;
+mod format_version;
 mod group;
 mod host_port;
 mod id;
@@ -39,6 +40,7 @@ pub use epoch::{
 };
 pub use error::{ErrorCode, Outcome};
 pub use feature_level::FeatureLevel;
+pub use format_version::{FormatHeader, FormatVersion, UnsupportedFormat};
 pub use group::{
     GroupId, InstanceId, IsolationLevel, MemberId, PUBLISHER_PREFIX, TEXT_ID_BYTES_MAX, TextIdError, TransactionalId,
 };

@@ -25,7 +25,7 @@ pub enum MoveReason {
     Traffic,
     /// An operator or a tool has chosen the replicas, and not a plan of the cluster.
     Requested,
-    /// No reason was stored, as by earlier versions, or the stored reason is one that only later versions know.
+    /// The partition is not being moved, or the stored reason is one that only later releases know.
     #[default]
     #[serde(other)]
     Unknown,

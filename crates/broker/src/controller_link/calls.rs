@@ -189,12 +189,7 @@ impl ClusterLink {
     pub async fn describe_silent(&self, endpoint: &HostPort) -> Option<DescribeSilentResponse> {
         let mut client = client(self.shared.peers.channel(endpoint));
         let answer = tokio::time::timeout(PROBE_TIMEOUT, client.describe_silent(DescribeSilentRequest {})).await;
-        match answer.ok()? {
-            Ok(answer) => Some(answer.into_inner()),
-            // A controller of an older version does not know this call, but it is running.
-            Err(status) if status.code() == tonic::Code::Unimplemented => Some(DescribeSilentResponse::default()),
-            Err(_) => None,
-        }
+        Some(answer.ok()?.ok()?.into_inner())
     }
 
     pub async fn add_controller(&self, id: ControllerId, endpoint: HostPort) -> Result<(), RequestError> {

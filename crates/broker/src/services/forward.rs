@@ -40,15 +40,6 @@ impl GrpcBrokers {
     }
 }
 
-/// Replaces the error of a broker that does not know a request by the default answer. Such a broker runs an earlier
-/// version, and must not look dead during an upgrade.
-fn or_default<T: Default>(answer: Result<T, RequestError>) -> Result<T, RequestError> {
-    match answer {
-        Err(error) if error.code == ErrorCode::Unsupported => Ok(T::default()),
-        other => other,
-    }
-}
-
 /// Waits for the answer of the broker at `endpoint`.
 async fn answer<T>(
     endpoint: HostPort,
@@ -124,7 +115,7 @@ impl OtherBrokers for GrpcBrokers {
         let endpoint = broker.clone();
         Box::pin(async move {
             let report = answer(endpoint, client.report_broker(ReportBrokerRequest {})).await;
-            or_default(report).map(report_wire::broker_report_from_wire)
+            report.map(report_wire::broker_report_from_wire)
         })
     }
 
@@ -132,7 +123,7 @@ impl OtherBrokers for GrpcBrokers {
         let mut client = self.reports(broker);
         let endpoint = broker.clone();
         Box::pin(async move {
-            let reported = or_default(answer(endpoint, client.report_groups(ReportGroupsRequest {})).await)?;
+            let reported = answer(endpoint, client.report_groups(ReportGroupsRequest {})).await?;
             let decode = |group| report_wire::group_report_from_wire(group, id);
             Ok(reported.groups.into_iter().filter_map(decode).collect())
         })

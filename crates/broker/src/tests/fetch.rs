@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use highwater_protocol::v1::Acks;
-use highwater_types::{ErrorCode, LeaderEpoch};
+use highwater_types::{ErrorCode, LeaderEpoch, TimestampMs};
 
 use super::harness::*;
 
@@ -127,7 +127,7 @@ async fn a_long_poll_ends_when_its_topic_is_deleted() {
     let mut consumer = test.consumer().await;
     consumer.send(fetch_request(1, LONG, &[(partition_of(topic, 0), 0)])).await;
     consumer.expect_no_answer().await;
-    test.replay(highwater_metadata::Record::TopicDeleted { topic, at: None });
+    test.replay(highwater_metadata::Record::TopicDeleted { topic, at: TimestampMs::NONE });
     test.apply().await;
     assert_eq!(error_code(&consumer.answer().await.partitions[0].error), ErrorCode::UnknownTopicId);
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use highwater_metadata::{ClusterImage, MoveThrottle, Record, ThrottleChange};
 use highwater_protocol::v1::Acks;
 use highwater_storage::sim::{Crash, SimDisk};
-use highwater_types::{ErrorCode, LeaderEpoch, TopicPartition};
+use highwater_types::{ErrorCode, LeaderEpoch, TimestampMs, TopicPartition};
 
 use super::harness::*;
 use super::moved::begin_return;
@@ -238,7 +238,7 @@ async fn t21_nothing_is_left_of_a_partition_that_is_deleted_while_it_moves() {
     let (mut test, tp) = start(&[ME]).await;
     assert_eq!(test.produce_to(tp, Acks::All, batch(&["a"])).await.error, None);
     test.core.partitions.request_log_move(tp, other_dir(&test, tp)).unwrap();
-    test.replay(Record::TopicDeleted { topic: tp.topic, at: None });
+    test.replay(Record::TopicDeleted { topic: tp.topic, at: TimestampMs::NONE });
     test.apply().await;
     eventually(|| dirs_with_files(&test, tp).is_empty()).await;
 }

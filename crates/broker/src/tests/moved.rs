@@ -6,7 +6,9 @@ use highwater_metadata::{
 };
 use highwater_protocol::v1::Acks;
 use highwater_replication::{FetchPosition, LeaderResponse};
-use highwater_types::{BrokerEpoch, LeaderEpoch, MetadataVersion, Offset, ProducerId, TopicId, TopicPartition};
+use highwater_types::{
+    BrokerEpoch, LeaderEpoch, MetadataVersion, Offset, ProducerId, TimestampMs, TopicId, TopicPartition,
+};
 
 use super::harness::*;
 use crate::partition::PartitionError;
@@ -171,7 +173,7 @@ async fn t17_a_shutdown_is_clean_although_a_partition_that_has_come_back_has_no_
 async fn a_topic_can_be_deleted_while_the_earlier_copy_of_a_partition_is_being_deleted() {
     let (mut test, tp) = start().await;
     test.change(tp, begin_return).await;
-    test.replay(Record::TopicDeleted { topic: tp.topic, at: None });
+    test.replay(Record::TopicDeleted { topic: tp.topic, at: TimestampMs::NONE });
     test.apply().await;
     eventually(|| !has_folder(&test, tp)).await;
     assert!(test.core.partitions.data_dirs().all(|dir| dir.status().offline_reason().is_none()));

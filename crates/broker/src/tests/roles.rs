@@ -6,7 +6,7 @@ use highwater_metadata::Record;
 use highwater_protocol::v1::Acks;
 use highwater_record::split;
 use highwater_replication::{EpochEnd, FetchPosition, LeaderResponse};
-use highwater_types::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 use super::harness::*;
 use crate::partition::{ChangedPartitions, PartitionChange};
@@ -85,7 +85,7 @@ async fn t21_a_new_topic_shares_nothing_with_a_deleted_one() {
     let mut test = TestBroker::start().await;
     let old = test.create_topic(1, &[ME], &[]).await;
     test.produce_to(partition_of(old, 0), Acks::All, batch(&["old"])).await;
-    test.replay(Record::TopicDeleted { topic: old, at: None });
+    test.replay(Record::TopicDeleted { topic: old, at: TimestampMs::NONE });
     let new = test.create_topic(1, &[ME], &[]).await;
     assert_ne!(old, new);
     let result = test.produce_to(partition_of(old, 0), Acks::All, batch(&["late"])).await;

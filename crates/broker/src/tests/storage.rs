@@ -6,7 +6,7 @@ use std::time::Duration;
 use highwater_metadata::{ClusterImage, LostStorage, Record};
 use highwater_protocol::v1::Acks;
 use highwater_storage::sim::{Crash, SimDisk, SimLatency};
-use highwater_types::{BrokerEpoch, ErrorCode, ProducerId, TopicPartition};
+use highwater_types::{BrokerEpoch, ControllerId, ErrorCode, ProducerId, TimestampMs, TopicPartition};
 
 use super::harness::*;
 
@@ -381,7 +381,7 @@ async fn t52_what_was_deleted_while_the_broker_was_away_is_deleted_when_it_start
     }
     let mut image = test.image.clone();
     let disk = test.kill().await;
-    image.replay(&Record::TopicDeleted { topic: deleted.topic, at: None }).unwrap();
+    image.replay(&Record::TopicDeleted { topic: deleted.topic, at: TimestampMs::NONE }).unwrap();
     // Syncs are slow, so the log's first sync is still running when its folder is deleted.
     let slow = Duration::from_millis(100);
     disk.set_latency(SimLatency { sync: (slow, slow), ..SimLatency::default() });
@@ -416,7 +416,7 @@ async fn t53_the_data_dirs_remember_the_metadata_that_was_applied() {
     })
     .await;
     assert_eq!(test.last_run.known_metadata, []);
-    test.replay(Record::TermBegan { id: 5, controller: None, at: None });
+    test.replay(Record::TermBegan { id: 5, controller: ControllerId::new(1), at: TimestampMs::NONE });
     test.apply().await;
     let image = test.image.clone();
     let disk = test.shut_down(1).await;

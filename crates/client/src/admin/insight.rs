@@ -191,9 +191,6 @@ pub struct GroupActivity {
 
 impl Admin {
     /// Explains the problems of `subject`, and what to do. Needs the right to describe the cluster.
-    ///
-    /// Fails with [`ErrorCode::Unsupported`](crate::ErrorCode::Unsupported) if the broker runs an earlier version
-    /// without this function. The same holds for [`events`](Self::events) and [`activity`](Self::activity).
     pub async fn explain(&self, subject: Subject) -> Result<Explanation, AdminError> {
         let what = format!("explain {subject}");
         let request = v1::ExplainRequest { subject: subject_to_wire(subject) };

@@ -120,8 +120,7 @@ impl From<v1::PartitionDescription> for PartitionDescription {
             broker: BrokerId::new(replica.broker_id),
             acknowledged_offset: Some(replica.acknowledged_offset).filter(|at| *at >= 0).map(Offset::new),
             in_sync: replica.in_sync,
-            // Leaders of older versions send `u64::MAX` if the time is not known.
-            behind: replica.behind_ms.filter(|behind| *behind != u64::MAX).map(Duration::from_millis),
+            behind: replica.behind_ms.map(Duration::from_millis),
         });
         Self {
             partition: PartitionId::new(wire.partition),

@@ -11,6 +11,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use highwater_metadata::UnsupportedLevel;
 use highwater_types::mutation::{self, Mutation};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{AnyError, OptionalSend, RaftLogReader};
@@ -44,6 +45,15 @@ impl RaftLog {
     }
 }
 
+/// Looks for a feature level that is too high in an entry that can't be parsed. Such an entry is not corrupt: a later
+/// release wrote it, and the operator must not be told to wipe the store.
+fn find_unsupported_level(entry: &[u8]) -> Option<UnsupportedLevel> {
+    let entry: serde_json::Value = serde_json::from_slice(entry).ok()?;
+    let records = entry.pointer("/payload/Normal/records")?.as_array()?;
+    let mut raised = records.iter().filter(|record| record["type"] == "feature_raised");
+    raised.find_map(|record| UnsupportedLevel::check(serde_json::from_value(record["level"].clone()).ok()?).err())
+}
+
 impl LogStore {
     /// Returns the id of the last entry.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
@@ -58,7 +68,8 @@ impl LogStore {
                 return Err(StoreError::Damaged(format!("the Raft log has a gap before index {index}")));
             }
             expected = Some(index + 1);
-            let entry: Entry = decode("a Raft log entry", &bytes)?;
+            let entry: Entry = decode("a Raft log entry", &bytes)
+                .map_err(|corrupt| find_unsupported_level(&bytes).map_or(corrupt, StoreError::Unsupported))?;
             entries.insert(index, (entry, bytes.len()));
         }
         let decode_position = |bytes: Option<Bytes>| match bytes {

@@ -37,7 +37,6 @@ pub struct MetadataChange {
     pub expected: MetadataVersion,
     /// The metadata term that version `expected` belongs to. 0: not known. A controller whose image has that
     /// version in another term has a different history of the metadata and must stop (T53).
-    #[serde(default)]
     pub expected_term: u64,
     pub records: Arc<Vec<Record>>,
 }
@@ -100,7 +99,7 @@ pub(crate) async fn open(store: Arc<dyn MetaStore>) -> Result<(LogStore, StateMa
     Ok((log, machine))
 }
 
-fn decode<T: for<'a> Deserialize<'a>>(what: &str, bytes: &[u8]) -> Result<T, StoreError> {
+pub(crate) fn decode<T: for<'a> Deserialize<'a>>(what: &str, bytes: &[u8]) -> Result<T, StoreError> {
     serde_json::from_slice(bytes).map_err(|error| StoreError::Damaged(format!("{what}: {error}")))
 }
 

@@ -41,10 +41,8 @@ pub(crate) struct Envelope<T> {
     pub from: u64,
     pub to: u64,
     /// The id of the sender's cluster. Empty: not known yet.
-    #[serde(default)]
     pub cluster: String,
     /// The address at which the sender can be reached.
-    #[serde(default)]
     pub at: Option<ControllerNode>,
     pub body: T,
 }
@@ -145,7 +143,7 @@ impl Peers {
     /// Fails if `controller` has stated a lower feature level than the cluster has. Such a controller would
     /// misunderstand the metadata, so it must neither join the quorum nor lead it.
     pub(crate) fn check_feature_level(&self, controller: u64) -> Result<(), v1::Error> {
-        let level = self.applied.image().raised_level();
+        let level = self.applied.image().feature_level;
         let stated = lock(&self.feature_levels).get(&ControllerId::new(controller)).copied();
         let Some(supported) = stated.filter(|stated| *stated < level) else { return Ok(()) };
         let message = format!(

@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use highwater_metadata::Record;
-use highwater_types::{FeatureLevel, MetadataVersion};
+use highwater_types::{ControllerId, FeatureLevel, MetadataVersion, TimestampMs};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader, RaftSnapshotBuilder};
@@ -76,7 +76,9 @@ async fn t53_a_controller_with_another_history_of_the_metadata_stops_instead_of_
         let change = MetadataChange { expected, expected_term, records: Arc::new(vec![record]) };
         Entry { log_id: id(1, index), payload: EntryPayload::Normal(change) }
     };
-    let begins = |index, term| entry(index, 0, 0, Record::TermBegan { id: term, controller: None, at: None });
+    let begins = |index, term| {
+        entry(index, 0, 0, Record::TermBegan { id: term, controller: ControllerId::new(1), at: TimestampMs::NONE })
+    };
     let goes_on = |index, expected, term| {
         entry(index, expected, term, Record::ProducerIdsAllocated { next: highwater_types::ProducerId::new(9) })
     };
@@ -97,13 +99,18 @@ async fn a_controller_neither_applies_nor_opens_metadata_of_a_higher_feature_lev
     let change = MetadataChange { expected: MetadataVersion::ZERO, expected_term: 0, records };
     let store = Arc::new(MemStore::default());
     let (_, mut machine) = open(store.clone()).await.unwrap();
-    let error = machine.apply([Entry { log_id: id(1, 1), payload: EntryPayload::Normal(change) }]).await.unwrap_err();
+    let entry = Entry { log_id: id(1, 1), payload: EntryPayload::Normal(change) };
+    let error = machine.apply([entry.clone()]).await.unwrap_err();
     assert!(error.to_string().contains("newer build"), "{error}");
 
     let position = serde_json::to_string(&SnapshotMeta::default()).unwrap();
-    let snapshot = format!("{position}\n{{\"feature_level\":{level},\"image\":{{\"version\":1}}}}");
+    let snapshot = format!("{position}\n{{\"feature_level\":{level}}}");
     store.write(vec![MetaOp::Put(MetaKey::Snapshot, snapshot.into())]).await.unwrap();
     assert!(matches!(open(store).await, Err(StoreError::Unsupported(_))));
+
+    let store = Arc::new(MemStore::default());
+    store.write(vec![MetaOp::Put(MetaKey::Log(1), serde_json::to_vec(&entry).unwrap().into())]).await.unwrap();
+    assert!(matches!(open(store).await, Err(StoreError::Unsupported(_))), "the log is not corrupt");
 }
 
 #[tokio::test]

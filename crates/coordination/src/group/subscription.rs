@@ -52,7 +52,7 @@ impl Subscription {
 #[derive(Debug, Clone, Default)]
 pub(super) struct CompiledSubscription {
     stated: Subscription,
-    /// `None`: there is no pattern, or an earlier version has accepted one that this version refuses.
+    /// `None`: there is no pattern, or another release has accepted one that this release rejects.
     matcher: Option<Arc<NamePattern>>,
     /// The client that may see only some topics, to which the pattern is then limited. `None`: there is no pattern, or
     /// it can match all topics.

@@ -29,7 +29,7 @@ impl fmt::Display for BalanceObstacle {
             Self::DisksUnknown(brokers) => {
                 let brokers: Vec<String> = brokers.iter().map(ToString::to_string).collect();
                 let brokers = brokers.join(", ");
-                write!(f, "these brokers have not said how full their disks are: {brokers}; upgrade them")
+                write!(f, "these brokers have not said how full their disks are: {brokers}")
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Decides what happens when brokers register, are fenced or unfenced, and shut down.
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId, Durability, FeatureLevel, ProducerId};
+use highwater_types::{BrokerEpoch, BrokerId, Durability, ProducerId, TimestampMs};
 
 use super::{Brokers, Decision, check_broker_epoch, restored};
 use crate::command::{CommandResponse, Registration, ThrottleChange};
@@ -45,8 +45,7 @@ pub(super) fn allocate_producer_ids(
 ///   unless the new one proves that the other is gone.
 /// - The replicas of the broker stay eligible to lead only if they certainly still have what they acknowledged (T17).
 ///   With `durability=sync` the disk has it. With `replicated` only a clean shutdown proves it. New disks have nothing.
-/// - A new process has to support the cluster's feature level. A process that is registered already stays, because the
-///   level was not raised without it. So a build with access control and without levels can be upgraded node by node.
+/// - A new process has to support the cluster's feature level.
 pub(super) fn register_broker(image: &ClusterImage, registration: &Registration) -> Result<Decision, CommandError> {
     let broker = registration.broker;
     if image.cluster_id.is_empty() {
@@ -63,11 +62,10 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     let response = |broker_epoch| CommandResponse::Registered { broker_epoch, cluster_id: image.cluster_id.clone() };
     let known = image.broker(broker);
     if let Some(known) = known.filter(|known| known.incarnation == registration.incarnation) {
-        let records = correct_feature_level(known, registration.feature_level).into_iter().collect();
-        return Ok(Decision::new(records, response(known.broker_epoch)));
+        return Ok(Decision::new(Vec::new(), response(known.broker_epoch)));
     }
-    if registration.feature_level < image.feature_level() {
-        let (supported, level) = (registration.feature_level, image.feature_level());
+    if registration.feature_level < image.feature_level {
+        let (supported, level) = (registration.feature_level, image.feature_level);
         return Err(CommandError::BrokerTooOld { broker, supported, level });
     }
     if let Some(known) = known.filter(|known| !known.fenced && !holds_lock_of(known, registration)) {
@@ -127,22 +125,6 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     Ok(Decision::new(records, response(broker_epoch)))
 }
 
-/// Returns the record that notes the level of a running broker, if the image has another one. That happens if the
-/// broker was upgraded before the controllers, because an older controller ignores the level in a registration.
-///
-/// Older nodes can read this record, and it changes nothing for them.
-fn correct_feature_level(known: &BrokerState, stated: FeatureLevel) -> Option<Record> {
-    (known.feature_level != stated).then_some(Record::BrokerChanged {
-        broker: known.id,
-        broker_epoch: known.broker_epoch,
-        fenced: known.fenced,
-        shutting_down: known.shutting_down,
-        at: known.changed_at,
-        reason: None,
-        feature_level: Some(stated),
-    })
-}
-
 /// Returns whether the registering process holds the lock on the data dir that the registered process held. That proves
 /// that the registered process is gone, even if the controllers have not noticed it. So a broker that was killed can
 /// come back at once.
@@ -190,7 +172,7 @@ pub(super) fn set_broker_drained(
     if known.drained == drained {
         return Ok(Decision::new(Vec::new(), CommandResponse::Done));
     }
-    let mut records = vec![Record::BrokerDrained { broker, drained, at: None }];
+    let mut records = vec![Record::BrokerDrained { broker, drained, at: TimestampMs::NONE }];
     records.extend(decide_leadership_of_replicas(image, &BrokerState { drained, ..known.clone() }));
     Ok(Decision::new(records, CommandResponse::Done))
 }
@@ -234,7 +216,7 @@ pub(super) fn unregister_broker(image: &ClusterImage, broker: BrokerId) -> Resul
         let why = format!("it has replicas of {replicas} partitions; move them to other brokers first");
         return Err(CommandError::BrokerInUse { broker, why });
     }
-    Ok(Decision::new(vec![Record::BrokerUnregistered { broker, at: None }], CommandResponse::Done))
+    Ok(Decision::new(vec![Record::BrokerUnregistered { broker, at: TimestampMs::NONE }], CommandResponse::Done))
 }
 
 pub(super) fn begin_controlled_shutdown(
@@ -256,9 +238,8 @@ fn change_broker(image: &ClusterImage, state: BrokerState, reason: Option<FenceR
         broker_epoch: state.broker_epoch,
         fenced: state.fenced,
         shutting_down: state.shutting_down,
-        at: None,
+        at: TimestampMs::NONE,
         reason,
-        feature_level: None,
     }];
     records.extend(decide_leadership_of_replicas(image, &state));
     Decision::new(records, CommandResponse::Done)

@@ -18,7 +18,7 @@ use crate::command::{Command, CommandResponse};
 use crate::disks::ClusterDisks;
 use crate::election::{self, CopyChanges, ElectionRules};
 use crate::error::CommandError;
-use crate::features::raise_level_for;
+use crate::features::raise_level;
 use crate::image::{BrokerState, ClusterImage, ControllerState, TopicState};
 use crate::partition_state::PartitionState;
 use crate::placement::mix;
@@ -45,22 +45,23 @@ impl Decision {
     #[must_use]
     pub fn beginning_term(mut self, seed: u64, controller: ControllerId, at: TimestampMs) -> Self {
         let id = mix(mix(!seed)).max(1);
-        self.records.insert(0, Record::TermBegan { id, controller: Some(controller), at: Some(at) });
+        self.records.insert(0, Record::TermBegan { id, controller, at });
         self
     }
 
-    /// Notes the time of the decision in its records. `image` is the one that it was decided on.
+    /// Writes the time of the decision into its records, which have [`TimestampMs::NONE`] until then. `image` is the
+    /// one that it was decided on.
     #[must_use]
     pub fn decided_at(mut self, image: &ClusterImage, now: TimestampMs) -> Self {
         for record in &mut self.records {
             match record {
                 Record::BrokerRegistered { broker } => broker.changed_at = Some(now),
-                Record::BrokerChanged { at, feature_level: None, .. }
+                Record::BrokerChanged { at, .. }
                 | Record::BrokerDrained { at, .. }
                 | Record::BrokerUnregistered { at, .. }
                 | Record::TopicDeleted { at, .. }
                 | Record::ControllerChanged { at, .. }
-                | Record::ControllerRemoved { at, .. } => *at = Some(now),
+                | Record::ControllerRemoved { at, .. } => *at = now,
                 Record::TopicCreated { topic: TopicState { partitions, .. } }
                 | Record::PartitionsAdded { partitions, .. } => {
                     partitions.iter_mut().for_each(|state| state.changed_at = Some(now));
@@ -70,7 +71,19 @@ impl Decision {
                         state.note_time(before, now);
                     }
                 }
-                _ => {}
+                Record::ClusterCreated { .. }
+                | Record::DataDirCordoned { .. }
+                | Record::TopicConfigured { .. }
+                | Record::ProducerIdsAllocated { .. }
+                | Record::TermBegan { .. }
+                | Record::MetadataRestored { .. }
+                | Record::AclsCreated { .. }
+                | Record::AclsDeleted { .. }
+                | Record::CredentialChanged(_)
+                | Record::LoginSecretChosen { .. }
+                | Record::QuotaChanged(_)
+                | Record::MoveThrottleChanged(_)
+                | Record::FeatureRaised { .. } => {}
             }
         }
         self
@@ -110,7 +123,8 @@ pub fn decide_with(
 ) -> Result<Decision, CommandError> {
     let mut decision = decide_command(image, inputs.disks, command, seed)?;
     topics::check_cluster_partitions(image, &decision.records, inputs.cluster_partitions_max)?;
-    if let Some(raised) = raise_level_for(&decision.records, image, inputs.controller_levels)? {
+    let level = decision.records.iter().map(Record::required_level).max().unwrap_or(FeatureLevel::INITIAL);
+    if let Some(raised) = raise_level(level, image, inputs.controller_levels)? {
         decision.records.insert(0, raised);
     }
     if let Command::CreateTopic { validate_only: true, .. }
@@ -208,15 +222,18 @@ fn decide_command(
         Command::AddController { controller, endpoint } => {
             let state = ControllerState { id: *controller, endpoint: endpoint.clone() };
             let known = image.controllers.get(controller) == Some(&state);
-            let records =
-                if known { Vec::new() } else { vec![Record::ControllerChanged { controller: state, at: None }] };
+            let records = if known {
+                Vec::new()
+            } else {
+                vec![Record::ControllerChanged { controller: state, at: TimestampMs::NONE }]
+            };
             Ok(Decision::new(records, CommandResponse::Done))
         }
         Command::RemoveController { controller } => {
             if !image.controllers.contains_key(controller) {
                 return Err(CommandError::UnknownController { controller: *controller });
             }
-            let removed = Record::ControllerRemoved { controller: *controller, at: None };
+            let removed = Record::ControllerRemoved { controller: *controller, at: TimestampMs::NONE };
             Ok(Decision::new(vec![removed], CommandResponse::Done))
         }
         Command::CreateAcls { acls } => access::create_acls(image, acls),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{
-    BrokerId, ConfigError, Durability, TOPIC_CONFIG_KEYS, TopicConfig, TopicId, TopicName, TopicPartition,
+    BrokerId, ConfigError, Durability, TOPIC_CONFIG_KEYS, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
     changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
 };
 
@@ -133,7 +133,10 @@ pub(super) fn create_topic(
 pub(super) fn delete_topic(image: &ClusterImage, name: &str) -> Result<Decision, CommandError> {
     let topic = find_topic(image, name)?.id;
     check_not_internal(name)?;
-    Ok(Decision::new(vec![Record::TopicDeleted { topic, at: None }], CommandResponse::TopicDeleted { topic }))
+    Ok(Decision::new(
+        vec![Record::TopicDeleted { topic, at: TimestampMs::NONE }],
+        CommandResponse::TopicDeleted { topic },
+    ))
 }
 
 pub(super) fn delete_topic_by_id(image: &ClusterImage, topic: TopicId) -> Result<Decision, CommandError> {

@@ -1,9 +1,6 @@
 //! Derives events from the metadata records.
 //!
-//! The events follow only from the record and from the image before it, so all nodes derive the same ones. There are
-//! two exceptions, because earlier versions of the program know neither events nor their times:
-//! - A record that such a version has written has no time, and gives no event.
-//! - A node that runs such a version during an upgrade lacks the events of that time afterwards.
+//! The events follow only from the record and from the image before it, so all nodes derive the same ones.
 
 use highwater_types::{BrokerEpoch, ControllerId, TimestampMs};
 
@@ -25,13 +22,13 @@ pub(crate) fn derive_events(image: &ClusterImage, record: &Record) -> Vec<Event>
 fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
     let (at, kind) = match record {
         Record::BrokerRegistered { broker } if broker.drained && image.removed_brokers.contains_key(&broker.id) => {
-            (broker.changed_at, EventKind::BrokerDrained { broker: broker.id, drained: true })
+            (broker.changed_at?, EventKind::BrokerDrained { broker: broker.id, drained: true })
         }
         Record::BrokerRegistered { broker } => {
             // A broker that is fenced already has an event for that.
             image.broker(broker.id).filter(|old| !old.fenced)?;
             let cause = FenceCause::Restarted;
-            (broker.changed_at, EventKind::BrokerFenced { broker: broker.id, cause, unheard_ms: None })
+            (broker.changed_at?, EventKind::BrokerFenced { broker: broker.id, cause, unheard_ms: None })
         }
         Record::BrokerChanged { broker, fenced, at, reason, .. } => {
             let old = image.broker(*broker).filter(|old| old.fenced != *fenced)?;
@@ -40,7 +37,7 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
                 let unheard_ms = reason.and_then(|reason| reason.unheard_ms);
                 EventKind::BrokerFenced { broker: *broker, cause, unheard_ms }
             } else {
-                EventKind::BrokerInService { broker: *broker, away_ms: find_away_ms(image, old, (*at)?) }
+                EventKind::BrokerInService { broker: *broker, away_ms: find_away_ms(image, old, *at) }
             };
             (*at, kind)
         }
@@ -50,7 +47,7 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
         Record::BrokerUnregistered { broker, at } => (*at, EventKind::BrokerRemoved { broker: *broker }),
         Record::TopicCreated { topic } => {
             let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-            (topic.partitions.first()?.changed_at, EventKind::TopicCreated { topic: topic.name.clone(), partitions })
+            (topic.partitions.first()?.changed_at?, EventKind::TopicCreated { topic: topic.name.clone(), partitions })
         }
         Record::TopicDeleted { topic, at } => {
             (*at, EventKind::TopicDeleted { topic: image.topic(*topic)?.name.clone() })
@@ -60,13 +57,27 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
             (*at, EventKind::ControllerAdded { controller: controller.id })
         }
         Record::ControllerRemoved { controller, at } => (*at, EventKind::ControllerRemoved { controller: *controller }),
-        Record::TermBegan { controller, at, .. } => {
-            let controller = controller.filter(|controller| find_last_active(image) != Some(*controller))?;
-            (*at, EventKind::ControllerActive { controller })
+        Record::TermBegan { controller, at, .. } if find_last_active(image) != Some(*controller) => {
+            (*at, EventKind::ControllerActive { controller: *controller })
         }
-        _ => return None,
+        Record::ClusterCreated { .. }
+        | Record::DataDirCordoned { .. }
+        | Record::TopicConfigured { .. }
+        | Record::PartitionsAdded { .. }
+        | Record::PartitionChanged { .. }
+        | Record::ProducerIdsAllocated { .. }
+        | Record::ControllerChanged { .. }
+        | Record::TermBegan { .. }
+        | Record::MetadataRestored { .. }
+        | Record::AclsCreated { .. }
+        | Record::AclsDeleted { .. }
+        | Record::CredentialChanged(_)
+        | Record::LoginSecretChosen { .. }
+        | Record::QuotaChanged(_)
+        | Record::MoveThrottleChanged(_)
+        | Record::FeatureRaised { .. } => return None,
     };
-    Some(Event { at: at?, kind })
+    Some(Event { at, kind })
 }
 
 /// Returns the time for which a broker was out of service. It is in service again at `now`. `None`: the broker is new,

@@ -23,7 +23,7 @@ pub struct Cluster {
     pub partitions_max: u32,
     pub incarnations: u128,
     pub seed: u64,
-    /// The time of the next commands. `None`: their records have no time, so there are no events.
+    /// The time of the next commands. `None`: their records get no time.
     pub now: Option<TimestampMs>,
 }
 

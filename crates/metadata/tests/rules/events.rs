@@ -220,13 +220,11 @@ fn moves_for_different_reasons_are_different_events_and_a_repeated_move_keeps_it
 }
 
 #[test]
-fn a_move_that_another_version_has_stored_is_told_without_a_reason() {
-    for reason in ["", r#""reason":"of_a_later_version","#] {
-        let partitions = r#""partitions":{"count":1,"first":[["t",0]]}"#;
-        let stored = format!(r#"{{"at":1,"event":"move_began","from":[1],"to":[2],{reason}{partitions}}}"#);
-        let event: Event = serde_json::from_str(&stored).unwrap();
-        assert_eq!(event.text(), "replicas of t-0 began to move from broker 1 to broker 2");
-    }
+fn a_move_with_a_reason_of_a_later_release_is_told_without_a_reason() {
+    let stored = r#"{"at":1,"event":"move_began","from":[1],"to":[2],"reason":"of_a_later_release",
+        "partitions":{"count":1,"first":[["t",0]]}}"#;
+    let event: Event = serde_json::from_str(stored).unwrap();
+    assert_eq!(event.text(), "replicas of t-0 began to move from broker 1 to broker 2");
 }
 
 #[test]
@@ -441,27 +439,6 @@ fn a_time_is_noted_only_where_the_leader_or_the_isr_changes_and_makes_no_record_
     events_at(&mut cluster, 30, |it| _ = it.alter(&[("min.insync.replicas", "1")], 0).unwrap());
     assert!(cluster.image.version > version);
     assert_eq!(cluster.partition().changed_at, at(10));
-}
-
-#[test]
-fn metadata_without_times_and_events_is_still_read() {
-    let mut cluster = Cluster::with_topic(2, &[]);
-    let topic = cluster.topic_partition().topic;
-    let epoch = cluster.epoch(2);
-    let records = [
-        r#"{"type":"term_began","id":7}"#.to_owned(),
-        format!(r#"{{"type":"broker_changed","broker":2,"broker_epoch":{epoch},"fenced":true,"shutting_down":false}}"#),
-        r#"{"type":"broker_drained","broker":1,"drained":true}"#.to_owned(),
-        r#"{"type":"broker_unregistered","broker":2}"#.to_owned(),
-        format!(r#"{{"type":"topic_deleted","topic":"{topic}"}}"#),
-        r#"{"type":"controller_removed","controller":1}"#.to_owned(),
-    ];
-    for record in records {
-        cluster.image.replay(&Record::from_json(record.as_bytes()).unwrap()).unwrap();
-    }
-    assert_eq!(cluster.image.events.len(), 0, "nobody knows when that was");
-    let image = ClusterImage::from_json(br#"{"version":5}"#).unwrap();
-    assert_eq!((image.version, image.events.len()), (MetadataVersion::new(5), 0));
 }
 
 #[test]

@@ -9,7 +9,7 @@ fn v(version: u64) -> MetadataVersion {
 }
 
 fn begin_term(image: &mut ClusterImage, id: u64) {
-    image.replay(&Record::TermBegan { id, controller: None, at: None }).unwrap();
+    image.replay(&Record::TermBegan { id, controller: ControllerId::new(1), at: TimestampMs::NONE }).unwrap();
 }
 
 /// Adds records that do not matter, up to `version`.
@@ -84,7 +84,7 @@ fn a_version_from_before_the_remembered_terms_counts_as_a_part_of_the_history() 
 }
 
 #[test]
-fn metadata_from_before_there_were_terms_is_compared_by_version() {
+fn a_history_without_terms_is_compared_by_version() {
     let mut image = ClusterImage::default();
     advance_to(&mut image, 50);
     let before = image.history();
@@ -112,7 +112,7 @@ fn only_the_latest_deletions_are_remembered() {
     let id = |n: u128| TopicId::from_u128(n);
     for n in 1..=10_001 {
         let topic = TopicState { id: id(n), name: "u".parse().unwrap(), ..topic.clone() };
-        let records = [Record::TopicCreated { topic }, Record::TopicDeleted { topic: id(n), at: None }];
+        let records = [Record::TopicCreated { topic }, Record::TopicDeleted { topic: id(n), at: TimestampMs::NONE }];
         cluster.image.replay_all(&records).unwrap();
     }
     assert_eq!(cluster.image.deleted_topics.len(), 10_000);

@@ -95,7 +95,14 @@ fn the_history_of_a_large_cluster_fits_into_a_data_dirs_file() {
             cluster.register(u32::MAX - number, None, false).unwrap();
         }
         for number in 0..100 {
-            cluster.image.replay(&Record::TermBegan { id: u64::MAX - number, controller: None, at: None }).unwrap();
+            cluster
+                .image
+                .replay(&Record::TermBegan {
+                    id: u64::MAX - number,
+                    controller: ControllerId::new(1),
+                    at: TimestampMs::NONE,
+                })
+                .unwrap();
         }
         assert!(cluster.image.history().to_json().len() < 4_000, "{brokers} brokers");
     }

@@ -268,7 +268,7 @@ fn each_cluster_counts_its_producer_ids_in_a_range_of_its_own() {
 
 #[test]
 fn records_tolerate_fields_of_newer_versions() {
-    let json = br#"{"type":"topic_deleted","topic":"000000000000000000000000000000aa","by":"newer"}"#;
+    let json = br#"{"type":"topic_deleted","topic":"000000000000000000000000000000aa","at":1,"by":"newer"}"#;
     assert!(matches!(Record::from_json(json), Ok(Record::TopicDeleted { .. })));
     let error = Record::from_json(b"{\"type\":\"nonsense\"}").unwrap_err();
     assert!(error.to_string().contains("metadata record"), "{error}");
@@ -279,7 +279,7 @@ fn a_record_that_does_not_fit_changes_nothing() {
     let mut image = Cluster::with_topic(1, &[]).image;
     let before = image.clone();
     let topic = TopicId::from_u128(5);
-    assert!(image.replay(&Record::TopicDeleted { topic, at: None }).is_err());
+    assert!(image.replay(&Record::TopicDeleted { topic, at: TimestampMs::NONE }).is_err());
     assert!(image.replay(&Record::PartitionsAdded { topic, partitions: vec![] }).is_err());
     let known = image.topic_by_name("t").unwrap();
     let partition = TopicPartition::new(known.id, PartitionId::new(1));

@@ -24,7 +24,10 @@ impl ClusterWithDataDirs {
 
     fn begin_term(&mut self) {
         self.terms += 1;
-        self.cluster.image.replay(&Record::TermBegan { id: self.terms, controller: None, at: None }).unwrap();
+        self.cluster
+            .image
+            .replay(&Record::TermBegan { id: self.terms, controller: ControllerId::new(1), at: TimestampMs::NONE })
+            .unwrap();
         self.show_metadata();
     }
 
@@ -39,7 +42,10 @@ impl ClusterWithDataDirs {
     pub fn restore(&mut self, copy: &ClusterImage) {
         self.cluster.image = copy.clone();
         self.terms += 1;
-        self.cluster.image.replay(&Record::TermBegan { id: self.terms, controller: None, at: None }).unwrap();
+        self.cluster
+            .image
+            .replay(&Record::TermBegan { id: self.terms, controller: ControllerId::new(1), at: TimestampMs::NONE })
+            .unwrap();
         (1..=3).rev().for_each(|id| self.cluster.fence(id));
     }
 

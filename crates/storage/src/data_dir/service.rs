@@ -32,21 +32,9 @@ pub(super) struct Runs {
     /// broker ever was in service in it.
     latest: ServiceRun,
     before: ServiceRun,
-    /// The data dir has the first format, without a `runs` file: it counts as in service in every run up to `latest`.
-    #[serde(skip)]
-    is_of_first_format: bool,
 }
 
 impl Runs {
-    /// Returns the runs of a data dir of the first format, which did not write them down. `closed_in` is the run that
-    /// closed it cleanly, if its last run did. So an old copy that was closed cleanly is still told from the newest
-    /// one.
-    pub(super) fn of_first_format(closed_in: Option<BrokerEpoch>) -> Self {
-        let broker_epoch = closed_in.unwrap_or(BrokerEpoch::new(i64::MAX));
-        let latest = ServiceRun { broker_epoch, data_dirs: 0 };
-        Self { latest, before: ServiceRun::default(), is_of_first_format: true }
-    }
-
     /// Returns the last run that was written down, whether the broker was in service in it or not.
     pub(super) fn latest(&self) -> BrokerEpoch {
         self.latest.broker_epoch
@@ -58,15 +46,12 @@ impl Runs {
     /// If the latest run is newer than `served`, it ended before the controllers let the broker lead or join anything.
     /// So it changed nothing, and the run before it counts.
     pub(super) fn last_in_service(&self, served: BrokerEpoch) -> ServiceRun {
-        if self.is_of_first_format {
-            return ServiceRun { broker_epoch: served.min(self.latest.broker_epoch), ..self.latest };
-        }
         if self.latest.broker_epoch > served { self.before } else { self.latest }
     }
 
     /// Returns what to write down before the broker goes into service in the run `next`.
     pub(super) fn with_next_run(&self, next: ServiceRun, served: BrokerEpoch) -> Self {
-        Self { latest: next, before: self.last_in_service(served), is_of_first_format: false }
+        Self { latest: next, before: self.last_in_service(served) }
     }
 }
 
@@ -80,21 +65,6 @@ mod tests {
 
     fn run(broker_epoch: i64) -> ServiceRun {
         ServiceRun { broker_epoch: epoch(broker_epoch), data_dirs: 1 }
-    }
-
-    #[test]
-    fn a_data_dir_of_the_first_format_counts_as_the_newest_unless_an_earlier_run_closed_it() {
-        let killed = Runs::of_first_format(None);
-        assert_eq!(killed.last_in_service(epoch(5)).broker_epoch, epoch(5));
-        let closed = Runs::of_first_format(Some(epoch(5)));
-        assert_eq!(closed.last_in_service(epoch(5)).broker_epoch, epoch(5));
-        assert_eq!(closed.last_in_service(epoch(4)).broker_epoch, epoch(4), "run 5 was never in service");
-        assert_eq!(closed.last_in_service(epoch(7)).broker_epoch, epoch(5), "an older copy was put back");
-        assert_eq!(
-            killed.with_next_run(run(6), epoch(5)).last_in_service(epoch(9)),
-            run(6),
-            "from then on runs are written down"
-        );
     }
 
     #[test]

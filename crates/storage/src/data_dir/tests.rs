@@ -64,6 +64,32 @@ fn a_released_data_dir_can_be_opened_by_another_owner() {
 }
 
 #[test]
+fn a_data_dir_of_an_unreleased_or_a_newer_format_is_rejected_and_left_unchanged() {
+    for (meta, advice) in [
+        (r#"{"version":1,"broker_id":1,"cluster_id":"c","has_runs":true}"#, "start with an empty data directory"),
+        (r#"{"format_version":2,"broker_id":"in a later format"}"#, "start this node with the newer release"),
+    ] {
+        let hardware = SimDisk::new(1);
+        open(&hardware).unwrap().0.write_clean_marker(BrokerEpoch::FIRST).unwrap();
+        let (disk, meta_path) = (hardware.mount(), Path::new(PATH).join(META_FILE));
+        disk::replace_file(&*disk, &meta_path, meta.as_bytes()).unwrap();
+        let message = open(&hardware).err().unwrap().to_string();
+        assert!(message.contains(PATH) && message.contains(advice), "{message}");
+        assert_eq!(disk::read_small_file(&*disk, &meta_path, 4096).unwrap().unwrap(), meta.as_bytes());
+        assert!(disk.exists(&Path::new(PATH).join(CLEAN_FILE)));
+    }
+}
+
+#[test]
+fn a_data_dir_of_version_0_1_is_opened_although_a_later_release_has_added_fields() {
+    let hardware = SimDisk::new(1);
+    drop(open(&hardware).unwrap());
+    let meta = r#"{"format_version":1,"broker_id":1,"cluster_id":"c","of_a_later_release":true}"#;
+    disk::replace_file(&*hardware.mount(), &Path::new(PATH).join(META_FILE), meta.as_bytes()).unwrap();
+    assert_eq!(open(&hardware).unwrap().0.cluster_id().as_deref(), Some("c"));
+}
+
+#[test]
 fn a_data_dir_accepts_one_process_at_a_time_and_one_broker_of_one_cluster() {
     let hardware = SimDisk::new(1);
     let (dir, _) = open(&hardware).unwrap();

@@ -22,11 +22,7 @@ use crate::disk::{self, Disk, OpenMode};
 
 const EXTENSION: &str = "producers";
 const MAGIC: u32 = 0x4857_5053;
-const VERSION: u16 = 3;
-/// This version lacks the offset of each producer's last marker.
-const VERSION_1: u16 = 1;
-/// This version lacks, for each aborted transaction, the first offset of the transactions that end after it.
-const VERSION_2: u16 = 2;
+const VERSION: u16 = 1;
 /// The size up to which a snapshot file is read.
 const BYTES_MAX: u64 = 256 << 20;
 
@@ -180,18 +176,14 @@ fn decode(bytes: &[u8]) -> Option<(LeaderEpoch, ProducerStates)> {
         return None;
     }
     let mut at = body;
-    if at.try_get_u32().ok()? != MAGIC {
-        return None;
-    }
-    let version = at.try_get_u16().ok()?;
-    if ![VERSION_1, VERSION_2, VERSION].contains(&version) {
+    if at.try_get_u32().ok()? != MAGIC || at.try_get_u16().ok()? != VERSION {
         return None;
     }
     let epoch_before = LeaderEpoch::new(at.try_get_i32().ok()?);
     let mut states = ProducerStates::default();
     for _ in 0..at.try_get_u32().ok()? {
         let id = ProducerId::new(at.try_get_i64().ok()?);
-        let producer = decode_producer(&mut at, version)?;
+        let producer = decode_producer(&mut at)?;
         states.open.extend(producer.transaction_start);
         states.producers.insert(id, producer);
     }
@@ -206,20 +198,19 @@ fn decode(bytes: &[u8]) -> Option<(LeaderEpoch, ProducerStates)> {
             first_offset: Offset::new(at.try_get_i64().ok()?),
             last_offset: Offset::new(at.try_get_i64().ok()?),
         };
-        // Older versions do not have this offset. With 0 no search stops early.
-        let later_start_min = if version == VERSION { Offset::new(at.try_get_i64().ok()?) } else { Offset::ZERO };
+        let later_start_min = Offset::new(at.try_get_i64().ok()?);
         states.aborted.push(ListedAborted { transaction, later_start_min });
     }
     at.is_empty().then_some((epoch_before, states))
 }
 
-fn decode_producer(at: &mut &[u8], version: u16) -> Option<ProducerState> {
+fn decode_producer(at: &mut &[u8]) -> Option<ProducerState> {
     let epoch = ProducerEpoch::new(at.try_get_i16().ok()?);
     let coordinator_epoch = at.try_get_i32().ok()?;
     let last_timestamp = TimestampMs::new(at.try_get_i64().ok()?);
     let mut offset = || Some(Some(at.try_get_i64().ok()?).filter(|offset| *offset >= 0).map(Offset::new));
     let transaction_start = offset()?;
-    let last_marker = if version == VERSION_1 { None } else { offset()? };
+    let last_marker = offset()?;
     let count = usize::from(at.try_get_u8().ok()?);
     if count > BATCHES_KEPT {
         return None;

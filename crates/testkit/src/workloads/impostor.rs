@@ -59,7 +59,8 @@ impl Impostor {
     /// nothing. Returns whether the controller answers the question.
     async fn ask_for_vote(&self, from: u64, to: u64, at: &HostPort) -> bool {
         let vote = serde_json::json!({ "leader_id": { "term": 0, "node_id": from }, "committed": false });
-        let message = serde_json::json!({ "from": from, "to": to, "body": { "vote": vote, "last_log_id": null } });
+        let message =
+            serde_json::json!({ "from": from, "to": to, "cluster": "", "body": { "vote": vote, "last_log_id": null } });
         let message = RaftMessage { payload: message.to_string().into(), feature_level: FeatureLevel::SUPPORTED.get() };
         let mut controller = RaftClient::new(channel(&self.net, &at.host, at.port));
         matches!(timeout(ANSWER_MAX, controller.vote(message)).await, Ok(Ok(_)))

@@ -101,7 +101,7 @@ impl Fake {
     pub(crate) fn restore(&self, version: u64) {
         let mut state = self.state.lock();
         state.records.truncate(version as usize);
-        state.records.push(Record::TermBegan { id: 77, controller: None, at: None });
+        state.records.push(Record::TermBegan { id: 77, controller: ControllerId::new(1), at: TimestampMs::NONE });
         let mut image = ClusterImage::default();
         image.replay_all(&state.records).unwrap();
         state.image = image;

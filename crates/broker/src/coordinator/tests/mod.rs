@@ -349,7 +349,7 @@ async fn a_deleted_topic_unloads_its_coordinators() {
     test.wait_until_loaded().await;
     let waits = test.ask(Request::AwaitChange("b".into()));
     settle().await;
-    test.broker.replay(Record::TopicDeleted { topic: test.tp.topic, at: None });
+    test.broker.replay(Record::TopicDeleted { topic: test.tp.topic, at: TimestampMs::NONE });
     test.broker.apply().await;
     assert!(is_lost(&soon(waits).await.unwrap()));
     eventually(|| test.runtime.loaded_partitions().is_empty()).await;

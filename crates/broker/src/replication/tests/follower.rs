@@ -6,7 +6,7 @@ use std::time::Duration;
 use highwater_metadata::{MoveThrottle, Record, ThrottleChange};
 use highwater_storage::ReadPlan;
 use highwater_storage::sim::{SimDisk, SimLatency};
-use highwater_types::{BrokerId, Offset};
+use highwater_types::{BrokerId, Offset, TimestampMs};
 
 use super::cluster::*;
 use crate::config::BrokerConfig;
@@ -340,7 +340,7 @@ async fn t21_leader_and_follower_drop_a_deleted_topic() {
     let topic = cluster.create_topic(1, &[1, 2], &[]).await;
     let other = cluster.create_topic(1, &[1, 2], &[]).await;
     cluster.commit(1, tp(topic, 0), batch(&["a"])).await;
-    cluster.decide(highwater_metadata::Record::TopicDeleted { topic, at: None }).await;
+    cluster.decide(highwater_metadata::Record::TopicDeleted { topic, at: TimestampMs::NONE }).await;
     assert!(cluster.nodes[&2].core.partitions.find(tp(topic, 0)).is_err());
     cluster.commit(1, tp(other, 0), batch(&["b"])).await;
     cluster.converged(tp(other, 0)).await;

@@ -18,8 +18,7 @@ const TRAFFIC_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// List all topics, with their sizes and what clients write and read.
 ///
-/// The sizes are those of the leaders' logs. They are left out if you may not describe the cluster, or if it runs an
-/// earlier version.
+/// The sizes are those of the leaders' logs. They are left out if you may not describe the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -331,7 +331,7 @@ fn t54_an_aborted_transaction_is_listed_no_longer_than_its_marker_is_there() {
     }
     assert_eq!(f.log.aborted_in(Offset::ZERO, Offset::MAX), [], "the marker is gone");
     assert!(snapshots(&f).iter().all(|path| *path > old[0].0), "what was written down before is outdated");
-    // Earlier versions left the log in this state, and a crash can do so too.
+    // A crash can leave the log in this state.
     f.hardware.crash(Crash::Process);
     let disk = f.hardware.mount();
     snapshots(&f).iter().for_each(|path| disk.remove_file(path).unwrap());

@@ -1,0 +1,58 @@
+//! The format version of a data directory keeps a build from opening files that it would misread.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The version of the files in the data directory of a broker or a controller. A node checks it before it reads or
+/// changes any of its data.
+///
+/// A release raises the version of a directory only when it first writes something that the previous release would
+/// misread. Until then, the node can be rolled back. A JSON field that may be ignored needs no new version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FormatVersion(u32);
+
+impl FormatVersion {
+    /// The version that this build reads and writes.
+    pub const CURRENT: Self = Self(1);
+}
+
+impl fmt::Display for FormatVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The only field that a data directory's identity has in every format. It is parsed before the other fields.
+#[derive(Debug, Deserialize)]
+pub struct FormatHeader {
+    format_version: Option<FormatVersion>,
+}
+
+impl FormatHeader {
+    /// Fails unless this build can use the directory.
+    pub fn check(&self) -> Result<(), UnsupportedFormat> {
+        match self.format_version {
+            Some(FormatVersion::CURRENT) => Ok(()),
+            Some(found) if found > FormatVersion::CURRENT => Err(UnsupportedFormat::Newer { found }),
+            Some(_) | None => Err(UnsupportedFormat::Unreleased),
+        }
+    }
+}
+
+/// The reason why this build can't use a data directory. As text, it follows the name of the directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum UnsupportedFormat {
+    #[error(
+        "was written by a development build from before version 0.1.0, whose format is not supported; start with an \
+         empty data directory, or read the records with the build that wrote them"
+    )]
+    Unreleased,
+    #[error(
+        "has format version {found}, and this build supports only version {}; keep the directory, and start this node \
+         with the newer release that wrote it",
+        FormatVersion::CURRENT
+    )]
+    Newer { found: FormatVersion },
+}
