@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use prost::Message as _;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    // A symbolic link to the root's `proto/`. `cargo package` follows it, so the package contains the files.
+    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
     let client = ["common", "data", "metadata", "admin", "coordinator", "insight", "records"]
         .map(|f| format!("highwater/v1/{f}.proto"));
     let internal = ["replication", "controller", "raft", "transaction", "report"]
@@ -22,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let all = protox::compile(client.iter().chain(&internal).chain([&collector]), [&root])?;
     // The fields of type `bytes` become `Bytes`: slices of the receive buffer instead of copies.
     // `src/access.rs` implements `Debug` for credentials, without their keys.
-    let secrets = [".highwater.v1.ScramCredential"];
+    let secrets = [".highwater.v1.ScramCredential", ".highwater.v1.CredentialChange"];
     tonic_prost_build::configure().bytes(".").skip_debug(secrets).compile_fds(all)?;
     Ok(())
 }

@@ -82,7 +82,7 @@ impl AuditLimiter {
 
     /// Notes a commit of a client that is not a member of `group`. If it is to be logged, returns the number of such
     /// commits that were not.
-    pub(crate) fn admit_outside_commit(&self, caller: &Caller, group: &str) -> Option<u64> {
+    pub fn admit_outside_commit(&self, caller: &Caller, group: &str) -> Option<u64> {
         let (sender, resource) = (caller.clone(), truncate(group));
         let write_later = move |held_back: u64| {
             let Who { principal, address, listener } = Who::new(&sender);
@@ -225,7 +225,7 @@ impl Description {
                 ("elect preferred leaders", or_all_topics(list(topics, ", ", Clone::clone)), String::new())
             }
             Command::CreateAcls { acls } => ("create ACLs", list(acls, "; ", ToString::to_string), String::new()),
-            Command::DeleteAcls { filters } => ("delete ACLs", list(filters, "; ", describe_filter), String::new()),
+            Command::DeleteAcls { filters, .. } => ("delete ACLs", list(filters, "; ", describe_filter), String::new()),
             Command::AlterCredentials { changes } => {
                 // The credential itself is a secret.
                 let describe = |CredentialChange { user, mechanism, credential }: &CredentialChange| {

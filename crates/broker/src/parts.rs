@@ -27,7 +27,9 @@ use crate::quotas::QuotaMeter;
 use crate::records::RecordRequests;
 use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, OtherBrokers, SelfReport};
 use crate::scrape::BrokerScrape;
-use crate::tasks::{carry_proposals, follow_access, follow_metadata, measure, report_disks, report_traffic};
+use crate::tasks::{
+    carry_proposals, confirm_moves, follow_access, follow_metadata, measure, report_disks, report_traffic,
+};
 use crate::transaction::complete;
 use crate::transaction::driver::ClusterLeaders;
 use crate::transaction::verify::ClusterVerifier;
@@ -125,6 +127,7 @@ impl BrokerParts {
         let Self { config, access, observer, .. } = self;
         let Replicas { partitions, clock, tasks, .. } = &self.replicas;
         let verifier = self.connect_replicas(link, events, env);
+        tasks.spawn(confirm_moves::run(partitions.clone(), others.clone()));
         let coordinators = self.start_coordinators(link, env);
         let own_report: Arc<dyn SelfReport> =
             Arc::new(OwnReporter::new(observer.clone(), coordinators.clone(), env.net.clone()));

@@ -110,7 +110,6 @@ impl Replicas {
         }
     }
 
-
     /// Returns the gRPC service from which followers fetch.
     pub fn replication_service(&self, settings: &BrokerSettings) -> ReplicationService {
         ReplicationService::new(self.leader_context(settings), self.tasks.tracker.clone())

@@ -99,7 +99,8 @@ impl TestReplicas {
 
     /// Opens the replicas on `disk`, and starts their tasks. Their first metadata is `image`.
     pub async fn start_with(disk: SimDisk, image: ClusterImage, settings: &BrokerSettings) -> Self {
-        let (replicas, last_run, events) = Replicas::open(settings, &Default::default(), &Env::real(), &disk.mount()).await.unwrap();
+        let (replicas, last_run, events) =
+            Replicas::open(settings, &Default::default(), &Env::real(), &disk.mount()).await.unwrap();
         replicas.start_tasks(settings, ProducerLoad::default, drop);
         Self::new(replicas, last_run, events, disk, image).await
     }

@@ -2,7 +2,7 @@
 //!
 //! **Invariants**
 //! - One process uses it at a time (a lock file).
-//! - It belongs to one broker of one cluster (`meta.json`).
+//! - It belongs to one broker of one cluster, and has a known [`FormatVersion`] (`meta.json`).
 //! - It says in which runs of that broker it was in service (`runs`, see [`ServiceRun`]).
 //! - Its clean-shutdown marker is removed durably before anything else changes.
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
@@ -13,11 +13,14 @@ mod copies;
 mod service;
 
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TimestampMs, TopicPartition};
+use highwater_types::{
+    BrokerEpoch, BrokerId, FormatHeader, FormatVersion, LeaderEpoch, TimestampMs, TopicPartition, UnsupportedFormat,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::config::LogConfig;
@@ -42,18 +45,14 @@ const RUNS_FILE: &str = "runs";
 const DELETED_SUFFIX: &str = ".deleted";
 const ASIDE_SUFFIX: &str = ".aside";
 const SMALL_FILE_BYTES_MAX: u64 = 64 << 10;
-const META_VERSION: u32 = 1;
 
 /// The owner of a data dir.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct DataDirMeta {
-    version: u32,
+    format_version: FormatVersion,
     broker_id: BrokerId,
     /// The id of the cluster. It is known once the broker has registered for the first time.
     cluster_id: Option<String>,
-    /// The data dir has a `runs` file. Data dirs of the first format have none.
-    #[serde(default)]
-    has_runs: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,6 +73,8 @@ pub enum DataDirError {
         path = path.display()
     )]
     Foreign { path: PathBuf, expected: String, found: String },
+    #[error("the data directory {path} {format}", path = path.display())]
+    Format { path: PathBuf, format: UnsupportedFormat },
     #[error("{path} can't be read: {what}", path = path.display())]
     Damaged { path: PathBuf, what: String },
     #[error("the data dir {path} is offline: {why}", path = path.display())]
@@ -109,6 +110,8 @@ pub struct DataDir {
     runs: Mutex<(SlotFile, Runs)>,
     /// The broker epoch of the present run, once it is known.
     present_run: OnceLock<BrokerEpoch>,
+    /// The directories that were set aside, in this run or an earlier one.
+    set_aside: Mutex<BTreeSet<PathBuf>>,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
@@ -129,15 +132,21 @@ impl DataDir {
             _ => io(error),
         })?;
         let id = disk.file_id(path).map_err(io)?;
+        if let Some(header) = read_json::<FormatHeader>(&*disk, &path.join(META_FILE))? {
+            header.check().map_err(|format| DataDirError::Format { path: path.to_owned(), format })?;
+        }
         let found: Option<DataDirMeta> = read_json(&*disk, &path.join(META_FILE))?;
         let created = found.is_none();
-        let meta =
-            found.unwrap_or(DataDirMeta { version: META_VERSION, broker_id: broker, cluster_id: None, has_runs: true });
-        if meta.broker_id != broker || meta.version != META_VERSION {
+        let meta = found.unwrap_or(DataDirMeta {
+            format_version: FormatVersion::CURRENT,
+            broker_id: broker,
+            cluster_id: None,
+        });
+        if meta.broker_id != broker {
             return Err(DataDirError::Foreign {
                 path: path.to_owned(),
-                expected: format!("broker {broker} (format {META_VERSION})"),
-                found: format!("broker {} (format {})", meta.broker_id, meta.version),
+                expected: format!("broker {broker}"),
+                found: format!("broker {}", meta.broker_id),
             });
         }
         if created {
@@ -152,6 +161,7 @@ impl DataDir {
             disk.sync_dir_blocking(path).map_err(io)?;
         }
         let (mut partitions, mut copied, mut unneeded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut set_aside = BTreeSet::new();
         for entry in disk.read_dir(path).map_err(io)?.into_iter().filter(|entry| entry.is_dir) {
             let marked = [DELETED_SUFFIX, COPYING_SUFFIX].iter().find_map(|suffix| entry.name.strip_suffix(*suffix));
             if let Some(name) = marked {
@@ -160,6 +170,10 @@ impl DataDir {
                 copied.push(partition);
             } else if let Some(partition) = parse_partition(&entry.name) {
                 partitions.push(partition);
+            } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
+                let aside = path.join(&entry.name);
+                tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
+                set_aside.insert(aside);
             } else {
                 tracing::warn!(path = %path.display(), folder = entry.name, "not a partition's folder; left alone");
             }
@@ -167,11 +181,8 @@ impl DataDir {
         remove_unneeded(&*disk, path, &unneeded).map_err(io)?;
         partitions.sort_unstable();
         let was_clean = marker.map(|marker| marker.broker_epoch);
-        let runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_else(|| match meta.has_runs {
-            // An unreadable file proves nothing, so the data dir counts as one that was never in service.
-            true => Runs::default(),
-            false => Runs::of_first_format(was_clean),
-        });
+        // An unreadable file proves nothing, so the data dir counts as one that was never in service.
+        let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
         let this = Self {
             disk,
             path: path.to_owned(),
@@ -182,6 +193,7 @@ impl DataDir {
             id,
             runs: Mutex::new((runs_file, runs)),
             present_run: OnceLock::new(),
+            set_aside: Mutex::new(set_aside),
             lock: Mutex::new(Some(lock)),
         };
         this.refresh_space().map_err(io)?;
@@ -247,22 +259,6 @@ impl DataDir {
         let bytes = serde_json::to_vec(&next).map_err(|error| io(error.into()))?;
         runs.0.replace(&bytes).map_err(io)?;
         runs.1 = next;
-        drop(runs);
-        let mut meta = self.meta.lock();
-        if !meta.has_runs {
-            let noted = DataDirMeta { has_runs: true, ..meta.clone() };
-            match write_json(&*self.disk, &self.path.join(META_FILE), &noted) {
-                Ok(()) => *meta = noted,
-                // The disk may be full. The next run tries again, and until then the `runs` file says enough.
-                Err(error) => {
-                    tracing::warn!(
-                        path = %self.path.display(),
-                        %error,
-                        "can't note in meta.json that there is a `runs` file; the next start tries again"
-                    )
-                }
-            }
-        }
         Ok(())
     }
 
@@ -380,15 +376,23 @@ impl DataDir {
         let dir = self.path.clone();
         let path = self.partition_path(partition);
         let done = disk::run_on(&*self.disk, move || set_folder_aside(&*disk, &dir, partition, &path));
-        done.await
-            .and_then(|done| done)
-            .map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
+        let done = done.await.and_then(|done| done);
+        let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
+        self.set_aside.lock().insert(aside.clone());
+        Ok(aside)
     }
 
     /// Deletes the directory at `path`, which [`set_aside`](Self::set_aside) has returned.
     pub async fn delete_set_aside(&self, path: PathBuf) -> io::Result<()> {
-        let disk = self.disk.clone();
-        disk::run_on(&*self.disk, move || disk.remove_dir_all(&path)).await.and_then(|done| done)
+        let (disk, aside) = (self.disk.clone(), path.clone());
+        disk::run_on(&*self.disk, move || disk.remove_dir_all(&aside)).await??;
+        self.set_aside.lock().remove(&path);
+        Ok(())
+    }
+
+    /// Returns the number of logs that were set aside. One that is removed by hand counts until the next start.
+    pub fn count_set_aside(&self) -> usize {
+        self.set_aside.lock().len()
     }
 
     /// Deletes a partition's folder. It is durably gone when this returns. The partition's log must not be in use.

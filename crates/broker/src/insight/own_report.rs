@@ -46,7 +46,10 @@ impl OwnReporter {
 
 impl SelfReport for OwnReporter {
     fn broker(&self) -> BoxFuture<'_, BrokerReport> {
-        Box::pin(async { BrokerReport { certificates: self.net.certificates(), ..report(&self.observer).await } })
+        Box::pin(async {
+            let report = report(&self.observer).await;
+            BrokerReport { certificates: self.net.certificates(), tls: self.net.tls_status(), ..report }
+        })
     }
 
     fn groups(&self) -> BoxFuture<'_, Vec<GroupReport>> {
@@ -105,12 +108,14 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         data_dirs: data_dirs(observer, &samples),
         topics: topics(&replicas, &counts, &samples, now),
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
+        kept_logs: observer.partitions.kept_logs_without_leader(),
         open_transactions: open_transactions(observer, &replicas, &samples, now),
         troubled_clients: troubled_clients(observer),
         traffic: samples.traffic.samples(),
         produce_p99: observer.metrics.produce_took.counts().p99_since(samples.produce_took.oldest().1),
         connections: observer.connections.count_clients(),
         certificates: Vec::new(),
+        tls: highwater_types::TlsStatus::default(),
         uncreated_topics: uncreated_topics(observer),
         changed_settings: observer.config.changed_settings.clone(),
     }

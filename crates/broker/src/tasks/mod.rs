@@ -2,6 +2,7 @@
 //! broker stops.
 
 pub(crate) mod carry_proposals;
+pub(crate) mod confirm_moves;
 pub(crate) mod follow_access;
 pub(crate) mod follow_metadata;
 pub(crate) mod measure;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{
-    BrokerId, ConfigError, Durability, TOPIC_CONFIG_KEYS, TopicConfig, TopicId, TopicName, TopicPartition,
+    BrokerId, ConfigError, Durability, TOPIC_CONFIG_KEYS, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
     changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
 };
 
@@ -133,7 +133,10 @@ pub(super) fn create_topic(
 pub(super) fn delete_topic(image: &ClusterImage, name: &str) -> Result<Decision, CommandError> {
     let topic = find_topic(image, name)?.id;
     check_not_internal(name)?;
-    Ok(Decision::new(vec![Record::TopicDeleted { topic, at: None }], CommandResponse::TopicDeleted { topic }))
+    Ok(Decision::new(
+        vec![Record::TopicDeleted { topic, at: TimestampMs::NONE }],
+        CommandResponse::TopicDeleted { topic },
+    ))
 }
 
 pub(super) fn delete_topic_by_id(image: &ClusterImage, topic: TopicId) -> Result<Decision, CommandError> {
@@ -197,9 +200,7 @@ fn apply_configs_to_partitions(
             // Replicas may have acknowledged records so far that are only in their page cache.
             next.unsynced.clone_from(&next.replicas);
         }
-        let min_insync = after.min_insync_replicas as usize;
-        let settled =
-            brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, min_insync, after.unclean_election);
+        let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &after);
         let state = settled.or_else(|| {
             // The leader has yet to learn the new minimum, and may advance the high watermark by the old one until
             // then. A new partition epoch makes the controller refuse its ISR proposals for so long (T16).
