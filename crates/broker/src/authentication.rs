@@ -9,6 +9,7 @@
 //! - Logins can't take all processors: few passwords are checked at a time.
 //! - Whoever guesses passwords from one address does not keep clients at other addresses from logging in.
 
+mod http_header;
 mod session;
 
 use std::collections::BTreeMap;
@@ -394,7 +395,7 @@ mod tests {
             assert!(!session.has_ended() && ended.as_mut().now_or_never().is_none(), "only another user has changed");
             images.send_replace(image_with(afterwards));
             assert!(session.has_ended());
-            crate::tests::harness::soon(ended).await;
+            highwater_replica::testing::soon(ended).await;
         }
     }
 

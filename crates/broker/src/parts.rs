@@ -209,7 +209,8 @@ impl BrokerParts {
     fn start_coordinators(&self, link: &ClusterLink, env: &Env) -> Arc<Coordinators> {
         let Replicas { partitions, clock, tasks, .. } = &self.replicas;
         let uncreated_topics = self.observer.uncreated_topics.clone();
-        let coordinators = Coordinators::start(tasks, &self.config, clock, partitions, link, uncreated_topics);
+        let coordinators =
+            Coordinators::start(tasks, &self.config, clock, partitions, &self.access, link, uncreated_topics);
         tasks.spawn(measure::run_for_lags(self.observer.clone(), coordinators.clone()));
         if let Some(actions) = coordinators.take_transaction_actions() {
             tasks.tracker.spawn(complete::run(

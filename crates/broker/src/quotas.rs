@@ -160,8 +160,8 @@ impl QuotaMeter {
 
 /// Measures the clients of services in this process. They share their quotas with their other connections.
 pub struct ServiceQuotas {
-    pub(crate) meter: Arc<QuotaMeter>,
-    pub(crate) clock: Clock,
+    pub meter: Arc<QuotaMeter>,
+    pub clock: Clock,
 }
 
 impl UsageMeter for ServiceQuotas {

@@ -7,12 +7,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_broker::authentication::{Authentication, Session};
-use highwater_env::Peer;
 use highwater_protocol::status_from_error;
 use highwater_security::{ClientIdentity, Principal};
 use highwater_transport::ConnectionInfo;
@@ -114,55 +111,6 @@ impl Evidence {
         connection.note_caller();
         Ok(identified)
     }
-}
-
-impl Authentication {
-    /// Finds out who sends an HTTP request: by its header `authorization` or, without one, by the certificate of the
-    /// connection. Fails if the listener needs a login, and there is none.
-    pub async fn by_http_header(
-        &self,
-        listener: &str,
-        peer: &Peer,
-        authorization: Option<&HeaderValue>,
-    ) -> Result<Session, RequestError> {
-        let refused = |message: &str| Err(RequestError::new(ErrorCode::AuthenticationFailed, message));
-        if let Some(authorization) = authorization {
-            if !self.may_send_password(listener, peer) {
-                return refused("a password or a token must not be sent without encryption: connect by TLS");
-            }
-            let authorization = authorization.to_str().unwrap_or_default();
-            if let Some(token) = decode_bearer(authorization) {
-                return self.by_token(token, "", peer.address).await;
-            }
-            let Some((user, password)) = decode_basic(authorization) else {
-                return refused(
-                    "the header authorization must be: Basic, and user:password in base64; or Bearer, and a token",
-                );
-            };
-            return self.by_password(&user, &password, peer.address).await;
-        }
-        if self.protocol(listener).needs_login() && peer.certificate().is_none() {
-            return refused(
-                "this listener needs a login: send a user and a password (authorization: Basic), or a token \
-                 (authorization: Bearer)",
-            );
-        }
-        self.by_certificate(peer)
-    }
-}
-
-/// Returns the user and the password of an `authorization` header (RFC 7617).
-fn decode_basic(header: &str) -> Option<(String, String)> {
-    let (scheme, encoded) = header.split_once(' ')?;
-    let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
-    let (user, password) = decoded.split_once(':').filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    Some((user.to_owned(), password.to_owned()))
-}
-
-/// Returns the token of an `authorization` header (RFC 6750).
-fn decode_bearer(header: &str) -> Option<&str> {
-    let (scheme, token) = header.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
 /// Watches for the end of a session.
@@ -281,15 +229,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_token_is_read_from_the_header() {
-        assert_eq!(decode_bearer("Bearer a.b.c"), Some("a.b.c"));
-        assert_eq!(decode_bearer("bearer  a.b.c"), Some("a.b.c"));
-        for wrong in ["", "Bearer", "Basic a.b.c", "a.b.c"] {
-            assert_eq!(decode_bearer(wrong), None, "{wrong}");
-        }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_response_that_goes_on_ends_with_the_session() {
         let begun = Instant::now();
@@ -353,17 +292,6 @@ mod tests {
 
         fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
             self.0.pop_front().map_or(Poll::Pending, |frame| Poll::Ready(Some(Ok(frame))))
-        }
-    }
-
-    #[test]
-    fn user_and_password_are_read_from_the_header() {
-        let alice = |password: &str| Some(("alice".to_owned(), password.to_owned()));
-        assert_eq!(decode_basic("Basic YWxpY2U6c2VjcmV0"), alice("secret"));
-        // Only the first colon separates them.
-        assert_eq!(decode_basic("basic YWxpY2U6YTpi"), alice("a:b"));
-        for wrong in ["", "Basic", "Basic YWxpY2U=", "Basic %%", "Bearer YWxpY2U6c2VjcmV0"] {
-            assert_eq!(decode_basic(wrong), None, "{wrong}");
         }
     }
 }

@@ -268,7 +268,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::connections::ClientBudgets;
+    use highwater_transport::ClientBudgets;
 
     const MIB: usize = 1 << 20;
 

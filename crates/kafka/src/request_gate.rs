@@ -59,7 +59,7 @@ impl RequestGate {
             return Ok(true);
         }
         let held_for = now - *self.held_since.get_or_insert(now);
-        if held_for >= HOLD_MAX || (!held_for.is_zero() && call.listener.api.core.produce_budget.is_short()) {
+        if held_for >= HOLD_MAX || (!held_for.is_zero() && call.listener.api.records.produce_budget.is_short()) {
             return Err(CloseConnection::QuotaExceeded(key));
         }
         call.throttle((self.held_until - now).min(DEBT_CHECK_INTERVAL));

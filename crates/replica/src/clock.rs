@@ -53,7 +53,7 @@ impl ClusterTime {
 }
 
 impl Clock {
-    pub(crate) fn new(wall: Arc<dyn WallClock>) -> Self {
+    pub fn new(wall: Arc<dyn WallClock>) -> Self {
         Self { start: Instant::now(), wall, cluster: Arc::default() }
     }
 

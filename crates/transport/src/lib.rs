@@ -15,7 +15,9 @@ mod peers;
 
 pub use address_turns::{AddressTurn, AddressTurns};
 pub use budget::{Budget, BudgetGrant, Growth};
-pub use connections::{AnswerShare, ConnectionInfo, ConnectionMemory, GuardedIo, RateCheck, Room, SMALL_ANSWER_BYTES};
+pub use connections::{
+    AnswerShare, ClientBudgets, ConnectionInfo, ConnectionMemory, GuardedIo, RateCheck, Room, SMALL_ANSWER_BYTES,
+};
 pub use listening::{ConnectionRouter, GrpcConnections};
 pub use metrics::{ConnectionMetrics, TooSlow};
 pub use peers::Peers;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::runtime::MarkerReceiver;
 use super::standstill::Standstills;
 use super::{CoordinatorAction, CoordinatorRuntime, ProducerIds, RuntimeConfig, call_error};
+use crate::access::AccessControl;
 use crate::config::BrokerConfig;
 use crate::controller_link::ClusterLink;
 
@@ -65,6 +66,7 @@ impl Coordinators {
         broker: &BrokerConfig,
         clock: &Clock,
         partitions: &Arc<Partitions>,
+        access: &Arc<AccessControl>,
         link: &ClusterLink,
         uncreated_topics: UncreatedTopics,
     ) -> Arc<Self> {
@@ -79,8 +81,15 @@ impl Coordinators {
             ids_max: broker.limits.transactional_ids_per_coordinator_max,
         };
         let make = move || TransactionShard::new(transaction_config.clone());
-        let (transactions, actions) =
-            CoordinatorRuntime::start(config, tracker, stopping, clock.clone(), Arc::clone(partitions), make);
+        let (transactions, actions) = CoordinatorRuntime::start(
+            config,
+            tracker,
+            stopping,
+            clock.clone(),
+            Arc::clone(partitions),
+            Arc::clone(access),
+            make,
+        );
         let config = RuntimeConfig { topic: GROUPS_TOPIC, decompressed_bytes_max, metadata_delay: METADATA_DELAY };
         let group_config = GroupConfig {
             session_timeout: Duration::from_millis(settings.group_session_timeout_ms),
@@ -93,8 +102,15 @@ impl Coordinators {
         };
         let make = move || GroupShard::new(group_config.clone());
         // Group coordinators have no actions.
-        let (groups, _) =
-            CoordinatorRuntime::start(config, tracker, stopping, clock.clone(), Arc::clone(partitions), make);
+        let (groups, _) = CoordinatorRuntime::start(
+            config,
+            tracker,
+            stopping,
+            clock.clone(),
+            Arc::clone(partitions),
+            Arc::clone(access),
+            make,
+        );
         let producer_ids = ProducerIds::new(link.clone());
         tracker.spawn(Arc::clone(&producer_ids).allocate_first(link.clone(), stopping.clone()));
         Arc::new(Self {

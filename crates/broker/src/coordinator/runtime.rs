@@ -19,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::CallError;
 use super::shard_driver::{QueuedCall, ShardDriver, ShardPhase};
+use crate::access::AccessControl;
 
 /// The number of calls that can wait in one shard's queue. With more, callers wait for room in the queue.
 const QUEUE_LENGTH: usize = 1024;
@@ -71,6 +72,7 @@ type Shards<S> = BTreeMap<TopicPartition, ShardHandle<S>>;
 pub struct CoordinatorRuntime<S: Shard> {
     topic: &'static str,
     metadata_delay: Duration,
+    access: Arc<AccessControl>,
     context: Arc<DriverContext<S>>,
     shards: Mutex<Shards<S>>,
 }
@@ -91,6 +93,7 @@ where
         stopping: &CancellationToken,
         clock: Clock,
         partitions: Arc<Partitions>,
+        access: Arc<AccessControl>,
         make: impl Fn() -> S + Send + Sync + 'static,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<CoordinatorAction<S::Action>>) {
         let (actions, wanted) = mpsc::unbounded_channel();
@@ -98,7 +101,8 @@ where
         let make = Box::new(make);
         let topics = watch::Sender::default();
         let context = DriverContext { clock, partitions, make, actions, topics, decompressed_bytes_max };
-        let this = Arc::new(Self { topic, metadata_delay, context: Arc::new(context), shards: Mutex::default() });
+        let this =
+            Arc::new(Self { topic, metadata_delay, access, context: Arc::new(context), shards: Mutex::default() });
         tasks.spawn(Arc::clone(&this).follow_metadata(tasks.clone(), stopping.clone()));
         (this, wanted)
     }
@@ -129,7 +133,7 @@ where
     /// of those that it no longer leads in the same leader epoch.
     fn apply_metadata(&self, image: &ClusterImage, seen: &ClusterImage, tasks: &TaskTracker) {
         if image.topics != seen.topics || image.brokers != seen.brokers || image.access != seen.access {
-            let topics = subscribable_topics(image).with_acls(self.context.partitions.access().acls_of(image));
+            let topics = subscribable_topics(image).with_acls(self.access.acls_of(image));
             self.context.topics.send_if_modified(|present| {
                 let is_new = *present != topics;
                 if is_new {

@@ -507,7 +507,7 @@ impl<S: Shard> LoadedShard<S> {
 }
 
 /// Waits until the clock shows `due`. `None`: waits for ever.
-async fn sleep_until(clock: &crate::clock::Clock, due: Option<Duration>) {
+async fn sleep_until(clock: &highwater_replica::Clock, due: Option<Duration>) {
     match due {
         Some(due) => tokio::time::sleep_until(clock.instant(due)).await,
         None => std::future::pending().await,

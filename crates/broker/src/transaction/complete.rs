@@ -117,6 +117,7 @@ mod tests {
 
     use super::super::driver::{MarkerTarget, WriteResults};
     use super::*;
+    use crate::access::AccessControl;
     use crate::coordinator::RuntimeConfig;
 
     /// A leader that has written markers of a newer coordinator.
@@ -144,9 +145,10 @@ mod tests {
             metadata_delay: Duration::ZERO,
         };
         let make = || TransactionShard::new(TransactionConfig::default());
+        let access = Arc::new(AccessControl::new(Vec::new(), false));
         let clock = broker.clock.clone();
         let partitions = Arc::clone(&broker.partitions);
-        let (runtime, _actions) = Runtime::start(config, &shards, &stopping, clock, partitions, make);
+        let (runtime, _actions) = Runtime::start(config, &shards, &stopping, clock, partitions, access, make);
         let (wanted, actions) = tokio::sync::mpsc::unbounded_channel();
         let action = Action::WriteMarkers {
             transactional_id: TransactionalId::new("id").unwrap(),

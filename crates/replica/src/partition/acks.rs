@@ -73,7 +73,7 @@ struct PendingResults {
 impl PendingProduce {
     /// Makes a request for `partitions`, whose answer goes to `answers`. A request without partitions is answered at
     /// once.
-    pub(crate) fn new(
+    pub fn new(
         token: u64,
         partitions: impl Iterator<Item = TopicPartition>,
         permit: Option<OwnedSemaphorePermit>,

@@ -14,14 +14,14 @@ const LAGS_AFTER: Duration = Duration::from_secs(2);
 
 /// The size of a replica, and the delays of its partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ReplicaDelays {
+pub struct ReplicaDelays {
     pub size_bytes: u64,
     /// `None`: this broker does not lead the partition.
     pub led: Option<PartitionDelays>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct PartitionDelays {
+pub struct PartitionDelays {
     pub lagging: Vec<LaggingFollower>,
     pub oldest_transaction: Option<OldestTransaction>,
 }

@@ -6,7 +6,7 @@ use super::{Partition, Role, Storage};
 
 /// The state of one replica at the time of the call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct PartitionGauges {
+pub struct PartitionGauges {
     pub is_unusable: bool,
     pub size_bytes: u64,
     /// `None` if this broker does not lead the partition.
@@ -15,7 +15,7 @@ pub(crate) struct PartitionGauges {
 
 /// The state of a partition, as its leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LedGauges {
+pub struct LedGauges {
     pub is_under_replicated: bool,
     pub is_under_min_isr: bool,
     /// Offsets that the slowest follower still has to copy.

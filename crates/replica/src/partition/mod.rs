@@ -218,7 +218,12 @@ impl Partition {
     }
 
     /// Makes a partition whose log could not be opened. It refuses every request with the reason `why`.
-    pub fn unusable(tp: TopicPartition, context: Arc<PartitionContext>, dir: Arc<DataDir>, why: &str) -> Arc<Self> {
+    pub(crate) fn unusable(
+        tp: TopicPartition,
+        context: Arc<PartitionContext>,
+        dir: Arc<DataDir>,
+        why: &str,
+    ) -> Arc<Self> {
         Arc::new(Self::with_storage(tp, context, dir, Storage::Unusable(why.into())))
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct Assignment {
 
 impl Partition {
     /// Applies the controller's newest decision. The caller passes decisions in the order of their metadata versions.
-    pub fn assign(self: &Arc<Self>, assignment: &Assignment) {
+    pub(crate) fn assign(self: &Arc<Self>, assignment: &Assignment) {
         self.internal.store(assignment.internal, Ordering::Relaxed);
         self.batch_bytes_max.store(assignment.config.max_message_bytes, Ordering::Relaxed);
         self.keys_required.store(assignment.config.cleanup_policy.compacts(), Ordering::Relaxed);

@@ -40,7 +40,7 @@ pub struct ClientBudgets {
 }
 
 impl ClientBudgets {
-    pub(crate) fn new(limits: &Limits) -> Arc<Self> {
+    pub fn new(limits: &Limits) -> Arc<Self> {
         Arc::new(Self {
             unsent_bytes: AtomicUsize::new(0),
             unsent_bytes_max: limits.unsent_bytes_max,
@@ -88,7 +88,7 @@ impl std::fmt::Debug for ConnectionMemory {
 }
 
 impl ConnectionMemory {
-    pub(crate) fn new(budgets: Arc<ClientBudgets>) -> Arc<Self> {
+    pub fn new(budgets: Arc<ClientBudgets>) -> Arc<Self> {
         Arc::new(Self {
             budgets,
             made_bytes: AtomicU64::new(0),

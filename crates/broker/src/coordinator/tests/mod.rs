@@ -19,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use self::register::{Refusal, Register, Request};
 use super::{CallError, CoordinatorAction, CoordinatorRuntime, RuntimeConfig};
+use crate::access::AccessControl;
 
 const TOPIC: &str = GROUPS_TOPIC;
 const P: PartitionId = PartitionId::new(0);
@@ -53,9 +54,11 @@ impl TestCoordinator {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let config = RuntimeConfig { topic: TOPIC, decompressed_bytes_max: 1 << 20, metadata_delay };
+        let access = Arc::new(AccessControl::new(Vec::new(), false));
         let clock = broker.clock.clone();
         let partitions = Arc::clone(&broker.partitions);
-        let (runtime, actions) = CoordinatorRuntime::start(config, &tasks, &stop, clock, partitions, Register::default);
+        let (runtime, actions) =
+            CoordinatorRuntime::start(config, &tasks, &stop, clock, partitions, access, Register::default);
         Self { broker, tp, runtime, actions, tasks, stop }
     }
 

@@ -287,7 +287,7 @@ fn remove_unchanged(call: &Call, context: &FetchContext, fetched: Vec<FetchedPar
                 Some(SentOffsets { high_watermark: fetched.high_watermark, log_start: fetched.log_start })
             }
             FetchResult::Failed(error) => {
-                partitions.metrics().refused(MeasuredApi::Fetch, error.code());
+                call.listener.api.metrics.refused(MeasuredApi::Fetch, error.code());
                 None
             }
             FetchResult::NotFound(_) => None,
