@@ -5,7 +5,8 @@
 //! same history, so a failure can be repeated.
 
 // Without this flag turmoil can't seed tokio's scheduler, and a seed would no longer determine its history.
-#[cfg(not(tokio_unstable))]
+// rustdoc does not get the flag, and does not need it.
+#[cfg(not(any(tokio_unstable, doc)))]
 compile_error!(
     "the simulation needs `--cfg tokio_unstable`. .cargo/config.toml sets it, but the variable RUSTFLAGS replaces that \
      setting: unset RUSTFLAGS, or add the flag to it"
