@@ -87,7 +87,7 @@ pub struct CorruptRecord {
     pub problem: String,
 }
 
-/// The state of one partition of an internal topic, and the rules that change it. The [module](self) lists the rules
+/// The state of one partition of an internal topic, and the rules that change it. The module lists the rules
 /// for its driver.
 pub trait Shard {
     type Request;

@@ -19,6 +19,8 @@
 //! documentation. The name says the unit: `_ms` for milliseconds, `_bytes` for bytes. `64 << 20` bytes are 64 MiB.
 //! `highwater-cli` checks the settings that depend on each other (`config/check.rs`).
 
+#![allow(rustdoc::bare_urls, reason = "the comments of the settings are also their plain help texts")]
+
 use std::path::PathBuf;
 use std::sync::LazyLock;
 

@@ -4,10 +4,10 @@
 //! - In the protocol of KIP-848 the coordinator assigns the partitions. The group has an epoch, which grows with every
 //!   change of members, subscriptions or topics. For each epoch there is one target assignment. Members reach it step
 //!   by step: a member first gives up the partitions that it must not keep, then gets those that no other member has.
-//! - In the classic protocol one of the members assigns the partitions: see [`classic`].
+//! - In the classic protocol one of the members assigns the partitions: see `classic`.
 //!
 //! A group without members can be joined with either protocol. A group of consumers can change its protocol while it
-//! has members: see [`migration`].
+//! has members: see `migration`.
 //!
 //! Example of KIP-848: member A is alone in epoch 1 and owns partitions 0 to 3.
 //! 1. Member B joins. The group enters epoch 2, with the target A: 0, 1 and B: 2, 3. B gets no partition yet, because A

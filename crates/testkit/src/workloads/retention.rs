@@ -34,7 +34,7 @@ pub fn topic(name: &str, partitions: u32, replicas: u32, bound: Bound) -> NewTop
     }
 }
 
-/// The event that says what the topic must keep. For retention by size that is half of [`KEPT_BYTES`]: retention also
+/// The event that says what the topic must keep. For retention by size that is half of `KEPT_BYTES`: retention also
 /// counts the uncommitted end of a log, which the next leader may not have.
 pub fn keeps_event(name: &str, bound: Bound) -> Event {
     let (records, age) = match bound {
