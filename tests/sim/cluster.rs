@@ -171,7 +171,9 @@ async fn run_node(setup: NodeSetup, world: &World, host: &str, switch: &Switch) 
     let why = tokio::select! {
         biased;
         () = switch.stopped() => "was told to stop".to_owned(),
-        (NodeFailure::EndProcess(why) | NodeFailure::RestartBroker(why)) = node.wait_for_failure() => why,
+        failure = node.wait_for_failure() => match failure {
+            NodeFailure::EndProcess(why) | NodeFailure::RestartBroker(why) => why,
+        },
     };
     node.shutdown().await;
     why

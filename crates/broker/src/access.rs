@@ -109,11 +109,6 @@ impl Rules {
 }
 
 impl AccessControl {
-    /// Writes all audit lines that were held back, because the broker stops.
-    pub fn flush_audit_log(&self) {
-        self.audit().flush_all();
-    }
-
     pub fn new(super_users: Vec<Principal>, allow_everyone_if_no_acl: bool) -> Self {
         Self {
             super_users,

@@ -15,10 +15,10 @@ use highwater_server::EndSignal;
 use highwater_tls::{CertificateFiles, ClientTls, TlsNet};
 use highwater_types::units;
 
-use crate::contexts::{ClusterNames, Context, Contexts};
+use crate::contexts::{ClusterNames, Context, Contexts, complete_name};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_message;
-use crate::{completion, output, prompt};
+use crate::{output, prompt};
 
 /// The brokers of a command for which nothing names a cluster.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -35,7 +35,7 @@ pub struct ConnectArgs {
     pub bootstrap: Option<String>,
     /// Use the cluster with this name (see `highwater context`), and not the one that `highwater use` has chosen.
     /// HIGHWATER_CONTEXT does the same.
-    #[arg(long, value_name = "NAME", add = completion::contexts())]
+    #[arg(long, value_name = "NAME", add = complete_name())]
     pub context: Option<String>,
     /// The time limit for reaching the cluster, for each request, and for writing a record, in seconds.
     #[arg(long, default_value = "10", value_parser = parse_seconds, value_name = "SECONDS")]

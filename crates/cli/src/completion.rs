@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args as _, Command, CommandFactory as _, FromArgMatches as _};
+use clap::{Args as _, Command, FromArgMatches as _};
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 use highwater_client::Client;
@@ -17,8 +17,6 @@ use highwater_types::is_internal_topic;
 use highwater_types::shell::quote;
 
 use crate::args::{ConnectArgs, block_on};
-use crate::commands::Cli;
-use crate::contexts::Contexts;
 
 /// The variable in which the script names the shell.
 const SHELL_VARIABLE: &str = "HIGHWATER_COMPLETE";
@@ -26,8 +24,8 @@ const SHELL_VARIABLE: &str = "HIGHWATER_COMPLETE";
 const NAMES_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// If a shell has started this process for a completion, prints the answer and ends the process.
-pub fn answer_shell() {
-    CompleteEnv::with_factory(Cli::command).var(SHELL_VARIABLE).bin("highwater").complete();
+pub fn answer_shell(command: fn() -> Command) {
+    CompleteEnv::with_factory(command).var(SHELL_VARIABLE).bin("highwater").complete();
 }
 
 /// Writes the script that makes a shell ask this program. `shell` is its name, as in `bash`.
@@ -48,11 +46,6 @@ pub fn topics() -> ArgValueCandidates {
 /// Completes the id of a consumer group.
 pub fn groups() -> ArgValueCandidates {
     ArgValueCandidates::new(|| to_candidates(group_names()))
-}
-
-/// Completes the name of a context.
-pub fn contexts() -> ArgValueCandidates {
-    ArgValueCandidates::new(|| to_candidates(Contexts::load().unwrap_or_default().contexts.into_keys().collect()))
 }
 
 /// Completes the arguments of `highwater explain`: a topic, or the word `group` or `broker` and a name.

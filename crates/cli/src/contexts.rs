@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
@@ -164,6 +165,13 @@ fn replace_private_file(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
     file.write_all(text.as_bytes())?;
     fs::rename(&new, path)
+}
+
+/// Completes the name of a context, for the shell.
+pub fn complete_name() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| {
+        Contexts::load().unwrap_or_default().contexts.into_keys().map(CompletionCandidate::new).collect::<Vec<_>>()
+    })
 }
 
 #[cfg(test)]

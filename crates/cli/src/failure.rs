@@ -1,11 +1,10 @@
 //! The failure of a command: a message for people, and an exit code that scripts can rely on.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use highwater_server::ServerError;
 use highwater_types::ErrorCode;
-
-use crate::output::print_message;
 
 /// The largest number of similar failures that a command shows.
 const SIMILAR_SHOWN_MAX: usize = 3;
@@ -89,7 +88,9 @@ impl Failure {
     /// Prints the message on standard error, and returns the exit code.
     pub fn report(self) -> ExitCode {
         if !self.message.is_empty() {
-            print_message(format!("{} {}", console::style("error:").for_stderr().red(), self.message));
+            // An error has no place where it could be reported: standard error is closed.
+            let _ =
+                writeln!(std::io::stderr().lock(), "{} {}", console::style("error:").for_stderr().red(), self.message);
         }
         ExitCode::from(self.kind as u8)
     }

@@ -13,7 +13,7 @@ mod prompt;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 
 /// The data path allocates and frees large buffers all the time. This allocator keeps them for the next use, while the
 /// system's allocator returns them to the kernel each time.
@@ -21,7 +21,7 @@ use clap::Parser as _;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    completion::answer_shell();
+    completion::answer_shell(commands::Cli::command);
     let cli = commands::Cli::parse();
     match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -18,6 +18,7 @@ use crate::metrics::KafkaMetrics;
 
 /// The connections of one listener that speak Kafka's protocol.
 pub struct KafkaConnections {
+    /// The name of the listener.
     pub name: String,
     /// New connections. The channel ends when the broker stops.
     pub connections: mpsc::Receiver<GuardedIo>,

@@ -213,7 +213,7 @@ impl BrokerHandle {
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             servers.iter().for_each(JoinHandle::abort);
         }
-        self.api.access.flush_audit_log();
+        self.api.access.audit().flush_all();
         tracing::info!(broker = %self.api.config.settings.id, "the broker has stopped");
     }
 }

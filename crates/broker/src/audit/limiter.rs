@@ -41,7 +41,7 @@ pub(crate) enum Subject<T> {
 
 /// The limits of all users of one broker.
 #[derive(Default)]
-pub(crate) struct AuditLimiter {
+pub struct AuditLimiter {
     /// The limits, by user and by the hash of the action.
     sources: Mutex<BTreeMap<(Principal, u64), Windows>>,
 }
@@ -60,7 +60,7 @@ struct Window {
 impl AuditLimiter {
     /// Notes an event. If its line may be written now, returns the number of lines that were suppressed before it, and
     /// the caller writes the line. Otherwise returns `None`, and [`Self::flush`] may call `write_later`.
-    pub fn admit(
+    pub(crate) fn admit(
         &self,
         limit: LineLimit,
         user: &Principal,
@@ -87,18 +87,17 @@ impl AuditLimiter {
 
     /// Writes the last suppressed line of each window that is over, and forgets idle windows. A window is left alone
     /// for another tenth of its interval, so that a client that repeats its request reports the count by itself.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         self.flush_where(|window| window.began.elapsed() >= window.interval + window.interval / 10);
     }
 
     /// Writes the last suppressed line of every window. A broker calls this when it shuts down. `Drop` would not do,
     /// because the process can exit while other parts still hold the limiter.
-    pub(crate) fn flush_all(&self) {
+    pub fn flush_all(&self) {
         self.flush_where(|_| true);
     }
 
     /// Returns the number of events that no line has reported yet.
-    #[cfg(test)]
     pub fn unreported(&self) -> u64 {
         let sources = self.sources.lock();
         sources.values().flat_map(Windows::values).filter_map(|window| Some(window.suppressed.as_ref()?.0)).sum()

@@ -256,6 +256,12 @@ impl ClusterLink {
         }
     }
 
+    /// Changes which controller the link's state names as active, for tests of those who watch that state.
+    #[doc(hidden)]
+    pub fn pretend_active(&self, active: Option<HostPort>) {
+        self.shared.status.send_modify(|status| status.active = active);
+    }
+
     /// Returns a receiver of the link's state.
     pub fn status(&self) -> watch::Receiver<LinkStatus> {
         self.shared.status.subscribe()

@@ -1,6 +1,6 @@
 //! Asks the coordinators of transactions whether a partition is part of an open transaction. Leaders ask before they
 //! take the first records of a transaction, and group coordinators before they add offsets to one. See
-//! [`Verification`] for the question, and `partition/verifications.rs` for what depends on it.
+//! [`Verification`] for the question, and `verifications.rs` of `highwater-replica` for what depends on it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,6 +10,7 @@ mod drain;
 mod health;
 mod moves;
 mod node;
+mod removal_plan;
 mod space;
 mod stalls;
 mod up;

@@ -8,8 +8,7 @@ use highwater_client::parse_address;
 use serde::Serialize;
 
 use crate::args::ConnectArgs;
-use crate::completion;
-use crate::contexts::{ClusterNames, Context, Contexts};
+use crate::contexts::{ClusterNames, Context, Contexts, complete_name};
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_table, print_line, print_message};
 
@@ -75,7 +74,7 @@ Example:
   highwater context remove staging")]
 struct Remove {
     /// The name of the context.
-    #[arg(add = completion::contexts())]
+    #[arg(add = complete_name())]
     name: String,
 }
 
@@ -88,7 +87,7 @@ Examples:
   highwater topic list --context staging        # another cluster, for one command")]
 pub struct Use {
     /// The name of the context.
-    #[arg(required_unless_present = "none", add = completion::contexts())]
+    #[arg(required_unless_present = "none", add = complete_name())]
     name: Option<String>,
     /// Choose no context.
     #[arg(long, conflicts_with = "name")]

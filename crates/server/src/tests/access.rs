@@ -150,7 +150,7 @@ async fn a_client_that_may_not_describe_the_cluster_is_refused_and_the_report_sa
 async fn a_broker_that_shuts_down_reports_the_audit_lines_that_it_has_suppressed() {
     let fake = Fake::start(1).await;
     let node = start_secured(&fake).await;
-    let access = std::sync::Arc::clone(node.handle.api().partitions.access());
+    let access = std::sync::Arc::clone(&node.handle.api().access);
     // The interval for these lines is 10 minutes, so only the shutdown can report them.
     let admitted = [(); 3].map(|()| access.audit().admit_outside_commit(&Caller::local(), "g"));
     assert_eq!((admitted, access.audit().unreported()), ([Some(0), None, None], 2));

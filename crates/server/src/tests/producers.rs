@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_protocol::v1::{self, Acks};
-use highwater_record::{BatchBuilder, Compression};
-use highwater_types::{BrokerId, ErrorCode, ProducerEpoch, ProducerId, Sequence, TimestampMs, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, TimestampMs, TopicPartition};
 
 use super::harness::*;
 

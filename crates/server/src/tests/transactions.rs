@@ -15,8 +15,7 @@ use highwater_types::{ErrorCode, TopicPartition};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::coordinator::{ask_until_ready, coordinator, find_coordinator, init_producer, restart};
-use super::harness::{error_code, eventually, fetch_request, produce_request, soon};
-use super::producers::producer_batch;
+use super::harness::{error_code, eventually, fetch_request, produce_request, producer_batch, soon};
 use super::whole::{Node, start, start_alone};
 use crate::tests::link::fake::Fake;
 

@@ -7,7 +7,7 @@ use highwater_load::LoadTotals;
 use serde::Serialize;
 
 use super::load::LoadArgs;
-use super::target::TopicShape;
+use super::target::{ServerUse, TopicShape};
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_bytes, format_facts, format_thousands};
 
@@ -52,14 +52,6 @@ pub struct Latency {
     pub max: f64,
     pub mean: f64,
     pub samples: u64,
-}
-
-#[derive(Debug, Serialize)]
-pub struct ServerUse {
-    pub node: String,
-    pub cpu_seconds: f64,
-    pub resident_bytes: u64,
-    pub resident_bytes_max: u64,
 }
 
 impl Settings {

@@ -8,8 +8,8 @@ use highwater_client::{Client, NewTopic, TopicMetadata};
 use highwater_local_cluster::usage::Usage;
 use highwater_local_cluster::{LocalCluster, LocalClusterConfig, NodeId};
 use highwater_server::EndSignal;
+use serde::Serialize;
 
-use super::report::ServerUse;
 use crate::args::{ConnectArgs, parse_setting};
 use crate::commands::cluster::this_binary;
 use crate::failure::{Failure, Outcome};
@@ -186,4 +186,12 @@ impl BenchTarget {
         }
         Ok(())
     }
+}
+
+#[derive(Debug, Serialize)]
+pub struct ServerUse {
+    pub node: String,
+    pub cpu_seconds: f64,
+    pub resident_bytes: u64,
+    pub resident_bytes_max: u64,
 }

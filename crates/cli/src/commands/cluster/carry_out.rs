@@ -9,9 +9,9 @@ use highwater_client::{Admin, BrokerId, ErrorCode, MovingPartition, ReplicaMove,
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
-use super::balance::plan_removal;
 use super::begun::BegunMoves;
 use super::copied::CopyMeter;
+use super::removal_plan::plan_removal;
 use super::space::check_space;
 use super::stalls::{StallDetector, explain_stalls};
 use crate::failure::{Failure, Outcome};

@@ -508,11 +508,11 @@ async fn watchers_are_sent_to_other_brokers_once_there_has_been_no_controller_fo
     let service = MetadataService::new(link.clone(), open_access());
     let mut updates = service.watch_metadata(Request::new(WatchMetadataRequest::default())).await.unwrap().into_inner();
     assert!(within(updates.next()).await.unwrap().is_ok());
-    link.shared.status.send_modify(|status| status.active = None);
+    link.pretend_active(None);
     assert!(tokio::time::timeout(Duration::from_millis(500), updates.next()).await.is_err(), "an election takes time");
-    link.shared.status.send_modify(|status| status.active = Some(fake.endpoints[0].clone()));
+    link.pretend_active(Some(fake.endpoints[0].clone()));
     assert!(tokio::time::timeout(Duration::from_millis(2500), updates.next()).await.is_err(), "there is one again");
-    link.shared.status.send_modify(|status| status.active = None);
+    link.pretend_active(None);
     let ended = within(updates.next()).await.unwrap().unwrap_err();
     assert_eq!(code(&ended), ErrorCode::ControllerNotAvailable);
     assert!(within(updates.next()).await.is_none(), "it is over");
