@@ -14,21 +14,21 @@
 //! closes the oldest of them. Broker 1 connects from 10.0.0.1 and registers. Its connection is a node's now, and is
 //! never closed for another one.
 
-use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use highwater_env::{BoxedIo, LogLimiter, NODE_AGENT, Peer};
+use highwater_env::{BoxedIo, NODE_AGENT, Peer};
 use highwater_protocol::{status_from_error, v1};
+use highwater_transport::{ConnectionSlot, Eviction, SlotPool};
 use highwater_types::ErrorCode;
-use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 use tonic::{Request, Status};
@@ -41,131 +41,53 @@ const NODES_MAX: usize = 4096;
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The places for all connections to a controller's port.
-#[derive(Default)]
 pub(crate) struct Room {
-    places: Mutex<Places>,
-    evictions: LogLimiter,
-}
-
-#[derive(Default)]
-struct Places {
-    next_id: u64,
-    /// The connections on which no node has made a call yet. Ids grow, so the first one is the oldest.
-    strangers: BTreeMap<u64, Stranger>,
-    /// The number of connections that belong to nodes.
-    nodes: usize,
-}
-
-struct Stranger {
-    address: Option<IpAddr>,
-    /// Closes the connection when it is used.
-    eviction: oneshot::Sender<()>,
+    strangers: Arc<SlotPool<()>>,
+    nodes: Arc<Semaphore>,
 }
 
 /// The place of one connection. It is free again once all clones of the `Arc` are dropped.
 pub(crate) struct Place {
-    room: Arc<Room>,
-    id: u64,
-    is_node: AtomicBool,
+    slot: Arc<ConnectionSlot<()>>,
+    nodes: Arc<Semaphore>,
+    /// Set once a node has made a call on the connection.
+    node_permit: OnceLock<OwnedSemaphorePermit>,
     /// A node or a stranger has made a call on the connection.
     had_call: AtomicBool,
 }
 
-/// Tells a connection that it has to close, because a newer one has taken its place.
-pub(crate) struct Eviction(Option<oneshot::Receiver<()>>);
-
-impl Places {
-    /// Returns the stranger that has to make room for a new connection from `address`. `None`: there is room.
-    fn stranger_to_evict(&self, address: Option<IpAddr>) -> Option<u64> {
-        let mut counts: BTreeMap<Option<IpAddr>, usize> = BTreeMap::new();
-        self.strangers.values().for_each(|stranger| *counts.entry(stranger.address).or_default() += 1);
-        let oldest_where = |condition: &dyn Fn(Option<IpAddr>) -> bool| {
-            self.strangers.iter().find(|(_, stranger)| condition(stranger.address)).map(|(id, _)| *id)
-        };
-        if address.is_some() && counts.get(&address).is_some_and(|count| *count >= STRANGERS_PER_ADDRESS_MAX) {
-            return oldest_where(&|other| other == address);
-        }
-        if self.strangers.len() < STRANGERS_MAX {
-            return None;
-        }
-        // The address with the most connections loses one.
-        let most = counts.values().max().copied();
-        oldest_where(&|other| counts.get(&other).copied() == most)
+impl Default for Room {
+    fn default() -> Self {
+        let strangers = SlotPool::new(STRANGERS_MAX, STRANGERS_PER_ADDRESS_MAX, |peer, held_back| {
+            tracing::warn!(
+                ?peer,
+                held_back,
+                "closed a connection to this controller's port: too many are open on which no node has made a call"
+            );
+        });
+        Self { strangers, nodes: Arc::new(Semaphore::new(NODES_MAX)) }
     }
 }
 
 impl Room {
     /// Gives a new connection from `address` a place.
-    pub(crate) fn admit(self: &Arc<Self>, address: Option<IpAddr>) -> (Arc<Place>, Eviction) {
-        let (eviction, evicted) = oneshot::channel();
-        let mut places = self.places.lock();
-        let id = places.next_id;
-        places.next_id += 1;
-        let replaced = places.stranger_to_evict(address).and_then(|oldest| places.strangers.remove(&oldest));
-        places.strangers.insert(id, Stranger { address, eviction });
-        drop(places);
-        if let Some(Stranger { address, eviction }) = replaced {
-            // Sending fails if the connection is closing already.
-            let _ = eviction.send(());
-            if let Some(held_back) = self.evictions.admit() {
-                tracing::warn!(
-                    peer = ?address,
-                    held_back,
-                    "closed a connection to this controller's port: too many are open on which no node has made a call"
-                );
-            }
-        }
-        let place =
-            Place { room: Arc::clone(self), id, is_node: AtomicBool::new(false), had_call: AtomicBool::new(false) };
-        (Arc::new(place), Eviction(Some(evicted)))
+    pub(crate) fn admit(&self, address: Option<IpAddr>) -> (Arc<Place>, Eviction) {
+        let Ok((slot, eviction)) = self.strangers.admit(address, || Ok::<(), Infallible>(()), |_| false);
+        let nodes = Arc::clone(&self.nodes);
+        (Arc::new(Place { slot, nodes, node_permit: OnceLock::new(), had_call: AtomicBool::new(false) }), eviction)
     }
 }
 
 impl Place {
     /// Notes that a node has made a call on the connection. Returns false if nodes have all their places already.
     fn note_node(&self) -> bool {
-        if self.is_node.load(Ordering::Relaxed) {
-            return true;
-        }
-        let mut places = self.room.places.lock();
-        if places.nodes >= NODES_MAX {
-            return false;
-        }
-        // If the stranger is gone, another call on this connection has come first, or the connection is closing.
-        if places.strangers.remove(&self.id).is_some() {
-            places.nodes += 1;
-            self.is_node.store(true, Ordering::Relaxed);
+        if self.node_permit.get().is_none() {
+            let Ok(permit) = Arc::clone(&self.nodes).try_acquire_owned() else { return false };
+            // This fails if another call on this connection has come first.
+            let _ = self.node_permit.set(permit);
+            self.slot.mark_authenticated();
         }
         true
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut places = self.room.places.lock();
-        if self.is_node.load(Ordering::Relaxed) {
-            places.nodes -= 1;
-        } else {
-            places.strangers.remove(&self.id);
-        }
-    }
-}
-
-impl Eviction {
-    /// Resolves when the connection has to close.
-    pub(crate) async fn wait(&mut self) {
-        std::future::poll_fn(|cx| self.poll(cx)).await;
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(evicted) = &mut self.0 else { return Poll::Pending };
-        if ready!(Pin::new(evicted).poll(cx)).is_err() {
-            // The connection belongs to a node now, and is never evicted.
-            self.0 = None;
-            return Poll::Pending;
-        }
-        self.0 = None;
-        Poll::Ready(())
     }
 }
 
@@ -251,23 +173,23 @@ mod tests {
 
     #[test]
     fn trap_57_strangers_can_t_take_the_place_of_a_node_or_keep_one_from_connecting() {
-        let room = Arc::new(Room::default());
+        let room = Room::default();
         let mut node = room.admit(host(1));
         assert!(node.0.note_node());
         let _strangers: Vec<_> = (2..10_000).map(|number| room.admit(host(number))).collect();
-        assert_eq!(room.places.lock().strangers.len(), STRANGERS_MAX);
+        assert_eq!(room.strangers.count_unauthenticated(), STRANGERS_MAX);
         let mut second = room.admit(host(1));
         let _more: Vec<_> = (2..STRANGERS_MAX as u32).map(|number| room.admit(host(number))).collect();
         assert!(!is_evicted(&mut second), "the node has time for its first call");
         assert!(second.0.note_node());
         let _more: Vec<_> = (2..10_000).map(|number| room.admit(host(number))).collect();
         assert!(!is_evicted(&mut node) && !is_evicted(&mut second));
-        assert_eq!(room.places.lock().nodes, 2);
+        assert_eq!(room.nodes.available_permits(), NODES_MAX - 2);
     }
 
     #[test]
     fn an_address_that_opens_too_many_connections_loses_its_own_and_no_others() {
-        let room = Arc::new(Room::default());
+        let room = Room::default();
         let mut other = room.admit(host(1));
         let mut first = room.admit(host(2));
         let mut many: Vec<_> = (1..STRANGERS_PER_ADDRESS_MAX).map(|_| room.admit(host(2))).collect();
@@ -278,7 +200,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_is_closed_if_no_call_comes_and_stays_once_one_has_come() {
-        let room = Arc::new(Room::default());
+        let room = Room::default();
         let connect = || {
             let (client, server) = tokio::io::duplex(64);
             let (place, eviction) = room.admit(host(1));
@@ -295,12 +217,11 @@ mod tests {
 
     #[test]
     fn a_closed_connection_frees_its_place() {
-        let room = Arc::new(Room::default());
+        let room = Room::default();
         let node = room.admit(host(1));
         assert!(node.0.note_node() && node.0.note_node());
         let stranger = room.admit(host(1));
         drop((node, stranger));
-        let places = room.places.lock();
-        assert_eq!((places.nodes, places.strangers.len()), (0, 0));
+        assert_eq!((room.nodes.available_permits(), room.strangers.count_unauthenticated()), (NODES_MAX, 0));
     }
 }

@@ -26,7 +26,7 @@ const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 /// Tells clients of other protocols where the brokers are.
 struct Guide<F> {
     directions: F,
-    room: Arc<Room>,
+    room: Room,
     warnings: LogLimiter,
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn grpc_connections(
     listener: Box<dyn Listener>,
     directions: impl Fn() -> String + Send + Sync + 'static,
 ) -> impl Stream<Item = io::Result<PlacedIo>> + Send {
-    let guide = Arc::new(Guide { directions, room: Arc::default(), warnings: LogLimiter::default() });
+    let guide = Arc::new(Guide { directions, room: Room::default(), warnings: LogLimiter::default() });
     let accepted = Box::pin(incoming(listener));
     // The connections whose first bytes have not come yet.
     let beginning = FuturesUnordered::new();

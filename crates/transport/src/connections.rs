@@ -8,10 +8,9 @@
 //! - Slow clients can occupy only a bounded amount of memory ([`memory`], [`watchdog`]).
 //! - Clients can't keep other nodes of the cluster from connecting (T57). Nodes have a listener of their own, and a part
 //!   of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
-//! - On all listeners, connections that have not authenticated are limited, and are evicted for newer ones ([`slots`]).
+//! - On all listeners, connections that have not authenticated are limited, and are evicted for newer ones ([`SlotPool`]).
 
 mod memory;
-mod slots;
 mod watchdog;
 
 use parking_lot::Mutex;
@@ -34,9 +33,9 @@ use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
 pub use self::memory::{AnswerShare, ClientBudgets, ConnectionMemory, SMALL_ANSWER_BYTES};
-use self::slots::{ConnectionSlot, Eviction, SlotPool};
 use self::watchdog::Watchdog;
 use crate::metrics::{ConnectionMetrics, TooSlow};
+use crate::slots::{ConnectionSlot, Eviction, SlotPool};
 
 /// The client's part of the HTTP/2 handshake: the preface and the head of its settings.
 const HTTP2_HANDSHAKE_BYTES: usize = 24 + 9;
@@ -49,8 +48,8 @@ const NODES_MIN: usize = 16;
 pub struct Room {
     clients: Arc<Semaphore>,
     nodes: Arc<Semaphore>,
-    client_slots: Arc<SlotPool>,
-    node_slots: Arc<SlotPool>,
+    client_slots: Arc<SlotPool<ConnectionPermit>>,
+    node_slots: Arc<SlotPool<ConnectionPermit>>,
     per_address_max: usize,
     /// The number of open client connections from each address.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
@@ -74,7 +73,7 @@ pub(crate) enum Refusal {
 
 /// The place of one connection. Dropping it frees the place.
 struct Place {
-    slot: Arc<ConnectionSlot>,
+    slot: Arc<ConnectionSlot<ConnectionPermit>>,
     eviction: Eviction,
 }
 
@@ -94,8 +93,10 @@ impl Room {
         Arc::new(Self {
             clients: Arc::new(Semaphore::new(clients)),
             nodes: Arc::new(Semaphore::new(nodes)),
-            client_slots: SlotPool::new("clients", limits.unauthenticated_connections_max),
-            node_slots: SlotPool::new("nodes", nodes),
+            client_slots: SlotPool::new(limits.unauthenticated_connections_max, usize::MAX, |peer, held_back| {
+                log_eviction("clients", peer, held_back)
+            }),
+            node_slots: SlotPool::new(nodes, usize::MAX, |peer, held_back| log_eviction("nodes", peer, held_back)),
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
             refusals: LogLimiter::default(),
@@ -113,10 +114,11 @@ impl Room {
     /// Gives a new connection to `listener` a place. Nodes have the reserved places, and those that clients leave free.
     /// Fails if there is none.
     fn admit(self: &Arc<Self>, peer: Option<IpAddr>, listener: &str) -> Result<Place, Refusal> {
+        let is_full = |why: &Refusal| *why == Refusal::Full;
         let (slot, eviction) = if listener == NODES_LISTENER {
-            self.node_slots.admit(peer, || self.acquire_for_node(peer))?
+            self.node_slots.admit(peer, || self.acquire_for_node(peer), is_full)?
         } else {
-            self.client_slots.admit(peer, || self.acquire_for_client(peer))?
+            self.client_slots.admit(peer, || self.acquire_for_client(peer), is_full)?
         };
         Ok(Place { slot, eviction })
     }
@@ -144,6 +146,15 @@ impl Room {
     }
 }
 
+fn log_eviction(port_for: &str, peer: Option<IpAddr>, held_back: u64) {
+    tracing::warn!(
+        ?peer,
+        port_for,
+        held_back,
+        "evicted a connection: too many are open that have not authenticated or sent a request"
+    );
+}
+
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let Some((room, address)) = &self.address else { return };
@@ -165,7 +176,7 @@ pub struct ConnectionInfo {
     /// The client or node at the other end.
     pub peer: Peer,
     /// The connection's place. It is gone if the connection is closed.
-    place: Weak<ConnectionSlot>,
+    place: Weak<ConnectionSlot<ConnectionPermit>>,
     pub memory: Arc<ConnectionMemory>,
     has_caller: Arc<AtomicBool>,
 }

@@ -2,6 +2,7 @@
 //!
 //! - `listening`: accepts connections, and tells gRPC from Kafka's protocol by their first bytes.
 //! - `connections`: limits the number of connections and their memory, and closes those that are too slow.
+//! - `slots`: evicts connections that have not authenticated, at brokers and controllers.
 //! - `budget`: limits the memory of requests.
 //! - `address_turns`: shares expensive work fairly between the addresses of clients.
 //! - `peers`: gRPC channels to other nodes.
@@ -12,6 +13,7 @@ mod connections;
 mod listening;
 mod metrics;
 mod peers;
+mod slots;
 
 pub use address_turns::{AddressTurn, AddressTurns};
 pub use budget::{Budget, BudgetGrant, Growth};
@@ -21,3 +23,4 @@ pub use connections::{
 pub use listening::{ConnectionRouter, GrpcConnections};
 pub use metrics::{ConnectionMetrics, TooSlow};
 pub use peers::Peers;
+pub use slots::{ConnectionSlot, Eviction, SlotPool};
