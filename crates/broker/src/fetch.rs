@@ -13,10 +13,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_replica::FetchTrace;
 use highwater_replica::partition::{
-    FetchFrom, FetchWaiter, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds, ReadRecords,
+    FetchFrom, FetchWaiter, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds,
 };
 use highwater_security::Operation;
-use highwater_storage::{AbortedTransaction, ReadError};
+use highwater_storage::{AbortedTransaction, ReadError, ReadPlan};
 use highwater_transport::{AnswerShare, ConnectionMemory, SMALL_ANSWER_BYTES};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
@@ -139,7 +139,7 @@ impl RecordRequests {
             let read = read.map(|read| if bytes_left == 0 && !nothing_yet { read.without_records() } else { read });
             match &read {
                 Err(_) | Ok(PartitionRead { preferred: Some(_), .. }) => attempt.is_enough = true,
-                Ok(read) => match read.records.bytes() {
+                Ok(read) => match read.records.cached_bytes() {
                     Some(0) if !request.with_empty => continue,
                     Some(found) => {
                         bytes += found;
@@ -216,7 +216,7 @@ impl RecordRequests {
         let mut answer = Vec::with_capacity(attempt.found.len());
         let mut is_file_missing = false;
         for (from, read) in attempt.found {
-            let is_in_file = matches!(&read, Ok(PartitionRead { records: ReadRecords::File(_), .. }));
+            let is_in_file = read.as_ref().is_ok_and(|read| read.records.needs_io());
             let result = match read {
                 Ok(read) => self.read_partition(&from, read, &mut is_file_missing).await,
                 Err(error) => Err(error),
@@ -247,28 +247,24 @@ impl RecordRequests {
         let PartitionRead { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred } = read;
         let fetched =
             |records| Fetched { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred };
-        match records {
-            ReadRecords::None => Ok(fetched(Vec::new())),
-            ReadRecords::Cached(pieces) => Ok(fetched(pieces)),
-            ReadRecords::File(file) => match file.run().await {
-                Ok(bytes) => Ok(fetched(vec![bytes])),
-                // Retention or compaction has removed the file. The consumer asks again, and is told where the log
-                // starts now.
-                Err(ReadError::Gone) => {
-                    *is_file_missing = true;
-                    if let Ok(partition) = self.partitions.find(from.partition) {
-                        partition.note_missing_file();
-                    }
-                    Ok(fetched(Vec::new()))
+        match records.read().await {
+            Ok(pieces) => Ok(fetched(pieces)),
+            // Retention or compaction has removed the file. The consumer asks again, and is told where the log
+            // starts now.
+            Err(ReadError::Gone) => {
+                *is_file_missing = true;
+                if let Ok(partition) = self.partitions.find(from.partition) {
+                    partition.note_missing_file();
                 }
-                Err(ReadError::Damaged(range)) => {
-                    if let Ok(partition) = self.partitions.find(from.partition) {
-                        partition.note_damage(range);
-                    }
-                    Err(PartitionError::Damaged(range))
+                Ok(fetched(Vec::new()))
+            }
+            Err(ReadError::Damaged(range)) => {
+                if let Ok(partition) = self.partitions.find(from.partition) {
+                    partition.note_damage(range);
                 }
-                Err(error) => Err(error.into()),
-            },
+                Err(PartitionError::Damaged(range))
+            }
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -307,8 +303,8 @@ impl Attempt {
             leader_epoch: read.leader_epoch,
             preferred: read.preferred,
             records: match read.records {
-                ReadRecords::Cached(pieces) => pieces,
-                ReadRecords::None | ReadRecords::File(_) => Vec::new(),
+                ReadPlan::Cached(pieces) => pieces,
+                _ => Vec::new(),
             },
         };
         let answer = |(from, read): (FetchFrom, Result<PartitionRead, PartitionError>)| FetchedPartition {

@@ -14,7 +14,6 @@ use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, Topi
 use highwater_record::{BatchBuilder, Compression};
 use highwater_replication::FollowerFetch;
 use highwater_settings::BrokerSettings;
-use highwater_storage::ReadPlan;
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_types::*;
 use tokio::sync::mpsc;
@@ -234,11 +233,11 @@ pub async fn read_whole_log(partition: &Partition) -> Vec<u8> {
         let (ends, _) = partition.positions().unwrap();
         let batches = highwater_record::split(Bytes::from(all.clone())).unwrap();
         let from = batches.last().map_or(ends.start, |batch| batch.header().next_offset());
-        match partition.read_log(from, 1 << 20).unwrap() {
-            ReadPlan::Empty => return all,
-            ReadPlan::Cached(pieces) => pieces.iter().for_each(|piece| all.extend_from_slice(piece)),
-            ReadPlan::File(file) => all.extend_from_slice(&file.run().await.unwrap()),
+        let pieces = partition.read_log(from, 1 << 20).unwrap().read().await.unwrap();
+        if pieces.is_empty() {
+            return all;
         }
+        all.extend(pieces.concat());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use highwater_coordination::{CoordinatorRecord, CorruptRecord, EndMarker, ProducerIdentity, Shard};
 use highwater_record::{Batch, EndTransactionMarker, TransactionResult, split};
-use highwater_replica::partition::{Partition, PartitionError, ReadRecords};
+use highwater_replica::partition::{Partition, PartitionError};
 use highwater_storage::ReadError;
 use highwater_types::{LeaderEpoch, Offset, ProducerId};
 
@@ -36,21 +36,17 @@ pub(super) async fn replay_log<S: Shard>(
     let end = positions.log_end;
     let mut since_yield = 0;
     while next < end {
-        let pieces = match partition.read_own(epoch, next, READ_BYTES)? {
-            ReadRecords::None => Vec::new(),
-            ReadRecords::Cached(pieces) => pieces,
-            ReadRecords::File(file) => match file.run().await {
-                Ok(bytes) => vec![bytes],
-                Err(ReadError::Gone) => {
-                    partition.pause_for_missing_file().await;
-                    Vec::new()
-                }
-                Err(ReadError::Damaged(range)) => {
-                    partition.note_damage(range);
-                    return Err(PartitionError::Damaged(range).into());
-                }
-                Err(error) => return Err(PartitionError::from(error).into()),
-            },
+        let pieces = match partition.read_own(epoch, next, READ_BYTES)?.read().await {
+            Ok(pieces) => pieces,
+            Err(ReadError::Gone) => {
+                partition.pause_for_missing_file().await;
+                Vec::new()
+            }
+            Err(ReadError::Damaged(range)) => {
+                partition.note_damage(range);
+                return Err(PartitionError::Damaged(range).into());
+            }
+            Err(error) => return Err(PartitionError::from(error).into()),
         };
         let before = next;
         for piece in pieces {

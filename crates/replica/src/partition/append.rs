@@ -289,13 +289,13 @@ impl LockedState {
     fn acknowledge_or_wait(&mut self, to_append: &ToAppend, end: Offset, produced: Produced) -> Option<Produced> {
         let is_done = match to_append.acks {
             Acks::None => true,
-            Acks::Leader => !self.must_sync() || self.log().is_ok_and(|log| log.durable_offset() >= end),
+            Acks::Leader => !self.must_sync() || self.log.get().is_ok_and(|log| log.durable_offset() >= end),
             Acks::All => self.high_watermark() >= end,
         };
         match to_append.acks {
             _ if is_done => return Some(produced),
-            Acks::All => self.awaiting_commit.insert(end, to_append.waiter(produced)),
-            Acks::None | Acks::Leader => self.awaiting_sync.insert(end, to_append.waiter(produced)),
+            Acks::All => self.waiting.wait_for_commit(end, to_append.waiter(produced)),
+            Acks::None | Acks::Leader => self.waiting.wait_for_sync(end, to_append.waiter(produced)),
         }
         None
     }

@@ -7,13 +7,13 @@ use highwater_storage::{
 };
 use highwater_types::TimestampMs;
 
-use super::{LockedState, Partition, Storage};
+use super::{LockedState, Partition};
 
 impl Partition {
     /// Returns how much of the log can be compacted, if that is enough to begin a pass.
     pub(crate) fn compaction_due(&self, now: TimestampMs, keys_max: usize) -> Option<CompactionNeed> {
         let state = self.lock();
-        let log = state.log().ok()?;
+        let log = state.log.get().ok()?;
         let config = log.config().compaction?;
         let need = log.compaction_need(&state.compaction_limits(now, keys_max))?;
         (need.is_overdue || need.dirty_millionths() >= u64::from(config.dirty_millionths_min)).then_some(need)
@@ -23,13 +23,13 @@ impl Partition {
     pub(crate) fn begin_compaction(&self, now: TimestampMs, keys_max: usize) -> Option<CompactionJob> {
         let mut state = self.lock();
         let limits = state.compaction_limits(now, keys_max);
-        state.log_mut().ok()?.begin_compaction(limits)
+        state.log.get_mut().ok()?.begin_compaction(limits)
     }
 
     /// See [`highwater_storage::Log::swap_compacted`].
     pub(crate) fn swap_compacted(&self, rewritten: Rewritten) -> Result<Result<Arc<Settlement>, Rewritten>, LogError> {
-        match &mut self.lock().storage {
-            Storage::Open(log) => log.swap_compacted(rewritten),
+        match self.lock().log.open_mut() {
+            Some(log) => log.swap_compacted(rewritten),
             _ => Err(LogError::Closed),
         }
     }
@@ -38,7 +38,7 @@ impl Partition {
     pub(crate) fn finish_compaction(&self, result: &Result<Compacted, CompactionError>) {
         self.with_state(|state, wakeups| {
             // The partition was deleted meanwhile, and its files with it.
-            let Storage::Open(log) = &mut state.storage else { return };
+            let Some(log) = state.log.open_mut() else { return };
             log.finish_compaction(result);
             if matches!(result, Err(CompactionError::Damaged(_) | CompactionError::Unsettled(_))) || log.is_failed() {
                 wakeups.report_unusable();
@@ -55,7 +55,7 @@ impl LockedState {
         CompactionLimits {
             high_watermark: self.high_watermark(),
             now,
-            all_in_sync: self.view.as_ref().is_some_and(in_sync),
+            all_in_sync: self.role.view().is_some_and(in_sync),
             keys_max,
         }
     }

@@ -3,11 +3,11 @@
 
 use highwater_coordination::ProducerIdentity;
 use highwater_record::Batch;
-use highwater_storage::{Appended, ReadError};
+use highwater_storage::{Appended, ReadError, ReadPlan};
 use highwater_types::{LeaderEpoch, Offset};
 
 use super::leader_append::{LeaderRecords, check_min_isr};
-use super::{Acks, DeferredWakeups, LockedState, Partition, PartitionError, ReadRecords, TransactionGuard};
+use super::{Acks, DeferredWakeups, LockedState, Partition, PartitionError, TransactionGuard};
 
 /// The positions of a partition that this broker leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,11 +66,11 @@ impl Partition {
 
     /// Reads up to the end of the log, whether records are committed or not. Fails unless this broker leads in
     /// `epoch`.
-    pub fn read_own(&self, epoch: LeaderEpoch, from: Offset, max_bytes: usize) -> Result<ReadRecords, PartitionError> {
+    pub fn read_own(&self, epoch: LeaderEpoch, from: Offset, max_bytes: usize) -> Result<ReadPlan, PartitionError> {
         let mut state = self.lock();
         let (_, log) = state.as_leader(self.context.me, epoch)?;
         match log.read(from, log.end_offset(), max_bytes, true) {
-            Ok(plan) => Ok(ReadRecords::new(plan)),
+            Ok(plan) => Ok(plan),
             Err(ReadError::Damaged(range)) => Err(PartitionError::Damaged(range)),
             Err(error) => Err(error.into()),
         }
@@ -94,7 +94,7 @@ impl LockedState {
         self.check_append_own(partition, epoch)?;
         // T33: a record that arrives after the end of its transaction would open a new transaction, which nobody would
         // end.
-        self.log()?.check_producer(batch.header())?;
+        self.log.get()?.check_producer(batch.header())?;
         let records = LeaderRecords::Borrowed(std::slice::from_ref(batch));
         Ok(self.append_as_leader(partition, epoch, Acks::All, records, wakeups)?.into())
     }

@@ -6,7 +6,7 @@ use highwater_replication::Leader;
 use highwater_storage::Log;
 use highwater_types::{BrokerId, Offset, ProducerId};
 
-use super::{Partition, Role, Storage};
+use super::Partition;
 
 /// The time without all records after which a follower counts as lagging. While producers write, every follower lacks
 /// the newest ones.
@@ -48,19 +48,16 @@ impl Partition {
     /// consumers that wait for transactions, so their transactions are left out.
     pub fn delays(&self) -> ReplicaDelays {
         let state = self.lock();
-        let Storage::Open(log) = &state.storage else { return ReplicaDelays::default() };
-        let led = match &state.role {
-            Role::Leader(leader) => Some(PartitionDelays {
-                lagging: self.lagging_followers(leader, log),
-                oldest_transaction: log.oldest_open_transaction().filter(|_| !self.is_internal()).map(|first| {
-                    OldestTransaction {
-                        first_offset: first,
-                        held_records: leader.high_watermark().distance_from(first.max(log.start_offset())),
-                    }
-                }),
+        let Some(log) = state.log.open() else { return ReplicaDelays::default() };
+        let led = state.role.leader().map(|leader| PartitionDelays {
+            lagging: self.lagging_followers(leader, log),
+            oldest_transaction: log.oldest_open_transaction().filter(|_| !self.is_internal()).map(|first| {
+                OldestTransaction {
+                    first_offset: first,
+                    held_records: leader.high_watermark().distance_from(first.max(log.start_offset())),
+                }
             }),
-            Role::Follower(_) | Role::None => None,
-        };
+        });
         ReplicaDelays { size_bytes: log.size_bytes(), led }
     }
 
@@ -76,6 +73,6 @@ impl Partition {
 
     /// Returns the producer whose open transaction begins at `first_offset`. Searches all producers of the partition.
     pub fn producer_of_transaction(&self, first_offset: Offset) -> Option<ProducerId> {
-        self.lock().log().ok()?.producer_of_open_transaction(first_offset)
+        self.lock().log.get().ok()?.producer_of_open_transaction(first_offset)
     }
 }

@@ -4,7 +4,7 @@ use highwater_metadata::LogExtent;
 use highwater_replication::{ReplicaProgress, last_epoch};
 use highwater_types::{LeaderEpoch, Offset};
 
-use super::{Partition, PartitionError, Role};
+use super::{Partition, PartitionError};
 
 /// The state of a partition as its leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,11 +29,8 @@ impl Partition {
     /// Returns the size of this replica, in any role. Fails if the log can't be used.
     pub fn replica_size(&self) -> Result<ReplicaSize, PartitionError> {
         let state = self.lock();
-        let log = state.log()?;
-        let lacks = match &state.role {
-            Role::Follower(follower) => follower.lacks(log.end_offset()),
-            Role::Leader(_) | Role::None => 0,
-        };
+        let log = state.log.get()?;
+        let lacks = state.role.follower().map_or(0, |follower| follower.lacks(log.end_offset()));
         Ok(ReplicaSize { bytes: log.size_bytes(), lacks })
     }
 
@@ -55,7 +52,7 @@ impl Partition {
     pub(crate) fn extent(&self) -> LogExtent {
         let latest_epoch = self.latest_epoch().unwrap_or(LeaderEpoch::NONE);
         let state = self.lock();
-        let log = state.log().ok();
+        let log = state.log.get().ok();
         LogExtent {
             latest_epoch,
             last_record_epoch: log.map_or(LeaderEpoch::NONE, |log| last_epoch(log.epochs(), super::log_offsets(log))),
@@ -66,6 +63,6 @@ impl Partition {
     /// Returns the positions of this replica's log and its high watermark, in any role.
     pub fn positions(&self) -> Result<(highwater_replication::LogOffsets, Offset), PartitionError> {
         let state = self.lock();
-        Ok((super::log_offsets(state.log()?), state.high_watermark()))
+        Ok((super::log_offsets(state.log.get()?), state.high_watermark()))
     }
 }

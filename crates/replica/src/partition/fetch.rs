@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use highwater_storage::{AbortedTransaction, DamagedRange, FileRead, Log, PageCacheUse, ReadError, ReadPlan};
+use highwater_storage::{AbortedTransaction, DamagedRange, Log, PageCacheUse, ReadError, ReadPlan};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartition};
 
-use super::{FetchWaiter, LockedState, Partition, PartitionError, Role, Storage, divergence_of_reader};
+use super::{FetchWaiter, LockedState, Partition, PartitionError, divergence_of_reader};
 
 /// A consumer's read of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,34 +44,6 @@ pub struct ReadBounds<'a> {
     pub nearby: Option<&'a NearbyBrokers>,
 }
 
-/// The records that a read found.
-pub enum ReadRecords {
-    None,
-    /// Whole batches, from the cache.
-    Cached(Vec<Bytes>),
-    /// The records are in a file, which the caller reads without any lock.
-    File(FileRead),
-}
-
-impl ReadRecords {
-    pub(super) fn new(plan: ReadPlan) -> Self {
-        match plan {
-            ReadPlan::Empty => Self::None,
-            ReadPlan::Cached(pieces) => Self::Cached(pieces),
-            ReadPlan::File(read) => Self::File(read),
-        }
-    }
-
-    /// Returns the size of the records in bytes. `None` if they are still to be read from a file.
-    pub fn bytes(&self) -> Option<usize> {
-        match self {
-            Self::None => Some(0),
-            Self::Cached(pieces) => Some(pieces.iter().map(Bytes::len).sum()),
-            Self::File(_) => None,
-        }
-    }
-}
-
 /// The result of a consumer's read, with the partition's positions at the same moment.
 pub struct PartitionRead {
     pub high_watermark: Offset,
@@ -83,7 +54,7 @@ pub struct PartitionRead {
     pub aborted: Vec<AbortedTransaction>,
     pub log_start: Offset,
     pub leader_epoch: LeaderEpoch,
-    pub records: ReadRecords,
+    pub records: ReadPlan,
     /// Another replica, which the reader should use instead. There are no records then.
     pub preferred: Option<BrokerId>,
 }
@@ -91,7 +62,7 @@ pub struct PartitionRead {
 impl PartitionRead {
     /// Returns the positions, without the records.
     pub fn without_records(self) -> Self {
-        Self { records: ReadRecords::None, ..self }
+        Self { records: ReadPlan::Empty, ..self }
     }
 }
 
@@ -120,8 +91,8 @@ impl Partition {
     ) -> Result<PartitionRead, PartitionError> {
         let mut state = self.lock();
         let read = state.fetch(self, from, bounds)?;
-        if let (ReadRecords::None, None, Some(waiter)) = (&read.records, read.preferred, waiter) {
-            state.fetch_waiters.register(waiter);
+        if let (ReadPlan::Empty, None, Some(waiter)) = (&read.records, read.preferred, waiter) {
+            state.waiting.wait_for_records(waiter);
         }
         Ok(read)
     }
@@ -130,7 +101,7 @@ impl Partition {
     /// one.
     pub fn note_damage(&self, range: DamagedRange) {
         self.with_state(|state, wakeups| {
-            if let Storage::Open(log) = &mut state.storage {
+            if let Some(log) = state.log.open_mut() {
                 log.note_damage(range);
                 wakeups.report_unusable();
             }
@@ -174,7 +145,7 @@ impl LockedState {
             aborted: Vec::new(),
             log_start: start,
             leader_epoch,
-            records: ReadRecords::None,
+            records: ReadPlan::Empty,
             preferred,
         };
         let readable = match from.isolation {
@@ -195,7 +166,7 @@ impl LockedState {
             }
             _ => Vec::new(),
         };
-        Ok(PartitionRead { records: ReadRecords::new(plan), aborted, ..nothing })
+        Ok(PartitionRead { records: plan, aborted, ..nothing })
     }
 
     /// Returns how far this replica may serve the read. Fails if it may not serve it at all (T25, T26).
@@ -205,8 +176,8 @@ impl LockedState {
         from: &FetchFrom,
         nearby: Option<&NearbyBrokers>,
     ) -> Result<Readable<'_>, PartitionError> {
-        if nearby.is_some() && matches!(self.role, Role::Follower(_)) {
-            if let Storage::Open(log) = &mut self.storage {
+        if nearby.is_some() && self.role.follower().is_some() {
+            if let Some(log) = self.log.open_mut() {
                 log.set_page_cache_use(PageCacheUse::Keep);
             }
             return self.readable_as_follower(me, from);
@@ -227,7 +198,7 @@ impl LockedState {
 
     fn readable_as_follower(&self, me: BrokerId, from: &FetchFrom) -> Result<Readable<'_>, PartitionError> {
         let asked = from.leader_epoch;
-        let (Role::Follower(follower), log) = (&self.role, self.log()?) else {
+        let (Some(follower), log) = (self.role.follower(), self.log.get()?) else {
             return Err(self.not_leader_error(me, asked));
         };
         let current = follower.view().leader_epoch;

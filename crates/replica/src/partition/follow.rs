@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use highwater_record::Batch;
 use highwater_replication::{EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse};
-use highwater_storage::ReadError;
+use highwater_storage::{ReadError, ReadPlan};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
 use super::times::FollowerEnds;
-use super::{
-    DeferredWakeups, LockedState, Partition, PartitionChange, PartitionError, ReadRecords, Role, Storage, log_offsets,
-};
+use super::{DeferredWakeups, LockedState, Partition, PartitionChange, PartitionError, log_offsets};
 
 /// The leader's positions, after a follower's fetch was taken as an acknowledgement.
 pub struct AcknowledgedFetch {
@@ -30,7 +28,7 @@ pub struct ReplicaRead {
     pub log_start: Offset,
     /// The end of the leader's log. If the records end before it, there are more to fetch.
     pub log_end: Offset,
-    pub records: ReadRecords,
+    pub records: ReadPlan,
     /// The records are in a file, and nobody waits for the follower to have them.
     pub can_wait: bool,
 }
@@ -83,41 +81,35 @@ impl Partition {
         let (leader, log) = state.as_leader(self.context.me, fetch.leader_epoch)?;
         let log_end = log.end_offset();
         let records = match log.read(fetch.fetch_offset, log_end, max_bytes, at_least_one) {
-            Ok(plan) => ReadRecords::new(plan),
+            Ok(plan) => plan,
             Err(ReadError::Damaged(range)) => return Err(PartitionError::Damaged(range)),
             Err(error) => return Err(error.into()),
         };
-        let can_wait = matches!(records, ReadRecords::File(_)) && leader.can_copy_slowly(fetch.follower);
+        let can_wait = records.needs_io() && leader.can_copy_slowly(fetch.follower);
         let (high_watermark, log_start) = (leader.high_watermark(), log.start_offset());
         Ok(ReplicaRead { high_watermark, log_start, log_end, records, can_wait })
     }
 
     /// Reads the log in any role, whether its records are committed or not.
-    pub fn read_log(&self, from: Offset, max_bytes: usize) -> Result<highwater_storage::ReadPlan, ReadError> {
-        match &self.lock().storage {
-            Storage::Open(log) => log.read(from, log.end_offset(), max_bytes, true),
-            _ => Err(ReadError::Gone),
-        }
+    pub fn read_log(&self, from: Offset, max_bytes: usize) -> Result<ReadPlan, ReadError> {
+        let state = self.lock();
+        let log = state.log.open().ok_or(ReadError::Gone)?;
+        log.read(from, log.end_offset(), max_bytes, true)
     }
 
     /// Returns the high watermark and the log start offset, which followers are told even if there are no records.
     /// `None` if this broker does not lead in `epoch`.
     pub fn replica_positions(&self, epoch: LeaderEpoch) -> Option<(Offset, Offset)> {
-        match &*self.lock() {
-            LockedState { role: Role::Leader(leader), storage: Storage::Open(log), .. }
-                if leader.leader_epoch() == epoch =>
-            {
-                Some((leader.high_watermark(), log.start_offset()))
-            }
-            _ => None,
-        }
+        let state = self.lock();
+        let leader = state.role.leader().filter(|leader| leader.leader_epoch() == epoch)?;
+        Some((leader.high_watermark(), state.log.open()?.start_offset()))
     }
 
     /// Takes note that the replication stream of `follower` has ended. `silent_for`: the time for which the follower
     /// owed an answer before that.
     pub fn on_replica_session_closed(&self, follower: BrokerId, silent_for: Duration) {
         self.with_state(|state, wakeups| {
-            if let Role::Leader(leader) = &mut state.role {
+            if let Some(leader) = state.role.leader_mut() {
                 let open_until = self.context.clock.now().saturating_sub(silent_for);
                 let effects = leader.on_session_closed(follower, open_until);
                 state.apply_effects(self, effects, wakeups);
@@ -128,21 +120,18 @@ impl Partition {
     /// Returns whether `broker` should be fetching from here: this broker leads, and the metadata lists `broker` as a
     /// replica.
     pub(crate) fn should_be_followed_by(&self, broker: BrokerId) -> bool {
-        matches!(&self.lock().role, Role::Leader(leader) if leader.view().replicas.contains(&broker))
+        self.lock().role.leader().is_some_and(|leader| leader.view().replicas.contains(&broker))
     }
 
     /// Returns the leader, and the fetch to send to it. `None` if this broker does not follow anybody.
     pub fn follower_fetch(&self, broker_epoch: BrokerEpoch) -> Option<(BrokerId, FollowerFetch)> {
-        match &*self.lock() {
-            LockedState { role: Role::Follower(follower), storage: Storage::Open(log), .. } => {
-                let mut fetch = follower.fetch(broker_epoch, log_offsets(log), log.epochs());
-                // The leader waits for this offset before it confirms a delete-records request. Only the durable start
-                // is safe from a crash.
-                fetch.log_start_offset = log.durable_start_offset();
-                follower.leader().map(|leader| (leader, fetch))
-            }
-            _ => None,
-        }
+        let state = self.lock();
+        let (follower, log) = (state.role.follower()?, state.log.open()?);
+        let mut fetch = follower.fetch(broker_epoch, log_offsets(log), log.epochs());
+        // The leader waits for this offset before it confirms a delete-records request. Only the durable start
+        // is safe from a crash.
+        fetch.log_start_offset = log.durable_start_offset();
+        follower.leader().map(|leader| (leader, fetch))
     }
 
     /// Applies a leader's response. `batches` are the whole, checked batches that came with it.
@@ -152,9 +141,8 @@ impl Partition {
         batches: &[Batch],
     ) -> Result<AppliedResponse, PartitionError> {
         self.with_state(|state, wakeups| {
-            let (follower, log) = match (&mut state.role, &mut state.storage) {
-                (Role::Follower(follower), Storage::Open(log)) => (follower, log),
-                _ => return Err(state.not_leader_error(self.context.me, response.position.leader_epoch)),
+            let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
+                return Err(state.not_leader_error(self.context.me, response.position.leader_epoch));
             };
             let effects = follower.on_response(response, log_offsets(log), log.epochs());
             let applied = state.apply_follower_effects(&effects, batches, wakeups)?;
@@ -169,9 +157,8 @@ impl Partition {
     /// Applies a leader's error for this partition. Returns how to go on.
     pub fn on_leader_error(&self, error: &LeaderError) -> Result<FollowerReaction, PartitionError> {
         self.with_state(|state, wakeups| {
-            let (follower, log) = match (&mut state.role, &mut state.storage) {
-                (Role::Follower(follower), Storage::Open(log)) => (follower, log),
-                _ => return Ok(FollowerReaction::WaitForMetadata),
+            let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
+                return Ok(FollowerReaction::WaitForMetadata);
             };
             let reaction = follower.on_error(error, log_offsets(log), log.epochs());
             if let FollowerReaction::RestartAt(offset) = reaction {
@@ -196,9 +183,8 @@ impl LockedState {
         batches: &[Batch],
         wakeups: &mut DeferredWakeups,
     ) -> Result<AppliedResponse, PartitionError> {
-        let must_sync =
-            self.must_sync() || matches!(&self.role, Role::Follower(follower) if follower.must_sync_to_join());
-        let Storage::Open(log) = &mut self.storage else { return Err(PartitionError::ShuttingDown) };
+        let must_sync = self.must_sync() || self.role.follower().is_some_and(|follower| follower.must_sync_to_join());
+        let Some(log) = self.log.open_mut() else { return Err(PartitionError::ShuttingDown) };
         let mut applied = AppliedResponse { appended: false, truncated: false, log_end: log.end_offset() };
         let mut adopted = None;
         let mut start_moved = false;
@@ -218,7 +204,7 @@ impl LockedState {
                 }
                 FollowerEffect::Append => {
                     applied.appended = true;
-                    wakeups.notify(&self.subscriptions, PartitionChange::LOG_END);
+                    self.waiting.notify(PartitionChange::LOG_END, wakeups);
                     log.append_follower(batches).map(|_| ()).map_err(PartitionError::from)
                 }
                 FollowerEffect::AdvanceStart(offset) => {
@@ -233,24 +219,24 @@ impl LockedState {
             };
             if let Err(error) = done {
                 let ends = log_offsets(log);
-                if let Role::Follower(follower) = &mut self.role {
+                if let Some(follower) = self.role.follower_mut() {
                     follower.on_log_failure(ends);
                 }
                 if !matches!(error.code(), ErrorCode::DiskFull) {
                     wakeups.report_unusable();
                 }
                 if applied.truncated {
-                    self.fail_waiters(wakeups);
+                    self.waiting.fail_all(wakeups);
                 }
                 return Err(error);
             }
         }
         applied.log_end = log.end_offset();
         if applied.truncated {
-            self.fail_waiters(wakeups);
+            self.waiting.fail_all(wakeups);
         }
         if let Some(high_watermark) = adopted {
-            self.on_high_watermark_as_follower(high_watermark, wakeups);
+            self.waiting.on_committed(high_watermark, true, wakeups);
         }
         if applied.truncated || start_moved || (applied.appended && must_sync) {
             wakeups.request_flush();

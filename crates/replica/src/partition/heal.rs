@@ -7,31 +7,23 @@ use highwater_record::Batch;
 use highwater_storage::{DamagedRange, HealJob, Healed};
 use highwater_types::{BrokerId, LeaderEpoch, UncleanElection};
 
-use super::{Partition, PartitionError, Role, Storage};
+use super::{Partition, PartitionError};
 
 impl Partition {
     /// Returns the first damaged range, with the leader to fetch it from and its leader epoch. `None` if nothing is
     /// damaged, or if this replica follows nobody.
     pub fn next_damage_to_heal(&self) -> Option<(DamagedRange, BrokerId, LeaderEpoch)> {
         let state = self.lock();
-        match (&state.storage, &state.role) {
-            (Storage::Open(log), Role::Follower(follower)) => {
-                Some((log.damage()?, follower.leader()?, follower.view().leader_epoch))
-            }
-            _ => None,
-        }
+        let follower = state.role.follower()?;
+        Some((state.log.open()?.damage()?, follower.leader()?, follower.view().leader_epoch))
     }
 
     /// Returns the first damaged range of a leader's log, with the leader epoch and the present time. `None` if the
     /// topic's policy for unclean elections forbids to go on without lost records.
     pub fn damage_to_give_up(&self) -> Option<(DamagedRange, LeaderEpoch, Duration)> {
         let state = self.lock();
-        match (&state.storage, &state.role) {
-            (Storage::Open(log), Role::Leader(leader)) if state.config.unclean_election != UncleanElection::None => {
-                Some((log.damage()?, leader.leader_epoch(), self.context.clock.now()))
-            }
-            _ => None,
-        }
+        let leader = state.role.leader().filter(|_| state.config.unclean_election != UncleanElection::None)?;
+        Some((state.log.open()?.damage()?, leader.leader_epoch(), self.context.clock.now()))
     }
 
     /// Returns the empty batches (fillers) that replace a damaged range which no replica can repair. `None` unless
@@ -46,25 +38,23 @@ impl Partition {
     /// 3. Broker 1 puts one empty batch with the offsets 10 to 19 in their place. The followers copy it, and go on at
     ///    20.
     pub fn fillers_if_only_copy(&self, range: DamagedRange, epoch: LeaderEpoch, noted: Duration) -> Option<Vec<Batch>> {
-        match &*self.lock() {
-            super::LockedState { storage: Storage::Open(log), role: Role::Leader(leader), .. }
-                if leader.leader_epoch() == epoch && leader.is_only_copy_from(range.start, noted) =>
-            {
-                Some(log.fillers_for(range)).filter(|fillers| !fillers.is_empty())
-            }
-            _ => None,
-        }
+        let state = self.lock();
+        state
+            .role
+            .leader()
+            .filter(|leader| leader.leader_epoch() == epoch && leader.is_only_copy_from(range.start, noted))?;
+        Some(state.log.open()?.fillers_for(range)).filter(|fillers| !fillers.is_empty())
     }
 
     /// See [`highwater_storage::Log::begin_heal`].
     pub fn begin_heal(&self, range: DamagedRange) -> Result<HealJob, PartitionError> {
-        self.lock().log_mut()?.begin_heal(range).map_err(PartitionError::from)
+        self.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
     }
 
     /// Takes the result of a repair. Returns false if the range was truncated meanwhile.
     pub fn finish_heal(&self, healed: Healed) -> bool {
         self.with_state(|state, wakeups| {
-            let Storage::Open(log) = &mut state.storage else { return false };
+            let Some(log) = state.log.open_mut() else { return false };
             let range = healed.range();
             let mattered = log.finish_heal(healed);
             if mattered {
@@ -80,7 +70,7 @@ impl Partition {
     }
 
     pub fn abandon_heal(&self) {
-        if let Storage::Open(log) = &mut self.lock().storage {
+        if let Some(log) = self.lock().log.open_mut() {
             log.abandon_heal();
         }
     }
@@ -88,7 +78,7 @@ impl Partition {
     /// Notes that the controller does not count this log as a full copy (any more), so that the doubt need not be
     /// reported again ([`highwater_storage::Log::doubt`]).
     pub(crate) fn clear_doubt(&self) {
-        if let Storage::Open(log) = &mut self.lock().storage {
+        if let Some(log) = self.lock().log.open_mut() {
             log.doubt_is_known();
         }
     }
@@ -97,23 +87,16 @@ impl Partition {
     /// damaged, or its disk is offline, full or does not answer.
     pub fn unusable_because(&self) -> Option<Arc<str>> {
         let state = self.lock();
-        match &state.storage {
-            Storage::Open(log) => {
-                let offline = log.config().status.offline_reason();
-                let damaged = || log.damage().map(|range| format!("{range} are damaged").into());
-                let incomplete = || log.lost_files().cloned();
-                let steps_back = || state.step_back_reason(self).map(Arc::from);
-                offline.or_else(incomplete).or_else(|| log.failure()).or_else(damaged).or_else(steps_back)
-            }
-            Storage::Unusable(_) if state.is_moving(self) => None,
-            Storage::Unusable(why) => Some(why.clone()),
-            Storage::Closed => None,
-        }
+        let Some(log) = state.log.open() else { return state.log.unopened_because(self.context.clock.now()) };
+        let offline = log.config().status.offline_reason();
+        let damaged = || log.damage().map(|range| format!("{range} are damaged").into());
+        let incomplete = || log.lost_files().cloned();
+        let steps_back = || state.step_back_reason(self).map(Arc::from);
+        offline.or_else(incomplete).or_else(|| log.failure()).or_else(damaged).or_else(steps_back)
     }
 
     /// Returns whether the log can't be opened.
     pub fn is_unopened(&self) -> bool {
-        let state = self.lock();
-        matches!(state.storage, Storage::Unusable(_)) && !state.is_moving(self)
+        self.lock().log.unopened_because(self.context.clock.now()).is_some()
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use highwater_storage::ProducerDescription;
 use highwater_types::{ProducerId, TimestampMs};
 
-use super::{Partition, Storage};
+use super::Partition;
 
 /// Time without an append after which a producer is forgotten. Its newest timestamp must lie outside of this time as
 /// well.
@@ -50,7 +50,7 @@ impl Partition {
         let mut state = self.lock();
         let state = &mut *state;
         state.rejected_batches.forget_abandoned(now);
-        let Storage::Open(log) = &mut state.storage else { return };
+        let Some(log) = state.log.open_mut() else { return };
         let producers = log.producers().into_iter();
         state.idle_producers.update(producers.filter(|one| !young.contains(&one.last_timestamp)), now);
         let forgotten = log.expire_producers(|id| state.idle_producers.may_be_forgotten(id, now));

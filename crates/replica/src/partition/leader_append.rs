@@ -74,7 +74,7 @@ impl LockedState {
         };
         let appended = appended.map_err(|error| partition.append_failed(error, wakeups))?;
         let effects = leader.on_append(appended.end_offset, partition.context.clock.now());
-        wakeups.notify(&self.subscriptions, PartitionChange::LOG_END);
+        self.waiting.notify(PartitionChange::LOG_END, wakeups);
         if self.must_sync() {
             wakeups.request_flush();
         }

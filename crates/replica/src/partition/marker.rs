@@ -83,7 +83,7 @@ impl Partition {
 
     /// Returns the producers that this replica's log knows, in any role.
     pub fn producers_of_replica(&self) -> Result<Vec<ProducerDescription>, PartitionError> {
-        Ok(self.lock().log()?.producers())
+        Ok(self.lock().log.get()?.producers())
     }
 }
 
@@ -111,7 +111,7 @@ impl LockedState {
             return Ok(Some(produced));
         }
         let waiter = AckWaiter { request: Arc::clone(request), slot: 0, produced };
-        self.awaiting_commit.insert(until, waiter);
+        self.waiting.wait_for_commit(until, waiter);
         Ok(None)
     }
 

@@ -31,16 +31,19 @@ mod gauges;
 mod heal;
 mod idle;
 mod leader_append;
+mod local_log;
 mod marker;
 mod offsets;
 mod outcomes;
 mod rejected_batches;
 mod role;
+mod role_state;
 mod stall;
 mod subscription;
 mod sync;
 mod times;
 mod verifications;
+mod waiting;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -50,12 +53,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_metrics::Counter;
 use highwater_record::EpochHistory;
-use highwater_replication::{
-    AckQueue, Effects, Follower, Leader, LogOffsets, PartitionView, Proposal, ProposalOutcome,
-};
+use highwater_replication::{Effects, Leader, LogOffsets, Proposal, ProposalOutcome};
 use highwater_storage::{DataDir, FlushHandle, Flusher, Log};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TimestampMs, TopicConfig, TopicPartition};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 
 pub(crate) use acks::AckWaiter;
 pub use acks::{Acks, PendingProduce, ProduceAnswer, ProduceResult, Produced};
@@ -66,11 +67,11 @@ pub use delays::{LaggingFollower, OldestTransaction};
 pub use describe::{PartitionDescription, ReplicaSize};
 pub use error::{PartitionError, current_leader, partition_error};
 pub use fetch::ReadBounds;
-pub use fetch::{FetchFrom, NearbyBrokers, PartitionRead, ReadRecords};
+pub use fetch::{FetchFrom, NearbyBrokers, PartitionRead};
 pub use fetch_waiters::FetchWaiter;
-pub(crate) use files::FilesToCheck;
 pub use files::MISSING_FILE_PAUSE;
 pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
+pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
 pub use offsets::FoundOffset;
 pub(crate) use role::Assignment;
@@ -79,12 +80,13 @@ pub use verifications::{InTransaction, TransactionGuard, Verification, Verifier}
 
 use crate::clock::Clock;
 use crate::metrics::{ReplicaMetrics, TopicCounters};
-use change_dir::MovingLog;
 use deferred_wakeups::DeferredWakeups;
-use fetch_waiters::FetchWaiters;
 use idle::IdleProducers;
+use local_log::LocalLog;
 use rejected_batches::RejectedBatches;
+use role_state::RoleState;
 use verifications::Verifications;
+use waiting::WaitingRequests;
 
 /// An ISR proposal of one partition, for the controller. The controller's answer goes to
 /// [`Partition::on_proposal_result`].
@@ -146,58 +148,16 @@ struct LogPlace {
     flush: Option<FlushHandle>,
 }
 
+/// The state behind a partition's lock. Each part keeps its fields to itself.
 struct LockedState {
-    storage: Storage,
-    role: Role,
-    /// The newest decision of the controller about this partition. `None` until the first metadata arrives.
-    view: Option<PartitionView>,
+    role: RoleState,
+    waiting: WaitingRequests,
+    log: LocalLog,
     config: Arc<TopicConfig>,
-    /// Requests with `acks=all`, by the offset that the high watermark must reach.
-    awaiting_commit: AckQueue<AckWaiter>,
-    /// Time at which the requests in `awaiting_commit` are answered with "outcome unknown". Set only while this broker
-    /// does not lead and such requests are left from when it did.
-    outcome_deadline: Option<Duration>,
-    /// Requests with `acks=leader`, by the offset up to which this replica's log must be on disk.
-    awaiting_sync: AckQueue<AckWaiter>,
-    fetch_waiters: FetchWaiters,
     /// First records of transactions, until the transaction's coordinator has confirmed that the partition takes part.
     awaiting_verification: Verifications<ToAppend>,
     rejected_batches: RejectedBatches,
     idle_producers: IdleProducers,
-    /// Minute of the last full checkpoint, counted from the broker's start.
-    last_checkpoint_minute: u64,
-    /// Delete-records requests, by the offset at which the log of every in-sync replica must start.
-    pending_deletes: Vec<(Offset, oneshot::Sender<()>)>,
-    /// Callers that wait for the end of the running sync.
-    sync_end_waiters: Vec<oneshot::Sender<()>>,
-    subscriptions: Vec<Arc<Subscription>>,
-    /// The high watermark up to which committed records are counted in the metrics. Used by leaders only.
-    committed_counted_to: Offset,
-    /// Time until which this replica stays in service although its disk is stalled, because the other replicas could
-    /// not take writes without it.
-    in_service_until: Duration,
-    /// Log end offset at the last check that the log's files still exist.
-    files_checked_at: Offset,
-    /// A reader has found a file missing since the last check of the files.
-    file_was_missing: bool,
-    /// The log is about to move to another data dir, so no sync may begin.
-    is_to_be_moved: bool,
-    /// Set while the log is out of the partition, because it changes its data dir, and after that has failed.
-    moving: Option<MovingLog>,
-}
-
-enum Storage {
-    Open(Box<Log>),
-    /// The log can't be used, for the given reason.
-    Unusable(Arc<str>),
-    /// The partition was deleted, or the broker stops.
-    Closed,
-}
-
-enum Role {
-    None,
-    Leader(Box<Leader>),
-    Follower(Box<Follower>),
 }
 
 impl Partition {
@@ -209,7 +169,7 @@ impl Partition {
         dir: Arc<DataDir>,
         flusher: &Flusher,
     ) -> Arc<Self> {
-        let this = Arc::new(Self::with_storage(tp, context, dir, Storage::Open(Box::new(log))));
+        let this = Arc::new(Self::with_log(tp, context, dir, LocalLog::new(log)));
         let handle = flusher.handle(&this);
         // Recovery may have found records that were never synced. They count as durable only after this sync.
         handle.request();
@@ -224,10 +184,10 @@ impl Partition {
         dir: Arc<DataDir>,
         why: &str,
     ) -> Arc<Self> {
-        Arc::new(Self::with_storage(tp, context, dir, Storage::Unusable(why.into())))
+        Arc::new(Self::with_log(tp, context, dir, LocalLog::unusable(why)))
     }
 
-    fn with_storage(tp: TopicPartition, context: Arc<PartitionContext>, dir: Arc<DataDir>, storage: Storage) -> Self {
+    fn with_log(tp: TopicPartition, context: Arc<PartitionContext>, dir: Arc<DataDir>, log: LocalLog) -> Self {
         let config = Arc::new(TopicConfig::default());
         let counters = context.metrics.topics.counters_of(tp.topic);
         Self {
@@ -241,27 +201,13 @@ impl Partition {
             client_bytes: Counter::new(),
             files: tokio::sync::Mutex::default(),
             state: Mutex::new(LockedState {
-                storage,
-                role: Role::None,
-                view: None,
+                role: RoleState::default(),
+                waiting: WaitingRequests::default(),
+                log,
                 config,
-                awaiting_commit: AckQueue::new(),
-                outcome_deadline: None,
-                awaiting_sync: AckQueue::new(),
-                fetch_waiters: FetchWaiters::default(),
                 awaiting_verification: Verifications::default(),
                 rejected_batches: RejectedBatches::default(),
                 idle_producers: IdleProducers::default(),
-                last_checkpoint_minute: 0,
-                pending_deletes: Vec::new(),
-                sync_end_waiters: Vec::new(),
-                subscriptions: Vec::new(),
-                committed_counted_to: Offset::ZERO,
-                in_service_until: Duration::ZERO,
-                files_checked_at: Offset::ZERO,
-                file_was_missing: false,
-                is_to_be_moved: false,
-                moving: None,
             }),
         }
     }
@@ -314,11 +260,7 @@ impl Partition {
 
     /// Returns the latest leader epoch in the log. `None` if the log is empty, or could not be opened.
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
-        let state = self.lock();
-        match &state.storage {
-            Storage::Open(log) => log.epochs().latest(),
-            _ => state.moving.as_ref()?.latest_epoch,
-        }
+        self.lock().log.latest_epoch()
     }
 
     fn request_flush(&self) {
@@ -329,11 +271,11 @@ impl Partition {
 
     /// Reports changes of this partition to `subscription`, until it is unsubscribed.
     pub fn subscribe(&self, subscription: Arc<Subscription>) {
-        self.lock().subscriptions.push(subscription);
+        self.lock().waiting.subscribe(subscription);
     }
 
     pub fn unsubscribe(&self, subscription: &Arc<Subscription>) {
-        self.lock().subscriptions.retain(|one| !Arc::ptr_eq(one, subscription));
+        self.lock().waiting.unsubscribe(subscription);
     }
 
     /// Returns the earliest and the latest timestamp that producers may give their records now.
@@ -350,7 +292,7 @@ impl Partition {
     pub fn on_proposal_result(&self, proposal: &Proposal, outcome: ProposalOutcome) {
         self.with_state(|state, wakeups| {
             let now = self.context.clock.now();
-            if let Role::Leader(leader) = &mut state.role
+            if let Some(leader) = state.role.leader_mut()
                 && leader.leader_epoch() == proposal.leader_epoch
             {
                 let effects = leader.on_proposal_result(proposal.partition_epoch, outcome, now);
@@ -365,7 +307,7 @@ impl Partition {
         self.with_state(|state, wakeups| {
             let now = self.context.clock.now();
             state.fail_late_waiters(now, wakeups);
-            if let Role::Leader(leader) = &mut state.role {
+            if let Some(leader) = state.role.leader_mut() {
                 let effects = leader.tick(now);
                 state.apply_effects(self, effects, wakeups);
             }
@@ -374,34 +316,16 @@ impl Partition {
 
     /// Returns whether this broker leads the partition.
     pub fn is_leader(&self) -> bool {
-        matches!(self.lock().role, Role::Leader(_))
+        self.lock().role.leader().is_some()
     }
 }
 
 impl LockedState {
-    fn log(&self) -> Result<&Log, PartitionError> {
-        match &self.storage {
-            Storage::Open(log) => Ok(log),
-            Storage::Unusable(why) => Err(PartitionError::Unusable(why.clone())),
-            Storage::Closed => Err(PartitionError::ShuttingDown),
-        }
-    }
-
-    fn log_mut(&mut self) -> Result<&mut Log, PartitionError> {
-        match &mut self.storage {
-            Storage::Open(log) => Ok(log),
-            Storage::Unusable(why) => Err(PartitionError::Unusable(why.clone())),
-            Storage::Closed => Err(PartitionError::ShuttingDown),
-        }
-    }
-
     /// Returns the leader's state and its log. Fails if this broker does not lead the partition in the leader epoch
     /// `asked`. With [`LeaderEpoch::NONE`] any epoch will do.
     fn as_leader(&mut self, me: BrokerId, asked: LeaderEpoch) -> Result<(&mut Leader, &mut Log), PartitionError> {
-        // Computes the error before the borrows for the answer begin.
-        let current = match &self.role {
-            Role::Leader(leader) => leader.leader_epoch(),
-            _ => return Err(self.not_leader_error(me, asked)),
+        let Some(current) = self.role.leader().map(Leader::leader_epoch) else {
+            return Err(self.not_leader_error(me, asked));
         };
         if asked != LeaderEpoch::NONE && asked != current {
             return Err(if asked < current {
@@ -410,39 +334,29 @@ impl LockedState {
                 PartitionError::UnknownLeaderEpoch { asked, current }
             });
         }
-        match (&mut self.role, &mut self.storage) {
-            (Role::Leader(leader), Storage::Open(log)) => Ok((leader, log)),
-            (_, Storage::Unusable(why)) => Err(PartitionError::Unusable(why.clone())),
-            _ => Err(PartitionError::ShuttingDown),
-        }
+        Ok((self.role.leader_mut().ok_or(PartitionError::ShuttingDown)?, self.log.get_mut()?))
     }
 
     /// Returns the error for a request that only the leader in epoch `asked` can answer, sent to a replica that does
     /// not lead.
     fn not_leader_error(&self, me: BrokerId, asked: LeaderEpoch) -> PartitionError {
-        let Some(view) = &self.view else {
+        let Some(view) = self.role.view() else {
             return PartitionError::NotLeader { leader: None, leader_epoch: LeaderEpoch::NONE };
         };
         let current = view.leader_epoch;
         if asked > current {
             return PartitionError::UnknownLeaderEpoch { asked, current };
         }
-        match (view.leader, &self.storage) {
-            (None, _) => PartitionError::NoLeader { leader_epoch: current },
-            (Some(leader), Storage::Unusable(why)) if leader == me => PartitionError::Unusable(why.clone()),
-            (Some(leader), _) if leader == me => PartitionError::ShuttingDown,
-            (leader, _) => PartitionError::NotLeader { leader, leader_epoch: current },
+        match view.leader {
+            None => PartitionError::NoLeader { leader_epoch: current },
+            Some(leader) if leader == me => self.log.error(),
+            leader => PartitionError::NotLeader { leader, leader_epoch: current },
         }
     }
 
     /// Returns the high watermark as far as this replica knows it. The leader's may be higher.
     fn high_watermark(&self) -> Offset {
-        match (&self.role, &self.storage) {
-            (Role::Leader(leader), _) => leader.high_watermark(),
-            (Role::Follower(follower), _) => follower.high_watermark(),
-            (Role::None, Storage::Open(log)) => log.checkpointed_hw(),
-            (Role::None, _) => Offset::ZERO,
-        }
+        self.role.high_watermark().or_else(|| self.log.open().map(Log::checkpointed_hw)).unwrap_or(Offset::ZERO)
     }
 
     /// Carries out what the leader's state machine decided: sends an ISR proposal, and completes the requests that a
@@ -455,16 +369,12 @@ impl LockedState {
             let _ = partition.context.proposals.send(proposal);
         }
         if let Some(high_watermark) = high_watermark {
-            let advanced = high_watermark.get() - self.committed_counted_to.get();
-            partition.counters.committed.add(u64::try_from(advanced).unwrap_or(0));
-            self.committed_counted_to = high_watermark;
-            if let Storage::Open(log) = &mut self.storage {
+            partition.counters.committed.add(self.role.count_committed(high_watermark));
+            if let Some(log) = self.log.open_mut() {
                 log.note_high_watermark(high_watermark);
             }
-            let has_min_isr = matches!(&self.role, Role::Leader(leader) if leader.has_min_isr());
-            wakeups.complete_acks(self.awaiting_commit.complete(high_watermark, has_min_isr));
-            wakeups.wake_fetches(self.fetch_waiters.take_all());
-            wakeups.notify(&self.subscriptions, PartitionChange::POSITIONS);
+            self.waiting.on_committed(high_watermark, self.role.leader().is_some_and(Leader::has_min_isr), wakeups);
+            self.waiting.notify(PartitionChange::POSITIONS, wakeups);
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::fetch::last_stable;
-use super::{LockedState, Partition, PartitionError, Role, Storage};
+use super::{LockedState, Partition, PartitionError};
 
 /// Number of times that a search is planned, if retention or compaction removes its files meanwhile.
 const SEARCHES_MAX: usize = 3;
@@ -134,8 +134,7 @@ impl Partition {
             }
             log.advance_start(before)?;
             let start = log.start_offset();
-            let (followed, done) = oneshot::channel();
-            state.pending_deletes.push((start, followed));
+            let done = state.waiting.wait_for_deletion(start);
             state.log_start_moved(self, wakeups);
             state.complete_deletes();
             Ok((start, done))
@@ -178,15 +177,11 @@ impl LockedState {
 
     /// Completes the delete-records requests whose deletion is durable on every replica that may lead next.
     pub(super) fn complete_deletes(&mut self) {
-        let (Role::Leader(leader), Storage::Open(log)) = (&self.role, &self.storage) else { return };
-        if self.pending_deletes.is_empty() {
+        let (Some(leader), Some(log)) = (self.role.leader(), self.log.open()) else { return };
+        if !self.waiting.has_deletions() {
             return;
         }
         let Some(low) = leader.low_watermark() else { return };
-        let low = low.min(log.durable_start_offset());
-        for (_, followed) in self.pending_deletes.extract_if(.., |(start, _)| *start <= low) {
-            // Sending fails if the caller does not wait any more.
-            let _ = followed.send(());
-        }
+        self.waiting.on_deleted(low.min(log.durable_start_offset()));
     }
 }

@@ -14,11 +14,10 @@
 
 use std::time::Duration;
 
-use highwater_replication::AckOutcome;
 use highwater_types::LeaderEpoch;
 use highwater_types::mutation::{self, Mutation};
 
-use super::{DeferredWakeups, LockedState, Partition, Role};
+use super::{DeferredWakeups, LockedState, Partition};
 
 /// Time for the next leader to commit records that this broker appended. The producers wait for that long.
 const OUTCOME_WAIT: Duration = Duration::from_secs(2);
@@ -28,28 +27,14 @@ impl LockedState {
     /// for [`OUTCOME_WAIT`] at most after this broker last stopped leading.
     pub(super) fn release_waiters_of_role(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         self.refuse_unverified_appends(partition, wakeups);
-        wakeups.wake_fetches(self.fetch_waiters.take_all());
-        self.pending_deletes.clear();
-        // With `acks=leader`, the records must be on the leader's disk. This broker's disk proves nothing any more.
-        let synced = self.awaiting_sync.fail_all();
-        wakeups.complete_acks(synced.into_iter().map(|waiter| (waiter, AckOutcome::LeadershipLost)));
+        self.waiting.on_role_ended(wakeups);
         if mutation::is_on(Mutation::SuccessWhenDeposed) || mutation::is_on(Mutation::RefusalWhenDeposed) {
-            return self.fail_waiters(wakeups);
+            return self.waiting.fail_all(wakeups);
         }
-        let was_leader = matches!(self.role, Role::Leader(_));
-        if !self.awaiting_commit.is_empty() && (was_leader || self.outcome_deadline.is_none()) {
-            self.outcome_deadline = Some(partition.context.clock.now() + OUTCOME_WAIT);
+        let was_leader = self.role.leader().is_some();
+        if self.waiting.has_uncommitted() && (was_leader || self.waiting.outcome_deadline().is_none()) {
+            self.waiting.set_outcome_deadline(Some(partition.context.clock.now() + OUTCOME_WAIT));
         }
-    }
-
-    /// Answers all waiting producers with "outcome unknown", because their records were truncated or this replica
-    /// retires. Wakes waiting consumers.
-    pub(super) fn fail_waiters(&mut self, wakeups: &mut DeferredWakeups) {
-        self.outcome_deadline = None;
-        let waiting = self.awaiting_commit.fail_all().into_iter().chain(self.awaiting_sync.fail_all());
-        wakeups.complete_acks(waiting.map(|waiter| (waiter, AckOutcome::LeadershipLost)));
-        wakeups.wake_fetches(self.fetch_waiters.take_all());
-        self.pending_deletes.clear();
     }
 
     /// Refuses the records that waited for a transaction coordinator. None of them is written, so the producer can
@@ -61,26 +46,13 @@ impl LockedState {
         }
     }
 
-    /// Takes a higher high watermark from the leader. Completes producers that wait since this broker led, and wakes
-    /// waiting consumers.
-    pub(super) fn on_high_watermark_as_follower(
-        &mut self,
-        high_watermark: highwater_types::Offset,
-        wakeups: &mut DeferredWakeups,
-    ) {
-        wakeups.wake_fetches(self.fetch_waiters.take_all());
-        if !self.awaiting_commit.is_empty() {
-            wakeups.complete_acks(self.awaiting_commit.complete(high_watermark, true));
-        }
-    }
-
     /// Answers producers that have waited for too long since this broker stopped leading.
     pub(super) fn fail_late_waiters(&mut self, now: Duration, wakeups: &mut DeferredWakeups) {
-        match (&self.role, self.outcome_deadline) {
+        if self.role.leader().is_some() {
             // This broker leads again, and will commit the records itself.
-            (Role::Leader(_), Some(_)) => self.outcome_deadline = None,
-            (_, Some(by)) if now >= by => self.fail_waiters(wakeups),
-            _ => {}
+            self.waiting.set_outcome_deadline(None);
+        } else if self.waiting.outcome_deadline().is_some_and(|deadline| now >= deadline) {
+            self.waiting.fail_all(wakeups);
         }
     }
 }
@@ -88,7 +60,7 @@ impl LockedState {
 impl Partition {
     /// Returns whether producers still wait to hear if their records are committed.
     pub(crate) fn has_unknown_outcomes(&self) -> bool {
-        !self.lock().awaiting_commit.is_empty()
+        self.lock().waiting.has_uncommitted()
     }
 }
 
@@ -104,11 +76,11 @@ mod tests {
         let _waiting = test.append(tp, Acks::All, None, batch(&["a"]));
         eventually(|| test.log_end(tp) == 1).await;
         test.change(tp, |state| state.leader = Some(broker(2))).await;
-        let first = test.partition(tp).lock().outcome_deadline.unwrap();
+        let first = test.partition(tp).lock().waiting.outcome_deadline().unwrap();
         // The broker leads again for a moment, so short that no tick of the partition comes in between.
         test.change(tp, |state| state.leader = Some(broker(ME))).await;
         test.change(tp, |state| state.leader = Some(broker(2))).await;
-        let second = test.partition(tp).lock().outcome_deadline.unwrap();
+        let second = test.partition(tp).lock().waiting.outcome_deadline().unwrap();
         assert!(second > first);
     }
 }

@@ -9,7 +9,7 @@ use highwater_storage::{AppendError, LogConfig, PageCacheUse};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, TopicConfig};
 
-use super::{DeferredWakeups, FollowChange, LockedState, Partition, PartitionChange, Role, Storage, log_offsets};
+use super::{DeferredWakeups, FollowChange, LockedState, Partition, PartitionChange, log_offsets};
 
 /// Followers keep no batches in memory. They serve few reads, and the page cache has those records. Batches that
 /// arrive over the network would keep whole receive buffers in memory.
@@ -41,12 +41,12 @@ impl Partition {
     pub(crate) fn retire(self: &Arc<Self>, delete: bool) {
         self.with_state(|state, wakeups| {
             state.end_role(self, wakeups);
-            state.fail_waiters(wakeups);
-            state.view = None;
+            state.waiting.fail_all(wakeups);
+            state.role.set_view(None);
             if delete {
-                state.storage = Storage::Closed;
+                state.log.discard();
             }
-            wakeups.notify(&state.subscriptions, PartitionChange::ROLE);
+            state.waiting.notify(PartitionChange::ROLE, wakeups);
         });
     }
 
@@ -56,10 +56,7 @@ impl Partition {
     /// has records of epoch 9. Once 9 is reported, the controllers choose a later epoch.
     pub(crate) fn later_epoch(&self) -> Option<LeaderEpoch> {
         let state = self.lock();
-        let (LockedState { role: Role::None, storage: Storage::Open(log), .. }, Some(view)) = (&*state, &state.view)
-        else {
-            return None;
-        };
+        let (log, view) = (state.log.open().filter(|_| state.role.is_none())?, state.role.view()?);
         let latest = log.epochs().latest()?;
         (view.leader == Some(self.context.me) && latest > view.leader_epoch).then_some(latest)
     }
@@ -68,14 +65,12 @@ impl Partition {
     /// end may still move.
     pub(crate) fn log_end_to_report(&self) -> Option<PartitionLogEnd> {
         let state = self.lock();
-        match (&state.role, &state.storage) {
-            (Role::None, Storage::Open(log)) => Some(PartitionLogEnd {
-                partition: self.tp,
-                last_epoch: last_epoch(log.epochs(), log_offsets(log)),
-                log_end_offset: log.end_offset(),
-            }),
-            _ => None,
-        }
+        let log = state.log.open().filter(|_| state.role.is_none())?;
+        Some(PartitionLogEnd {
+            partition: self.tp,
+            last_epoch: last_epoch(log.epochs(), log_offsets(log)),
+            log_end_offset: log.end_offset(),
+        })
     }
 }
 
@@ -84,7 +79,7 @@ impl LockedState {
         let Assignment { view, config, alive, .. } = assignment;
         if self.config != *config {
             self.config = Arc::clone(config);
-            if let Storage::Open(log) = &mut self.storage {
+            if let Some(log) = self.log.open_mut() {
                 let changed = log.config().clone().with_topic(config);
                 log.update_config(changed);
                 if self.must_sync() {
@@ -98,41 +93,41 @@ impl LockedState {
             config.durability,
             partition.context.replica_lag_time_max,
         );
-        if let (Some(before), true) = (&self.view, view.leader == Some(partition.context.me)) {
+        if let (Some(before), true) = (self.role.view(), view.leader == Some(partition.context.me)) {
             partition.context.metrics.isr_changed(&before.isr, &view.isr);
         }
         // A replica that has left keeps its log until the others have fsynced the same records.
         let has_left = |broker| !view.replicas.contains(broker);
-        let has_one_left = self.view.as_ref().is_some_and(|before| before.replicas.iter().any(has_left));
-        self.view = Some(view.clone());
+        let has_one_left = self.role.view().is_some_and(|before| before.replicas.iter().any(has_left));
+        self.role.set_view(Some(view.clone()));
         self.note_whether_needed(partition);
         if has_one_left || view.must_sync_to_join(partition.context.me) {
             wakeups.request_flush();
         }
-        match (view.leader, &mut self.role) {
-            (Some(id), Role::Leader(leader))
-                if id == partition.context.me && leader.leader_epoch() == view.leader_epoch =>
-            {
-                let effects = leader.on_view(view, leader_config, alive, partition.context.clock.now());
-                self.apply_effects(partition, effects, wakeups);
-                self.complete_deletes();
-            }
-            (Some(id), _) if id == partition.context.me => {
-                self.become_leader(partition, view, leader_config, alive, wakeups)
-            }
-            (Some(_), Role::Follower(follower)) if follower.view().leader_epoch == view.leader_epoch => {
-                follower.on_view(view);
-                if follower.readable_below().is_none() {
-                    // T25: consumers that wait here have to read from another replica.
-                    wakeups.wake_fetches(self.fetch_waiters.take_all());
-                }
-            }
-            (Some(leader), _) => self.become_follower(partition, leader, view, wakeups),
-            (None, Role::None) => {}
-            (None, _) => {
+        let Some(leader_id) = view.leader else {
+            if !self.role.is_none() {
                 tracing::debug!(partition = %partition.tp, epoch = %view.leader_epoch, "the partition has no leader");
                 self.end_role(partition, wakeups);
-                wakeups.notify(&self.subscriptions, PartitionChange::ROLE);
+                self.waiting.notify(PartitionChange::ROLE, wakeups);
+            }
+            return;
+        };
+        if leader_id == partition.context.me {
+            let Some(leader) = self.role.leader_mut().filter(|leader| leader.leader_epoch() == view.leader_epoch)
+            else {
+                return self.become_leader(partition, view, leader_config, alive, wakeups);
+            };
+            let effects = leader.on_view(view, leader_config, alive, partition.context.clock.now());
+            self.apply_effects(partition, effects, wakeups);
+            self.complete_deletes();
+        } else {
+            let follower =
+                self.role.follower_mut().filter(|follower| follower.view().leader_epoch == view.leader_epoch);
+            let Some(follower) = follower else { return self.become_follower(partition, leader_id, view, wakeups) };
+            follower.on_view(view);
+            if follower.readable_below().is_none() {
+                // T25: consumers that wait here have to read from another replica.
+                self.waiting.wake_fetches(wakeups);
             }
         }
     }
@@ -148,9 +143,9 @@ impl LockedState {
     ) {
         let high_watermark = self.high_watermark();
         self.end_role(partition, wakeups);
-        wakeups.notify(&self.subscriptions, PartitionChange::ROLE);
+        self.waiting.notify(PartitionChange::ROLE, wakeups);
         self.set_cache_bytes(partition.context.cache_bytes);
-        let Storage::Open(log) = &mut self.storage else { return };
+        let Some(log) = self.log.open_mut() else { return };
         log.set_page_cache_use(PageCacheUse::Keep);
         match log.begin_epoch(view.leader_epoch) {
             // The disk is full. The first append will write down the epoch, which starts there in any case.
@@ -171,8 +166,7 @@ impl LockedState {
             partition = %partition.tp, epoch = %view.leader_epoch, end = %ends.end,
             "this broker leads the partition"
         );
-        self.role = Role::Leader(Box::new(leader));
-        self.committed_counted_to = high_watermark;
+        self.role.lead(leader, high_watermark);
         context.metrics.leaderships.inc();
         self.apply_effects(partition, effects, wakeups);
     }
@@ -187,8 +181,8 @@ impl LockedState {
     ) {
         let high_watermark = self.high_watermark();
         self.end_role(partition, wakeups);
-        wakeups.notify(&self.subscriptions, PartitionChange::ROLE);
-        let Storage::Open(log) = &mut self.storage else { return };
+        self.waiting.notify(PartitionChange::ROLE, wakeups);
+        let Some(log) = self.log.open_mut() else { return };
         // Consumers read from the leader. If one reads from this replica, it keeps its pages from then on.
         log.set_page_cache_use(PageCacheUse::EvictSynced);
         // T3: removes leader epochs without records from the log's epoch history.
@@ -208,14 +202,14 @@ impl LockedState {
             partition = %partition.tp, epoch = %view.leader_epoch, %leader,
             "this broker follows the partition's leader"
         );
-        self.role = Role::Follower(Box::new(follower));
+        self.role.follow(follower);
         let change = FollowChange { partition: Arc::clone(partition), leader: Some(leader) };
         // Sending fails only while the broker stops.
         let _ = partition.context.following.send(change);
     }
 
     fn set_cache_bytes(&mut self, cache_bytes: usize) {
-        if let Storage::Open(log) = &mut self.storage {
+        if let Some(log) = self.log.open_mut() {
             let config = LogConfig { cache_bytes, ..log.config().clone() };
             log.update_config(config);
         }
@@ -225,15 +219,13 @@ impl LockedState {
     fn end_role(&mut self, partition: &Arc<Partition>, wakeups: &mut DeferredWakeups) {
         let high_watermark = self.high_watermark();
         self.release_waiters_of_role(partition, wakeups);
-        match std::mem::replace(&mut self.role, Role::None) {
-            Role::Follower(_) => {
-                let change = FollowChange { partition: Arc::clone(partition), leader: None };
-                let _ = partition.context.following.send(change);
-            }
-            Role::Leader(_) | Role::None => {}
+        if self.role.follower().is_some() {
+            let change = FollowChange { partition: Arc::clone(partition), leader: None };
+            let _ = partition.context.following.send(change);
         }
+        self.role.end();
         self.set_cache_bytes(FOLLOWER_CACHE_BYTES);
-        if let Storage::Open(log) = &mut self.storage {
+        if let Some(log) = self.log.open_mut() {
             log.note_high_watermark(high_watermark);
         }
     }

@@ -28,27 +28,27 @@ impl LockedState {
         let leaves_full_disk = |view: &PartitionView| {
             view.can_leave_while_full(partition.context.me, self.config.min_insync_effective(view.replication_factor))
         };
-        if status.is_short_of_space() && self.view.as_ref().is_some_and(leaves_full_disk) {
+        if status.is_short_of_space() && self.role.view().is_some_and(leaves_full_disk) {
             return Some("the disk is full");
         }
-        let is_needed = partition.context.clock.now() < self.in_service_until;
+        let is_needed = self.role.stays_in_service(partition.context.clock.now());
         (status.is_stalled() && !is_needed && self.is_spared(partition)).then_some("the disk does not answer")
     }
 
     /// Called with each decision of the controller. If the others can't do without this replica, it stays in service
     /// for a while, although its disk is stalled.
     pub(super) fn note_whether_needed(&mut self, partition: &Partition) {
-        let Some(view) = &self.view else { return };
+        let Some(view) = self.role.view() else { return };
         let me = partition.context.me;
         if view.unusable.contains(&me) && partition.dir().status().is_stalled() && !self.is_spared(partition) {
             let place = view.replicas.iter().position(|replica| *replica == me).unwrap_or(0);
             let turns = u32::try_from(place).unwrap_or(u32::MAX).saturating_add(1);
-            self.in_service_until = partition.context.clock.now() + NEEDED_FOR.saturating_mul(turns);
+            self.role.stay_in_service(partition.context.clock.now() + NEEDED_FOR.saturating_mul(turns));
         }
     }
 
     fn is_spared(&self, partition: &Partition) -> bool {
         let min_insync = |view: &PartitionView| self.config.min_insync_effective(view.replication_factor);
-        self.view.as_ref().is_some_and(|view| view.can_spare(partition.context.me, min_insync(view)))
+        self.role.view().is_some_and(|view| view.can_spare(partition.context.me, min_insync(view)))
     }
 }

@@ -8,27 +8,23 @@ use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Durability, Offset, TimestampMs};
 use tokio::sync::oneshot;
 
-use super::{Partition, PartitionChange, PartitionError, Role, Storage};
+use super::{Partition, PartitionChange, PartitionError};
 
 /// Time between two full checkpoints of a log that grows little.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Flushable for Partition {
     fn begin_sync(&self) -> Option<SyncJob> {
-        let state = &mut *self.lock();
-        match &mut state.storage {
-            Storage::Open(log) if !state.is_to_be_moved => log.begin_sync(),
-            _ => None,
-        }
+        self.lock().log.begin_sync()
     }
 
     /// Takes the result of a sync, completes the requests that waited for the disk, and acknowledges the records to
     /// the leader.
     fn finish_sync(&self, job: SyncJob, result: io::Result<()>) {
         self.with_state(|state, wakeups| {
-            state.sync_end_waiters.drain(..).for_each(|waits| _ = waits.send(()));
+            state.log.on_sync_ended();
             // If the partition was deleted meanwhile, the log is closed, and the result of the sync does not matter.
-            let Storage::Open(log) = &mut state.storage else { return };
+            let Some(log) = state.log.open_mut() else { return };
             if let Err(error) = result
                 && !mutation::is_on(Mutation::FailedSyncForgotten)
             {
@@ -55,7 +51,7 @@ impl Flushable for Partition {
     /// watermark waits for it already (T12).
     fn is_awaited(&self) -> bool {
         let state = self.lock();
-        let (Role::Follower(follower), Storage::Open(log)) = (&state.role, &state.storage) else { return true };
+        let (Some(follower), Some(log)) = (state.role.follower(), state.log.open()) else { return true };
         let view = follower.view();
         view.isr.contains(&self.context.me)
             || view.isr.len() < state.config.min_insync_effective(view.replication_factor)
@@ -71,14 +67,14 @@ impl Partition {
         let minute = (self.context.clock.now() + self.checkpoint_phase()).as_secs() / CHECKPOINT_INTERVAL.as_secs();
         self.with_state(|state, wakeups| {
             let high_watermark = state.high_watermark();
-            let Storage::Open(log) = &mut state.storage else { return };
+            let is_new_minute = state.log.open().is_some() && state.log.note_checkpoint(minute);
+            let Some(log) = state.log.open_mut() else { return };
             log.age_cache();
-            let is_due = minute != state.last_checkpoint_minute || log.needs_checkpoint();
+            let is_due = is_new_minute || log.needs_checkpoint();
             let written = match is_due {
                 true => log.checkpoint(high_watermark),
                 false => log.note_positions(high_watermark),
             };
-            state.last_checkpoint_minute = minute;
             match written {
                 Ok(()) if is_due && log.needs_sync() => wakeups.request_flush(),
                 Ok(()) | Err(LogError::DiskFull) => {}
@@ -104,10 +100,10 @@ impl Partition {
     pub(crate) fn apply_retention(&self, now: TimestampMs) {
         self.with_state(|state, wakeups| {
             let high_watermark = state.high_watermark();
-            let Storage::Open(log) = &mut state.storage else { return };
-            let rolled = log.roll_if_due(now).and_then(|_| match &state.role {
-                Role::Leader(_) => log.apply_retention(now, high_watermark),
-                _ => Ok(Vec::new()),
+            let Some(log) = state.log.open_mut() else { return };
+            let rolled = log.roll_if_due(now).and_then(|_| match state.role.leader() {
+                Some(_) => log.apply_retention(now, high_watermark),
+                None => Ok(Vec::new()),
             });
             match rolled {
                 Ok(deleted) if deleted.is_empty() => {}
@@ -139,11 +135,7 @@ impl Partition {
     /// that resolves when the sync has ended.
     pub(crate) fn close_unless_syncing(&self) -> Result<(), oneshot::Receiver<()>> {
         let mut state = self.lock();
-        if let Storage::Open(log) = &state.storage
-            && log.is_syncing()
-        {
-            let (ended, end) = oneshot::channel();
-            state.sync_end_waiters.push(ended);
+        if let Some(end) = state.log.end_of_sync() {
             return Err(end);
         }
         if let Err(error) = state.close() {
@@ -159,27 +151,19 @@ impl Partition {
 impl super::LockedState {
     fn close(&mut self) -> Result<(), PartitionError> {
         let high_watermark = self.high_watermark();
-        let closed = match &mut self.storage {
-            Storage::Open(log) => log.flush_and_close(high_watermark).map_err(PartitionError::from),
-            Storage::Unusable(why) => Err(PartitionError::Unusable(why.clone())),
-            Storage::Closed => Ok(()),
-        };
-        self.storage = Storage::Closed;
-        closed
+        self.log.close(high_watermark)
     }
 
     /// Completes the requests that waited for the disk. `durable` is the offset before which everything is there.
     pub(super) fn on_durable(&mut self, partition: &Partition, durable: Offset, wakeups: &mut super::DeferredWakeups) {
-        wakeups.complete_acks(self.awaiting_sync.complete(durable, true));
-        match &mut self.role {
-            Role::Leader(leader) => {
-                let effects = leader.on_local_durable(durable, partition.context.clock.now());
-                self.apply_effects(partition, effects, wakeups);
-                self.complete_deletes();
-            }
+        self.waiting.on_durable(durable, wakeups);
+        if let Some(leader) = self.role.leader_mut() {
+            let effects = leader.on_local_durable(durable, partition.context.clock.now());
+            self.apply_effects(partition, effects, wakeups);
+            self.complete_deletes();
+        } else if self.role.follower().is_some() {
             // The next fetch acknowledges the synced records.
-            Role::Follower(_) => wakeups.notify(&self.subscriptions, PartitionChange::DURABLE),
-            Role::None => {}
+            self.waiting.notify(PartitionChange::DURABLE, wakeups);
         }
     }
 
@@ -190,11 +174,11 @@ impl super::LockedState {
 
     /// Tells the followers that the log start has moved. The next sync deletes the files before it.
     pub(super) fn log_start_moved(&mut self, partition: &Partition, wakeups: &mut super::DeferredWakeups) {
-        let Storage::Open(log) = &self.storage else { return };
+        let Some(log) = self.log.open() else { return };
         let start = log.start_offset();
         wakeups.request_flush();
-        wakeups.notify(&self.subscriptions, PartitionChange::POSITIONS);
-        if let Role::Leader(leader) = &mut self.role {
+        self.waiting.notify(PartitionChange::POSITIONS, wakeups);
+        if let Some(leader) = self.role.leader_mut() {
             let effects = leader.on_log_start(start);
             self.apply_effects(partition, effects, wakeups);
         }

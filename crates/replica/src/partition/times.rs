@@ -8,7 +8,7 @@ use highwater_types::{BrokerId, Durability, Offset};
 use tokio::time::Instant;
 
 use super::append::ToAppend;
-use super::{Acks, LockedState, Partition, Role};
+use super::{Acks, LockedState, Partition};
 use crate::traces::FollowerTimes;
 
 /// The offsets up to which a follower has the log, as its leader knows them.
@@ -29,7 +29,7 @@ impl FollowerEnds {
 impl LockedState {
     /// Notes that the records of a request are in the leader's log, and which followers have to acknowledge them.
     pub(super) fn note_append(&self, partition: &Partition, to_append: &ToAppend) {
-        let Role::Leader(leader) = &self.role else { return };
+        let Some(leader) = self.role.leader() else { return };
         to_append.note_time(|times, now| {
             times.appended = Some(now);
             if to_append.acks == Acks::All {
@@ -41,21 +41,20 @@ impl LockedState {
 
     /// Notes that a sync has made the leader's log durable from `before` up to `durable`.
     pub(super) fn note_sync(&self, before: Offset, durable: Offset, began: Instant) {
-        let waiting = [&self.awaiting_commit, &self.awaiting_sync];
-        for waiter in waiting.into_iter().flat_map(|queue| queue.between(before, durable)) {
+        for waiter in self.waiting.producers_between(before, durable) {
             waiter.note_time(|times, now| times.synced = Some((began, now)));
         }
     }
 
     /// Notes what a follower has acknowledged by a fetch. `had` is what it had before.
     pub(super) fn note_acknowledgement(&self, follower: BrokerId, had: FollowerEnds) {
-        let Role::Leader(leader) = &self.role else { return };
+        let Some(leader) = self.role.leader() else { return };
         let has = FollowerEnds::of(leader, follower);
         let now = Instant::now();
-        for waiter in self.awaiting_commit.between(had.copied, has.copied) {
+        for waiter in self.waiting.uncommitted_between(had.copied, has.copied) {
             waiter.note_time(|times, _| _ = times.follower(follower).copied.get_or_insert(now));
         }
-        for waiter in self.awaiting_commit.between(had.acknowledged, has.acknowledged) {
+        for waiter in self.waiting.uncommitted_between(had.acknowledged, has.acknowledged) {
             waiter.note_time(|times, _| _ = times.follower(follower).acknowledged.get_or_insert(now));
         }
     }

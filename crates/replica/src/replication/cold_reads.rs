@@ -8,19 +8,19 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_replication::FollowerFetch;
-use highwater_storage::{FileRead, ReadError};
+use highwater_storage::{ReadError, ReadPlan};
 use highwater_types::{BrokerId, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::context::LeaderContext;
-use crate::partition::{Partition, ReadRecords};
+use crate::partition::Partition;
 
 /// A finished read. Its bytes count against the limit until it is dropped.
 pub(super) struct ColdRead {
     pub tp: TopicPartition,
     /// The fetch that the records are for.
     pub fetch: FollowerFetch,
-    pub found: Result<Bytes, ReadError>,
+    pub found: Result<Vec<Bytes>, ReadError>,
     /// The records can be sent later, because no producer waits for the follower to have them.
     pub can_wait: bool,
     _held: Option<OwnedSemaphorePermit>,
@@ -39,7 +39,7 @@ impl ColdReads {
         context: &Arc<LeaderContext>,
         partition: &Arc<Partition>,
         fetch: FollowerFetch,
-        read: FileRead,
+        read: ReadPlan,
         max_bytes: usize,
     ) {
         let context = Arc::clone(context);
@@ -73,14 +73,14 @@ impl ColdReads {
             // are.
             let planned = partition.replica_read(&fetch, max_bytes, true).map(|read| read.records);
             let read = match planned {
-                Ok(ReadRecords::File(file)) => run_read(&context, &partition, fetch, file, max_bytes).await,
+                Ok(plan) if plan.needs_io() => run_read(&context, &partition, fetch, plan, max_bytes).await,
                 // The session looks again, and finds the error or the records.
                 _ => {
                     let found = Err(ReadError::Gone);
                     ColdRead { tp: partition.tp(), fetch, found, can_wait: true, _held: None }
                 }
             };
-            let bytes = read.found.as_ref().map_or(0, Bytes::len);
+            let bytes = read.found.as_ref().map_or(0, |pieces| pieces.iter().map(Bytes::len).sum());
             throttle.into_iter().chain([&context.throttles.copying]).for_each(|turns| turns.end(max_bytes, bytes));
             ColdRead { can_wait: true, ..read }
         };
@@ -107,11 +107,11 @@ async fn run_read(
     context: &LeaderContext,
     partition: &Partition,
     fetch: FollowerFetch,
-    read: FileRead,
+    read: ReadPlan,
     max_bytes: usize,
 ) -> ColdRead {
     let mut held = context.read_budget.acquire(max_bytes).await;
-    let found = read.run().await;
+    let found = read.read().await;
     if let Err(ReadError::Gone) = found {
         held = None;
         partition.pause_for_missing_file().await;
@@ -149,9 +149,8 @@ mod tests {
             log_start_offset: Offset::ZERO,
         };
         let partition = test.partition(tp);
-        let ReadRecords::File(file) = partition.replica_read(&fetch, 1 << 20, true).unwrap().records else {
-            panic!("the first records are in memory")
-        };
+        let file = partition.replica_read(&fetch, 1 << 20, true).unwrap().records;
+        assert!(file.needs_io(), "the first records are in memory");
         let path = format!("/data/{tp}/{:020}.log", 0);
         test.disk.mount().remove_file(path.as_ref()).unwrap();
         let mut reads = ColdReads::default();

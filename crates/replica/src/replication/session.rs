@@ -19,7 +19,7 @@ use highwater_protocol::internal::{ReplicaFetchPartition, ReplicaFetchPartitionR
 use highwater_protocol::vectored::VectoredMessage;
 use highwater_protocol::{Inbound, PartitionKey, status_from_error};
 use highwater_replication::FollowerFetch;
-use highwater_storage::ReadError;
+use highwater_storage::{ReadError, ReadPlan};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, NodeName, RequestError, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ use super::context::LeaderContext;
 use super::open_fetches::{AnswerState, OpenFetches};
 use super::service::{FollowerSessions, SessionGuard};
 use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};
-use crate::partition::{Partition, PartitionChange, PartitionError, ReadRecords, partition_error};
+use crate::partition::{Partition, PartitionChange, PartitionError, partition_error};
 
 /// Limit for the records of one partition in one response, so that other partitions get their turn.
 const PARTITION_BYTES_MAX: usize = 1 << 20;
@@ -449,7 +449,7 @@ impl ReplicaFetchSession {
     /// Adds records that were read from a file.
     fn add_cold_read(&mut self, read: ColdRead, answer: &mut AnswerBuilder) {
         let Some(entry) = self.fetches.get(read.tp) else { return };
-        let (AnswerState::Reading, Ok(bytes)) = (entry.answer, &read.found) else { return };
+        let (AnswerState::Reading, Ok(pieces)) = (entry.answer, &read.found) else { return };
         if !is_same_fetch(&entry.fetch, &read.fetch) {
             return;
         }
@@ -461,7 +461,7 @@ impl ReplicaFetchSession {
         entry.answer = AnswerState::Idle;
         entry.announced = Some(positions);
         let fetch = entry.fetch;
-        answer.add_records(read.tp, &fetch, positions, std::slice::from_ref(bytes));
+        answer.add_records(read.tp, &fetch, positions, pieces);
     }
 
     /// Adds records of a ready partition, or starts to read them from a file. Returns false if they do not fit.
@@ -480,21 +480,21 @@ impl ReplicaFetchSession {
         };
         let positions = (read.high_watermark, read.log_start);
         match read.records {
-            ReadRecords::Cached(pieces) => {
+            ReadPlan::Cached(pieces) => {
                 entry.answer = AnswerState::Idle;
                 entry.announced = Some(positions);
                 answer.add_records(tp, &fetch, positions, &pieces);
             }
-            ReadRecords::File(_) if read.can_wait => {
+            ReadPlan::Empty if read.log_end > fetch.fetch_offset => return false,
+            ReadPlan::Empty => entry.answer = AnswerState::Waiting,
+            _ if read.can_wait => {
                 entry.answer = AnswerState::Reading;
                 self.reads.start_in_turn(&self.context, &entry.partition, fetch, PIECE_BYTES_MAX);
             }
-            ReadRecords::File(file) => {
+            plan => {
                 entry.answer = AnswerState::Reading;
-                self.reads.start(&self.context, &entry.partition, fetch, file, PARTITION_BYTES_MAX);
+                self.reads.start(&self.context, &entry.partition, fetch, plan, PARTITION_BYTES_MAX);
             }
-            ReadRecords::None if read.log_end > fetch.fetch_offset => return false,
-            ReadRecords::None => entry.answer = AnswerState::Waiting,
         }
         true
     }

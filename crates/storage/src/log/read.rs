@@ -31,6 +31,31 @@ pub enum ReadPlan {
 }
 
 impl ReadPlan {
+    /// Returns the size of the records in bytes. `None` if they are not in memory, so that [`read`](Self::read) has to
+    /// wait for them.
+    pub fn cached_bytes(&self) -> Option<usize> {
+        match self {
+            Self::Empty => Some(0),
+            Self::Cached(pieces) => Some(pieces.iter().map(Bytes::len).sum()),
+            Self::File(_) => None,
+        }
+    }
+
+    /// Returns whether [`read`](Self::read) has to wait for a device. The caller then holds no lock, and takes a share
+    /// of its budget first.
+    pub fn needs_io(&self) -> bool {
+        self.cached_bytes().is_none()
+    }
+
+    /// Returns the records, as pieces with whole batches. Resolves at once unless it [needs I/O](Self::needs_io).
+    pub async fn read(self) -> Result<Vec<Bytes>, ReadError> {
+        match self {
+            Self::Empty => Ok(Vec::new()),
+            Self::Cached(pieces) => Ok(pieces),
+            Self::File(file) => Ok(vec![file.run().await?]),
+        }
+    }
+
     /// Returns an offset that no record reaches which this plan reads.
     pub fn records_end(&self) -> Offset {
         let mut end = Offset::ZERO;

@@ -3,9 +3,10 @@
 use highwater_broker::access::Caller;
 use highwater_broker::produce::{Acks, ProduceAnswer, ProduceRequest, ProduceTo};
 use highwater_broker::{BrokerConfig, RecordRequests};
-use highwater_replica::partition::{FetchFrom, IsrProposal, Partition, ReadBounds, ReadRecords};
+use highwater_replica::partition::{FetchFrom, IsrProposal, Partition, ReadBounds};
 use highwater_replica::testing::read_whole_log;
 use highwater_replica::{FollowerContext, Partitions, ReplicaEvents, Replicas, start_following};
+use highwater_storage::ReadPlan;
 use highwater_transport::Peers;
 use highwater_types::HostPort;
 use parking_lot::Mutex;
@@ -252,7 +253,7 @@ impl Cluster {
         };
         let bounds = ReadBounds { max_bytes: 1 << 20, at_least_one: true, nearby: None };
         let read = self.partition(id, tp).fetch(&from, bounds, None);
-        read.is_ok_and(|read| !matches!(read.records, ReadRecords::None))
+        read.is_ok_and(|read| !matches!(read.records, ReadPlan::Empty))
     }
 
     /// Waits until all replicas have the same log, and all of it is committed.
