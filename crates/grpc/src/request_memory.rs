@@ -23,10 +23,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_protocol::status_from_error;
 use highwater_protocol::vectored::PREFIX_BYTES;
-use highwater_transport::{BudgetGrant, ConnectionInfo, ConnectionMemory, Growth};
+use highwater_transport::{ConnectionInfo, ConnectionMemory, RequestShare};
 use highwater_types::{ErrorCode, RequestError};
 use http_body::Frame;
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -90,10 +89,8 @@ impl Drop for WaitingStream {
 /// A stream's share of the budget.
 #[derive(Default)]
 struct StreamShare {
-    bytes: usize,
-    growth: Option<Growth>,
-    overdraft: Option<OwnedSemaphorePermit>,
-    wait: Option<BoxFuture<'static, Option<BudgetGrant>>>,
+    held: RequestShare,
+    wait: Option<BoxFuture<'static, Option<RequestShare>>>,
     /// The whole message has arrived, so the stream no longer counts in `streams_in_budget`.
     is_complete: bool,
 }
@@ -121,11 +118,9 @@ impl StreamCharge {
             counts.streams_in_budget.fetch_add(1, Relaxed);
         }
         let share = self.share.get_or_insert_default();
-        while bytes > share.bytes && share.overdraft.is_none() {
-            match ready!(share.poll_grant(cx, &self.memory, bytes))? {
-                Some(BudgetGrant::Growth(more)) => share.add(more, bytes),
-                Some(BudgetGrant::Overdraft(overdraft)) => share.overdraft = overdraft,
-                None => {}
+        while !share.held.covers(bytes) {
+            if let Some(more) = ready!(share.poll_grant(cx, &self.memory, bytes))? {
+                share.held.add(more);
             }
         }
         // The share is for the whole message, so the allowance is free for the connection's other streams.
@@ -165,13 +160,13 @@ impl StreamShare {
         cx: &mut Context<'_>,
         memory: &Arc<ConnectionMemory>,
         bytes: usize,
-    ) -> Poll<Result<Option<BudgetGrant>, Status>> {
-        let had = self.bytes;
+    ) -> Poll<Result<Option<RequestShare>, Status>> {
+        let had = self.held.bytes();
         let wait = match &mut self.wait {
             Some(wait) => wait,
             None => {
                 if let Some(growth) = memory.budgets.requests.try_grow(had, bytes) {
-                    return Poll::Ready(Ok(Some(BudgetGrant::Growth(Some(growth)))));
+                    return Poll::Ready(Ok(Some(growth)));
                 }
                 let others = memory.requests.streams_waiting.fetch_add(1, Relaxed);
                 let waiting = WaitingStream(Arc::clone(memory));
@@ -192,19 +187,6 @@ impl StreamShare {
         let grant = ready!(wait.as_mut().poll(cx));
         self.wait = None;
         Poll::Ready(Ok(grant))
-    }
-
-    /// Adds what the budget has granted for `bytes` in total.
-    fn add(&mut self, more: Option<Growth>, bytes: usize) {
-        self.bytes = bytes;
-        match (&mut self.growth, more) {
-            (Some(growth), Some(more)) => {
-                growth.permit.merge(more.permit);
-                growth.while_incomplete.merge(more.while_incomplete);
-            }
-            (None, more) => self.growth = more,
-            (Some(_), None) => {}
-        }
     }
 }
 

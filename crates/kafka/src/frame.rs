@@ -17,10 +17,9 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use highwater_transport::{Budget, BudgetGrant, Growth};
+use highwater_transport::{Budget, RequestShare};
 use kafka_protocol::protocol::StrBytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::layout::{LayoutError, tagged_fields_len};
@@ -63,12 +62,9 @@ pub(crate) struct Frame {
 /// The part of the broker's budget for produce requests that a request takes. It is given back on drop.
 #[derive(Debug, Default)]
 pub(crate) struct BudgetShare {
-    /// `None` after the permit was passed on to the owner of the records.
-    pub permit: Option<OwnedSemaphorePermit>,
+    pub held: RequestShare,
     /// The time at which the request had arrived, or had to wait for the budget before that.
     pub queued_since: Option<Instant>,
-    /// Set if the request exceeds the budget: see [`Budget::overdraft`].
-    overdraft: Option<OwnedSemaphorePermit>,
 }
 
 /// The rest of a request's header, and the request's body.
@@ -131,12 +127,8 @@ pub(crate) struct FrameReader<R> {
     buffer: BytesMut,
     /// The budget's permits for the current frame.
     share: BudgetShare,
-    /// Number of bytes of the current frame that `share` stands for.
-    reserved_bytes: usize,
-    /// The current frame's permits for incomplete requests. They are given back once the frame is complete.
-    while_incomplete: Option<OwnedSemaphorePermit>,
     /// Resolves when the budget grants the current frame more bytes.
-    pending_grant: Option<BoxFuture<'static, BudgetGrant>>,
+    pending_grant: Option<BoxFuture<'static, RequestShare>>,
     /// Length of the frame before the current one.
     previous_length: usize,
     /// The time at which bytes last arrived. After a wait for the budget, the time at which that ended.
@@ -154,8 +146,6 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             frame_bytes_max,
             buffer: BytesMut::new(),
             share: BudgetShare::default(),
-            reserved_bytes: 0,
-            while_incomplete: None,
             pending_grant: None,
             previous_length: 0,
             last_progress: Instant::now(),
@@ -191,7 +181,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.pace_checked = (Instant::now(), arrived);
         let seconds = usize::try_from(elapsed.as_secs()).unwrap_or(usize::MAX / PACE_BYTES_PER_SECOND);
         let is_slow = arrived.saturating_sub(arrived_before) < PACE_BYTES_PER_SECOND * seconds;
-        self.reserved_bytes > 0 && self.budget.is_short() && is_slow
+        self.share.held.bytes() > 0 && self.budget.is_short() && is_slow
     }
 
     /// Reads the next request. Returns `None` if the connection has ended between two requests. Cancel safe: if the
@@ -238,13 +228,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Waits until the budget grants the current frame `bytes` in total.
     async fn reserve(&mut self, bytes: usize) {
-        if bytes <= self.reserved_bytes || self.share.overdraft.is_some() {
+        if self.share.held.covers(bytes) {
             return;
         }
-        let reserved = self.reserved_bytes;
+        let reserved = self.share.held.bytes();
         let at_once = if self.pending_grant.is_none() { self.budget.try_grow(reserved, bytes) } else { None };
         let grant = match at_once {
-            Some(growth) => BudgetGrant::Growth(Some(growth)),
+            Some(growth) => growth,
             None => {
                 let budget = self.budget.clone();
                 let on_wait = &self.on_wait;
@@ -260,16 +250,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 grant
             }
         };
-        match grant {
-            BudgetGrant::Overdraft(overdraft) => self.share.overdraft = overdraft,
-            BudgetGrant::Growth(growth) => {
-                self.reserved_bytes = bytes;
-                if let Some(Growth { permit, while_incomplete }) = growth {
-                    merge_permits(&mut self.share.permit, permit);
-                    merge_permits(&mut self.while_incomplete, while_incomplete);
-                }
-            }
-        }
+        self.share.held.add(grant);
     }
 
     /// Takes a complete frame out of the buffer.
@@ -280,20 +261,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             // A large frame keeps the memory of the buffer for itself. The next frame gets a new buffer.
             self.buffer = BytesMut::new();
         }
-        self.reserved_bytes = 0;
         self.previous_length = length;
-        self.while_incomplete = None;
+        self.share.held.complete();
         let now = Instant::now();
         self.pace_checked = (now, 0);
         self.share.queued_since.get_or_insert(now);
         Frame::parse(frame, std::mem::take(&mut self.share))
-    }
-}
-
-fn merge_permits(to: &mut Option<OwnedSemaphorePermit>, more: OwnedSemaphorePermit) {
-    match to {
-        Some(permit) => permit.merge(more),
-        None => *to = Some(more),
     }
 }
 

@@ -6,20 +6,16 @@
 //!   them, and log in as any user.
 //! - The web server can't keep this process waiting, or fill its memory.
 
-use std::future::poll_fn;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::{BoxedIo, Net, TcpNet};
 use highwater_tls::TlsNet;
+use highwater_transport::http_get;
 use highwater_types::HostPort;
-use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, HOST, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use hyper::{Request, Uri};
 
 use crate::server_tls::RELOAD_INTERVAL;
 
@@ -109,35 +105,14 @@ impl KeyUrl {
     }
 
     async fn fetch(&self) -> Result<String, String> {
-        let failed = |error: hyper::Error| error.to_string();
-        let (mut requests, connection) = http1::handshake(TokioIo::new(self.connect().await?)).await.map_err(failed)?;
-        // The connection ends when `requests` and the response are dropped. Its errors are those of the request.
-        tokio::spawn(connection);
         let path = self.url.path_and_query().map_or("/", |path| path.as_str());
         let request = Request::get(path)
             .header(HOST, self.url.authority().map_or("", |authority| authority.as_str()))
             .header(ACCEPT, "application/json")
-            .header(USER_AGENT, concat!("highwater/", env!("CARGO_PKG_VERSION")))
-            .body(String::new());
-        let response = requests.send_request(request.map_err(|error| error.to_string())?).await.map_err(failed)?;
-        if response.status() != StatusCode::OK {
-            return Err(format!("the server answers with the status {}", response.status()));
-        }
-        read_text(response.into_body()).await
+            .header(USER_AGENT, concat!("highwater/", env!("CARGO_PKG_VERSION")));
+        let body = http_get(self.connect().await?, request, KEYS_BYTES_MAX).await.map_err(|error| error.to_string())?;
+        String::from_utf8(body).map_err(|_| "the answer is not UTF-8 text".to_owned())
     }
-}
-
-async fn read_text(mut body: Incoming) -> Result<String, String> {
-    let mut text = Vec::new();
-    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        if let Ok(part) = frame.map_err(|error| error.to_string())?.into_data() {
-            if text.len() + part.len() > KEYS_BYTES_MAX {
-                return Err(format!("the answer has more than {KEYS_BYTES_MAX} bytes"));
-            }
-            text.extend_from_slice(&part);
-        }
-    }
-    String::from_utf8(text).map_err(|_| "the answer is not UTF-8 text".to_owned())
 }
 
 /// Web servers for tests.

@@ -31,20 +31,54 @@ pub struct Budget {
     waiting: Arc<AtomicUsize>,
 }
 
-/// The additional share of the budget that a request took when more of it arrived.
-#[derive(Debug)]
-pub struct Growth {
-    pub permit: OwnedSemaphorePermit,
-    /// The caller drops this as soon as the whole request has arrived.
-    pub while_incomplete: OwnedSemaphorePermit,
+/// The share of a budget that a request holds while it arrives, and until it is answered. Dropping it gives it back.
+#[derive(Debug, Default)]
+pub struct RequestShare {
+    /// The size of the request that `permit` stands for.
+    bytes: usize,
+    permit: Option<OwnedSemaphorePermit>,
+    /// The permits for large requests that have not fully arrived.
+    while_incomplete: Option<OwnedSemaphorePermit>,
+    /// Set if the request may exceed the budget: see [`Budget::overdraft`].
+    overdraft: Option<OwnedSemaphorePermit>,
 }
 
-/// The budget's permission to receive more of a request.
-#[derive(Debug)]
-pub enum BudgetGrant {
-    Growth(Option<Growth>),
-    /// The request may exceed the budget until all of it has arrived: see [`Budget::overdraft`].
-    Overdraft(Option<OwnedSemaphorePermit>),
+impl RequestShare {
+    /// Returns the size to which the request may grow within the budget.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns whether the request may grow to `bytes`.
+    pub fn covers(&self, bytes: usize) -> bool {
+        bytes <= self.bytes || self.overdraft.is_some()
+    }
+
+    /// Adds what the budget has granted in addition.
+    pub fn add(&mut self, more: Self) {
+        self.bytes = self.bytes.max(more.bytes);
+        merge(&mut self.permit, more.permit);
+        merge(&mut self.while_incomplete, more.while_incomplete);
+        merge(&mut self.overdraft, more.overdraft);
+    }
+
+    /// Notes that the whole request has arrived, so that other large ones may begin.
+    pub fn complete(&mut self) {
+        self.while_incomplete = None;
+    }
+
+    /// Passes the share on to the owner of the request's records.
+    pub fn take_permit(&mut self) -> Option<OwnedSemaphorePermit> {
+        self.permit.take()
+    }
+}
+
+fn merge(to: &mut Option<OwnedSemaphorePermit>, more: Option<OwnedSemaphorePermit>) {
+    match (to, more) {
+        (Some(permit), Some(more)) => permit.merge(more),
+        (to @ None, more) => *to = more,
+        (Some(_), None) => {}
+    }
 }
 
 /// Counts a request as waiting until this is dropped.
@@ -89,17 +123,17 @@ impl Budget {
 
     /// Takes what a request needs in addition when it grows from `had` to `bytes`. Returns `None` if there is no room
     /// now.
-    pub fn try_grow(&self, had: usize, bytes: usize) -> Option<Growth> {
+    pub fn try_grow(&self, had: usize, bytes: usize) -> Option<RequestShare> {
         let (all, large) = self.permits_to_grow(had, bytes);
         let while_incomplete = Arc::clone(&self.large).try_acquire_many_owned(large).ok()?;
         let permit = Arc::clone(&self.permits).try_acquire_many_owned(all).ok()?;
-        Some(Growth { permit, while_incomplete })
+        Some(RequestShare { bytes, permit: Some(permit), while_incomplete: Some(while_incomplete), overdraft: None })
     }
 
     /// Takes the same as [`try_grow`](Self::try_grow), and waits for room. Several requests that have a share and
     /// need more may wait for each other for ever, so the caller must wait for [`overdraft`](Self::overdraft) as
     /// well.
-    pub async fn grow(&self, had: usize, bytes: usize) -> Option<Growth> {
+    pub async fn grow(&self, had: usize, bytes: usize) -> Option<RequestShare> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let _waiting = WaitingCount(Arc::clone(&self.waiting));
         let (all, large) = self.permits_to_grow(had, bytes);
@@ -107,16 +141,16 @@ impl Budget {
         // so it does not delay ordinary requests.
         let while_incomplete = Arc::clone(&self.large).acquire_many_owned(large).await.ok()?;
         let permit = Arc::clone(&self.permits).acquire_many_owned(all).await.ok()?;
-        Some(Growth { permit, while_incomplete })
+        Some(RequestShare { bytes, permit: Some(permit), while_incomplete: Some(while_incomplete), overdraft: None })
     }
 
     /// Waits until a request may grow from `had` to `bytes`, within the budget or by the overdraft.
-    pub async fn wait_for_grant(&self, had: usize, bytes: usize) -> BudgetGrant {
+    pub async fn wait_for_grant(&self, had: usize, bytes: usize) -> RequestShare {
         tokio::select! {
             biased;
-            growth = self.grow(had, bytes) => BudgetGrant::Growth(growth),
+            growth = self.grow(had, bytes) => growth.expect("the semaphores are never closed"),
             // A request that has no share blocks no other, so it does not need the overdraft.
-            overdraft = self.overdraft(), if had > 0 => BudgetGrant::Overdraft(overdraft),
+            overdraft = self.overdraft(), if had > 0 => RequestShare { overdraft, ..RequestShare::default() },
         }
     }
 

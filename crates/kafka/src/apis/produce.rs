@@ -138,7 +138,7 @@ impl Pipeline {
             transaction,
             partitions,
         };
-        let permit = call.share.permit.take();
+        let permit = call.share.held.take_permit();
         let append = api.records.produce(produce, permit, self.open.answers());
         let (pending, spent) = measure_time(append).await;
         let wait = bytes_wait.max(call.charge_time(spent));

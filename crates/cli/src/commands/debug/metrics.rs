@@ -9,8 +9,10 @@ use futures::future::join_all;
 use highwater_client::Admin;
 use highwater_env::{Net, TcpNet};
 use highwater_tls::TlsNet;
+use highwater_transport::{HttpError, http_get};
 use highwater_types::HostPort;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use hyper::header::{AUTHORIZATION, HOST};
+use hyper::{Request, StatusCode};
 
 use crate::args::TlsArgs;
 use crate::contexts::Context;
@@ -21,7 +23,7 @@ const USUAL_PORT: u16 = 9644;
 /// The longest time that a node may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 /// The most bytes that are read from a node. The metrics of 10,000 topics fit in.
-const PAGE_BYTES_MAX: u64 = 64 << 20;
+const PAGE_BYTES_MAX: usize = 64 << 20;
 
 /// Returns where the metrics of each broker and controller probably are.
 pub async fn find_addresses(admin: &Admin) -> Outcome<Vec<HostPort>> {
@@ -78,39 +80,24 @@ pub async fn fetch_all(
 
 /// Returns the metrics of one node. `None`: the node needs a token, or another one.
 async fn fetch(net: &Arc<dyn Net>, address: &HostPort, token: Option<&str>) -> io::Result<Option<String>> {
-    let mut stream = net.connect(&address.host, address.port).await?;
-    let authorization = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
-    // With this version of HTTP, the page ends with the connection, and comes in one piece.
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n{authorization}\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await?;
-    let answer = String::from_utf8_lossy(&answer);
-    match split_answer(&answer) {
-        Some(("200", page)) => Ok(Some(page.to_owned())),
-        Some(("401", _)) => Ok(None),
+    let connection = net.connect(&address.host, address.port).await?;
+    let mut request = Request::get("/metrics").header(HOST, address.to_string());
+    if let Some(token) = token {
+        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+    }
+    match http_get(connection, request, PAGE_BYTES_MAX).await {
+        Ok(page) => Ok(Some(String::from_utf8_lossy(&page).into_owned())),
+        Err(HttpError::Status(StatusCode::UNAUTHORIZED)) => Ok(None),
+        Err(error @ HttpError::TooLarge(_)) => Err(io::Error::other(error)),
         _ => Err(io::Error::other("this address does not serve metrics")),
     }
 }
 
-/// Returns the status and the body of an answer. `None`: the answer is not HTTP.
-fn split_answer(answer: &str) -> Option<(&str, &str)> {
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    let status = head.strip_prefix("HTTP/")?.split(' ').nth(1)?;
-    Some((status, body))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    #[test]
-    fn only_an_answer_in_http_has_a_status_and_a_body() {
-        assert_eq!(split_answer("HTTP/1.0 200 OK\r\ncontent-length: 4\r\n\r\na 1\n"), Some(("200", "a 1\n")));
-        for other in ["SSH-2.0-x\r\n\r\n", "\u{15}\u{3}\u{1}", ""] {
-            assert_eq!(split_answer(other), None, "{other:?}");
-        }
-    }
+    use super::*;
 
     #[tokio::test]
     async fn nodes_that_do_not_answer_are_reported_beside_those_that_do() {
@@ -120,7 +107,7 @@ mod tests {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0_u8; 64];
             let read = stream.read(&mut request).await.unwrap();
-            assert!(request[..read].starts_with(b"GET /metrics HTTP/1.0\r\n"));
+            assert!(request[..read].starts_with(b"GET /metrics HTTP/1.1\r\n"));
             stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nup 1\n").await.unwrap();
         });
         let nets = networks(&Context::default()).unwrap();
