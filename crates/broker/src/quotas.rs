@@ -226,7 +226,7 @@ impl MeteredClient<'_> {
     }
 
     /// Fails if the client has to wait before it may create or delete further partitions (KIP-599).
-    pub fn check_mutations(&self, now: Duration) -> Result<(), RequestError> {
+    pub(crate) fn check_mutations(&self, now: Duration) -> Result<(), RequestError> {
         let key = QuotaKey::ControllerMutationRate;
         let wait = self.charge(key, 0, now);
         if wait.is_zero() {

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_broker::quotas::QuotaMeter;
-use highwater_broker::requests::{AdminRequests, AlterTopic, Caller, CreateTopic, InsightRequests, TopicToDelete};
+use highwater_broker::requests::{
+    AdminRequests, AlterTopic, Caller, CreateTopic, InsightRequests, PartitionQuota, TopicToDelete,
+};
 use highwater_metadata::Election;
 use highwater_protocol::v1::admin_server::Admin;
 use highwater_protocol::v1::*;
 use highwater_protocol::{PartitionKey, status_from_error, topic_id_bytes};
 use highwater_replica::Clock;
-use highwater_security::QuotaKey;
 use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, KafkaConfigError, Offset, PartitionId, RequestError,
     TOPIC_CONFIG_KEYS, topic_config_unset_by_kafka, topic_configs_from_kafka,
@@ -42,17 +43,8 @@ impl AdminService {
         Self { requests, insight, quotas, clock }
     }
 
-    /// Fails if the client has used up its quota for creating and deleting partitions.
-    fn check_mutations(&self, caller: &Caller) -> Result<(), Status> {
-        let Some(client) = self.quotas.client(caller, "") else { return Ok(()) };
-        client.check_mutations(self.clock.now()).map_err(status_from_error)
-    }
-
-    /// Charges the client for partitions that were created or deleted.
-    fn charge_mutations(&self, caller: &Caller, partitions: usize) {
-        if let Some(client) = self.quotas.client(caller, "") {
-            client.charge(QuotaKey::ControllerMutationRate, partitions, self.clock.now());
-        }
+    fn quota(&self, caller: &Caller) -> PartitionQuota<'_> {
+        PartitionQuota::new(&self.requests, &self.clock, self.quotas.client(caller, ""), true)
     }
 }
 
@@ -93,14 +85,7 @@ impl Admin for AdminService {
             assignments: request.assignments.into_iter().map(wire::replicas).collect(),
             validate_only: request.validate_only,
         };
-        let validate_only = topic.validate_only;
-        if !validate_only {
-            self.check_mutations(&caller)?;
-        }
-        let created = self.requests.create_topic(&caller, topic).await;
-        if let Some(topic) = created.as_ref().ok().filter(|_| !validate_only) {
-            self.charge_mutations(&caller, topic.partitions.len());
-        }
+        let created = self.quota(&caller).create_topic(&caller, topic).await;
         respond(created, |topic| CreateTopicResponse {
             topic: Some(topic_info(&topic, self.requests.access(), &caller)),
         })
@@ -114,16 +99,7 @@ impl Admin for AdminService {
         } else {
             TopicToDelete::Id(wire::topic_id(&request.topic_id).map_err(status_from_error)?, request.name)
         };
-        let image = self.requests.link().image();
-        let known = match &topic {
-            TopicToDelete::Name(name) => image.topic_by_name(name),
-            TopicToDelete::Id(id, _) => image.topic(*id),
-        };
-        self.check_mutations(&caller)?;
-        let deleted = self.requests.delete_topic(&caller, topic).await;
-        if let Some(known) = known.filter(|_| deleted.is_ok()) {
-            self.charge_mutations(&caller, known.partitions.len());
-        }
+        let deleted = self.quota(&caller).delete_topic(&caller, topic).await;
         respond(deleted, |topic| DeleteTopicResponse { topic_id: topic_id_bytes(topic) })
     }
 
@@ -139,15 +115,7 @@ impl Admin for AdminService {
             validate_only: request.validate_only,
             ..AlterTopic::default()
         };
-        let adds_partitions = !change.validate_only && (change.partitions != 0 || !change.new_partitions.is_empty());
-        if adds_partitions {
-            self.check_mutations(&caller)?;
-        }
-        let before = self.requests.link().image().topic_by_name(&change.name).map_or(0, |it| it.partitions.len());
-        let altered = self.requests.alter_topic(&caller, change).await;
-        if let Some(topic) = altered.as_ref().ok().filter(|_| adds_partitions) {
-            self.charge_mutations(&caller, topic.partitions.len().saturating_sub(before));
-        }
+        let altered = self.quota(&caller).alter_topic(&caller, change).await;
         respond(altered, |topic| AlterTopicResponse {
             topic: Some(topic_info(&topic, self.requests.access(), &caller)),
         })

@@ -15,6 +15,7 @@ mod insight;
 mod local;
 pub mod names;
 mod open_produce;
+mod partition_quota;
 mod reassignment;
 mod transactions;
 
@@ -38,6 +39,7 @@ pub use self::groups::coordinator_of;
 pub use self::groups::{CommitOffsets, CommitResults, FetchOffsets, FetchedOffsets, FoundCoordinator, JoinResult};
 pub use self::insight::{InsightRequests, SelfReport};
 pub use self::open_produce::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
+pub use self::partition_quota::PartitionQuota;
 pub use self::reassignment::{MovingPartition, ReassignmentResults, ReplicaTargets};
 pub use self::transactions::{AddPartitions, EndTransaction, InitTransactionalProducer};
 use crate::access::AccessControl;

@@ -1,6 +1,6 @@
 //! CreatePartitions: adds partitions to existing topics.
 
-use highwater_broker::requests::AlterTopic;
+use highwater_broker::requests::{AlterTopic, PartitionQuota};
 use highwater_security::Operation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -9,7 +9,7 @@ use kafka_protocol::messages::{ApiKey, CreatePartitionsRequest, CreatePartitions
 
 use super::admin_items::{Deadline, ItemError, code_and_message, deduplicate, run_concurrently};
 use super::create_topics::replicas;
-use super::mutations::Mutations;
+use super::mutations::{partition_quota, throttle_time_ms};
 use super::{Call, CloseConnection, Handler};
 use crate::layout::{Layout, array, int8, int32, int32s, text};
 
@@ -29,11 +29,11 @@ impl Handler for CreatePartitions {
     ) -> Result<CreatePartitionsResponse, CloseConnection> {
         let deadline = Deadline::after_ms(request.timeout_ms);
         let topics = deduplicate(request.topics, |topic| topic.name.clone());
-        let mutations = &Mutations::new(call, Self::KEY);
+        let quota = &partition_quota(call, Self::KEY);
         let add = |(topic, is_duplicate): (CreatePartitionsTopic, bool)| async move {
             let added = match is_duplicate {
                 true => Err(ItemError::duplicate_topic(&topic.name)),
-                false => add_partitions(call, mutations, deadline, &topic, request.validate_only).await,
+                false => add_partitions(call, quota, deadline, &topic, request.validate_only).await,
             };
             let (code, message) = code_and_message(&added);
             let result = CreatePartitionsTopicResult::default().with_name(topic.name);
@@ -42,27 +42,20 @@ impl Handler for CreatePartitions {
         let results = run_concurrently(topics.into_iter().map(add).collect()).await;
         Ok(CreatePartitionsResponse::default()
             .with_results(results)
-            .with_throttle_time_ms(mutations.throttle_time_ms()))
+            .with_throttle_time_ms(throttle_time_ms(call, quota)))
     }
 }
 
 async fn add_partitions(
     call: &Call,
-    mutations: &Mutations<'_>,
+    quota: &PartitionQuota<'_>,
     deadline: Deadline,
     topic: &CreatePartitionsTopic,
     validate_only: bool,
 ) -> Result<(), ItemError> {
     call.check_topic(Operation::Alter, &topic.name)?;
     let request = to_broker_request(topic, validate_only)?;
-    let before = call.listener.api.image().topic_by_name(&topic.name).map_or(0, |topic| topic.partitions.len());
-    if !validate_only {
-        mutations.check()?;
-    }
-    let altered = deadline.wait_for(call.listener.api.admin.alter_topic(&call.caller(), request)).await?;
-    if !validate_only {
-        mutations.charge(altered.partitions.len().saturating_sub(before));
-    }
+    deadline.wait_for(quota.alter_topic(&call.caller(), request)).await?;
     Ok(())
 }
 

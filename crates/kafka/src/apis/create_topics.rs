@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_broker::requests::CreateTopic;
+use highwater_broker::requests::{CreateTopic, PartitionQuota};
 use highwater_metadata::TopicState;
 use highwater_security::{Operation, ResourceType};
 use highwater_types::{BrokerId, describe_topic_configs, topic_configs_from_kafka};
@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::admin_items::{Deadline, ItemError, code_and_message, deduplicate, run_concurrently};
 use super::configs::config_source;
-use super::mutations::Mutations;
+use super::mutations::{partition_quota, throttle_time_ms};
 use super::topics::uuid_of;
 use super::{Call, CloseConnection, Handler};
 use crate::layout::{Layout, array, int8, int16, int32, int32s, text};
@@ -44,12 +44,12 @@ impl Handler for CreateTopics {
     async fn handle(call: &Call, request: CreateTopicsRequest) -> Result<CreateTopicsResponse, CloseConnection> {
         let deadline = Deadline::after_ms(request.timeout_ms);
         let topics = deduplicate(request.topics, |topic| topic.name.clone());
-        let mutations = &Mutations::new(call, Self::KEY);
+        let quota = &partition_quota(call, Self::KEY);
         let create = |(topic, is_duplicate): (CreatableTopic, bool)| async move {
             let name = topic.name.clone();
             let created = match is_duplicate {
                 true => Err(ItemError::duplicate_topic(&name)),
-                false => create(call, mutations, deadline, &topic, request.validate_only).await,
+                false => create(call, quota, deadline, &topic, request.validate_only).await,
             };
             let may_see_configs = created.is_err()
                 || call.access().allows(&call.caller(), Operation::DescribeConfigs, ResourceType::Topic, &name);
@@ -57,26 +57,20 @@ impl Handler for CreateTopics {
             if may_see_configs { result } else { without_configs(result) }
         };
         let topics = run_concurrently(topics.into_iter().map(create).collect()).await;
-        Ok(CreateTopicsResponse::default().with_topics(topics).with_throttle_time_ms(mutations.throttle_time_ms()))
+        Ok(CreateTopicsResponse::default().with_topics(topics).with_throttle_time_ms(throttle_time_ms(call, quota)))
     }
 }
 
 async fn create(
     call: &Call,
-    mutations: &Mutations<'_>,
+    quota: &PartitionQuota<'_>,
     deadline: Deadline,
     topic: &CreatableTopic,
     validate_only: bool,
 ) -> Result<TopicState, ItemError> {
     call.access().check_cluster_or_topic(&call.caller(), Operation::Create, &topic.name)?;
     let request = to_broker_request(topic, validate_only)?;
-    if !validate_only {
-        mutations.check()?;
-    }
-    let created = deadline.wait_for(call.listener.api.admin.create_topic(&call.caller(), request)).await?;
-    if !validate_only {
-        mutations.charge(created.partitions.len());
-    }
+    let created = deadline.wait_for(quota.create_topic(&call.caller(), request)).await?;
     Ok(created)
 }
 

@@ -1,6 +1,6 @@
 //! DeleteTopics: deletes topics by name, or in version 6 also by id.
 
-use highwater_broker::requests::TopicToDelete;
+use highwater_broker::requests::{PartitionQuota, TopicToDelete};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{ApiKey, DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
@@ -8,7 +8,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::admin_items::{Deadline, ItemError, code_and_message, duplicates, run_concurrently};
-use super::mutations::Mutations;
+use super::mutations::{partition_quota, throttle_time_ms};
 use super::{Call, CloseConnection, Handler};
 use crate::apis::topics::{topic_id, uuid_of};
 use crate::layout::{Layout, array, int32, text, texts, uuid};
@@ -30,13 +30,13 @@ impl Handler for DeleteTopics {
         // A request that has the name and the id of the same topic lists it twice, too.
         let identities: Vec<_> = topics.iter().map(|topic| identity(call, topic)).collect();
         let duplicates = duplicates(identities.iter().filter_map(|identity| identity.clone().ok()));
-        let mutations = &Mutations::new(call, Self::KEY);
+        let quota = &partition_quota(call, Self::KEY);
         let delete = |(topic, identity): (DeleteTopicState, Result<TopicIdentity, ItemError>)| {
             let is_duplicate = identity.as_ref().is_ok_and(|identity| duplicates.contains(identity));
             async move {
                 let deleted = match identity {
                     Ok(_) if is_duplicate => Err(ItemError::invalid("the topic is in the request more than once")),
-                    Ok(_) => delete(call, mutations, deadline, &topic).await,
+                    Ok(_) => delete(call, quota, deadline, &topic).await,
                     Err(error) => Err(error),
                 };
                 let (code, message) = code_and_message(&deleted);
@@ -46,7 +46,7 @@ impl Handler for DeleteTopics {
             }
         };
         let responses = run_concurrently(topics.into_iter().zip(identities).map(delete).collect()).await;
-        let throttle_time_ms = mutations.throttle_time_ms();
+        let throttle_time_ms = throttle_time_ms(call, quota);
         let mut response =
             DeleteTopicsResponse::default().with_responses(responses).with_throttle_time_ms(throttle_time_ms);
         // Versions before 6 have no field for the id.
@@ -83,7 +83,7 @@ fn identity(call: &Call, topic: &DeleteTopicState) -> Result<TopicIdentity, Item
 
 async fn delete(
     call: &Call,
-    mutations: &Mutations<'_>,
+    quota: &PartitionQuota<'_>,
     deadline: Deadline,
     topic: &DeleteTopicState,
 ) -> Result<(Option<TopicName>, Uuid), ItemError> {
@@ -96,9 +96,7 @@ async fn delete(
         Some(name) => image.topic_by_name(name),
         None => image.topic(topic_id(topic.topic_id)),
     };
-    mutations.check()?;
-    let deleted = deadline.wait_for(call.listener.api.admin.delete_topic(&call.caller(), to_delete)).await?;
-    mutations.charge(known.map_or(0, |known| known.partitions.len()));
+    let deleted = deadline.wait_for(quota.delete_topic(&call.caller(), to_delete)).await?;
     let known = known.filter(|known| call.may_describe(known.name.as_str()));
     let known_name = || known.map(|known| TopicName(StrBytes::from_string(known.name.as_str().to_owned())));
     let name = topic.name.clone().or_else(known_name);
