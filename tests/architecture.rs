@@ -96,7 +96,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["types", "security", "record", "protocol", "env"]),
-    ("gateway", &["types", "security", "protocol", "env", "client"]),
+    ("gateway", &["types", "security", "settings", "protocol", "env", "client"]),
     ("browse", &["types", "client"]),
     ("load", &["client"]),
     ("console", &["types", "security", "settings", "metadata", "findings", "env", "broker", "client", "browse"]),
@@ -126,6 +126,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "transport",
             "types",
             "settings",
             "record",

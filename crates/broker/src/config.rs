@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_settings::{
-    BrokerSettings, DEFAULT_REPLICATION_FACTOR, KafkaSettings, Limits, SecuritySettings, TracingSettings,
+    BrokerSettings, DEFAULT_REPLICATION_FACTOR, GatewayLimits, KafkaSettings, Limits, SecuritySettings, TracingSettings,
 };
 use highwater_types::HostPort;
 
@@ -22,6 +22,8 @@ pub struct BrokerConfig {
     pub security: SecuritySettings,
     /// The section `[tracing]`.
     pub tracing: TracingSettings,
+    /// The section `[gateway]`.
+    pub gateway: GatewayLimits,
     /// The section `[kafka]`.
     pub kafka: KafkaSettings,
     /// Further listeners, for clients that can't use the main address.
@@ -80,6 +82,7 @@ impl Default for BrokerConfig {
             limits: Limits::default(),
             security: SecuritySettings::default(),
             tracing: TracingSettings::default(),
+            gateway: GatewayLimits::default(),
             kafka: KafkaSettings::default(),
             listeners: Vec::new(),
             metrics_port: None,

@@ -8,7 +8,6 @@
 
 mod answers;
 mod error;
-mod limits;
 mod publish;
 mod publisher;
 mod read;
@@ -27,7 +26,7 @@ use highwater_security::{Authorizer, UsageMeter};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-pub use limits::GatewayLimits;
+pub use highwater_settings::GatewayLimits;
 use server::RecordsService;
 use service::Service;
 use state::GatewayState;

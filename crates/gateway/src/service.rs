@@ -4,6 +4,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::Stream;
 use highwater_protocol::v1;
@@ -130,7 +131,7 @@ async fn accept_requests(
     taken: mpsc::Sender<PublishStep>,
     answers: Answers<v1::PublishResponse>,
 ) {
-    let timeout = state.limits.unauthorized_stream_timeout;
+    let timeout = Duration::from_millis(state.limits.unauthorized_stream_timeout_ms);
     let deadline = Instant::now() + timeout;
     loop {
         let request = tokio::select! {

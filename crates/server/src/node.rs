@@ -203,6 +203,7 @@ fn broker_config(config: &Config, shares: DescriptorShares, console_port: Option
         limits: Limits { connections_max: shares.connections_max, ..config.limits.clone() },
         security: config.security.clone(),
         tracing: config.tracing.clone(),
+        gateway: config.gateway.clone(),
         kafka: config.kafka.clone(),
         listeners: additional_listeners(config),
         metrics_port: config.node.metrics_listen.as_ref().map(|at| at.port).filter(|port| *port != 0),

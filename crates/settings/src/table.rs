@@ -417,6 +417,43 @@ settings! {
         handshake_ms: u64 = 10_000, allowed 1..;
     }
 
+    /// Limits of the gRPC service Records, which each broker offers to thin clients.
+    [gateway] GatewayLimits {
+        /// Unary calls at a time. One client gets three quarters of those that others leave. Further ones fail with
+        /// THROTTLED.
+        calls_max: usize = 1024, allowed 1..;
+
+        /// Open streams at a time, which clients share in the same way. Streams of unauthorized clients do not count.
+        streams_max: usize = 1024, allowed 1..;
+
+        /// The time in which a publish stream must send an authorized request, if its client may write to no topic when
+        /// the stream opens.
+        unauthorized_stream_timeout_ms: u64 = 10_000, allowed 1..;
+
+        /// The largest message that a client may send.
+        message_bytes_max: usize = 16 << 20, allowed 1..;
+
+        /// Records in one publish request. Each header of a record counts as one more. This also keeps the response
+        /// below 4 MiB, which is the most that gRPC clients accept by default.
+        records_max: usize = 100_000, allowed 1..=100_000;
+
+        /// Bytes of records that wait to be stored, for each level of acks. Above this, publishing waits.
+        publish_bytes_max: usize = 32 << 20, allowed 1..;
+
+        /// Requests of one publish stream that have no response yet. Above this, no more are read from the stream.
+        stream_requests_max: usize = 256, allowed 1..;
+
+        /// Publishers with an id whose producers are kept open. A new publisher evicts the one that has been idle for
+        /// longest.
+        publishers_max: usize = 1000, allowed 1..;
+
+        /// Bytes of records that are read ahead for one reader. A single fetch may go beyond this.
+        prefetch_bytes: usize = 2 << 20, allowed 1..;
+
+        /// A response gets no further records once it has this many bytes. It has at least one record.
+        response_bytes: usize = 256 << 10, allowed 1..;
+    }
+
     /// Traces, which show where the time of a slow request went. A broker sends them to an OpenTelemetry collector.
     [tracing] TracingSettings {
         /// The address at which the collector takes OTLP by gRPC, usually with port 4317. The connection has no TLS, so

@@ -1,7 +1,6 @@
 //! Tests of what clients may do. The gateway itself may do everything in the fake cluster.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use highwater_client::{ErrorCode, Operation, ResourceType};
 use highwater_gateway::GatewayLimits;
@@ -103,7 +102,7 @@ async fn idle_streams_of_an_unauthorized_client_take_no_slot() {
 
 #[tokio::test]
 async fn a_publish_stream_of_an_unauthorized_client_ends_after_the_timeout() {
-    let limits = GatewayLimits { unauthorized_stream_timeout: Duration::from_millis(10), ..GatewayLimits::default() };
+    let limits = GatewayLimits { unauthorized_stream_timeout_ms: 10, ..GatewayLimits::default() };
     let test = TestGateway::with_limits(1, limits).await;
     test.rights.forbid(Operation::Write, "*");
     let mut answers = test.connect().await.publish_stream(tokio_stream::pending()).await.unwrap().into_inner();
