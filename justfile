@@ -7,7 +7,7 @@ target := env("CARGO_TARGET_DIR", "target")
 binary := target / "release/highwater"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "89000"
+first_seed := "90000"
 
 # List the recipes
 help:
@@ -18,7 +18,7 @@ ci:
     .ci/run
 
 # Everything that a release must pass; takes hours
-release-check: ci advisories package deliberate-bugs simulation-long chaos fresh-clone
+release-check: ci advisories package upgrade deliberate-bugs simulation-long chaos fresh-clone
 
 # Check the formatting
 [group("source")]
@@ -122,6 +122,22 @@ advisories:
 [group("before a release")]
 package:
     cargo package --locked --package=highwater-{types,security,record,protocol,env,client}
+
+# Upgrade a cluster of the previous release node by node under load, and roll it back; takes another commit instead
+[group("before a release")]
+upgrade commit="": release
+    #!/usr/bin/env bash
+    set -euo pipefail
+    commit="{{ commit }}"
+    # The first row of the table of releases is the newest.
+    [ -n "$commit" ] || commit=$(grep -m 1 -oE '`[0-9a-f]{40}`' docs/internals/releasing.md | tr -d '`')
+    previous=$(realpath -m "{{ target }}/previous/$(git rev-parse "$commit")")
+    if [ ! -x "$previous/target/release/highwater" ]; then
+      mkdir -p "$previous"
+      git archive "$commit" | tar -x -C "$previous"
+      (cd "$previous" && CARGO_TARGET_DIR=target cargo build --release --locked)
+    fi
+    HIGHWATER_PREVIOUS="$previous/target/release/highwater" timeout 900 tests/kafka/run.sh "{{ binary }}" upgrade.py
 
 # Check that the simulation catches each deliberate bug, and that the release binary contains none
 [group("before a release")]

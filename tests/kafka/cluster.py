@@ -100,12 +100,12 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, binary, folder, port, brokers=3, settings=()):
+    def __init__(self, binary, folder, port, brokers=3, settings=(), controllers=1):
         self.binary = str(binary)
         self.folder = folder
         # Further variables for the command line tool, such as those for TLS.
         self.environment = {}
-        command = [self.binary, "cluster", "up", "--controllers", "1", "--brokers", str(brokers)]
+        command = [self.binary, "cluster", "up", "--controllers", str(controllers), "--brokers", str(brokers)]
         command += ["--port", str(port), "--data-dir", str(folder)]
         for setting in settings:
             command += ["--set", setting]
@@ -120,17 +120,18 @@ class Cluster:
             up.send_signal(signal.SIGINT)
             up.stdout.read()
         assert up.returncode == 0, f"cluster up: exit code {up.returncode}"
-        self.controller = Node(self.binary, folder / "controller-1")
+        self.controllers = [Node(self.binary, folder / f"controller-{number}") for number in range(1, controllers + 1)]
+        self.controller = self.controllers[0]
         self.brokers = {number: Node(self.binary, folder / f"broker-{number}") for number in range(1, brokers + 1)}
         assert self.kafka == ",".join(broker.kafka for broker in self.brokers.values())
 
     def start(self):
-        for node in [self.controller, *self.brokers.values()]:
+        for node in [*self.controllers, *self.brokers.values()]:
             node.start()
         until("all brokers in service", lambda: self.in_service() == set(self.brokers))
 
     def end(self):
-        for node in [*self.brokers.values(), self.controller]:
+        for node in [*self.brokers.values(), *self.controllers]:
             if node.process is not None and node.process.poll() is None:
                 node.process.send_signal(signal.SIGTERM)
                 # Nodes stop one after another, brokers first, so that each can hand over to those that are left.
@@ -157,6 +158,10 @@ class Cluster:
         if done.returncode != 0:
             return set()
         return {it["id"] for it in json.loads(done.stdout)["brokers"] if it["state"] == "in service"}
+
+    def is_healthy(self):
+        command = [self.binary, "cluster", "health", "--bootstrap", self.bootstrap, "--timeout", "2s"]
+        return subprocess.run(command, capture_output=True, env={**os.environ, **self.environment}).returncode == 0
 
     def describe(self, topic):
         return json.loads(self.command("topic", "describe", topic, "--output", "json"))

@@ -1,0 +1,113 @@
+"""Creates the data directories that each release leaves in tests/releases/, and that every later build must serve.
+
+Usage, with the packages of requirements.txt: released_data.py path/to/highwater tests/releases/VERSION.tar.xz
+"""
+
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+import confluent_kafka
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AclOperation, NewTopic, ResourceType
+
+from cluster import SOON_S, until
+from test_security import Secured
+
+# The controller stores its address, so it is the same for every release.
+PORT = 23092
+DIRECTORIES = ["controller", "broker"]
+CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
+
+ORDERS = [(b"order-%d" % number, b"%d" % number) for number in range(20)]
+GROUP, COMMITTED_OFFSET = "billing", 12
+# What compaction leaves of the topic `prices`: the last value of each key but "c", which is deleted.
+PRICES = {b"a": b"9", b"b": b"9"}
+TRANSACTIONAL_ID = "payer"
+
+
+def server(binary, directory):
+    """Returns a server on which nothing expires, however old its data is."""
+    secured = Secured(binary, directory, PORT)
+    secured.node.configure("broker", offsets_retention_ms=CENTURY_MS, transactional_id_expiration_ms=CENTURY_MS)
+    return secured
+
+
+def consumer(settings, **more):
+    return confluent_kafka.Consumer({"group.id": GROUP, "enable.auto.commit": False, **settings, **more})
+
+
+def read(settings, topic, isolation="read_committed"):
+    """Returns the keys and values of the topic's only partition."""
+    reader = consumer(settings, **{"isolation.level": isolation, "enable.partition.eof": True})
+    reader.assign([TopicPartition(topic, 0, 0)])
+    records = []
+    try:
+        while True:
+            message = reader.poll(SOON_S)
+            assert message is not None, f"no end of {topic} within {SOON_S} s"
+            if message.error() is not None:
+                assert message.error().code() == confluent_kafka.KafkaError._PARTITION_EOF, message.error()
+                return records
+            records.append((message.key(), message.value()))
+    finally:
+        reader.close()
+
+
+def write(producer, topic, records):
+    errors = []
+    for key, value in records:
+        producer.produce(topic, value, key, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(SOON_S) == 0 and not any(errors), errors
+
+
+def fill(secured):
+    """Writes everything that test_released_data.py looks for. Returns the producer, whose transaction is open."""
+    forever = {"retention.ms": "-1"}
+    compacted = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
+    topics = [NewTopic(name, 1, 1, config=config) for name, config in [("orders", forever), ("payments", forever), ("prices", compacted)]]
+    for created in secured.admin.create_topics(topics).values():
+        created.result(SOON_S)
+    secured.allow(ResourceType.TOPIC, "orders", AclOperation.READ)
+    secured.allow(ResourceType.GROUP, GROUP, AclOperation.READ)
+
+    producer = confluent_kafka.Producer({**secured.as_admin(), "enable.idempotence": True, "compression.type": "zstd"})
+    write(producer, "orders", ORDERS)
+    member = consumer(secured.as_admin())
+    member.subscribe(["orders"])
+    until("an assignment", lambda: member.poll(0.1) is None and member.assignment())
+    member.commit(offsets=[TopicPartition("orders", 0, COMMITTED_OFFSET)], asynchronous=False)
+    member.close()
+
+    for value in range(10):
+        write(producer, "prices", [(key, b"%d" % value) for key in (b"a", b"b", b"c")])
+    write(producer, "prices", [(b"c", None)])
+    until("compaction", lambda: len(read(secured.as_admin(), "prices")) == len(PRICES) + 1)
+
+    payer = confluent_kafka.Producer({**secured.as_admin(), "transactional.id": TRANSACTIONAL_ID})
+    payer.init_transactions(SOON_S)
+    for value, end in [(b"committed", payer.commit_transaction), (b"aborted", payer.abort_transaction), (b"open", None)]:
+        payer.begin_transaction()
+        write(payer, "payments", [(None, value)])
+        if end is not None:
+            end(SOON_S)
+    return payer
+
+
+def main(binary, archive):
+    with tempfile.TemporaryDirectory() as directory:
+        secured = server(Path(binary).resolve(), Path(directory))
+        # The controller is to leave a snapshot of the metadata, and log entries after it.
+        secured.node.configure("controller", snapshot_interval_entries=10)
+        secured.node.configure("broker", offsets_topic_partitions=1, transaction_topic_partitions=1)
+        secured.node.configure("broker", compaction_interval_ms=200, retention_interval_ms=200)
+        with secured.serving():
+            _payer = fill(secured)
+        with tarfile.open(archive, "w:xz") as tar:
+            for name in DIRECTORIES:
+                tar.add(Path(directory) / name, name)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

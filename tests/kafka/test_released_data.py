@@ -1,0 +1,60 @@
+"""This build opens and serves the data directories of every release. released_data.py says what is in them."""
+
+import tarfile
+from pathlib import Path
+
+import confluent_kafka
+import pytest
+
+from cluster import SOON_S, until
+from released_data import COMMITTED_OFFSET, ORDERS, PRICES, TRANSACTIONAL_ID, consumer, read, server, write
+
+ARCHIVES = sorted((Path(__file__).parent.parent / "releases").glob("*.tar.xz"))
+
+
+@pytest.fixture(scope="module", params=ARCHIVES, ids=lambda archive: archive.name.removesuffix(".tar.xz"))
+def released(request, binary, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("released")
+    with tarfile.open(request.param) as tar:
+        tar.extractall(directory)
+    secured = server(binary, directory)
+    secured.start()
+    yield secured
+    secured.end()
+
+
+def test_there_is_a_release():
+    assert ARCHIVES
+
+
+@pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
+def test_a_user_reads_its_records_and_offsets_and_nothing_else(released, mechanism):
+    alice = released.by_password(mechanism, encrypted=True)
+    assert read(alice, "orders") == ORDERS
+    member = consumer(alice)
+    [committed] = member.committed([confluent_kafka.TopicPartition("orders", 0)], SOON_S)
+    denied = member.list_topics("payments", SOON_S).topics["payments"].error
+    member.close()
+    assert committed.offset == COMMITTED_OFFSET
+    assert denied.code() == confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_a_compacted_topic_has_the_last_value_of_each_key(released):
+    records = read(released.as_admin(), "prices")
+    assert [record for record in records if record != (b"c", None)] == list(PRICES.items())
+
+
+def test_the_open_transaction_is_aborted_and_its_producer_goes_on(released):
+    payer = confluent_kafka.Producer({**released.as_admin(), "transactional.id": TRANSACTIONAL_ID})
+    payer.init_transactions(SOON_S)
+    payer.begin_transaction()
+    write(payer, "payments", [(None, b"new")])
+    payer.commit_transaction(SOON_S)
+
+    def values(isolation):
+        return [value for _, value in read(released.as_admin(), "payments", isolation)]
+
+    assert values("read_uncommitted") == [b"committed", b"aborted", b"open", b"new"]
+    # A commit returns before its markers are written.
+    assert until("the commit marker", lambda: values("read_committed")[1:]) == [b"new"]
+    assert values("read_committed") == [b"committed", b"new"]
