@@ -23,7 +23,25 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("tls", &["types", "env"]),
     ("storage", &["types", "metrics", "record"]),
     ("protocol", &["types", "security", "record"]),
-    ("controller", &["types", "settings", "metrics", "metadata", "protocol", "env", "storage"]),
+    ("transport", &["types", "settings", "metrics", "metadata", "env"]),
+    ("controller", &["types", "settings", "metrics", "metadata", "protocol", "env", "storage", "transport"]),
+    (
+        "replica",
+        &[
+            "types",
+            "security",
+            "settings",
+            "metrics",
+            "record",
+            "replication",
+            "metadata",
+            "coordination",
+            "storage",
+            "protocol",
+            "env",
+            "transport",
+        ],
+    ),
     (
         "broker",
         &[
@@ -39,9 +57,44 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "storage",
             "protocol",
             "env",
+            "transport",
+            "replica",
         ],
     ),
-    ("kafka", &["types", "settings", "metrics", "security", "record", "metadata", "coordination", "env", "broker"]),
+    (
+        "grpc",
+        &[
+            "types",
+            "security",
+            "settings",
+            "record",
+            "metadata",
+            "findings",
+            "coordination",
+            "storage",
+            "protocol",
+            "env",
+            "transport",
+            "replica",
+            "broker",
+        ],
+    ),
+    (
+        "kafka",
+        &[
+            "types",
+            "security",
+            "settings",
+            "metrics",
+            "record",
+            "metadata",
+            "coordination",
+            "env",
+            "transport",
+            "replica",
+            "broker",
+        ],
+    ),
     ("client", &["types", "security", "record", "protocol", "env"]),
     ("gateway", &["types", "security", "protocol", "env", "client"]),
     ("browse", &["types", "client"]),
@@ -51,26 +104,38 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("testkit", &["types", "record", "storage", "protocol", "env", "client", "local-cluster"]),
     ("chaos", &["env", "testkit"]),
     (
-        "cli",
+        "server",
         &[
             "types",
             "settings",
             "metrics",
-            "security",
-            "record",
             "metadata",
-            "findings",
             "storage",
-            "protocol",
             "env",
             "tls",
+            "transport",
             "controller",
+            "replica",
             "broker",
-            "client",
-            "browse",
             "console",
             "gateway",
             "kafka",
+            "grpc",
+        ],
+    ),
+    (
+        "cli",
+        &[
+            "types",
+            "settings",
+            "record",
+            "findings",
+            "storage",
+            "env",
+            "tls",
+            "client",
+            "browse",
+            "server",
             "load",
             "local-cluster",
         ],
@@ -89,7 +154,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "controller",
             "broker",
             "client",
-            "gateway",
+            "server",
             "testkit",
         ],
     ),
@@ -163,7 +228,9 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
 
 #[test]
 fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
-    for krate in ["controller", "broker", "client", "browse", "console", "gateway", "kafka"] {
+    for krate in
+        ["transport", "controller", "replica", "broker", "grpc", "client", "browse", "console", "gateway", "kafka"]
+    {
         let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
         for_each_source(&src, &mut |path, text| {
             let code = without_test_items(text);
@@ -209,16 +276,14 @@ fn the_scan_for_clocks_sees_all_code_outside_of_test_items() {
     assert!(!finds("#[cfg(test)]\nmod tests {\n    use super::*;\n    use std::time::Instant;\n}\n"));
 }
 
-/// Requests, coordinators and protocols call the partitions. If a partition used their code, the modules would depend
-/// on each other in a circle.
+/// Replication and the tasks call the partitions. If a partition used their code, the modules would depend on each other
+/// in a circle.
 #[test]
-fn the_partitions_of_a_broker_do_not_use_the_code_that_calls_them() {
-    let partition = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/broker/src/partition");
+fn a_partition_does_not_use_the_code_that_calls_it() {
+    let partition = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/replica/src/partition");
     for_each_source(&partition, &mut |path, text| {
         let code = without_test_items(text);
-        let callers =
-            ["produce", "fetch", "requests", "services", "coordinator", "transaction", "replication", "insight"];
-        for module in callers {
+        for module in ["partitions", "replicas", "replication", "tasks", "throttles"] {
             let name = format!("crate::{module}::");
             assert!(!code.contains(&name), "{} uses {name}", path.display());
         }

@@ -9,6 +9,7 @@
 //! - Logins can't take all processors: few passwords are checked at a time.
 //! - Whoever guesses passwords from one address does not keep clients at other addresses from logging in.
 
+mod http_header;
 mod session;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use highwater_findings::TroubleKind;
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
 use highwater_settings::{SecurityProtocol, SecuritySettings};
+use highwater_transport::AddressTurns;
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -29,7 +31,6 @@ use tokio::time::Instant;
 pub use self::session::Session;
 use self::session::VerifiedPassword;
 use crate::access::{AccessControl, no_metadata};
-use crate::address_turns::AddressTurns;
 
 /// The number of passwords that are checked at the same time. Each check takes some milliseconds of a processor.
 const CHECKS_MAX: usize = 2;
@@ -394,7 +395,7 @@ mod tests {
             assert!(!session.has_ended() && ended.as_mut().now_or_never().is_none(), "only another user has changed");
             images.send_replace(image_with(afterwards));
             assert!(session.has_ended());
-            crate::tests::harness::soon(ended).await;
+            highwater_replica::testing::soon(ended).await;
         }
     }
 

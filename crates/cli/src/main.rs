@@ -4,26 +4,16 @@
 mod args;
 mod commands;
 mod completion;
-mod config;
 mod contexts;
-mod descriptors;
 mod failure;
 mod hidden_line;
-mod key_source;
 mod live_screen;
-mod logging;
-mod metrics_endpoint;
-mod metrics_token;
 mod output;
-mod process_stats;
 mod prompt;
-mod server_tls;
-mod token_keys;
-mod web_console;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 
 /// The data path allocates and frees large buffers all the time. This allocator keeps them for the next use, while the
 /// system's allocator returns them to the kernel each time.
@@ -31,7 +21,7 @@ use clap::Parser as _;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    completion::answer_shell();
+    completion::answer_shell(commands::Cli::command);
     let cli = commands::Cli::parse();
     match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -41,7 +41,7 @@ pub(crate) enum Subject<T> {
 
 /// The limits of all users of one broker.
 #[derive(Default)]
-pub(crate) struct AuditLimiter {
+pub struct AuditLimiter {
     /// The limits, by user and by the hash of the action.
     sources: Mutex<BTreeMap<(Principal, u64), Windows>>,
 }
@@ -93,13 +93,12 @@ impl AuditLimiter {
 
     /// Writes the last suppressed line of every window. A broker calls this when it shuts down. `Drop` would not do,
     /// because the process can exit while other parts still hold the limiter.
-    pub(crate) fn flush_all(&self) {
+    pub fn flush_all(&self) {
         self.flush_where(|_| true);
     }
 
     /// Returns the number of events that no line has reported yet.
-    #[cfg(test)]
-    pub(crate) fn unreported(&self) -> u64 {
+    pub fn unreported(&self) -> u64 {
         let sources = self.sources.lock();
         sources.values().flat_map(Windows::values).filter_map(|window| Some(window.suppressed.as_ref()?.0)).sum()
     }

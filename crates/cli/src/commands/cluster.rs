@@ -10,13 +10,14 @@ mod drain;
 mod health;
 mod moves;
 mod node;
+mod removal_plan;
 mod space;
 mod stalls;
 mod up;
 
 pub use describe::{ClusterOut, broker_state};
 pub use stalls::OBSTACLE_TIMEOUT;
-pub use up::{EndSignal, print_cluster, this_binary};
+pub use up::{print_cluster, this_binary};
 
 use clap::{Args, Subcommand};
 use highwater_client::{ControllerId, parse_address};
