@@ -1,6 +1,8 @@
 """Situations in which a wrong response makes a stock client duplicate, skip or lose records without an error."""
 
 import contextlib
+import logging.handlers
+import signal
 import socket
 import struct
 import threading
@@ -209,3 +211,43 @@ def test_a_producer_continues_in_a_topic_that_was_created_again(cluster, new_top
         if not is_last:
             create_again(cluster, topic)
     assert [it.value for it in Confluent(cluster.kafka).consume(topic, {0: 0}, 5, committed_only=True)] == values(5)
+
+
+def test_a_batch_that_times_out_while_replicas_are_missing_is_stored_once(cluster):
+    """librdkafka numbers all its batches again if one behind a rejected batch gets OUT_OF_ORDER_SEQUENCE_NUMBER."""
+    topic = "outage"
+    cluster.command("topic", "create", topic, "-p", 1, "-r", 2)
+    partition = cluster.describe(topic)["partitions"][0]
+    [follower] = [cluster.brokers[id] for id in partition["replicas"] if id != partition["leader"]]
+    lines = logging.handlers.BufferingHandler(capacity=10**6)
+    logger = logging.Logger(topic)
+    logger.addHandler(lines)
+    config = {"enable.idempotence": True, "request.timeout.ms": 2000, "batch.num.messages": 1, "debug": "msg"}
+    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.kafka, **config}, logger=logger)
+    errors = []
+
+    def send(sent):
+        for value in sent:
+            producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
+
+    def has_logged(text, times):
+        producer.poll(0.05)
+        return sum(text in line.getMessage() for line in lines.buffer) >= times
+
+    send(values(1))
+    assert producer.flush(SOON_S) == 0
+    follower.process.send_signal(signal.SIGSTOP)
+    try:
+        send(values(1, 1))
+        until("the append", lambda: cluster.describe(topic)["partitions"][0]["log_end"] == 2)
+        follower.kill()
+        until("a smaller ISR", lambda: len(cluster.describe(topic)["partitions"][0]["isr"]) == 1)
+        send(values(8, 2))
+        until("several rounds of retries", lambda: has_logged("Not enough in-sync replicas", 12))
+    finally:
+        follower.kill()
+        follower.start()
+    assert producer.flush(SOON_S) == 0 and not any(errors), errors
+    until("all brokers in service", lambda: cluster.in_service() == set(cluster.brokers))
+    client = Confluent(cluster.kafka)
+    assert [record.value for record in client.consume(topic, {0: 0}, client.ends(topic, 0)[1])] == values(10)

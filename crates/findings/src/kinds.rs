@@ -146,6 +146,9 @@ finding_kinds! {
     LEARNER_UNREACHABLE = Risk, "learner_unreachable",
         "A controller that does not vote does not answer. Nothing depends on it.",
         "Start it again, or remove it.";
+    REMOVED_BROKER_RUNS = Notice, "removed_broker_runs",
+        "A broker was removed from the cluster, and has started again. It gets no replicas.",
+        "Stop it and remove it again, or undrain it to keep it.";
     RECORDS_GIVEN_UP = Notice, "records_given_up",
         "A replica that lacked records became the leader in the last 24 hours. Acknowledged records may be lost.",
         "Write the records again, if their producers still have them.";

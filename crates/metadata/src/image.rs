@@ -195,9 +195,9 @@ pub struct ClusterImage {
     pub quotas: Arc<ClientQuotas>,
     /// The limits that operators have set for the rate of moves.
     pub throttles: MoveThrottles,
-    /// The brokers that were removed and have not registered since, each with its last process. That process can't
-    /// register again. A later one with the old data directories registers as drained, because a supervisor may have
-    /// restarted it on a machine that is about to be taken away. One with empty data directories is a new broker.
+    /// The brokers that were removed, each with its last process. That process can't register again. A later one with
+    /// the old data directories registers as drained, and stays here until an operator undrains it: a supervisor may
+    /// have restarted it on a machine that is about to be taken away. One with empty data directories is a new broker.
     pub removed_brokers: BTreeMap<BrokerId, IncarnationId>,
     /// The paths of the data directories in which brokers create no logs (KIP-1066). No set is empty.
     pub cordoned_data_dirs: BTreeMap<BrokerId, BTreeSet<String>>,
@@ -283,6 +283,12 @@ impl ClusterImage {
     /// Returns whether the broker is in service and not drained (see [`BrokerState::takes_load`]).
     pub fn takes_load(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(BrokerState::takes_load)
+    }
+
+    /// Returns the brokers on which new partitions may have replicas: all but those that have returned after their
+    /// removal.
+    pub(crate) fn member_brokers(&self) -> impl Iterator<Item = &BrokerState> {
+        self.brokers.values().filter(|broker| !self.removed_brokers.contains_key(&broker.id))
     }
 
     /// Returns whether a data directory is cordoned. Trailing and repeated slashes in `path` do not matter.

@@ -170,7 +170,9 @@ impl ClusterImage {
             Record::BrokerRegistered { broker } => {
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(broker.broker_epoch.next()));
                 self.brokers.insert(broker.id, broker.clone());
-                self.removed_brokers.remove(&broker.id);
+                if !broker.drained {
+                    self.removed_brokers.remove(&broker.id);
+                }
             }
             Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, .. } => {
                 let state = self.brokers.get_mut(broker).filter(|b| b.broker_epoch == *broker_epoch);
@@ -186,6 +188,9 @@ impl ClusterImage {
             Record::BrokerDrained { broker, drained, .. } => {
                 if let Some(state) = self.brokers.get_mut(broker) {
                     state.drained = *drained;
+                }
+                if !drained {
+                    self.removed_brokers.remove(broker);
                 }
             }
             Record::DataDirCordoned { broker, path, cordoned } => self.set_cordoned(*broker, path, *cordoned),

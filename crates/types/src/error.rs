@@ -215,7 +215,7 @@ error_codes! {
     NoReassignmentInProgress = 85, false, NotApplied;
     /// The request would create a group or a transactional id, and its coordinator has as many as `[limits]` allows.
     CoordinatorFull = 86, false, NotApplied;
-    /// The partition knows no sequence number of the producer, so it can't tell whether an earlier batch is missing.
+    /// An earlier batch of the producer was rejected, or the partition can't tell whether one is missing.
     /// The producer retries from its oldest batch that is not acknowledged, with the same sequence numbers.
     SequenceUnconfirmed = 87, true, NotApplied;
     /// The topic's configs forbid the request, such as the deletion of records from a topic that is only compacted.

@@ -8,7 +8,9 @@ use highwater_types::BrokerId;
 use super::describe_first;
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{BROKER_DOWN, BROKER_NOT_ANSWERING, BROKER_SILENT, BROKER_STARTING, BROKER_STOPPED};
+use crate::kinds::{
+    BROKER_DOWN, BROKER_NOT_ANSWERING, BROKER_SILENT, BROKER_STARTING, BROKER_STOPPED, REMOVED_BROKER_RUNS,
+};
 use crate::report::ClusterReport;
 use crate::scan::Scan;
 use crate::words::{by_number, count};
@@ -23,6 +25,8 @@ enum BrokerFault {
     /// The controllers do not hear from it, and no event says why.
     Unheard,
     NotAnswering,
+    /// The broker was removed, and has started again.
+    Returned,
     Stopped,
     Stopping,
     Starting,
@@ -65,7 +69,9 @@ pub(crate) fn fence_causes(report: &ClusterReport) -> BTreeMap<BrokerId, FenceCa
 fn fault_of(report: &ClusterReport, broker: &BrokerState, cause: Option<FenceCause>) -> Option<BrokerFault> {
     match (broker.standing(), cause) {
         (BrokerStanding::InService, _) if !report.brokers.contains_key(&broker.id) => Some(BrokerFault::NotAnswering),
-        (BrokerStanding::InService, _) => None,
+        (BrokerStanding::InService, _) => {
+            report.image.removed_brokers.contains_key(&broker.id).then_some(BrokerFault::Returned)
+        }
         (BrokerStanding::ShuttingDown, _) => Some(BrokerFault::Stopping),
         (BrokerStanding::Starting, _) => Some(BrokerFault::Starting),
         (BrokerStanding::Stopped, _) => Some(BrokerFault::Stopped),
@@ -84,6 +90,18 @@ fn count_missing(scan: &Scan<'_>) -> BTreeMap<BrokerId, usize> {
         }
     }
     missing
+}
+
+fn returned(broker: &BrokerState) -> Finding {
+    Finding {
+        subjects: vec![Subject::Broker(broker.id)],
+        what: format!("Broker {} was removed from the cluster, and runs again.", broker.id),
+        since: broker.changed_at,
+        why: "Its supervisor may have restarted it. It gets no replicas.".to_owned(),
+        advice: "Stop it and remove it again. To keep it, undrain it with `highwater cluster undrain`.".to_owned(),
+        commands: vec![commands::plan_removal(broker.id)],
+        ..REMOVED_BROKER_RUNS.finding()
+    }
 }
 
 /// Describes one broker. `missing` is the number of partitions that lack its copy.
@@ -109,6 +127,7 @@ fn describe(report: &ClusterReport, fault: BrokerFault, broker: &BrokerState, mi
             (BROKER_STARTING, "is starting, and not in service yet", "It opens its logs, and reads the metadata.")
         }
         BrokerFault::NotAnswering => return not_answering(report, broker),
+        BrokerFault::Returned => return returned(broker),
     };
     let copies = match missing {
         0 if fault == BrokerFault::Stopping => "Once it has stopped, its partitions have one copy less.".to_owned(),

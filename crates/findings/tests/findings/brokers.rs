@@ -236,3 +236,11 @@ fn the_facts_of_a_broker_say_why_it_is_down() {
     let finding = &find(&scene.report)[0];
     assert!(finding.to_text(NOW).starts_with("Broker 2 is down (since 09:56:00 UTC, 4 min ago)."));
 }
+
+#[test]
+fn a_removed_broker_that_runs_again_is_reported() {
+    let mut scene = Scene::new(2, &[("logs", &[&[1]])]);
+    scene.image().removed_brokers.insert(b(2), IncarnationId::from_u128(7));
+    let texts = scene.texts();
+    assert!(texts.iter().any(|text| text.starts_with("removed_broker_runs: Broker 2 was removed")), "{texts:#?}");
+}

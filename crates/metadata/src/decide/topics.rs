@@ -284,7 +284,7 @@ fn new_partition(image: &ClusterImage, disks: &ClusterDisks, replicas: Vec<Broke
 fn placement_brokers(image: &ClusterImage, disks: &ClusterDisks, topic: Option<&TopicState>) -> Vec<PlacementBroker> {
     let mut brokers: BTreeMap<BrokerId, PlacementBroker> = BTreeMap::new();
     let all_drained = !image.brokers.values().any(|b| b.takes_load());
-    for broker in image.brokers.values() {
+    for broker in image.member_brokers() {
         let empty = PlacementBroker {
             id: broker.id,
             rack: broker.rack.clone(),
@@ -370,12 +370,12 @@ fn check_partition_count(partitions: u32) -> Result<(), CommandError> {
 }
 
 fn check_replication_factor(image: &ClusterImage, replication_factor: u32) -> Result<(), CommandError> {
-    let brokers = image.brokers.len();
+    let brokers = image.member_brokers().count();
     let message = if !(1..=REPLICATION_FACTOR_MAX).contains(&replication_factor) {
         format!("a replication factor is from 1 to {REPLICATION_FACTOR_MAX}, not {replication_factor}")
     } else if replication_factor as usize > brokers {
         format!("replication factor {replication_factor} needs as many brokers, and the cluster has {brokers}")
-    } else if !image.brokers.values().any(|b| b.is_active()) {
+    } else if !image.member_brokers().any(|b| b.is_active()) {
         format!("none of the {brokers} brokers is up")
     } else {
         return Ok(());
@@ -415,6 +415,9 @@ fn check_replicas(
         }
         if let Some(unknown) = replicas.iter().find(|b| image.broker(**b).is_none()) {
             return refuse(format!("partition {partition} names broker {unknown}, which is not registered"));
+        }
+        if let Some(removed) = replicas.iter().find(|b| image.removed_brokers.contains_key(b)) {
+            return refuse(format!("partition {partition} names broker {removed}, which was removed from the cluster"));
         }
         if !replicas.iter().any(|b| image.is_active(*b)) {
             return refuse(format!("none of the replicas of partition {partition} is up"));

@@ -241,6 +241,7 @@ fn a_removed_broker_returns_drained_unless_its_data_dirs_are_empty() {
     remove(&mut cluster);
     cluster.restart_unclean(2);
     assert!(cluster.image.is_active(b(2)) && !cluster.image.takes_load(b(2)));
+    assert!(matches!(cluster.place("needs-both", 1, 2), Err(CommandError::InvalidReplicationFactor { .. })));
     remove(&mut cluster);
     cluster.register(2, None, false).unwrap();
     cluster.restart_unclean(2);

@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use highwater_coordination::ProducerIdentity;
 use highwater_record::{Batch, BatchHeader};
-use highwater_storage::{Log, SequenceCheck};
+use highwater_storage::{Log, ProducerStateError, SequenceCheck};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, ProducerId, RequestError, Sequence, TimestampMs};
 use tokio::time::Instant;
 
-use super::leader_append::LeaderRecords;
+use super::leader_append::{LeaderRecords, check_min_isr};
 use super::verifications::{NextStep, OutdatedAnswer, Writer};
 use super::{
     AckWaiter, Acks, DeferredWakeups, InTransaction, LockedState, Partition, PartitionError, PendingProduce,
@@ -243,12 +243,24 @@ impl LockedState {
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<Produced>, PartitionError> {
         let producer = batches.first().map_or(ProducerId::NONE, |batch| batch.header().producer_id);
-        let is_oldest_retry =
-            batches.first().is_some_and(|batch| self.rejected_batches.is_oldest_retry(batch.header()));
+        let first = batches.first().map(Batch::header);
+        let is_oldest_retry = first.is_some_and(|first| self.rejected_batches.is_oldest_retry(first));
+        let is_behind_rejected =
+            first.is_some_and(|first| self.rejected_batches.is_behind_rejected(first, partition.context.clock.now()));
         let (leader, log) = self.as_leader(partition.context.me, to_append.leader_epoch)?;
         let leader_epoch = leader.leader_epoch();
         let log_start = log.start_offset();
-        let stored = match plan_append(log, &batches, is_oldest_retry)? {
+        let plan = plan_append(log, &batches, is_oldest_retry);
+        if let Err(PartitionError::Producer(ProducerStateError::OutOfOrder { found, .. })) = plan {
+            // A gap that this partition has caused is not the producer's fault.
+            if to_append.acks == Acks::All {
+                check_min_isr(leader)?;
+            }
+            if is_behind_rejected {
+                return Err(PartitionError::SequenceUnconfirmed { found });
+            }
+        }
+        let stored = match plan? {
             AppendPlan::AlreadyStored(stored) => {
                 let base_offset = match mutation::is_on(Mutation::DuplicateGetsNewOffset) {
                     true => log.end_offset(),

@@ -50,8 +50,8 @@ pub enum PartitionError {
     #[error(transparent)]
     Producer(#[from] ProducerStateError),
     #[error(
-        "the partition knows no earlier batch of this producer, and one before sequence number {found} may be missing; \
-         nothing was written: retry from the oldest batch that is not acknowledged"
+        "a batch of this producer before sequence number {found} was rejected, or may be missing; nothing was written: \
+         retry from the oldest batch that is not acknowledged"
     )]
     SequenceUnconfirmed { found: Sequence },
     #[error(

@@ -1,4 +1,4 @@
-//! Decides with which batch a producer may begin if the log does not know its sequence numbers.
+//! Remembers rejected batches, to decide what happens to those that a producer has in flight behind them.
 //!
 //! A producer has up to five batches in flight. librdkafka counts a successful batch as the acknowledgement of all
 //! earlier ones, so a batch must never be stored while an earlier one is missing. Usually the log's sequence numbers
@@ -14,7 +14,11 @@
 //! Example 2: a topic is deleted and created again, and a running producer continues with batches 14 and 15. Both are
 //! rejected by this rule, and batch 14 is remembered. The producer sends both again, and both are stored.
 //!
-//! To forget a rejected batch is always safe: it costs the producer one more retry.
+//! **Rule**: a batch behind a rejected one gets a retriable error too, and never OUT_OF_ORDER_SEQUENCE_NUMBER. At that
+//! error clients begin a new producer epoch, and send all batches that are not acknowledged with new numbers.
+//!
+//! Example 3: batch 5 is appended, and times out because a follower has died. Batch 6 is rejected for too few in-sync
+//! replicas. If batch 7 were out of order, the producer would send batch 5 again as batch 0, and it would be stored twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,6 +62,13 @@ impl RejectedBatches {
     /// Returns whether the producer is retrying from this batch, which is therefore its oldest one.
     pub(super) fn is_oldest_retry(&self, header: &BatchHeader) -> bool {
         self.oldest.get(&header.producer_id).is_some_and(|oldest| oldest.is_not_before(header))
+    }
+
+    /// Returns whether the producer is going to retry an earlier batch than this one.
+    pub(super) fn is_behind_rejected(&self, header: &BatchHeader, now: Duration) -> bool {
+        self.oldest.get(&header.producer_id).is_some_and(|oldest| {
+            oldest.epoch == header.producer_epoch && !oldest.is_not_before(header) && !oldest.is_abandoned(now)
+        })
     }
 
     /// Notes that the batch was rejected with a retriable error.

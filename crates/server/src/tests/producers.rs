@@ -179,6 +179,28 @@ async fn a_new_producer_s_later_batches_are_rejected_until_its_first_one_comes_a
     }
 }
 
+/// At OUT_OF_ORDER_SEQUENCE_NUMBER a client numbers its batches again, also those that are stored already.
+#[tokio::test]
+async fn batches_behind_a_rejected_one_are_retriable_and_not_out_of_order() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    produce(&test, tp, idempotent(0, 0, &["a"])).await;
+    for (epoch, first) in [(0, 1), (1, 0)] {
+        let numbered = |n: i32| idempotent(epoch, first + n, &["x"]);
+        test.change(tp, |state| state.leader = None).await;
+        assert_eq!(rejection(&test, tp, numbered(0)).await, ErrorCode::LeaderNotAvailable);
+        test.change(tp, |state| state.leader = Some(BrokerId::new(ME))).await;
+        for n in 1..3 {
+            assert_eq!(rejection(&test, tp, numbered(n)).await, ErrorCode::SequenceUnconfirmed);
+        }
+        let end = test.log_end(tp);
+        for n in 0..3 {
+            assert_eq!(produce(&test, tp, numbered(n)).await, end + i64::from(n));
+        }
+        assert_eq!(rejection(&test, tp, numbered(9)).await, ErrorCode::OutOfOrderSequence);
+    }
+}
+
 #[tokio::test]
 async fn a_duplicate_gets_the_log_append_time_of_its_original() {
     let mut test = TestBroker::start().await;

@@ -68,7 +68,10 @@ impl Log {
     pub fn roll_if_due(&mut self, now: TimestampMs) -> Result<bool, LogError> {
         self.check_open()?;
         if self.active.len > 0 && self.active.first_append_at.is_none() {
-            self.active.first_append_at = Some(now);
+            // The records were copied from a leader. Their `max.compaction.lag.ms` began when they were written there.
+            let has_lag_limit = self.config.compaction.is_some_and(|compaction| compaction.lag_max_ms.is_some());
+            let written = self.active.first_timestamp.filter(|_| has_lag_limit);
+            self.active.first_append_at = Some(written.map_or(now, |written| written.min(now)));
         }
         if !self.is_roll_due(now) {
             return Ok(false);

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{Admin, BrokerCheck, BrokerId, BrokerStanding, ReplicaMove};
+use highwater_client::{Admin, BrokerId, BrokerStanding, ErrorCode, ReplicaMove};
 
 use super::carry_out::{AtOnceArgs, MoveGoal, carry_out};
 use super::moves::plan_table;
-use super::removal_plan::plan_removal;
+use super::removal_plan::{find_broker, find_drained_broker, plan_removal, replan_removal};
 use super::space::check_space;
 use crate::args::{ConfirmArgs, ConnectArgs};
 use crate::failure::{Failure, Outcome};
@@ -106,7 +106,10 @@ impl RemoveBroker {
             }
         };
         let still_drained = format!("broker {broker} is still drained; `highwater cluster undrain {broker}` ends that");
-        self.move_all_away(&admin, broker, moves).await.map_err(|failure| failure.with_note(&still_drained))?;
+        if let Err(failure) = self.move_all_away(&admin, broker, moves).await {
+            let is_undrained = matches!(find_broker(&admin, broker).await, Ok(Some(found)) if !found.is_drained);
+            return Err(if is_undrained { failure } else { failure.with_note(&still_drained) });
+        }
         self.unregister_once_stopped(&admin, broker).await
     }
 
@@ -123,14 +126,19 @@ impl RemoveBroker {
                 return Ok(());
             }
         }
-        while progress == RemovalProgress::Running {
+        while progress != RemovalProgress::Unregistered {
+            // A client may have placed replicas on the broker since. They are moved while it still runs, if possible.
+            self.move_all_away(admin, broker, replan_removal(admin, broker).await?).await?;
+            if progress == RemovalProgress::Stopped {
+                match admin.unregister_broker(broker).await {
+                    // Another command was faster.
+                    Err(error) if error.code == ErrorCode::UnknownBroker => {}
+                    result => result?,
+                }
+                break;
+            }
             tokio::time::sleep(STOP_POLL_INTERVAL).await;
             progress = find_progress(admin, broker).await?;
-        }
-        if progress == RemovalProgress::Stopped {
-            // During the wait, a client may have placed replicas on the broker.
-            self.move_all_away(admin, broker, plan_removal(admin, broker, false).await?).await?;
-            admin.unregister_broker(broker).await?;
         }
         print_line(format!("broker {broker} is removed from the cluster"))
     }
@@ -155,18 +163,10 @@ enum RemovalProgress {
     Unregistered,
 }
 
-/// Fails if the broker is not drained any more, because that means that somebody wants to keep it.
 async fn find_progress(admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgress> {
-    let Some(found) = find_broker(admin, broker).await? else { return Ok(RemovalProgress::Unregistered) };
-    if !found.is_drained {
-        return Err(Failure::failed(format!("broker {broker} is not removed, because somebody has undrained it")));
-    }
+    let Some(found) = find_drained_broker(admin, broker).await? else { return Ok(RemovalProgress::Unregistered) };
     // A broker counts as unreachable a moment before it is fenced, and can't be removed until then.
     let has_stopped = matches!(found.standing, BrokerStanding::Stopped | BrokerStanding::Unreachable)
         && admin.describe_cluster().await?.brokers.iter().any(|it| it.id == broker && it.fenced);
     Ok(if has_stopped { RemovalProgress::Stopped } else { RemovalProgress::Running })
-}
-
-async fn find_broker(admin: &Admin, broker: BrokerId) -> Outcome<Option<BrokerCheck>> {
-    Ok(admin.check_cluster().await?.brokers.into_iter().find(|it| it.id == broker))
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::begun::BegunMoves;
 use super::copied::CopyMeter;
-use super::removal_plan::plan_removal;
+use super::removal_plan::{find_drained_broker, replan_removal};
 use super::space::check_space;
 use super::stalls::{StallDetector, explain_stalls};
 use crate::failure::{Failure, Outcome};
@@ -121,7 +121,7 @@ impl PlanExecutor<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let moves = match self.goal {
-            MoveGoal::Remove(broker) => plan_removal(self.admin, broker, false).await?,
+            MoveGoal::Remove(broker) => replan_removal(self.admin, broker).await?,
             MoveGoal::Balance if was_outdated => {
                 let moves = self.admin.plan_balance().await?.moves;
                 check_space(self.admin, &moves).await?;
@@ -164,6 +164,9 @@ impl PlanExecutor<'_> {
     async fn begin(&mut self, moves: &[ReplicaMove]) -> Outcome {
         if moves.is_empty() {
             return Ok(());
+        }
+        if let MoveGoal::Remove(broker) = self.goal {
+            find_drained_broker(self.admin, broker).await?;
         }
         for (planned, result) in moves.iter().zip(self.admin.move_as_planned(moves).await?) {
             match result {

@@ -155,6 +155,19 @@ fn t44_a_failed_write_ends_all_writing_and_takes_the_data_dir_offline() {
 }
 
 #[test]
+fn copying_a_record_does_not_restart_its_maximum_compaction_lag() {
+    let mut leader = Fixture::new();
+    leader.append(batch(1, 10, 1_000));
+    let configs = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "20000")];
+    let overrides = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let topic = highwater_types::TopicConfig::from_overrides(&overrides).unwrap();
+    let mut follower = Fixture::with(|config| *config = config.clone().with_topic(&topic));
+    follower.log.append_follower(&leader.all()).unwrap();
+    assert!(!follower.log.roll_if_due(ms(17_000)).unwrap());
+    assert!(follower.log.roll_if_due(ms(21_000)).unwrap());
+}
+
+#[test]
 fn a_follower_that_copies_old_records_starts_segments_by_their_timestamps() {
     let mut leader = Fixture::new();
     for time in [1_000, 2_900, 3_000, 500, 4_000, 9_000] {
