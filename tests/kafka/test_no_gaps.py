@@ -239,7 +239,7 @@ def test_a_batch_that_times_out_while_replicas_are_missing_is_stored_once(cluste
     follower.process.send_signal(signal.SIGSTOP)
     try:
         send(values(1, 1))
-        until("the append", lambda: cluster.describe(topic)["partitions"][0]["log_end"] == 2)
+        until("the append", lambda: cluster.describe(topic)["partitions"][0]["log_end_offset"] == 2)
         follower.kill()
         until("a smaller ISR", lambda: len(cluster.describe(topic)["partitions"][0]["isr"]) == 1)
         send(values(8, 2))
