@@ -230,7 +230,7 @@ async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str
         let replicate = ReplicationClient::new(channel.clone()).replicate(stream::iter([fetch])).await;
         let markers = WriteMarkersRequest::default();
         let write_markers = TransactionMarkersClient::new(channel.clone()).write_markers(markers).await;
-        let command = serde_json::json!({ "type": "delete_topic", "name": TOPIC }).to_string().into();
+        let command = serde_json::json!({ "admin": { "type": "delete_topic", "name": TOPIC } }).to_string().into();
         let execute = ControllerClient::new(channel.clone()).execute(ExecuteRequest { command }).await;
         let vote = RaftClient::new(channel.clone()).vote(RaftMessage::default()).await;
         [

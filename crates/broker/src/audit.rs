@@ -11,7 +11,9 @@ mod limiter;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Command, CredentialChange, Election, ListChange, QuotaChange, ThrottleChange};
+use highwater_metadata::{
+    AdminCommand, ClusterImage, CredentialChange, Election, ListChange, QuotaChange, ThrottleChange,
+};
 use highwater_security::{AclFilter, Principal};
 use highwater_types::{BrokerId, Offset, Outcome, RequestError, TopicPartition};
 
@@ -129,9 +131,9 @@ impl<'a> AdminChange<'a> {
         self
     }
 
-    /// Returns the change that a command makes. Returns `None` if an administrator changes nothing by it.
-    pub(crate) fn by_command(caller: &'a Caller, command: &Command, image: &ClusterImage) -> Option<Self> {
-        let description = Description::of_command(command, image)?;
+    /// Returns the change that a command makes. Returns `None` if the command is only validated.
+    pub(crate) fn by_command(caller: &'a Caller, command: &AdminCommand, image: &ClusterImage) -> Option<Self> {
+        let description = (!command.is_validate_only()).then(|| Description::of_command(command, image))?;
         Some(Self { caller, description, outcome_is_known: false })
     }
 
@@ -171,21 +173,26 @@ impl Drop for AdminChange<'_> {
 }
 
 impl Description {
-    fn of_command(command: &Command, image: &ClusterImage) -> Option<Self> {
+    fn of_command(command: &AdminCommand, image: &ClusterImage) -> Self {
         let (action, resource, details) = match command {
-            Command::CreateTopic { validate_only: true, .. }
-            | Command::AlterTopic { validate_only: true, .. }
-            | Command::AlterQuotas { validate_only: true, .. } => return None,
-            Command::CreateTopic { name, configs, .. } => {
+            AdminCommand::CreateTopic { name, configs, .. } => {
                 let configs = list(configs, ", ", |(key, value)| format!("{key}={value}"));
                 ("create topic", name.clone(), configs)
             }
-            Command::DeleteTopic { name } => ("delete topic", name.clone(), String::new()),
-            Command::DeleteTopicById { topic } => {
+            AdminCommand::DeleteTopic { name } => ("delete topic", name.clone(), String::new()),
+            AdminCommand::DeleteTopicById { topic } => {
                 let name = image.topic(*topic).map_or_else(|| topic.to_string(), |known| known.name.to_string());
                 ("delete topic", name, String::new())
             }
-            Command::AlterTopic { name, set_configs, unset_configs, list_changes, partitions, assignments, .. } => {
+            AdminCommand::AlterTopic {
+                name,
+                set_configs,
+                unset_configs,
+                list_changes,
+                partitions,
+                assignments,
+                ..
+            } => {
                 let set = set_configs.iter().map(|(key, value)| format!("{key}={value}"));
                 let unset = unset_configs.iter().map(|key| format!("{key} unset"));
                 let lists = list_changes.iter().map(|ListChange { key, items, add }| {
@@ -197,14 +204,14 @@ impl Description {
                 let changes: Vec<String> = set.chain(unset).chain(lists).chain(total).chain(placed).collect();
                 ("alter topic", name.clone(), changes.join(", "))
             }
-            Command::ElectLeaders { election, partitions } => {
+            AdminCommand::ElectLeaders { election, partitions } => {
                 let action = match election {
                     Election::Preferred => "elect preferred leaders",
                     Election::Unclean => "elect unclean leaders",
                 };
                 (action, or_all_topics(list(partitions, ", ", |tp| partition_name(image, *tp))), String::new())
             }
-            Command::ReassignPartitions { partitions, .. } => {
+            AdminCommand::ReassignPartitions { partitions, .. } => {
                 let describe = |(tp, replicas): &(TopicPartition, Option<Vec<BrokerId>>)| match replicas {
                     Some(replicas) => {
                         format!("{} to {}", partition_name(image, *tp), list(replicas, ",", ToString::to_string))
@@ -213,20 +220,19 @@ impl Description {
                 };
                 ("move replicas", list(partitions, "; ", describe), String::new())
             }
-            Command::SetBrokerDrained { broker, drained } => {
+            AdminCommand::SetBrokerDrained { broker, drained } => {
                 (if *drained { "drain broker" } else { "undrain broker" }, broker.to_string(), String::new())
             }
-            Command::SetDataDirCordoned { broker, path, cordoned } => {
+            AdminCommand::SetDataDirCordoned { broker, path, cordoned } => {
                 let action = if *cordoned { "cordon data dir" } else { "uncordon data dir" };
                 (action, format!("{path} on broker {broker}"), String::new())
             }
-            Command::UnregisterBroker { broker } => ("unregister broker", broker.to_string(), String::new()),
-            Command::ElectPreferred { topics } => {
-                ("elect preferred leaders", or_all_topics(list(topics, ", ", Clone::clone)), String::new())
+            AdminCommand::UnregisterBroker { broker } => ("unregister broker", broker.to_string(), String::new()),
+            AdminCommand::CreateAcls { acls } => ("create ACLs", list(acls, "; ", ToString::to_string), String::new()),
+            AdminCommand::DeleteAcls { filters, .. } => {
+                ("delete ACLs", list(filters, "; ", describe_filter), String::new())
             }
-            Command::CreateAcls { acls } => ("create ACLs", list(acls, "; ", ToString::to_string), String::new()),
-            Command::DeleteAcls { filters, .. } => ("delete ACLs", list(filters, "; ", describe_filter), String::new()),
-            Command::AlterCredentials { changes } => {
+            AdminCommand::AlterCredentials { changes } => {
                 // The credential itself is a secret.
                 let describe = |CredentialChange { user, mechanism, credential }: &CredentialChange| {
                     let change = if credential.is_some() { "set" } else { "removed" };
@@ -234,16 +240,14 @@ impl Description {
                 };
                 ("alter users", list(changes, "; ", describe), String::new())
             }
-            Command::AlterQuotas { changes, .. } => {
+            AdminCommand::AlterQuotas { changes, .. } => {
                 ("alter quotas", list(changes, "; ", describe_quota), String::new())
             }
-            Command::AlterMoveThrottles { changes } => {
+            AdminCommand::AlterMoveThrottles { changes } => {
                 ("alter throttles", list(changes, "; ", describe_throttle), String::new())
             }
-            // Nodes send all other commands.
-            _ => return None,
         };
-        Some(Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) })
+        Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) }
     }
 }
 
@@ -318,13 +322,13 @@ mod tests {
 
     use super::*;
 
-    fn describe(command: &Command) -> Option<(&'static str, String, Option<String>)> {
+    fn describe(command: &AdminCommand) -> Option<(&'static str, String, Option<String>)> {
         let described = Description::of_command(command, &ClusterImage::default())?;
         Some((described.action, described.resource, described.details))
     }
 
-    fn alter_topic(validate_only: bool) -> Command {
-        Command::AlterTopic {
+    fn alter_topic(validate_only: bool) -> AdminCommand {
+        AdminCommand::AlterTopic {
             name: "orders".to_owned(),
             set_configs: BTreeMap::from([("retention.ms".to_owned(), "1".to_owned())]),
             unset_configs: BTreeSet::from(["segment.ms".to_owned()]),
@@ -346,7 +350,7 @@ mod tests {
             key: QuotaKey::ProducerByteRate,
             value: Some(QuotaValue::new(1000.0).unwrap()),
         };
-        let quotas = Command::AlterQuotas { changes: vec![change], validate_only: false };
+        let quotas = AdminCommand::AlterQuotas { changes: vec![change], validate_only: false };
         let text = "user=alice default client-id producer_byte_rate=1000";
         assert_eq!(describe(&quotas), Some(("alter quotas", text.to_owned(), None)));
         let change = |broker, bytes_per_second| {
@@ -356,7 +360,7 @@ mod tests {
         let changes = vec![change(Some(BrokerId::new(1)), Some(5)), change(None, None)];
         let text =
             "broker 1 leader.replication.throttled.rate=5; all brokers leader.replication.throttled.rate removed";
-        let throttles = Command::AlterMoveThrottles { changes };
+        let throttles = AdminCommand::AlterMoveThrottles { changes };
         assert_eq!(describe(&throttles), Some(("alter throttles", text.to_owned(), None)));
     }
 
@@ -366,7 +370,7 @@ mod tests {
         let replicas = vec![BrokerId::new(3), BrokerId::new(1)];
         let partitions = vec![(partition(1), Some(replicas)), (partition(2), None)];
         let moved =
-            Command::ReassignPartitions { partitions, allow_replication_factor_change: true, planned: Vec::new() };
+            AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change: true, planned: Vec::new() };
         let text = format!("{} to 3,1; {} cancelled", partition(1), partition(2));
         assert_eq!(describe(&moved), Some(("move replicas", text, None)));
     }
@@ -380,6 +384,6 @@ mod tests {
             CredentialChange { user: "bob".to_owned(), mechanism, credential: None },
         ];
         let text = "alice: SCRAM-SHA-256 set; bob: SCRAM-SHA-256 removed";
-        assert_eq!(describe(&Command::AlterCredentials { changes }), Some(("alter users", text.to_owned(), None)));
+        assert_eq!(describe(&AdminCommand::AlterCredentials { changes }), Some(("alter users", text.to_owned(), None)));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::Command;
+use highwater_metadata::{Command, NodeCommand};
 use highwater_protocol::v1;
 use highwater_types::{ControllerId, ErrorCode, HostPort};
 use openraft::error::{ClientWriteError, RaftError};
@@ -87,7 +87,10 @@ impl Membership {
                 self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
             }
         }
-        self.proposals.submit(Command::AddController { controller, endpoint }, CHANGE_TIMEOUT).await.map(drop)
+        self.proposals
+            .submit(NodeCommand::AddController { controller, endpoint }.into(), CHANGE_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     /// Removes `controller` from the quorum. It can be stopped afterwards.
@@ -127,7 +130,7 @@ impl Membership {
     /// Removes `controller` from the metadata. Returns whether it was there: an earlier attempt to remove the
     /// controller may have come that far.
     async fn remove_from_metadata(&self, controller: ControllerId) -> Result<bool> {
-        match self.proposals.submit(Command::RemoveController { controller }, CHANGE_TIMEOUT).await {
+        match self.proposals.submit(NodeCommand::RemoveController { controller }.into(), CHANGE_TIMEOUT).await {
             Ok(_) => Ok(true),
             Err(error) if error.code() == v1::ErrorCode::UnknownController => Ok(false),
             Err(error) => Err(error),
@@ -173,12 +176,12 @@ impl Membership {
         }
         for (id, at) in moved {
             tracing::info!(controller = id, address = %at, "the controller has a new address");
-            let command = Command::AddController {
+            let command = NodeCommand::AddController {
                 controller: ControllerId::new(id),
                 endpoint: HostPort::new(at.host.clone(), at.port),
             };
             // If this fails, the next active controller writes the address into the metadata.
-            let _ = self.proposals.submit(command, CHANGE_TIMEOUT).await;
+            let _ = self.proposals.submit(command.into(), CHANGE_TIMEOUT).await;
         }
         true
     }
@@ -270,7 +273,7 @@ mod tests {
         let mut known: BTreeSet<u64> = known.iter().copied().collect();
         tokio::spawn(async move {
             while let Some(proposal) = commands.recv().await {
-                let Command::RemoveController { controller } = proposal.command else { panic!() };
+                let Command::Node(NodeCommand::RemoveController { controller }) = proposal.command else { panic!() };
                 let was_known = known.remove(&controller.get());
                 let done = AppliedCommand { response: CommandResponse::Done, version: MetadataVersion::ZERO };
                 let unknown = error(ErrorCode::UnknownController, "");

@@ -30,7 +30,7 @@ async fn start(store: &Arc<MemStore>) -> ControllerHandle {
 }
 
 async fn create(port: u16, name: &str) -> Result<(), v1::Error> {
-    let request = ExecuteRequest { command: create_topic(name, 0).to_json().into() };
+    let request = ExecuteRequest { command: highwater_metadata::Command::from(create_topic(name, 0)).to_json().into() };
     client_at(port).execute(request).await.map(drop).map_err(|status| error_from_status(&status))
 }
 

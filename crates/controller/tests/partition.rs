@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::{DEADLINE, Quorum, eventually};
 use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net, TcpNet};
-use highwater_metadata::Command;
+use highwater_metadata::AdminCommand;
 use highwater_protocol::v1;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -116,7 +116,7 @@ async fn t20_an_active_controller_that_is_cut_off_steps_aside_and_does_not_repla
 async fn t20_an_active_controller_without_a_quorum_does_not_refuse_commands_by_old_metadata() {
     let (quorum, nets) = start().await;
     let active = quorum.active().await;
-    let delete = Command::DeleteTopic { name: "none".to_owned() };
+    let delete = AdminCommand::DeleteTopic { name: "none".to_owned() };
     let error = quorum.execute(active, &delete).await.unwrap_err();
     assert_eq!(error.code(), v1::ErrorCode::UnknownTopic);
     nets.iter().zip(1..).filter(|(_, id)| *id != active).for_each(|(net, _)| net.0.store(true, Ordering::SeqCst));

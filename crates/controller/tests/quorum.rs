@@ -11,7 +11,7 @@ use std::time::Duration;
 use common::{DEADLINE, LiveBroker, Quorum, create_topic, eventually};
 use highwater_controller::{Controller, ControllerConfig, StartError, StoreError};
 use highwater_env::Env;
-use highwater_metadata::CommandResponse;
+use highwater_metadata::{Command, CommandResponse};
 use highwater_protocol::internal::DescribeQuorumRequest;
 use highwater_protocol::{error_from_status, v1};
 use highwater_settings::Voters;
@@ -279,7 +279,7 @@ async fn many_commands_at_once_each_get_the_right_answer() {
         let mut client = client.clone();
         async move {
             // Each name is used twice, and one of the two commands is refused.
-            let command = create_topic(&format!("topic-{}", n / 2), 1).to_json().into();
+            let command = Command::from(create_topic(&format!("topic-{}", n / 2), 1)).to_json().into();
             client.execute(highwater_protocol::internal::ExecuteRequest { command }).await
         }
     });

@@ -11,7 +11,7 @@ use std::time::Duration;
 use common::{DEADLINE, FakeBroker, LiveBroker, Quorum, client_at, create_topic, eventually, registration};
 use highwater_controller::ControllerConfig;
 use highwater_env::Env;
-use highwater_metadata::{ClusterImage, Command, CommandResponse, EventKind, FenceCause};
+use highwater_metadata::{AdminCommand, ClusterImage, Command, CommandResponse, EventKind, FenceCause};
 use highwater_protocol::internal::controller_message::Message as ToBroker;
 use highwater_protocol::internal::raft_client::RaftClient;
 use highwater_protocol::internal::{
@@ -151,7 +151,7 @@ async fn leadership_moves_away_from_a_live_broker_that_its_followers_can_t_reach
         follower.unreachable = vec![1];
         follower.live_on();
     }
-    let create = Command::CreateTopic {
+    let create = AdminCommand::CreateTopic {
         name: "t".to_owned(),
         partitions: 0,
         replication_factor: 0,
@@ -301,7 +301,7 @@ async fn leadership_goes_back_to_the_preferred_leader() {
     let port = quorum.ports[&1];
     let first = LiveBroker::start(&quorum, 1).await;
     let _second = LiveBroker::start(&quorum, 2).await;
-    let create = Command::CreateTopic {
+    let create = AdminCommand::CreateTopic {
         name: "t".to_owned(),
         partitions: 0,
         replication_factor: 0,
@@ -400,7 +400,9 @@ async fn invalid_messages_are_refused_with_a_reason_and_do_not_disturb_the_clust
     );
 
     let mut client = client_at(port);
-    for command in ["", "{}", "{\"type\":\"fence_broker\",\"broker\":1,\"broker_epoch\":1}", "{\"type\":\"no_such\"}"] {
+    let fence = r#"{"node":{"type":"fence_broker","broker":1,"broker_epoch":1}}"#;
+    assert!(Command::from_json(fence.as_bytes()).is_ok());
+    for command in ["", "{}", fence, r#"{"admin":{"type":"no_such"}}"#] {
         let request = ExecuteRequest { command: command.to_owned().into() };
         assert_eq!(code(client.execute(request).await.unwrap_err()), invalid, "{command}");
     }
@@ -438,9 +440,9 @@ async fn a_refused_command_has_a_reason_and_changes_nothing() {
     let wrong = [
         (create_topic("a b", 1), v1::ErrorCode::InvalidTopicName),
         (create_topic("t", 3), v1::ErrorCode::InvalidReplicationFactor),
-        (Command::DeleteTopic { name: "t".to_owned() }, v1::ErrorCode::UnknownTopic),
+        (AdminCommand::DeleteTopic { name: "t".to_owned() }, v1::ErrorCode::UnknownTopic),
         (
-            Command::AlterTopic {
+            AdminCommand::AlterTopic {
                 name: "t".to_owned(),
                 set_configs: Default::default(),
                 unset_configs: BTreeSet::new(),

@@ -9,18 +9,18 @@ use highwater_metadata::*;
 use highwater_types::*;
 
 /// Decides a command. The records have a time, so replaying them notes events.
-fn decide_now(image: &ClusterImage, command: &Command) -> Vec<Record> {
+fn decide_now(image: &ClusterImage, command: &(impl Clone + Into<Command>)) -> Vec<Record> {
     decide(image, command, 1).unwrap().decided_at(image, TimestampMs::new(1)).records
 }
 
-fn apply(image: &mut ClusterImage, command: &Command) {
+fn apply(image: &mut ClusterImage, command: &(impl Clone + Into<Command>)) {
     let records = decide_now(image, command);
     image.replay_all(&records).unwrap();
 }
 
 fn cluster() -> ClusterImage {
     let mut image = ClusterImage::default();
-    apply(&mut image, &Command::CreateCluster { cluster_id: None });
+    apply(&mut image, &NodeCommand::CreateCluster { cluster_id: None });
     for id in 1..=6 {
         let registration = Registration {
             broker: BrokerId::new(id),
@@ -37,9 +37,9 @@ fn cluster() -> ClusterImage {
             data_dir_lock: None,
             known_metadata: KnownMetadata::default(),
         };
-        apply(&mut image, &Command::RegisterBroker(registration));
+        apply(&mut image, &NodeCommand::RegisterBroker(registration));
         let broker_epoch = image.broker(BrokerId::new(id)).unwrap().broker_epoch;
-        apply(&mut image, &Command::UnfenceBroker { broker: BrokerId::new(id), broker_epoch });
+        apply(&mut image, &NodeCommand::UnfenceBroker { broker: BrokerId::new(id), broker_epoch });
     }
     for topic in 0..100 {
         apply(&mut image, &create(format!("topic-{topic}")));
@@ -47,8 +47,8 @@ fn cluster() -> ClusterImage {
     image
 }
 
-fn create(name: String) -> Command {
-    Command::CreateTopic {
+fn create(name: String) -> AdminCommand {
+    AdminCommand::CreateTopic {
         name,
         partitions: 100,
         replication_factor: 3,
@@ -58,7 +58,7 @@ fn create(name: String) -> Command {
     }
 }
 
-fn shrink(image: &ClusterImage) -> Command {
+fn shrink(image: &ClusterImage) -> NodeCommand {
     let (partition, state) = image.partitions().next().unwrap();
     let member = |broker: &BrokerId| IsrMember { broker: *broker, broker_epoch: BrokerEpoch::NONE };
     let leader = state.leader.unwrap();
@@ -70,13 +70,14 @@ fn shrink(image: &ClusterImage) -> Command {
         recovered: false,
     };
     let broker_epoch = image.broker(leader).unwrap().broker_epoch;
-    Command::AlterPartitions { broker: leader, broker_epoch, partitions: vec![proposal] }
+    NodeCommand::AlterPartitions { broker: leader, broker_epoch, partitions: vec![proposal] }
 }
 
 fn benches(c: &mut Criterion) {
     let image = cluster();
     let broker = BrokerId::new(1);
-    let fence = Command::FenceBroker { broker, broker_epoch: image.broker(broker).unwrap().broker_epoch, reason: None };
+    let fence =
+        NodeCommand::FenceBroker { broker, broker_epoch: image.broker(broker).unwrap().broker_epoch, reason: None };
     let isr = shrink(&image);
     let new_topic = create("new".to_owned());
     let records = decide_now(&image, &fence);

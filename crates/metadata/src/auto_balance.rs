@@ -115,7 +115,7 @@ fn is_within(ms: u64, at: TimestampMs, now: TimestampMs) -> bool {
 
 impl AutoBalancer {
     /// Returns the changes that should begin now. The caller begins them by
-    /// [`Command::ReassignPartitions`](crate::Command::ReassignPartitions). `now` is the time of the cluster.
+    /// [`AdminCommand::ReassignPartitions`](crate::AdminCommand::ReassignPartitions). `now` is the time of the cluster.
     ///
     /// Nothing moves before every broker has reported its disks. A new active controller has to wait for these reports.
     pub fn next_moves(

@@ -15,7 +15,7 @@
 //! The preferred leader is the first of a partition's replicas. So another order of the replicas is enough to change it,
 //! and no record is copied.
 //!
-//! A plan only says which replicas partitions should have. [`Command::ReassignPartitions`](crate::Command) moves them.
+//! A plan only says which replicas partitions should have. [`AdminCommand::ReassignPartitions`](crate::Command) moves them.
 //! If replicas are being moved already, a plan counts them where they will be after that. So while the moves of a plan
 //! go on, planning again gives no further moves.
 

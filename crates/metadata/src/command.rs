@@ -139,42 +139,33 @@ pub enum ElectionOutcome {
 
 /// A request to change the metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
+#[serde(rename_all = "snake_case")]
 pub enum Command {
-    /// Creates the cluster, once. Without an id, one is made from the seed.
-    CreateCluster {
-        cluster_id: Option<String>,
-    },
-    /// Registers a broker and gives it a broker epoch. The same process gets the same epoch again. A new process starts
-    /// fenced.
-    RegisterBroker(Registration),
-    /// The broker is gone: it leaves every ISR, and its partitions get other leaders. Changes nothing if the broker is
-    /// fenced already.
-    FenceBroker {
-        broker: BrokerId,
-        broker_epoch: BrokerEpoch,
-        /// Why the broker counts as gone. `None`: not known.
-        reason: Option<FenceReason>,
-    },
-    /// The broker has received the metadata, and has reported what it can't serve. It may lead from now on.
-    UnfenceBroker {
-        broker: BrokerId,
-        broker_epoch: BrokerEpoch,
-    },
-    /// Moves leadership away from the broker, and takes it out of every ISR that has another active member.
-    BeginControlledShutdown {
-        broker: BrokerId,
-        broker_epoch: BrokerEpoch,
-    },
-    AlterPartitions {
-        broker: BrokerId,
-        broker_epoch: BrokerEpoch,
-        partitions: Vec<AlterPartition>,
-    },
+    Admin(AdminCommand),
+    Node(NodeCommand),
+}
+
+impl From<AdminCommand> for Command {
+    fn from(command: AdminCommand) -> Self {
+        Self::Admin(command)
+    }
+}
+
+impl From<NodeCommand> for Command {
+    fn from(command: NodeCommand) -> Self {
+        Self::Node(command)
+    }
+}
+
+/// A change that an administrator can ask for. Any broker may send it to the active controller, once it has authorized
+/// the client. That broker also writes the audit log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum AdminCommand {
     CreateTopic {
         name: String,
         /// The number of partitions. 0 if `assignments` are given; otherwise at least 1 (see
-        /// [`Command::with_defaults`]).
+        /// [`AdminCommand::with_defaults`]).
         partitions: u32,
         replication_factor: u32,
         configs: BTreeMap<String, String>,
@@ -240,9 +231,66 @@ pub enum Command {
     UnregisterBroker {
         broker: BrokerId,
     },
-    /// Moves leadership to the first replica wherever that is in sync. Applies to all topics if the set is empty.
-    ElectPreferred {
-        topics: BTreeSet<String>,
+    /// Adds ACLs. Those that exist already stay as they are.
+    CreateAcls {
+        acls: Vec<Acl>,
+    },
+    /// Deletes the ACLs that match any of the filters.
+    DeleteAcls {
+        filters: Vec<AclFilter>,
+        /// The command fails if it would delete the last ACL. A broker without super users sets this, because its
+        /// access control ends with the last ACL.
+        must_leave_one: bool,
+    },
+    /// Changes how users log in. Either all changes apply, or none.
+    AlterCredentials {
+        changes: Vec<CredentialChange>,
+    },
+    /// Changes how much clients may use. Either all changes apply, or none.
+    AlterQuotas {
+        changes: Vec<QuotaChange>,
+        /// Only checks the changes.
+        validate_only: bool,
+    },
+    /// Changes how fast replicas are moved. Either all changes apply, or none.
+    AlterMoveThrottles {
+        changes: Vec<ThrottleChange>,
+    },
+}
+
+/// A change that follows from the brokers' sessions and reports, or from the membership of the controllers' quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum NodeCommand {
+    /// Creates the cluster, once. Without an id, one is made from the seed.
+    CreateCluster {
+        cluster_id: Option<String>,
+    },
+    /// Registers a broker and gives it a broker epoch. The same process gets the same epoch again. A new process starts
+    /// fenced.
+    RegisterBroker(Registration),
+    /// The broker is gone: it leaves every ISR, and its partitions get other leaders. Changes nothing if the broker is
+    /// fenced already.
+    FenceBroker {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        /// Why the broker counts as gone. `None`: not known.
+        reason: Option<FenceReason>,
+    },
+    /// The broker has received the metadata, and has reported what it can't serve. It may lead from now on.
+    UnfenceBroker {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
+    /// Moves leadership away from the broker, and takes it out of every ISR that has another active member.
+    BeginControlledShutdown {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
+    AlterPartitions {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        partitions: Vec<AlterPartition>,
     },
     /// Moves the leadership of partitions whose leader is cut off from its followers ([`crate::cut_off_partitions`]).
     /// Partitions for which that is not true any more are skipped.
@@ -295,31 +343,6 @@ pub enum Command {
     },
     RemoveController {
         controller: ControllerId,
-    },
-    /// Adds ACLs. Those that exist already stay as they are.
-    CreateAcls {
-        acls: Vec<Acl>,
-    },
-    /// Deletes the ACLs that match any of the filters.
-    DeleteAcls {
-        filters: Vec<AclFilter>,
-        /// The command fails if it would delete the last ACL. A broker without super users sets this, because its
-        /// access control ends with the last ACL.
-        must_leave_one: bool,
-    },
-    /// Changes how users log in. Either all changes apply, or none.
-    AlterCredentials {
-        changes: Vec<CredentialChange>,
-    },
-    /// Changes how much clients may use. Either all changes apply, or none.
-    AlterQuotas {
-        changes: Vec<QuotaChange>,
-        /// Only checks the changes.
-        validate_only: bool,
-    },
-    /// Changes how fast replicas are moved. Either all changes apply, or none.
-    AlterMoveThrottles {
-        changes: Vec<ThrottleChange>,
     },
 }
 
@@ -400,9 +423,6 @@ pub enum CommandResponse {
     TopicDeleted {
         topic: TopicId,
     },
-    PreferredElected {
-        moved: u32,
-    },
     /// The partitions that were asked for. If the request was for all, only those for which an election was needed.
     LeadersElected {
         partitions: Vec<(TopicPartition, ElectionOutcome)>,
@@ -418,7 +438,27 @@ pub enum CommandResponse {
     },
 }
 
-impl Command {
+impl AdminCommand {
+    /// Returns whether the command is only checked, and changes nothing.
+    pub fn is_validate_only(&self) -> bool {
+        match self {
+            Self::CreateTopic { validate_only, .. }
+            | Self::AlterTopic { validate_only, .. }
+            | Self::AlterQuotas { validate_only, .. } => *validate_only,
+            Self::DeleteTopic { .. }
+            | Self::DeleteTopicById { .. }
+            | Self::ElectLeaders { .. }
+            | Self::ReassignPartitions { .. }
+            | Self::SetBrokerDrained { .. }
+            | Self::SetDataDirCordoned { .. }
+            | Self::UnregisterBroker { .. }
+            | Self::CreateAcls { .. }
+            | Self::DeleteAcls { .. }
+            | Self::AlterCredentials { .. }
+            | Self::AlterMoveThrottles { .. } => false,
+        }
+    }
+
     /// Fills in the numbers that the sender of a `CreateTopic` left to the cluster (0).
     #[must_use]
     pub fn with_defaults(mut self, default_partitions: u32, default_replication_factor: u32) -> Self {
@@ -434,7 +474,9 @@ impl Command {
         }
         self
     }
+}
 
+impl Command {
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a command serializes")
     }

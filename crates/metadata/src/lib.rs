@@ -56,8 +56,9 @@ pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use changes::Changes;
 pub use command::{
-    AlterPartition, AlteredPartition, Command, CommandResponse, CredentialChange, Election, ElectionOutcome, IsrMember,
-    KnownMetadata, ListChange, PartitionLogEnd, PlanBasis, QuotaChange, Registration, ThrottleChange,
+    AdminCommand, AlterPartition, AlteredPartition, Command, CommandResponse, CredentialChange, Election,
+    ElectionOutcome, IsrMember, KnownMetadata, ListChange, NodeCommand, PartitionLogEnd, PlanBasis, QuotaChange,
+    Registration, ThrottleChange,
 };
 pub use copies_found::{CopyFound, CopyVerdict, DataDirsFound};
 pub use decide::{

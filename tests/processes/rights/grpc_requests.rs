@@ -259,7 +259,6 @@ fn cluster() -> Vec<Row> {
         grpc!(InsightClient.describe_activity, |it| DescribeActivityRequest {}),
     ];
     let altering = [
-        grpc!(AdminClient.elect_preferred_leaders, |it| ElectPreferredLeadersRequest { topics: vec![it.topic.into()] }),
         grpc!(AdminClient.elect_leaders, |it| ElectLeadersRequest::default()),
         grpc!(AdminClient.reassign_partitions, |it| ReassignPartitionsRequest::default()),
         grpc!(AdminClient.set_broker_drained, |it| SetBrokerDrainedRequest { broker_id: 1, drained: false }),

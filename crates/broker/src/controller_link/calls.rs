@@ -110,10 +110,13 @@ fn shutting_down() -> RequestError {
 impl ClusterLink {
     /// Has the active controller carry out `command`. Waits until this broker's own metadata shows the effect, so that
     /// the next client that asks here sees it.
-    pub async fn execute(&self, command: &Command) -> Result<(CommandResponse, MetadataVersion), RequestError> {
+    pub async fn execute(
+        &self,
+        command: impl Into<Command>,
+    ) -> Result<(CommandResponse, MetadataVersion), RequestError> {
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         LinkMetrics::add(&self.shared.metrics.commands, 1);
-        let request = ExecuteRequest { command: command.to_json().into() };
+        let request = ExecuteRequest { command: command.into().to_json().into() };
         let ask = |mut client: Client| {
             let request = request.clone();
             async move { client.execute(request).await }

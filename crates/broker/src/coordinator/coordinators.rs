@@ -8,7 +8,7 @@ use std::time::Duration;
 use highwater_coordination::group::{GroupConfig, GroupShard};
 use highwater_coordination::transaction::{Action, TransactionConfig, TransactionShard};
 use highwater_env::LogLimiter;
-use highwater_metadata::Command;
+use highwater_metadata::AdminCommand;
 use highwater_types::{ErrorCode, GROUPS_TOPIC, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -145,7 +145,7 @@ impl Coordinators {
             self.uncreated_topics.lock().remove(name);
             return Ok(());
         }
-        let create = Command::CreateTopic {
+        let create = AdminCommand::CreateTopic {
             name: name.to_owned(),
             partitions,
             replication_factor: self.replication_factor,
@@ -153,7 +153,7 @@ impl Coordinators {
             assignments: Vec::new(),
             validate_only: false,
         };
-        match self.link.execute(&create).await {
+        match self.link.execute(create).await {
             // Another broker has created it first. This broker's metadata will have it soon.
             Err(error) if error.code == ErrorCode::TopicAlreadyExists => Ok(()),
             Err(error) if error.code == ErrorCode::InvalidReplicationFactor => {

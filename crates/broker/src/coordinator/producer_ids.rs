@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use highwater_metadata::{Command, CommandResponse};
+use highwater_metadata::{CommandResponse, NodeCommand};
 use highwater_types::{ErrorCode, ProducerId, RequestError};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio_util::sync::CancellationToken;
@@ -82,8 +82,8 @@ impl ProducerIds {
             Box::pin(async move {
                 let broker = link.broker();
                 let broker_epoch = link.broker_epoch();
-                let command = Command::AllocateProducerIds { broker, broker_epoch };
-                link.execute(&command).await.map(|(response, _)| response)
+                let command = NodeCommand::AllocateProducerIds { broker, broker_epoch };
+                link.execute(command).await.map(|(response, _)| response)
             })
         }))
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use highwater_metadata::{ClientQuotas, Command, CommandResponse, CredentialChange, QuotaChange};
+use highwater_metadata::{AdminCommand, ClientQuotas, CommandResponse, CredentialChange, QuotaChange};
 use highwater_security::{Acl, AclFilter, Operation, ScramCredential, ScramMechanism};
 use highwater_types::{ErrorCode, RequestError};
 
@@ -46,7 +46,7 @@ impl AdminRequests {
     pub async fn create_acls(&self, caller: &Caller, acls: Vec<Acl>) -> Result<(), RequestError> {
         self.check_is_enabled()?;
         self.access.check_cluster(caller, Operation::Alter)?;
-        self.execute(caller, Command::CreateAcls { acls }).await.map(drop)
+        self.execute(caller, AdminCommand::CreateAcls { acls }).await.map(drop)
     }
 
     /// Deletes the ACLs that match any of the filters. Returns which ones each filter matched, once no broker in service
@@ -55,7 +55,7 @@ impl AdminRequests {
         self.check_is_enabled()?;
         self.access.check_cluster(caller, Operation::Alter)?;
         let must_leave_one = !self.access.has_super_users() && !caller.is_node;
-        match self.execute(caller, Command::DeleteAcls { filters, must_leave_one }).await? {
+        match self.execute(caller, AdminCommand::DeleteAcls { filters, must_leave_one }).await? {
             CommandResponse::AclsDeleted { deleted } => Ok(deleted),
             other => Err(unexpected_answer(&other)),
         }
@@ -80,7 +80,7 @@ impl AdminRequests {
     /// Sets and removes credentials of users. Either all changes apply, or none.
     pub async fn alter_credentials(&self, caller: &Caller, changes: Vec<CredentialChange>) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
-        self.execute(caller, Command::AlterCredentials { changes }).await.map(drop)
+        self.execute(caller, AdminCommand::AlterCredentials { changes }).await.map(drop)
     }
 
     /// Like [`Self::alter_credentials`], but keeps the credential of a password that is set again, and with it the
@@ -118,6 +118,6 @@ impl AdminRequests {
         validate_only: bool,
     ) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::AlterConfigs)?;
-        self.execute(caller, Command::AlterQuotas { changes, validate_only }).await.map(drop)
+        self.execute(caller, AdminCommand::AlterQuotas { changes, validate_only }).await.map(drop)
     }
 }

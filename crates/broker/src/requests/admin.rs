@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
 use highwater_findings::{BrokerReport, GroupReport};
-use highwater_metadata::{ClusterImage, Command, CommandResponse, ListChange, PARTITIONS_PER_TOPIC_MAX, TopicState};
+use highwater_metadata::{
+    AdminCommand, ClusterImage, CommandResponse, ListChange, PARTITIONS_PER_TOPIC_MAX, TopicState,
+};
 use highwater_security::Operation;
 use highwater_types::{
     BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition,
@@ -193,16 +195,20 @@ impl AdminRequests {
     }
 
     /// Has the active controller carry out a command of `caller`, which has the right to it.
-    pub(super) async fn execute(&self, caller: &Caller, command: Command) -> Result<CommandResponse, RequestError> {
+    pub(super) async fn execute(
+        &self,
+        caller: &Caller,
+        command: AdminCommand,
+    ) -> Result<CommandResponse, RequestError> {
         let change = AdminChange::by_command(caller, &command, &self.link.image());
-        let response = self.link.execute(&command).await.map(|(response, _)| response);
+        let response = self.link.execute(command.clone()).await.map(|(response, _)| response);
         match change {
             Some(change) => change.end(response),
             None => response,
         }
     }
 
-    async fn execute_for_topic(&self, caller: &Caller, command: Command) -> Result<TopicState, RequestError> {
+    async fn execute_for_topic(&self, caller: &Caller, command: AdminCommand) -> Result<TopicState, RequestError> {
         match self.execute(caller, command).await? {
             CommandResponse::Topic { topic } => Ok(topic),
             other => Err(unexpected_answer(&other)),
@@ -216,7 +222,7 @@ impl AdminRequests {
         let _ = self.link.image_with_brokers().await;
         let CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only } = topic;
         let command =
-            Command::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only };
+            AdminCommand::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only };
         self.execute_for_topic(caller, command).await
     }
 
@@ -225,7 +231,7 @@ impl AdminRequests {
             TopicToDelete::Name(name) => {
                 self.access.check_cluster_or_topic(caller, Operation::Delete, &name)?;
                 check_not_internal(caller, "delete topic", &name)?;
-                Command::DeleteTopic { name }
+                AdminCommand::DeleteTopic { name }
             }
             TopicToDelete::Id(topic, name) => {
                 let image = self.link.known_image().await?;
@@ -239,7 +245,7 @@ impl AdminRequests {
                         known.name
                     )));
                 }
-                Command::DeleteTopicById { topic }
+                AdminCommand::DeleteTopicById { topic }
             }
         };
         match self.execute(caller, command).await? {
@@ -257,7 +263,7 @@ impl AdminRequests {
         if adds_partitions {
             self.access.check_topic(caller, Operation::Alter, &change.name)?;
         }
-        let command = Command::AlterTopic {
+        let command = AdminCommand::AlterTopic {
             name: change.name,
             set_configs: change.set_configs,
             unset_configs: change.unset_configs,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_metadata::{ClusterImage, Command, CommandResponse, Election, ElectionOutcome, ThrottleChange};
+use highwater_metadata::{AdminCommand, ClusterImage, CommandResponse, Election, ElectionOutcome, ThrottleChange};
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, RequestError, TopicPartition};
 
@@ -66,7 +66,7 @@ impl AdminRequests {
         wait: Duration,
     ) -> Result<Vec<(TopicPartition, ElectionOutcome)>, RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
-        let mut outcomes = match self.execute(caller, Command::ElectLeaders { election, partitions }).await? {
+        let mut outcomes = match self.execute(caller, AdminCommand::ElectLeaders { election, partitions }).await? {
             CommandResponse::LeadersElected { partitions } => partitions,
             other => return Err(unexpected_answer(&other)),
         };
@@ -90,20 +90,6 @@ impl AdminRequests {
         let _ = images.wait_for(|image| awaited.iter().all(|partition| !is_awaited(image, *partition))).await;
     }
 
-    /// Gives the partitions of `topics` back to their preferred leaders; empty: of all topics. Returns how many have
-    /// moved.
-    pub async fn elect_preferred_leaders(
-        &self,
-        caller: &Caller,
-        topics: BTreeSet<String>,
-    ) -> Result<u32, RequestError> {
-        self.access.check_cluster(caller, Operation::Alter)?;
-        match self.execute(caller, Command::ElectPreferred { topics }).await? {
-            CommandResponse::PreferredElected { moved } => Ok(moved),
-            other => Err(unexpected_answer(&other)),
-        }
-    }
-
     /// Changes how fast replicas are moved. Either all changes apply, or none. Returns once all brokers in service use
     /// them.
     pub async fn alter_move_throttles(
@@ -112,7 +98,7 @@ impl AdminRequests {
         changes: Vec<ThrottleChange>,
     ) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::AlterConfigs)?;
-        self.execute(caller, Command::AlterMoveThrottles { changes }).await.map(drop)
+        self.execute(caller, AdminCommand::AlterMoveThrottles { changes }).await.map(drop)
     }
 
     /// Describes the data dirs of `brokers`; empty: of all. To another broker, this one only describes its own.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use highwater_metadata::Command;
+use highwater_metadata::AdminCommand;
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ErrorCode, RequestError};
 
@@ -33,7 +33,7 @@ impl AdminRequests {
                 check_data_dir(broker, &dirs, path, cordoned)?.to_owned()
             }
         };
-        self.execute(caller, Command::SetDataDirCordoned { broker, path, cordoned }).await.map(drop)
+        self.execute(caller, AdminCommand::SetDataDirCordoned { broker, path, cordoned }).await.map(drop)
     }
 }
 

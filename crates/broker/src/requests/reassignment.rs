@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use highwater_metadata::{
-    BrokerDisks, ClusterDisks, ClusterImage, Command, CommandError, CommandResponse, DataDirSpace, PartitionState,
+    AdminCommand, BrokerDisks, ClusterDisks, ClusterImage, CommandError, CommandResponse, DataDirSpace, PartitionState,
     PlanBasis, ReassignmentPlan, TopicState, plan_balance, plan_removal,
 };
 use highwater_security::Operation;
@@ -71,7 +71,7 @@ impl AdminRequests {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
-        let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, planned };
+        let command = AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned };
         let partitions = match self.execute(caller, command).await? {
             CommandResponse::PartitionsReassigned { partitions } => partitions,
             other => return Err(unexpected_answer(&other)),
@@ -142,13 +142,13 @@ impl AdminRequests {
         drained: bool,
     ) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
-        self.execute(caller, Command::SetBrokerDrained { broker, drained }).await.map(drop)
+        self.execute(caller, AdminCommand::SetBrokerDrained { broker, drained }).await.map(drop)
     }
 
     /// Removes a broker from the metadata. Fails if the broker is in service, or still has replicas.
     pub async fn unregister_broker(&self, caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
-        self.execute(caller, Command::UnregisterBroker { broker }).await.map(drop)
+        self.execute(caller, AdminCommand::UnregisterBroker { broker }).await.map(drop)
     }
 }
 

@@ -211,16 +211,6 @@ impl Admin for AdminService {
         respond(self.check(&caller_of(&request)).await, |checked| checked)
     }
 
-    async fn elect_preferred_leaders(
-        &self,
-        request: Request<ElectPreferredLeadersRequest>,
-    ) -> Answer<ElectPreferredLeadersResponse> {
-        let caller = caller_of(&request);
-        let topics = request.into_inner().topics.into_iter().collect();
-        let moved = self.requests.elect_preferred_leaders(&caller, topics).await;
-        respond(moved, |moved| ElectPreferredLeadersResponse { moved })
-    }
-
     async fn elect_leaders(&self, request: Request<ElectLeadersRequest>) -> Answer<ElectLeadersResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();

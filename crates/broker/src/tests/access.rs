@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_findings::TroubleKind;
-use highwater_metadata::{Command, CredentialChange};
+use highwater_metadata::{AdminCommand, CredentialChange};
 use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::v1::insight_client::InsightClient;
 use highwater_protocol::v1::{self, CoordinatorKind};
@@ -40,7 +40,7 @@ async fn allow(fake: &Fake, node: &Node, operation: Operation, resource_type: Re
         operation,
         permission: Permission::Allow,
     };
-    fake.run(&Command::CreateAcls { acls: vec![acl.clone()] }).unwrap();
+    fake.run(&AdminCommand::CreateAcls { acls: vec![acl.clone()] }).unwrap();
     eventually(|| node.handle.partitions().image().access.acls.contains(&acl)).await;
 }
 

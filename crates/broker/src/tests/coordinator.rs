@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_metadata::Command;
+use highwater_metadata::NodeCommand;
 use highwater_protocol::v1::admin_client::AdminClient;
 use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::v1::{self, CoordinatorKind};
@@ -25,7 +25,7 @@ pub(super) async fn restart(fake: &Fake, node: Node) -> Node {
     let broker = node.handle.partitions().me();
     let broker_epoch = node.handle.link().broker_epoch();
     let disk = node.stop().await;
-    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     start(fake, broker.get(), disk).await
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_findings::ClusterReport;
-use highwater_metadata::Command;
+use highwater_metadata::NodeCommand;
 use highwater_protocol::error_from_status;
 use highwater_protocol::v1::explain_request::Subject;
 use highwater_protocol::v1::insight_client::InsightClient;
@@ -89,7 +89,7 @@ async fn a_report_of_a_moment_at_which_a_broker_dies_says_that_it_is_out_of_serv
     let broker_epoch = fake.add_broker(3);
     eventually(|| node.handle.link().image().broker(broker(3)).is_some_and(|it| !it.fenced)).await;
 
-    let fence = Command::FenceBroker { broker: broker(3), broker_epoch, reason: None };
+    let fence = NodeCommand::FenceBroker { broker: broker(3), broker_epoch, reason: None };
     // The report is begun first, so it begins with metadata that has the broker in service.
     let (report, _) = tokio::join!(report(&node), async { fake.run(&fence).unwrap() });
     assert!(report.image.brokers[&broker(3)].fenced, "{report:?}");

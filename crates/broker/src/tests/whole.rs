@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::{Env, channel};
-use highwater_metadata::Command;
+use highwater_metadata::NodeCommand;
 use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::v1::metadata_client::MetadataClient;
 use highwater_protocol::v1::{self, Acks};
@@ -190,7 +190,7 @@ async fn no_record_is_lost_when_the_leader_of_three_replicas_shuts_down() {
 
     // At its next registration, the broker reports the clean shutdown, and the broker epoch in which it was.
     let heard = fake.state.lock().registrations.len();
-    fake.run(&Command::FenceBroker { broker: BrokerId::new(1), broker_epoch: epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker: BrokerId::new(1), broker_epoch: epoch, reason: None }).unwrap();
     let back = start(&fake, 1, disk).await;
     let registration = fake.state.lock().registrations[heard].clone();
     assert!(registration.clean_shutdown);
@@ -231,7 +231,7 @@ async fn after_an_unclean_restart_the_broker_reports_it_and_has_all_acknowledged
     node.handle.link().close().await;
     let disk = node.disk.clone();
     drop(node);
-    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     let node = start(&fake, 1, disk).await;
     let registration = fake.state.lock().registrations.last().cloned().unwrap();
     assert!(!registration.clean_shutdown);
@@ -245,7 +245,7 @@ async fn t18_a_broker_that_was_replaced_stops_without_a_clean_shutdown_marker() 
     let node = start(&fake, 1, SimDisk::new(1)).await;
     let broker = BrokerId::new(1);
     let broker_epoch = node.handle.link().broker_epoch();
-    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     fake.add_broker(1);
     assert!(matches!(soon(node.handle.fatal()).await, Fatal::Cluster(_)));
     let disk = node.stop().await;
@@ -271,8 +271,8 @@ async fn t19_log_ends_are_reported_for_an_unclean_election_and_the_chosen_replic
     };
     let broker = BrokerId::new(2);
     let broker_epoch = epoch;
-    fake.run(&Command::AlterPartitions { broker, broker_epoch, partitions: vec![proposal] }).unwrap();
-    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::AlterPartitions { broker, broker_epoch, partitions: vec![proposal] }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     eventually(|| leader(&fake, tp) == Some(1)).await;
     assert!(fake.image().partition(tp).unwrap().unclean.is_some());
     eventually(|| node.leads(tp)).await;

@@ -268,19 +268,16 @@ impl Admin {
     /// Moves the leadership of each partition of these topics to its first replica, where that is in sync. An empty
     /// list selects all topics. Returns how many partitions have moved.
     pub async fn elect_preferred_leaders(&self, topics: &[&str]) -> Result<u32, AdminError> {
-        let request =
-            v1::ElectPreferredLeadersRequest { topics: topics.iter().map(|&topic| topic.to_owned()).collect() };
-        let send = |channel| {
-            let request = request.clone();
-            async move { admin_client(channel).elect_preferred_leaders(request).await }
-        };
-        self.call_change("elect preferred leaders", send).await.map(|answer| answer.moved)
+        self.elect_leaders("elect preferred leaders", topics, false).await
     }
 
     /// Elects a leader for each partition of these topics that has none: of the replicas that are up, the one with the
     /// longest log. Records that only other replicas have are lost. Returns how many partitions got a leader.
     pub async fn elect_unclean_leaders(&self, topics: &[&str]) -> Result<u32, AdminError> {
-        let what = "elect leaders that may lack records";
+        self.elect_leaders("elect leaders that may lack records", topics, true).await
+    }
+
+    async fn elect_leaders(&self, what: &str, topics: &[&str], unclean: bool) -> Result<u32, AdminError> {
         let mut partitions = Vec::new();
         for name in topics {
             let topic = self.client.topic(name).await.ok_or_else(|| unknown_topic(&self.client, what, name))?;
@@ -291,7 +288,7 @@ impl Admin {
             );
         }
         let timeout_ms = UNCLEAN_ELECTION_TIMEOUT.as_millis() as u32;
-        let request = v1::ElectLeadersRequest { unclean: true, partitions, timeout_ms };
+        let request = v1::ElectLeadersRequest { unclean, partitions, timeout_ms };
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).elect_leaders(request).await }

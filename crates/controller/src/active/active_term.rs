@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Command, DecisionInputs, Election, decide_with, next_preferred_returns};
+use highwater_metadata::{
+    AdminCommand, ClusterImage, Command, DecisionInputs, Election, NodeCommand, decide_with, next_preferred_returns,
+};
 use highwater_protocol::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, TimestampMs};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
@@ -152,7 +154,7 @@ impl ActiveTerm {
     async fn register_cluster(&mut self, controller: &mut ActiveLoop) -> Result<(), Deposed> {
         if self.image.cluster_id.is_empty() {
             let cluster_id = controller.config.settings.cluster_id.clone();
-            self.own_commands.push(Proposal::internal(Command::CreateCluster { cluster_id }));
+            self.own_commands.push(Proposal::internal(NodeCommand::CreateCluster { cluster_id }));
         }
         let membership = controller.raft.metrics().borrow().membership_config.clone();
         let membership = membership.membership();
@@ -161,16 +163,16 @@ impl ActiveTerm {
             let Some(node) = membership.get_node(&id.get()) else { continue };
             let endpoint = HostPort::new(node.host.clone(), node.port);
             if self.image.controllers.get(id).is_none_or(|known| known.endpoint != endpoint) {
-                self.own_commands.push(Proposal::internal(Command::AddController { controller: *id, endpoint }));
+                self.own_commands.push(Proposal::internal(NodeCommand::AddController { controller: *id, endpoint }));
             }
         }
         for id in self.image.controllers.keys().filter(|id| !voters.contains(id)) {
-            self.own_commands.push(Proposal::internal(Command::RemoveController { controller: *id }));
+            self.own_commands.push(Proposal::internal(NodeCommand::RemoveController { controller: *id }));
         }
         self.decide_and_commit(controller, Vec::new()).await
     }
 
-    fn propose(&mut self, command: Command) {
+    fn propose(&mut self, command: impl Into<Command>) {
         self.own_commands.push(Proposal::internal(command));
     }
 
@@ -220,7 +222,7 @@ impl ActiveTerm {
                             lack records";
                 tracing::info!(%broker, unusable, lost, returned, doubtful, "{what}");
             }
-            self.propose(Command::ReportUnusable {
+            self.propose(NodeCommand::ReportUnusable {
                 broker,
                 broker_epoch,
                 unusable,
@@ -232,18 +234,18 @@ impl ActiveTerm {
             });
         }
         if state.fenced && !wants_shutdown && self.sessions.has_caught_up(broker, metadata_version) {
-            self.propose(Command::UnfenceBroker { broker, broker_epoch });
+            self.propose(NodeCommand::UnfenceBroker { broker, broker_epoch });
         }
         if !later_epochs.is_empty() {
-            self.propose(Command::ReportLaterEpochs { broker, broker_epoch, epochs: later_epochs });
+            self.propose(NodeCommand::ReportLaterEpochs { broker, broker_epoch, epochs: later_epochs });
         }
         if !log_ends.is_empty() {
-            self.propose(Command::ReportLogEnds { broker, broker_epoch, ends: log_ends });
+            self.propose(NodeCommand::ReportLogEnds { broker, broker_epoch, ends: log_ends });
         }
         // The command is repeated until the broker leads nothing. Replicas that join the ISR meanwhile can then
         // take over.
         if wants_shutdown && !(state.shutting_down && self.image.controlled_shutdown_is_complete(broker)) {
-            self.propose(Command::BeginControlledShutdown { broker, broker_epoch });
+            self.propose(NodeCommand::BeginControlledShutdown { broker, broker_epoch });
         }
     }
 
@@ -267,7 +269,7 @@ impl ActiveTerm {
                  that reach each other"
             );
             let unreachable = self.links.unreachable().clone();
-            self.propose(Command::LeaveCutLeaders { unreachable, partitions });
+            self.propose(NodeCommand::LeaveCutLeaders { unreachable, partitions });
         }
     }
 
@@ -291,7 +293,7 @@ impl ActiveTerm {
                 let reason = self.sessions.fence_reason(broker, now);
                 let what = "fencing the broker: it has disconnected or does not answer";
                 tracing::info!(%broker, %broker_epoch, ?reason, "{what}");
-                self.propose(Command::FenceBroker { broker, broker_epoch, reason });
+                self.propose(NodeCommand::FenceBroker { broker, broker_epoch, reason });
             }
         }
     }
@@ -304,7 +306,7 @@ impl ActiveTerm {
         let must_stay = |partition| self.links.must_stay(partition, now);
         let returns = next_preferred_returns(&self.image, must_stay, PREFERRED_RETURNS_MAX);
         if !returns.partitions.is_empty() {
-            self.propose(Command::ElectLeaders { election: Election::Preferred, partitions: returns.partitions });
+            self.propose(AdminCommand::ElectLeaders { election: Election::Preferred, partitions: returns.partitions });
         }
         returns.has_more
     }

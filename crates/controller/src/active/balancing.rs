@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_metadata::{
-    AutoBalancer, BalanceLimits, BalanceMove, ClusterDisks, ClusterImage, ClusterTraffic, Command,
+    AdminCommand, AutoBalancer, BalanceLimits, BalanceMove, ClusterDisks, ClusterImage, ClusterTraffic,
 };
 use highwater_types::TimestampMs;
 
@@ -23,7 +23,7 @@ pub(super) struct Balancing {
 impl Balancing {
     /// Returns the command that begins the next changes, and logs the reason of each. Returns `None` if nothing should
     /// change now.
-    pub(super) fn next_command(&mut self, image: &ClusterImage, now: TimestampMs) -> Option<Command> {
+    pub(super) fn next_command(&mut self, image: &ClusterImage, now: TimestampMs) -> Option<AdminCommand> {
         let obstacle = self.balancer.obstacle().cloned();
         let moves = self.balancer.next_moves(image, &self.disks, &self.traffic, now, &LIMITS);
         if let Some(why) = self.balancer.obstacle().filter(|found| Some(*found) != obstacle.as_ref()) {
@@ -33,7 +33,7 @@ impl Balancing {
         let planned = moves.iter().map(|it| it.planned.basis()).collect();
         let partitions: Vec<_> = moves.into_iter().map(|it| (it.planned.partition, Some(it.planned.to))).collect();
         let has_moves = !partitions.is_empty();
-        has_moves.then_some(Command::ReassignPartitions {
+        has_moves.then_some(AdminCommand::ReassignPartitions {
             partitions,
             // If a move goes back because it can't end, it may have been one that changed the number of replicas.
             allow_replication_factor_change: true,

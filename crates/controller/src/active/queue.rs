@@ -30,8 +30,8 @@ pub(crate) struct Proposal {
 }
 
 impl Proposal {
-    pub(crate) fn internal(command: Command) -> Self {
-        Self { command, reply: None }
+    pub(crate) fn internal(command: impl Into<Command>) -> Self {
+        Self { command: command.into(), reply: None }
     }
 
     /// Returns whether a caller waits for the result.

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_metadata::{Command, CommandError, Decision, Registration};
+use highwater_metadata::{Command, CommandError, Decision, NodeCommand, Registration};
 use highwater_types::{BrokerId, IncarnationId};
 use tokio::time::Instant;
 
@@ -77,7 +77,7 @@ impl Rivals {
         decided: Result<Decision, CommandError>,
         now: Instant,
     ) -> Result<Decision, CommandError> {
-        let Command::RegisterBroker(registration) = command else { return decided };
+        let Command::Node(NodeCommand::RegisterBroker(registration)) = command else { return decided };
         self.applicants.retain(|_, attempts| now < attempts.last_as_rival.unwrap_or(attempts.last) + RESERVED_FOR);
         let broker = registration.broker;
         let key = (broker, Applicant::of(registration));
@@ -117,13 +117,14 @@ mod tests {
         fn new() -> Self {
             let rivals = Rivals::new(Duration::from_millis(750));
             let mut this = Self { image: ClusterImage::default(), rivals, now: Instant::now(), processes: 0 };
-            this.run(&Command::CreateCluster { cluster_id: Some("c".to_owned()) }).unwrap();
+            this.run(&NodeCommand::CreateCluster { cluster_id: Some("c".to_owned()) }).unwrap();
             this.start_process("real", false).unwrap();
-            this.run(&Command::UnfenceBroker { broker: BROKER, broker_epoch: BrokerEpoch::FIRST }).unwrap();
+            this.run(&NodeCommand::UnfenceBroker { broker: BROKER, broker_epoch: BrokerEpoch::FIRST }).unwrap();
             this
         }
 
-        fn run(&mut self, command: &Command) -> Result<(), CommandError> {
+        fn run(&mut self, command: &NodeCommand) -> Result<(), CommandError> {
+            let command = &Command::from(command.clone());
             let decision = self.rivals.review(command, decide(&self.image, command, 1), self.now)?;
             self.image.replay_all(&decision.records).unwrap();
             Ok(())
@@ -131,7 +132,7 @@ mod tests {
 
         fn start_process(&mut self, lock: &str, has_data: bool) -> Result<(), CommandError> {
             self.processes += 1;
-            self.run(&Command::RegisterBroker(Registration {
+            self.run(&NodeCommand::RegisterBroker(Registration {
                 broker: BROKER,
                 incarnation: IncarnationId::from_u128(self.processes),
                 cluster_id: has_data.then(|| "c".to_owned()),
@@ -156,7 +157,8 @@ mod tests {
                 this.now += pause;
                 this.rivals.on_heartbeat(BROKER, this.now);
             }
-            this.run(&Command::FenceBroker { broker: BROKER, broker_epoch: BrokerEpoch::FIRST, reason: None }).unwrap();
+            this.run(&NodeCommand::FenceBroker { broker: BROKER, broker_epoch: BrokerEpoch::FIRST, reason: None })
+                .unwrap();
             this
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use highwater_env::Net;
 use highwater_env::Peer;
-use highwater_metadata::{Command, CommandResponse};
+use highwater_metadata::{Command, CommandResponse, NodeCommand};
 use highwater_protocol::internal::broker_message::Message as FromBroker;
 use highwater_protocol::internal::controller_message::Message as ToBroker;
 use highwater_protocol::internal::controller_server::Controller as ControllerService;
@@ -79,9 +79,9 @@ impl ControllerCalls {
         }
     }
 
-    async fn submit(&self, command: Command) -> Result<AppliedCommand, Status> {
+    async fn submit(&self, command: impl Into<Command>) -> Result<AppliedCommand, Status> {
         self.check_active()?;
-        self.proposals.submit(command, COMMAND_TIMEOUT).await.map_err(refuse)
+        self.proposals.submit(command.into(), COMMAND_TIMEOUT).await.map_err(refuse)
     }
 
     /// Waits until every unfenced broker has applied `version`. After that, a client sees the change at
@@ -102,30 +102,6 @@ impl ControllerCalls {
             }
         }
     }
-}
-
-/// Returns whether a broker may send this command for a client. The other commands follow from the brokers'
-/// streams, or are the controller's own.
-fn is_administrative(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::CreateTopic { .. }
-            | Command::DeleteTopic { .. }
-            | Command::DeleteTopicById { .. }
-            | Command::AlterTopic { .. }
-            | Command::ElectPreferred { .. }
-            | Command::ElectLeaders { .. }
-            | Command::ReassignPartitions { .. }
-            | Command::SetBrokerDrained { .. }
-            | Command::SetDataDirCordoned { .. }
-            | Command::UnregisterBroker { .. }
-            | Command::AllocateProducerIds { .. }
-            | Command::CreateAcls { .. }
-            | Command::DeleteAcls { .. }
-            | Command::AlterCredentials { .. }
-            | Command::AlterQuotas { .. }
-            | Command::AlterMoveThrottles { .. }
-    )
 }
 
 #[tonic::async_trait]
@@ -152,7 +128,7 @@ impl ControllerService for ControllerCalls {
         peer.check_is(NodeName::Broker(broker)).map_err(refuse)?;
         // The addresses for clients are not checked. They may be those of a proxy with a certificate of its own.
         peer.check_internal_endpoint(&registration.internal_endpoint).map_err(refuse)?;
-        let decided = self.submit(Command::RegisterBroker(registration)).await?;
+        let decided = self.submit(NodeCommand::RegisterBroker(registration)).await?;
         let CommandResponse::Registered { broker_epoch, cluster_id } = decided.response else {
             return Err(unexpected(&decided.response));
         };
@@ -201,7 +177,7 @@ impl ControllerService for ControllerCalls {
         let request = request.into_inner();
         peer.check_is(NodeName::Broker(BrokerId::new(request.broker_id))).map_err(refuse)?;
         let partitions = convert::alter_partitions(request.partitions).map_err(refuse)?;
-        let command = Command::AlterPartitions {
+        let command = NodeCommand::AlterPartitions {
             broker: BrokerId::new(request.broker_id),
             broker_epoch: BrokerEpoch::new(request.broker_epoch),
             partitions,
@@ -217,14 +193,18 @@ impl ControllerService for ControllerCalls {
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
         let command = Command::from_json(&request.into_inner().command).map_err(|error| invalid(error.to_string()))?;
-        if !is_administrative(&command) {
-            return Err(invalid("only commands on topics and for producer ids are allowed"));
-        }
         let settings = &self.config.settings;
-        let command = command.with_defaults(settings.default_partitions, settings.default_replication_factor);
-        let changes_topics = !matches!(command, Command::AllocateProducerIds { .. });
+        let command = match command {
+            Command::Admin(command) => {
+                command.with_defaults(settings.default_partitions, settings.default_replication_factor).into()
+            }
+            Command::Node(NodeCommand::AllocateProducerIds { .. }) => command,
+            // These follow from the brokers' sessions, or are the controller's own.
+            Command::Node(_) => return Err(invalid("only admin commands and requests for producer ids are allowed")),
+        };
+        let is_visible_to_clients = matches!(command, Command::Admin(_));
         let decided = self.submit(command).await?;
-        if changes_topics {
+        if is_visible_to_clients {
             self.wait_until_applied_by_all(decided.version).await;
         }
         Ok(Response::new(ExecuteResponse {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use highwater_controller::{Controller, ControllerConfig, ControllerHandle, MetaStore, SledStore, StoreError};
 use highwater_env::{Env, ListenerRole};
-use highwater_metadata::{ClusterImage, Command, CommandResponse, Record};
+use highwater_metadata::{AdminCommand, ClusterImage, Command, CommandResponse, Record};
 use highwater_protocol::internal::broker_message::Message as FromBroker;
 use highwater_protocol::internal::controller_client::ControllerClient;
 use highwater_protocol::internal::controller_message::Message as ToBroker;
@@ -166,15 +166,15 @@ impl Quorum {
         client_at(self.ports[&id])
     }
 
-    pub async fn execute(&self, id: u64, command: &Command) -> Result<CommandResponse, v1::Error> {
-        let request = ExecuteRequest { command: command.to_json().into() };
+    pub async fn execute(&self, id: u64, command: &AdminCommand) -> Result<CommandResponse, v1::Error> {
+        let request = ExecuteRequest { command: Command::from(command.clone()).to_json().into() };
         let answer = tokio::time::timeout(DEADLINE, self.client(id).execute(request)).await.expect("an answer in time");
         let answer = answer.map_err(|status| error_from_status(&status))?;
         Ok(CommandResponse::from_json(&answer.into_inner().response).unwrap())
     }
 
     /// Sends a command to all controllers in turn until the active one has carried it out.
-    pub async fn execute_somewhere(&self, command: &Command) -> CommandResponse {
+    pub async fn execute_somewhere(&self, command: &AdminCommand) -> CommandResponse {
         eventually("a command to be done", || async {
             for id in self.running.keys() {
                 match self.execute(*id, command).await {
@@ -192,8 +192,8 @@ pub fn client_at(port: u16) -> ControllerClient<Channel> {
     ControllerClient::new(highwater_env::channel(&Env::real().net, "127.0.0.1", port))
 }
 
-pub fn create_topic(name: &str, replication_factor: u32) -> Command {
-    Command::CreateTopic {
+pub fn create_topic(name: &str, replication_factor: u32) -> AdminCommand {
+    AdminCommand::CreateTopic {
         name: name.to_owned(),
         partitions: 1,
         replication_factor,

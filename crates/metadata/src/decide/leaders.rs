@@ -9,7 +9,6 @@ use super::{Brokers, Decision};
 use crate::command::{CommandResponse, Election, ElectionOutcome};
 use crate::election;
 use crate::election::CopyChanges;
-use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::record::Record;
@@ -58,23 +57,6 @@ fn available_preferred_leader(image: &ClusterImage, state: &PartitionState) -> O
         state.isr.contains(id) && image.takes_load(*id) && !state.unusable.contains(id) && !state.recovering
     };
     state.replicas.first().copied().filter(can_lead)
-}
-
-pub(super) fn elect_preferred_in_topics(
-    image: &ClusterImage,
-    topics: &BTreeSet<String>,
-) -> Result<Decision, CommandError> {
-    if let Some(name) = topics.iter().find(|name| image.topic_by_name(name).is_none()) {
-        return Err(CommandError::UnknownTopic { name: name.clone() });
-    }
-    let asked = image.topics.values().filter(|t| topics.is_empty() || topics.contains(t.name.as_str()));
-    let moved = asked.flat_map(|topic| topic.iter()).filter_map(|(partition, old)| {
-        let (_, state) = elect_preferred_leader(image, old);
-        state.map(|state| Record::PartitionChanged { partition, state })
-    });
-    let records: Vec<Record> = moved.collect();
-    let moved = u32::try_from(records.len()).unwrap_or(u32::MAX);
-    Ok(Decision::new(records, CommandResponse::PreferredElected { moved }))
 }
 
 /// Elects leaders for `partitions`, or for all partitions if the set is empty. An unclean election for all partitions

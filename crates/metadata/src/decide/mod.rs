@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, FeatureLevel, TimestampMs, TopicPartition};
 
-use crate::command::{Command, CommandResponse};
+use crate::command::{AdminCommand, Command, CommandResponse, NodeCommand};
 use crate::disks::ClusterDisks;
 use crate::election::{self, CopyChanges, ElectionRules};
 use crate::error::CommandError;
@@ -102,13 +102,17 @@ pub struct DecisionInputs<'a> {
 }
 
 /// Decides a command as [`decide_with`] does, in a cluster of which only the image is known.
-pub fn decide(image: &ClusterImage, command: &Command, seed: u64) -> Result<Decision, CommandError> {
+pub fn decide(
+    image: &ClusterImage,
+    command: &(impl Clone + Into<Command>),
+    seed: u64,
+) -> Result<Decision, CommandError> {
     let inputs = DecisionInputs {
         disks: &ClusterDisks::default(),
         controller_levels: &BTreeMap::new(),
         cluster_partitions_max: u32::MAX,
     };
-    decide_with(image, inputs, command, seed)
+    decide_with(image, inputs, &command.clone().into(), seed)
 }
 
 /// Decides a command on the present image.
@@ -121,58 +125,89 @@ pub fn decide_with(
     command: &Command,
     seed: u64,
 ) -> Result<Decision, CommandError> {
-    let mut decision = decide_command(image, inputs.disks, command, seed)?;
+    let mut decision = match command {
+        Command::Admin(command) => decide_admin_command(image, inputs.disks, command, seed)?,
+        Command::Node(command) => decide_node_command(image, command, seed)?,
+    };
     topics::check_cluster_partitions(image, &decision.records, inputs.cluster_partitions_max)?;
     let level = decision.records.iter().map(Record::required_level).max().unwrap_or(FeatureLevel::INITIAL);
     if let Some(raised) = raise_level(level, image, inputs.controller_levels)? {
         decision.records.insert(0, raised);
     }
-    if let Command::CreateTopic { validate_only: true, .. }
-    | Command::AlterTopic { validate_only: true, .. }
-    | Command::AlterQuotas { validate_only: true, .. } = command
-    {
+    if matches!(command, Command::Admin(command) if command.is_validate_only()) {
         decision.records.clear();
     }
     Ok(decision)
 }
 
-/// Decides a command by the rules of its own kind. [`decide_with`] adds the rules for all commands.
-fn decide_command(
+/// Decides an admin command by the rules of its own kind. [`decide_with`] adds the rules for all commands.
+fn decide_admin_command(
     image: &ClusterImage,
     disks: &ClusterDisks,
-    command: &Command,
+    command: &AdminCommand,
     seed: u64,
 ) -> Result<Decision, CommandError> {
     match command {
-        Command::CreateCluster { cluster_id } => create_cluster(image, cluster_id.as_deref(), seed),
-        Command::RegisterBroker(registration) => brokers::register_broker(image, registration),
-        Command::FenceBroker { broker, broker_epoch, reason } => {
-            brokers::fence_broker(image, *broker, *broker_epoch, *reason)
-        }
-        Command::UnfenceBroker { broker, broker_epoch } => brokers::unfence_broker(image, *broker, *broker_epoch),
-        Command::BeginControlledShutdown { broker, broker_epoch } => {
-            brokers::begin_controlled_shutdown(image, *broker, *broker_epoch)
-        }
-        Command::AlterPartitions { broker, broker_epoch, partitions } => {
-            partitions::alter_partitions(image, *broker, *broker_epoch, partitions)
-        }
-        Command::ReassignPartitions { partitions, allow_replication_factor_change, planned } => {
+        AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned } => {
             Ok(reassign::reassign_partitions(image, partitions, planned, *allow_replication_factor_change))
         }
-        Command::SetDataDirCordoned { broker, path, cordoned } => {
+        AdminCommand::SetDataDirCordoned { broker, path, cordoned } => {
             brokers::set_data_dir_cordoned(image, *broker, path, *cordoned)
         }
-        Command::SetBrokerDrained { broker, drained } => brokers::set_broker_drained(image, *broker, *drained),
-        Command::UnregisterBroker { broker } => brokers::unregister_broker(image, *broker),
-        Command::ElectPreferred { topics } => leaders::elect_preferred_in_topics(image, topics),
-        Command::ElectLeaders { election, partitions } => Ok(leaders::elect_leaders(image, *election, partitions)),
-        Command::LeaveCutLeaders { unreachable, partitions } => {
+        AdminCommand::SetBrokerDrained { broker, drained } => brokers::set_broker_drained(image, *broker, *drained),
+        AdminCommand::UnregisterBroker { broker } => brokers::unregister_broker(image, *broker),
+        AdminCommand::ElectLeaders { election, partitions } => Ok(leaders::elect_leaders(image, *election, partitions)),
+        AdminCommand::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only: _ } => {
+            let size =
+                topics::TopicSize { partitions: *partitions, replication_factor: *replication_factor, assignments };
+            topics::create_topic(image, disks, name, &size, configs, seed)
+        }
+        AdminCommand::DeleteTopic { name } => topics::delete_topic(image, name),
+        AdminCommand::DeleteTopicById { topic } => topics::delete_topic_by_id(image, *topic),
+        AdminCommand::AlterTopic {
+            name,
+            set_configs,
+            unset_configs,
+            list_changes,
+            partitions,
+            must_grow,
+            assignments,
+            validate_only: _,
+        } => {
+            let changes = topics::ConfigChanges { set: set_configs, unset: unset_configs, lists: list_changes };
+            let growth = topics::Growth { partitions: *partitions, must_grow: *must_grow, assignments };
+            topics::alter_topic(image, disks, name, &changes, &growth, seed)
+        }
+        AdminCommand::CreateAcls { acls } => access::create_acls(image, acls),
+        AdminCommand::DeleteAcls { filters, must_leave_one } => access::delete_acls(image, filters, *must_leave_one),
+        AdminCommand::AlterCredentials { changes } => access::alter_credentials(image, changes, seed),
+        AdminCommand::AlterQuotas { changes, validate_only: _ } => quotas::alter_quotas(image, changes),
+        AdminCommand::AlterMoveThrottles { changes } => brokers::alter_move_throttles(image, changes),
+    }
+}
+
+/// Decides a node's command by the rules of its own kind.
+fn decide_node_command(image: &ClusterImage, command: &NodeCommand, seed: u64) -> Result<Decision, CommandError> {
+    match command {
+        NodeCommand::CreateCluster { cluster_id } => create_cluster(image, cluster_id.as_deref(), seed),
+        NodeCommand::RegisterBroker(registration) => brokers::register_broker(image, registration),
+        NodeCommand::FenceBroker { broker, broker_epoch, reason } => {
+            brokers::fence_broker(image, *broker, *broker_epoch, *reason)
+        }
+        NodeCommand::UnfenceBroker { broker, broker_epoch } => brokers::unfence_broker(image, *broker, *broker_epoch),
+        NodeCommand::BeginControlledShutdown { broker, broker_epoch } => {
+            brokers::begin_controlled_shutdown(image, *broker, *broker_epoch)
+        }
+        NodeCommand::AlterPartitions { broker, broker_epoch, partitions } => {
+            partitions::alter_partitions(image, *broker, *broker_epoch, partitions)
+        }
+        NodeCommand::LeaveCutLeaders { unreachable, partitions } => {
             Ok(cut::leave_cut_leaders(image, unreachable, partitions))
         }
-        Command::ReportLogEnds { broker, broker_epoch, ends } => {
+        NodeCommand::ReportLogEnds { broker, broker_epoch, ends } => {
             partitions::report_log_ends(image, *broker, *broker_epoch, ends)
         }
-        Command::ReportUnusable {
+        NodeCommand::ReportUnusable {
             broker,
             broker_epoch,
             unusable,
@@ -192,34 +227,13 @@ fn decide_command(
             };
             partitions::report_unusable(image, *broker, *broker_epoch, &copies)
         }
-        Command::ReportLaterEpochs { broker, broker_epoch, epochs } => {
+        NodeCommand::ReportLaterEpochs { broker, broker_epoch, epochs } => {
             restored::report_later_epochs(image, *broker, *broker_epoch, epochs)
         }
-        Command::CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only: _ } => {
-            let size =
-                topics::TopicSize { partitions: *partitions, replication_factor: *replication_factor, assignments };
-            topics::create_topic(image, disks, name, &size, configs, seed)
-        }
-        Command::DeleteTopic { name } => topics::delete_topic(image, name),
-        Command::DeleteTopicById { topic } => topics::delete_topic_by_id(image, *topic),
-        Command::AlterTopic {
-            name,
-            set_configs,
-            unset_configs,
-            list_changes,
-            partitions,
-            must_grow,
-            assignments,
-            validate_only: _,
-        } => {
-            let changes = topics::ConfigChanges { set: set_configs, unset: unset_configs, lists: list_changes };
-            let growth = topics::Growth { partitions: *partitions, must_grow: *must_grow, assignments };
-            topics::alter_topic(image, disks, name, &changes, &growth, seed)
-        }
-        Command::AllocateProducerIds { broker, broker_epoch } => {
+        NodeCommand::AllocateProducerIds { broker, broker_epoch } => {
             brokers::allocate_producer_ids(image, *broker, *broker_epoch)
         }
-        Command::AddController { controller, endpoint } => {
+        NodeCommand::AddController { controller, endpoint } => {
             let state = ControllerState { id: *controller, endpoint: endpoint.clone() };
             let known = image.controllers.get(controller) == Some(&state);
             let records = if known {
@@ -229,18 +243,13 @@ fn decide_command(
             };
             Ok(Decision::new(records, CommandResponse::Done))
         }
-        Command::RemoveController { controller } => {
+        NodeCommand::RemoveController { controller } => {
             if !image.controllers.contains_key(controller) {
                 return Err(CommandError::UnknownController { controller: *controller });
             }
             let removed = Record::ControllerRemoved { controller: *controller, at: TimestampMs::NONE };
             Ok(Decision::new(vec![removed], CommandResponse::Done))
         }
-        Command::CreateAcls { acls } => access::create_acls(image, acls),
-        Command::DeleteAcls { filters, must_leave_one } => access::delete_acls(image, filters, *must_leave_one),
-        Command::AlterCredentials { changes } => access::alter_credentials(image, changes, seed),
-        Command::AlterQuotas { changes, validate_only: _ } => quotas::alter_quotas(image, changes),
-        Command::AlterMoveThrottles { changes } => brokers::alter_move_throttles(image, changes),
     }
 }
 

@@ -176,7 +176,7 @@ pub(super) fn report_log_ends(
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// A broker's report of its copies. [`crate::Command::ReportUnusable`] explains the fields.
+/// A broker's report of its copies. [`crate::NodeCommand::ReportUnusable`] explains the fields.
 pub(super) struct CopyReport<'a> {
     pub unusable: &'a BTreeSet<TopicPartition>,
     pub unopened: &'a BTreeSet<TopicPartition>,

@@ -1,6 +1,6 @@
 //! Changes of ACLs and users apply whole or not at all, and touch nothing else.
 
-use highwater_metadata::{ACLS_MAX, Command, CommandError, CommandResponse, CredentialChange, decide};
+use highwater_metadata::{ACLS_MAX, AdminCommand, CommandError, CommandResponse, CredentialChange, decide};
 use highwater_security::ScramMechanism::{self, Sha256, Sha512};
 use highwater_security::{
     Acl, AclFilter, Operation, PatternType, Permission, Principal, ResourceType, ScramCredential,
@@ -20,8 +20,8 @@ pub fn acl(user: &str, operation: Operation, topic: &str) -> Acl {
     }
 }
 
-pub fn create(acls: &[Acl]) -> Command {
-    Command::CreateAcls { acls: acls.to_vec() }
+pub fn create(acls: &[Acl]) -> AdminCommand {
+    AdminCommand::CreateAcls { acls: acls.to_vec() }
 }
 
 fn acls(cluster: &Cluster) -> Vec<Acl> {
@@ -29,12 +29,12 @@ fn acls(cluster: &Cluster) -> Vec<Acl> {
 }
 
 /// Sets (`true`) or removes credentials.
-pub fn alter_users(changes: &[(&str, ScramMechanism, bool)]) -> Command {
+pub fn alter_users(changes: &[(&str, ScramMechanism, bool)]) -> AdminCommand {
     let change = |&(user, mechanism, is_set): &(&str, ScramMechanism, bool)| {
         let credential = is_set.then(|| ScramCredential::from_password(mechanism, "password", b"salt", 1));
         CredentialChange { user: user.to_owned(), mechanism, credential }
     };
-    Command::AlterCredentials { changes: changes.iter().map(change).collect() }
+    AdminCommand::AlterCredentials { changes: changes.iter().map(change).collect() }
 }
 
 fn is_invalid(result: Result<CommandResponse, CommandError>) -> bool {
@@ -64,7 +64,7 @@ fn a_deletion_says_what_each_filter_matched_and_leaves_the_other_acls_of_the_res
         AclFilter { name: Some("other".to_owned()), ..AclFilter::ALL },
         AclFilter { operation: Some(Operation::Write), ..AclFilter::ALL },
     ];
-    let delete = Command::DeleteAcls { filters, must_leave_one: false };
+    let delete = AdminCommand::DeleteAcls { filters, must_leave_one: false };
     let deleted = vec![vec![read, write.clone()], Vec::new(), vec![write]];
     assert_eq!(cluster.run(&delete).unwrap(), CommandResponse::AclsDeleted { deleted });
     assert_eq!(acls(&cluster), [of_bob]);
@@ -76,7 +76,7 @@ fn a_deletion_that_must_leave_an_acl_fails_as_a_whole_if_none_would_be_left() {
     let mut cluster = Cluster::new(1);
     let delete = |users: &[&str], must_leave_one| {
         let filter = |user: &&str| AclFilter { principal: Some(Principal::user(user)), ..AclFilter::ALL };
-        Command::DeleteAcls { filters: users.iter().map(filter).collect(), must_leave_one }
+        AdminCommand::DeleteAcls { filters: users.iter().map(filter).collect(), must_leave_one }
     };
     cluster.run(&create(&["alice", "bob"].map(|user| acl(user, Operation::Read, "t")))).unwrap();
     assert!(is_invalid(cluster.run(&delete(&["alice", "bob"], true))));

@@ -177,7 +177,7 @@ fn replicas_move_by_themselves_only_while_all_brokers_are_in_service_for_some_ti
     cluster.fence(2);
     assert!(next_moves(&cluster.image).is_empty(), "broker 2 is out of service");
     cluster.image = healthy;
-    cluster.run(&Command::SetBrokerDrained { broker: b(4), drained: true }).unwrap();
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(4), drained: true }).unwrap();
     let planned = plan_balance(&cluster.image, &unknown());
     assert!(next_moves(&cluster.image).is_empty() && planned.is_empty(), "broker 4 is drained");
 }

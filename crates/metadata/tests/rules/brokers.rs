@@ -10,7 +10,7 @@ const REPLICATED: (&str, &str) = ("durability", "replicated");
 fn the_same_process_keeps_its_broker_epoch() {
     let mut cluster = Cluster::new(1);
     let registration = cluster.registration(2, None, false);
-    let command = Command::RegisterBroker(registration);
+    let command = NodeCommand::RegisterBroker(registration);
     let first = cluster.run(&command).unwrap();
     cluster.unfence(2);
     let version = cluster.image.version;
@@ -30,7 +30,7 @@ fn t18_a_new_process_gets_a_broker_epoch_only_after_the_old_one_is_fenced() {
     cluster.register(1, None, true).unwrap();
     assert!(cluster.epoch(1) > before);
     assert!(!cluster.image.is_unfenced(b(1)), "a new incarnation starts fenced");
-    let old = Command::UnfenceBroker { broker: b(1), broker_epoch: before };
+    let old = NodeCommand::UnfenceBroker { broker: b(1), broker_epoch: before };
     assert_eq!(cluster.run(&old).unwrap_err().code(), ErrorCode::StaleBrokerEpoch);
 }
 
@@ -39,7 +39,7 @@ fn a_broker_of_another_cluster_is_refused() {
     let mut cluster = Cluster::new(1);
     let mut registration = cluster.registration(2, None, true);
     registration.cluster_id = Some("other".into());
-    let error = cluster.run(&Command::RegisterBroker(registration)).unwrap_err();
+    let error = cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap_err();
     assert!(error.to_string().contains("other"), "{error}");
     assert!(cluster.image.broker(b(2)).is_none());
 }
@@ -197,7 +197,7 @@ fn a_controlled_shutdown_moves_leadership_and_leaves_each_isr_that_has_other_mem
     cluster.fence(1);
     assert_eq!(cluster.image.partition(alone).unwrap().elr, ids(&[1]));
     let broker_epoch = cluster.epoch(1);
-    let unfence = Command::UnfenceBroker { broker: b(1), broker_epoch };
+    let unfence = NodeCommand::UnfenceBroker { broker: b(1), broker_epoch };
     assert_eq!(cluster.run(&unfence).unwrap_err().code(), ErrorCode::BrokerShuttingDown);
     cluster.restart_clean(1);
     assert_eq!(cluster.image.partition(alone).unwrap().leader, Some(b(1)));
@@ -223,12 +223,11 @@ fn a_leader_that_is_shutting_down_hands_over_to_the_first_replica_that_joins_the
 fn a_drained_broker_stays_in_sync_and_leads_only_if_no_other_replica_can() {
     let mut cluster = Cluster::with_topic(3, &[]);
     let set_drained = |cluster: &mut Cluster, drained| {
-        cluster.run(&Command::SetBrokerDrained { broker: b(1), drained }).unwrap();
+        cluster.run(&AdminCommand::SetBrokerDrained { broker: b(1), drained }).unwrap();
     };
-    let elect_preferred = Command::ElectPreferred { topics: Default::default() };
     set_drained(&mut cluster, true);
     assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(2), &ids(&[1, 2, 3])));
-    cluster.run(&elect_preferred).unwrap();
+    cluster.elect_preferred();
     assert_eq!(cluster.leader(), Some(2));
     cluster.place("new", 6, 2).unwrap();
     assert_eq!(cluster.image.partitions_of(b(1)).count(), 1, "the broker gets no new replicas");
@@ -248,7 +247,7 @@ fn a_drained_broker_stays_in_sync_and_leads_only_if_no_other_replica_can() {
     assert!(cluster.image.broker(b(1)).unwrap().drained, "a restart does not end it");
     set_drained(&mut cluster, false);
     cluster.set_isr(&[1, 2]);
-    cluster.run(&elect_preferred).unwrap();
+    cluster.elect_preferred();
     assert_eq!(cluster.leader(), Some(1));
 }
 
@@ -257,7 +256,7 @@ fn a_broker_has_its_own_throttles_or_the_defaults_until_it_is_unregistered() {
     let mut cluster = Cluster::new(2);
     let alter = |cluster: &mut Cluster, broker: Option<u32>, throttle, bytes_per_second| {
         let changes = vec![ThrottleChange { broker: broker.map(b), throttle, bytes_per_second }];
-        cluster.run(&Command::AlterMoveThrottles { changes }).map(drop)
+        cluster.run(&AdminCommand::AlterMoveThrottles { changes }).map(drop)
     };
     alter(&mut cluster, None, MoveThrottle::Leader, Some(10)).unwrap();
     alter(&mut cluster, Some(1), MoveThrottle::Leader, Some(20)).unwrap();
@@ -280,7 +279,7 @@ fn a_broker_has_its_own_throttles_or_the_defaults_until_it_is_unregistered() {
     assert_eq!(effective(&cluster, 1), [Some(10), None, None]);
     cluster.fence(2);
     assert_eq!(effective(&cluster, 2), [Some(10), None, Some(30)], "a restart does not end it");
-    cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
     assert_eq!(effective(&cluster, 2), [Some(10), None, None]);
 }
 
@@ -536,18 +535,18 @@ fn t18_a_process_that_holds_the_lock_of_the_one_before_can_register_before_that_
     let lock = |name: &str| Some(name.to_owned());
     let mut first = cluster.registration(3, None, false);
     first.data_dir_lock = lock("boot-1/8/77");
-    cluster.run(&Command::RegisterBroker(first)).unwrap();
+    cluster.run(&NodeCommand::RegisterBroker(first)).unwrap();
     cluster.unfence(3);
     let mut copied = cluster.registration(3, None, true);
     copied.data_dir_lock = lock("boot-1/8/78");
     assert_eq!(
-        cluster.run(&Command::RegisterBroker(copied)).unwrap_err().code(),
+        cluster.run(&NodeCommand::RegisterBroker(copied)).unwrap_err().code(),
         ErrorCode::DuplicateBrokerRegistration,
         "another folder: the first process may be alive"
     );
     let mut next = cluster.registration(3, None, true);
     next.data_dir_lock = lock("boot-1/8/77");
     let before = cluster.epoch(3);
-    cluster.run(&Command::RegisterBroker(next)).unwrap();
+    cluster.run(&NodeCommand::RegisterBroker(next)).unwrap();
     assert!(cluster.epoch(3) > before && !cluster.image.is_unfenced(b(3)));
 }

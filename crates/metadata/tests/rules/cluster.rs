@@ -43,7 +43,7 @@ impl Cluster {
             seed: 7,
             now: None,
         };
-        cluster.run(&Command::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
+        cluster.run(&NodeCommand::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
         for id in 1..=brokers {
             cluster.register(id, None, false).unwrap();
             cluster.unfence(id);
@@ -58,14 +58,14 @@ impl Cluster {
         cluster
     }
 
-    pub fn run(&mut self, command: &Command) -> Result<CommandResponse, CommandError> {
+    pub fn run(&mut self, command: &(impl Clone + Into<Command>)) -> Result<CommandResponse, CommandError> {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let inputs = DecisionInputs {
             disks: &self.disks,
             controller_levels: &self.controller_levels,
             cluster_partitions_max: self.partitions_max,
         };
-        let mut decision = decide_with(&self.image, inputs, command, self.seed)?;
+        let mut decision = decide_with(&self.image, inputs, &command.clone().into(), self.seed)?;
         if let Some(now) = self.now {
             decision = decision.decided_at(&self.image, now);
         }
@@ -79,7 +79,7 @@ impl Cluster {
         assignments: Vec<Vec<BrokerId>>,
         configs: &[(&str, &str)],
     ) -> Result<CommandResponse, CommandError> {
-        self.run(&Command::CreateTopic {
+        self.run(&AdminCommand::CreateTopic {
             name: name.into(),
             partitions: 0,
             replication_factor: 0,
@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     pub fn place(&mut self, name: &str, partitions: u32, rf: u32) -> Result<CommandResponse, CommandError> {
-        self.run(&Command::CreateTopic {
+        self.run(&AdminCommand::CreateTopic {
             name: name.into(),
             partitions,
             replication_factor: rf,
@@ -126,7 +126,14 @@ impl Cluster {
         had_storage: bool,
     ) -> Result<CommandResponse, CommandError> {
         let registration = self.registration(id, clean, had_storage);
-        self.run(&Command::RegisterBroker(registration))
+        self.run(&NodeCommand::RegisterBroker(registration))
+    }
+
+    /// Elects the preferred leaders of all partitions. Returns how many have another leader now.
+    pub fn elect_preferred(&mut self) -> usize {
+        let elect = AdminCommand::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::new() };
+        let Ok(CommandResponse::LeadersElected { partitions }) = self.run(&elect) else { panic!("no election") };
+        partitions.iter().filter(|(_, outcome)| *outcome == ElectionOutcome::Elected).count()
     }
 
     pub fn epoch(&self, id: u32) -> BrokerEpoch {
@@ -135,17 +142,17 @@ impl Cluster {
 
     pub fn fence(&mut self, id: u32) {
         let broker_epoch = self.epoch(id);
-        self.run(&Command::FenceBroker { broker: b(id), broker_epoch, reason: None }).unwrap();
+        self.run(&NodeCommand::FenceBroker { broker: b(id), broker_epoch, reason: None }).unwrap();
     }
 
     pub fn unfence(&mut self, id: u32) {
         let broker_epoch = self.epoch(id);
-        self.run(&Command::UnfenceBroker { broker: b(id), broker_epoch }).unwrap();
+        self.run(&NodeCommand::UnfenceBroker { broker: b(id), broker_epoch }).unwrap();
     }
 
     pub fn shut_down(&mut self, id: u32) {
         let broker_epoch = self.epoch(id);
-        self.run(&Command::BeginControlledShutdown { broker: b(id), broker_epoch }).unwrap();
+        self.run(&NodeCommand::BeginControlledShutdown { broker: b(id), broker_epoch }).unwrap();
     }
 
     /// Starts a broker after it was killed: there is no marker of a clean shutdown, and the disks are the same.
@@ -190,7 +197,7 @@ impl Cluster {
 
     pub fn propose_as(&mut self, broker: u32, proposal: AlterPartition) -> Result<AlteredPartition, CommandError> {
         let broker_epoch = self.epoch(broker);
-        let command = Command::AlterPartitions { broker: b(broker), broker_epoch, partitions: vec![proposal] };
+        let command = NodeCommand::AlterPartitions { broker: b(broker), broker_epoch, partitions: vec![proposal] };
         match self.run(&command)? {
             CommandResponse::PartitionsAltered { mut partitions } => partitions.remove(0).1,
             other => panic!("{other:?}"),
@@ -203,7 +210,7 @@ impl Cluster {
     }
 
     pub fn alter(&mut self, set: &[(&str, &str)], partitions: u32) -> Result<CommandResponse, CommandError> {
-        self.run(&Command::AlterTopic {
+        self.run(&AdminCommand::AlterTopic {
             name: "t".into(),
             set_configs: strings(set),
             unset_configs: Default::default(),
@@ -220,7 +227,7 @@ impl Cluster {
         let log_end_offset = Offset::new(end);
         let ends = vec![PartitionLogEnd { partition: self.topic_partition(), last_epoch, log_end_offset }];
         let broker_epoch = self.epoch(id);
-        self.run(&Command::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
+        self.run(&NodeCommand::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
     }
 
     pub fn report_unusable(&mut self, id: u32, unusable: bool, lost: bool) {
@@ -230,7 +237,7 @@ impl Cluster {
     pub fn report_copy(&mut self, id: u32, unusable: bool, lost: bool, doubtful: bool) {
         let broker_epoch = self.epoch(id);
         let set = |yes: bool| yes.then(|| self.topic_partition()).into_iter().collect();
-        self.run(&Command::ReportUnusable {
+        self.run(&NodeCommand::ReportUnusable {
             broker: b(id),
             broker_epoch,
             unusable: set(unusable),
@@ -247,7 +254,7 @@ impl Cluster {
     pub fn report_unopened(&mut self, id: u32) {
         let broker_epoch = self.epoch(id);
         let log = BTreeSet::from([self.topic_partition()]);
-        self.run(&Command::ReportUnusable {
+        self.run(&NodeCommand::ReportUnusable {
             broker: b(id),
             broker_epoch,
             unusable: log.clone(),
@@ -264,7 +271,7 @@ impl Cluster {
     pub fn report_data_dir(&mut self, id: u32, is_missing: bool) {
         let broker_epoch = self.epoch(id);
         let set = |yes: bool| yes.then(|| self.topic_partition()).into_iter().collect();
-        self.run(&Command::ReportUnusable {
+        self.run(&NodeCommand::ReportUnusable {
             broker: b(id),
             broker_epoch,
             unusable: BTreeSet::new(),

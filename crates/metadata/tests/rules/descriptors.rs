@@ -1,7 +1,7 @@
 //! A broker gets no more partitions than its process has file descriptors for (T56), and a cluster no more than
 //! its settings allow.
 
-use highwater_metadata::{Command, CommandError};
+use highwater_metadata::{AdminCommand, CommandError, NodeCommand};
 use highwater_types::GROUPS_TOPIC;
 
 use crate::cluster::{Cluster, b};
@@ -12,7 +12,7 @@ fn a_topic_is_refused_if_a_broker_has_no_file_descriptors_for_it_and_the_error_n
     let registration =
         highwater_metadata::Registration { partitions_max: Some(10), ..cluster.registration(2, None, true) };
     cluster.fence(2);
-    cluster.run(&Command::RegisterBroker(registration)).unwrap();
+    cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
     cluster.unfence(2);
     cluster.place("small", 8, 3).unwrap();
     let refused = cluster.place("large", 3, 3).unwrap_err();
@@ -36,6 +36,6 @@ fn a_full_cluster_refuses_new_partitions_except_those_of_internal_topics() {
     // A lower bound leaves the present topics as they are.
     cluster.partitions_max = 5;
     cluster.alter(&[("retention.ms", "5")], 0).unwrap();
-    cluster.run(&Command::DeleteTopic { name: "other".to_owned() }).unwrap();
+    cluster.run(&AdminCommand::DeleteTopic { name: "other".to_owned() }).unwrap();
     cluster.place("small", 2, 1).unwrap();
 }

@@ -1,7 +1,7 @@
 //! Replicas in doubt: recovery had to cut their log where synced records may have been (T43).
 
 use crate::cluster::{Cluster, b, ids};
-use highwater_metadata::{Command, Election};
+use highwater_metadata::{AdminCommand, Election};
 use highwater_types::*;
 
 /// All three replicas are in the ISR when all brokers lose power.
@@ -120,7 +120,7 @@ fn t43_an_unclean_election_that_an_operator_asks_for_chooses_a_damaged_replica_i
     cluster.report_copy(2, true, false, false);
     cluster.report_copy(3, true, false, false);
     let partitions = [cluster.topic_partition()].into();
-    cluster.run(&Command::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
+    cluster.run(&AdminCommand::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
     cluster.report_end(2, 0, 5);
     assert_eq!(cluster.leader(), None, "3 may have more");
     cluster.report_end(3, 0, 7);
@@ -182,7 +182,7 @@ fn t43_an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
         cluster.fence(1);
         if is_asked {
             let partitions = [cluster.topic_partition()].into();
-            cluster.run(&Command::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
+            cluster.run(&AdminCommand::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
         }
         assert_eq!(cluster.leader(), None);
         cluster.report_end(3, 0, 7);
@@ -197,7 +197,7 @@ fn t43_an_operator_can_replace_a_leader_whose_log_can_t_be_opened() {
     cluster.report_unopened(1);
     assert_eq!(cluster.leader(), Some(1), "no other replica has every record");
     let partitions = [cluster.topic_partition()].into();
-    cluster.run(&Command::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
+    cluster.run(&AdminCommand::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
     cluster.report_end(2, 0, 7);
     assert_eq!(cluster.leader(), Some(2));
     assert!(cluster.partition().recovering, "and it is reported as an unclean election");

@@ -24,7 +24,7 @@ fn events_at(cluster: &mut Cluster, second: i64, change: impl FnOnce(&mut Cluste
 fn fence(cluster: &mut Cluster, id: u32, cause: FenceCause) {
     let broker_epoch = cluster.epoch(id);
     let reason = Some(FenceReason { cause, unheard_ms: Some(100) });
-    cluster.run(&Command::FenceBroker { broker: b(id), broker_epoch, reason }).unwrap();
+    cluster.run(&NodeCommand::FenceBroker { broker: b(id), broker_epoch, reason }).unwrap();
 }
 
 fn die(cluster: &mut Cluster, id: u32) {
@@ -62,7 +62,7 @@ fn reassign(cluster: &mut Cluster, target: Option<&[u32]>) {
 /// `reason` is that of a plan, if one has proposed the move.
 fn reassign_for(cluster: &mut Cluster, partition: TopicPartition, target: Option<&[u32]>, reason: Option<MoveReason>) {
     let replicas = cluster.image.partition(partition).unwrap().target_replicas();
-    let command = Command::ReassignPartitions {
+    let command = AdminCommand::ReassignPartitions {
         partitions: vec![(partition, target.map(ids))],
         allow_replication_factor_change: true,
         planned: reason.map(|reason| PlanBasis { partition, replicas, reason }).into_iter().collect(),
@@ -96,7 +96,7 @@ fn a_new_process_that_replaces_a_broker_in_service_is_a_restart() {
     let restart = |cluster: &mut Cluster| {
         let mut registration = cluster.registration(1, None, true);
         registration.data_dir_lock = Some("lock".to_owned());
-        cluster.run(&Command::RegisterBroker(registration)).unwrap();
+        cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
     };
     cluster.fence(1);
     restart(&mut cluster);
@@ -117,7 +117,7 @@ fn a_leader_that_dies_is_replaced_and_the_time_without_it_counts_from_its_last_s
 
     cluster.restart_unclean(1);
     cluster.set_isr(&[1, 2, 3]);
-    let elect = |it: &mut Cluster| _ = it.run(&Command::ElectPreferred { topics: Default::default() }).unwrap();
+    let elect = |it: &mut Cluster| _ = it.elect_preferred();
     let preferred = (Some(2), Some(1), LeaderCause::Preferred, None);
     assert_eq!(leader_change(&events_at(&mut cluster, 20, elect)), preferred);
     let stopping = (Some(1), Some(2), LeaderCause::LeaderGone, None);
@@ -147,7 +147,7 @@ fn an_unclean_election_is_told_from_a_clean_one() {
 #[test]
 fn a_leader_that_is_drained_damaged_or_cut_off_gives_way_for_that_reason() {
     let mut cluster = Cluster::with_topic(3, &[]);
-    let drain = |it: &mut Cluster| _ = it.run(&Command::SetBrokerDrained { broker: b(1), drained: true }).unwrap();
+    let drain = |it: &mut Cluster| _ = it.run(&AdminCommand::SetBrokerDrained { broker: b(1), drained: true }).unwrap();
     let events = events_at(&mut cluster, 10, drain);
     assert_eq!(events[0], EventKind::BrokerDrained { broker: b(1), drained: true });
     assert_eq!(leader_change(&events), (Some(1), Some(2), LeaderCause::Moved, None));
@@ -161,7 +161,7 @@ fn a_leader_that_is_drained_damaged_or_cut_off_gives_way_for_that_reason() {
     let leave = |it: &mut Cluster| {
         let unreachable = [(b(2), b(1)), (b(3), b(1))].into();
         let partitions = [it.topic_partition()].into();
-        it.run(&Command::LeaveCutLeaders { unreachable, partitions }).unwrap();
+        it.run(&NodeCommand::LeaveCutLeaders { unreachable, partitions }).unwrap();
     };
     let events = events_at(&mut cluster, 10, leave);
     assert_eq!(leader_change(&events), (Some(1), Some(2), LeaderCause::Unusable, None));
@@ -233,30 +233,30 @@ fn topics_controllers_and_removed_brokers_have_events() {
     let topic = name("t");
     let created = events_at(&mut cluster, 1, |it| _ = it.place("t", 4, 2).unwrap());
     assert_eq!(created, [EventKind::TopicCreated { topic: topic.clone(), partitions: 4 }]);
-    let delete = |it: &mut Cluster| _ = it.run(&Command::DeleteTopic { name: "t".into() }).unwrap();
+    let delete = |it: &mut Cluster| _ = it.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
     assert_eq!(events_at(&mut cluster, 2, delete), [EventKind::TopicDeleted { topic }]);
 
     let controller = ControllerId::new(4);
     let add = |port| {
         move |it: &mut Cluster| {
             let endpoint = HostPort::new("host", port);
-            it.run(&Command::AddController { controller, endpoint }).unwrap();
+            it.run(&NodeCommand::AddController { controller, endpoint }).unwrap();
         }
     };
     assert_eq!(events_at(&mut cluster, 3, add(1)), [EventKind::ControllerAdded { controller }]);
     assert_eq!(events_at(&mut cluster, 4, add(2)), [], "only its address is new");
     let begin_term = |it: &mut Cluster| {
-        let decision = decide(&it.image, &Command::CreateCluster { cluster_id: None }, 1).unwrap();
+        let decision = decide(&it.image, &NodeCommand::CreateCluster { cluster_id: None }, 1).unwrap();
         let decision = decision.beginning_term(1, controller, it.now.unwrap());
         it.image.replay_all(&decision.records).unwrap();
     };
     assert_eq!(events_at(&mut cluster, 5, begin_term), [EventKind::ControllerActive { controller }]);
     assert_eq!(events_at(&mut cluster, 6, begin_term), [], "it was the active one before");
-    let remove = |it: &mut Cluster| _ = it.run(&Command::RemoveController { controller }).unwrap();
+    let remove = |it: &mut Cluster| _ = it.run(&NodeCommand::RemoveController { controller }).unwrap();
     assert_eq!(events_at(&mut cluster, 7, remove), [EventKind::ControllerRemoved { controller }]);
 
     cluster.fence(2);
-    let unregister = |it: &mut Cluster| _ = it.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    let unregister = |it: &mut Cluster| _ = it.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
     assert_eq!(events_at(&mut cluster, 8, unregister), [EventKind::BrokerRemoved { broker: b(2) }]);
 }
 
@@ -433,7 +433,7 @@ fn a_time_is_noted_only_where_the_leader_or_the_isr_changes_and_makes_no_record_
     let again = events_at(&mut cluster, 20, |it| {
         die(it, 3);
         it.set_isr(&[1, 2]);
-        it.run(&Command::ElectPreferred { topics: Default::default() }).unwrap();
+        it.elect_preferred();
     });
     assert_eq!((again.len(), cluster.image.version), (0, version));
     events_at(&mut cluster, 30, |it| _ = it.alter(&[("min.insync.replicas", "1")], 0).unwrap());

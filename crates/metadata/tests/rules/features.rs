@@ -21,7 +21,7 @@ fn a_broker_below_the_level_of_the_cluster_is_rejected() {
 fn a_broker_of_a_later_release_joins_without_raising_the_level_and_can_be_rolled_back() {
     let mut cluster = Cluster::new(0);
     let upgraded = Registration { feature_level: NEXT, ..cluster.registration(1, None, false) };
-    cluster.run(&Command::RegisterBroker(upgraded)).unwrap();
+    cluster.run(&NodeCommand::RegisterBroker(upgraded)).unwrap();
     assert_eq!(cluster.image.brokers[&b(1)].feature_level, NEXT);
     assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL);
     cluster.register(1, None, true).unwrap();

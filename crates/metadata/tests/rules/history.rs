@@ -99,7 +99,7 @@ fn only_deleted_topics_are_named_as_deleted() {
     let deleted = cluster.topic_partition().topic;
     let unknown = TopicId::from_u128(99);
     assert!(!cluster.image.was_deleted(deleted));
-    cluster.run(&Command::DeleteTopic { name: "t".into() }).unwrap();
+    cluster.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
     assert!(cluster.image.was_deleted(deleted) && !cluster.image.was_deleted(unknown));
     // A broker that starts from a snapshot knows the deleted topics as well.
     assert!(ClusterImage::from_json(&cluster.image.to_json()).unwrap().was_deleted(deleted));

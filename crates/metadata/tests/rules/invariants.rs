@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::{b, strings};
+use highwater_metadata::Command::{Admin, Node};
 use highwater_metadata::*;
 use highwater_types::*;
 use proptest::prelude::*;
@@ -144,7 +145,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
         of.filter(|(i, _)| bits >> (i % 8) & 1 == 1).map(|(_, (tp, _))| tp).collect()
     };
     Some(match *step {
-        Step::Register { broker, clean, had_storage, same_lock } => Command::RegisterBroker(Registration {
+        Step::Register { broker, clean, had_storage, same_lock } => NodeCommand::RegisterBroker(Registration {
             broker: b(broker),
             incarnation: IncarnationId::from_u128(incarnation),
             cluster_id: had_storage.then(|| "c".to_owned()),
@@ -158,7 +159,8 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             previous_broker_epoch: if clean { epoch(broker) } else { BrokerEpoch::NONE },
             data_dir_lock: same_lock.then(|| format!("lock of {broker}")),
             known_metadata: KnownMetadata::default(),
-        }),
+        })
+        .into(),
         Step::RegisterAfterRestore(broker) => {
             let version = image.version;
             let terms = vec![MetadataTerm { after: version, id: 1 }];
@@ -169,23 +171,24 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                 brokers: Vec::new(),
             };
             let register = Step::Register { broker, clean: true, had_storage: true, same_lock: false };
-            let Some(Command::RegisterBroker(registration)) = command(image, &register, incarnation) else {
+            let Some(Node(NodeCommand::RegisterBroker(registration))) = command(image, &register, incarnation) else {
                 return None;
             };
             let known_metadata = KnownMetadata::Remembered(vec![known]);
-            Command::RegisterBroker(Registration { known_metadata, ..registration })
+            NodeCommand::RegisterBroker(Registration { known_metadata, ..registration }).into()
         }
-        Step::LaterEpochs { broker, ahead } => Command::ReportLaterEpochs {
+        Step::LaterEpochs { broker, ahead } => NodeCommand::ReportLaterEpochs {
             broker: b(broker),
             broker_epoch: epoch(broker),
             epochs: image
                 .partitions_of(b(broker))
                 .map(|(partition, state)| (partition, LeaderEpoch::new(state.leader_epoch.get() + ahead)))
                 .collect(),
-        },
-        Step::Fence(id) => Command::FenceBroker { broker: b(id), broker_epoch: epoch(id), reason: None },
-        Step::Unfence(id) => Command::UnfenceBroker { broker: b(id), broker_epoch: epoch(id) },
-        Step::ShutDown(id) => Command::BeginControlledShutdown { broker: b(id), broker_epoch: epoch(id) },
+        }
+        .into(),
+        Step::Fence(id) => NodeCommand::FenceBroker { broker: b(id), broker_epoch: epoch(id), reason: None }.into(),
+        Step::Unfence(id) => NodeCommand::UnfenceBroker { broker: b(id), broker_epoch: epoch(id) }.into(),
+        Step::ShutDown(id) => NodeCommand::BeginControlledShutdown { broker: b(id), broker_epoch: epoch(id) }.into(),
         Step::Propose { topic, partition, isr, recovered, stale } => {
             let topic = image.topics.values().nth(topic)?;
             let state = topic.partition(PartitionId::new(partition))?;
@@ -193,7 +196,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             let wanted = |id: &&BrokerId| **id == leader || isr >> (id.get() % 8) & 1 == 1;
             let member = |id: &BrokerId| IsrMember { broker: *id, broker_epoch: epoch(id.get()) };
             let partition_epoch = PartitionEpoch::new(state.partition_epoch.get() - i32::from(stale));
-            Command::AlterPartitions {
+            NodeCommand::AlterPartitions {
                 broker: leader,
                 broker_epoch: epoch(leader.get()),
                 partitions: vec![AlterPartition {
@@ -204,17 +207,19 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                     recovered,
                 }],
             }
+            .into()
         }
-        Step::Create { name, partitions, rf, sync, min_insync, policy } => Command::CreateTopic {
+        Step::Create { name, partitions, rf, sync, min_insync, policy } => AdminCommand::CreateTopic {
             name: topic_name(name),
             partitions,
             replication_factor: rf,
             configs: configs(min_insync, sync, policy),
             assignments: vec![],
             validate_only: false,
-        },
-        Step::Delete(name) => Command::DeleteTopic { name: topic_name(name) },
-        Step::Configure { name, min_insync, sync, policy, partitions } => Command::AlterTopic {
+        }
+        .into(),
+        Step::Delete(name) => AdminCommand::DeleteTopic { name: topic_name(name) }.into(),
+        Step::Configure { name, min_insync, sync, policy, partitions } => AdminCommand::AlterTopic {
             name: topic_name(name),
             set_configs: configs(min_insync, sync, policy),
             unset_configs: BTreeSet::new(),
@@ -223,30 +228,37 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             must_grow: false,
             assignments: Vec::new(),
             validate_only: false,
-        },
-        Step::ElectPreferred => Command::ElectPreferred { topics: BTreeSet::new() },
-        Step::ElectUnclean => Command::ElectLeaders { election: Election::Unclean, partitions: BTreeSet::new() },
+        }
+        .into(),
+        Step::ElectPreferred => {
+            AdminCommand::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::new() }.into()
+        }
+        Step::ElectUnclean => {
+            AdminCommand::ElectLeaders { election: Election::Unclean, partitions: BTreeSet::new() }.into()
+        }
         Step::Move { partitions, first, replicas } => {
             let target = || (0..replicas).map(|turn| b((first + turn) % 5)).collect();
             let of = image.partitions().enumerate().filter(|(i, _)| partitions >> (i % 8) & 1 == 1);
-            Command::ReassignPartitions {
+            AdminCommand::ReassignPartitions {
                 partitions: of.map(|(_, (tp, _))| (tp, (replicas > 0).then(target))).collect(),
                 allow_replication_factor_change: true,
                 planned: Vec::new(),
             }
+            .into()
         }
-        Step::Drain(id, drained) => Command::SetBrokerDrained { broker: b(id), drained },
-        Step::Unregister(id) => Command::UnregisterBroker { broker: b(id) },
+        Step::Drain(id, drained) => AdminCommand::SetBrokerDrained { broker: b(id), drained }.into(),
+        Step::Unregister(id) => AdminCommand::UnregisterBroker { broker: b(id) }.into(),
         Step::Cut { follower, leaders, other, others } => {
             let cut =
                 |from: u32, bits: u8| (0..5).filter(move |to| bits >> to & 1 == 1).map(move |to| (b(from), b(to)));
-            Command::LeaveCutLeaders {
+            NodeCommand::LeaveCutLeaders {
                 unreachable: cut(follower, leaders).chain(cut(other, others)).collect(),
                 partitions: image.partitions().map(|(tp, _)| tp).collect(),
             }
+            .into()
         }
-        Step::ProducerIds(id) => Command::AllocateProducerIds { broker: b(id), broker_epoch: epoch(id) },
-        Step::LogEnds { broker, epoch: last, end } => Command::ReportLogEnds {
+        Step::ProducerIds(id) => NodeCommand::AllocateProducerIds { broker: b(id), broker_epoch: epoch(id) }.into(),
+        Step::LogEnds { broker, epoch: last, end } => NodeCommand::ReportLogEnds {
             broker: b(broker),
             broker_epoch: epoch(broker),
             ends: image
@@ -257,9 +269,10 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                     log_end_offset: Offset::new(end),
                 })
                 .collect(),
-        },
+        }
+        .into(),
         Step::Unusable { broker, unusable, unopened, lost, may_return, returned, doubtful } => {
-            Command::ReportUnusable {
+            NodeCommand::ReportUnusable {
                 broker: b(broker),
                 broker_epoch: epoch(broker),
                 unusable: picked(broker, unusable),
@@ -269,6 +282,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
                 returned: picked(broker, returned),
                 doubtful: picked(broker, doubtful),
             }
+            .into()
         }
     })
 }
@@ -340,7 +354,7 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
     assert!(after.next_broker_epoch.0 >= before.next_broker_epoch.0);
     for (id, old) in &before.brokers {
         let Some(new) = after.brokers.get(id) else {
-            assert!(matches!(command, Command::UnregisterBroker { broker } if broker == id) && old.fenced);
+            assert!(matches!(command, Admin(AdminCommand::UnregisterBroker { broker }) if broker == id) && old.fenced);
             assert_eq!(after.partitions_of(*id).count(), 0);
             continue;
         };
@@ -362,16 +376,16 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
         let min = after.topic(tp.topic).unwrap().config().min_insync_effective(new.replication_factor());
         let was_unclean = new.unclean != old.unclean;
         let was_restored =
-            after.restored_at != before.restored_at || matches!(command, Command::ReportLaterEpochs { .. });
+            after.restored_at != before.restored_at || matches!(command, Node(NodeCommand::ReportLaterEpochs { .. }));
         for gone in old.isr.iter().chain(&old.elr).filter(|id| !copies.contains(id)) {
-            let is_distrusted = matches!(command, Command::RegisterBroker(r) if r.broker == *gone)
-                || matches!(command, Command::ReportUnusable { broker, lost, doubtful, .. }
+            let is_distrusted = matches!(command, Node(NodeCommand::RegisterBroker(r)) if r.broker == *gone)
+                || matches!(command, Node(NodeCommand::ReportUnusable { broker, lost, doubtful, .. })
                     if broker == gone && (lost.contains(&tp) || doubtful.contains(&tp)));
             assert!(new.isr.len() >= min || is_distrusted || was_unclean || was_restored, "{gone} {old:?} {new:?}");
             assert!(new.isr.len() >= min || new.last_known_elr.contains(gone), "{gone} {old:?} {new:?}");
         }
         // A move ends only with all new replicas in sync, and with enough in-sync replicas for writes.
-        if old.is_moving() && !new.is_moving() && !matches!(command, Command::ReassignPartitions { .. }) {
+        if old.is_moving() && !new.is_moving() && !matches!(command, Admin(AdminCommand::ReassignPartitions { .. })) {
             assert!(new.replicas.iter().all(|id| new.isr.contains(id) || !old.adding.contains(id)), "{old:?} {new:?}");
             assert!(new.isr.len() >= min, "{old:?} {new:?}");
         }
@@ -380,19 +394,19 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
             let was = old.isr.contains(joined) || old.elr.contains(joined);
             let is_back = old.last_known_elr.contains(joined)
                 && old.lost_storage(*joined).is_some()
-                && matches!(command, Command::ReportUnusable { broker, returned, .. }
+                && matches!(command, Node(NodeCommand::ReportUnusable { broker, returned, .. })
                     if broker == joined && returned.contains(&tp));
-            let may = was || was_unclean || is_back || matches!(command, Command::AlterPartitions { .. });
+            let may = was || was_unclean || is_back || matches!(command, Node(NodeCommand::AlterPartitions { .. }));
             assert!(may, "{old:?} {new:?}");
         }
         assert!(!was_unclean || (new.recovering && new.elr.is_empty()));
         let policy = after.topic(tp.topic).unwrap().config().unclean_election;
-        let was_asked =
-            old.unclean_asked || matches!(command, Command::ElectLeaders { election: Election::Unclean, .. });
+        let was_asked = old.unclean_asked
+            || matches!(command, Admin(AdminCommand::ElectLeaders { election: Election::Unclean, .. }));
         let copies = old.isr.iter().chain(&old.elr).chain(&old.last_known_elr);
         let only_doubtful_left = copies.clone().all(|id| {
-            let speaks = matches!(command, Command::RegisterBroker(r) if r.broker == *id)
-                || matches!(command, Command::ReportUnusable { broker, .. } if broker == id);
+            let speaks = matches!(command, Node(NodeCommand::RegisterBroker(r)) if r.broker == *id)
+                || matches!(command, Node(NodeCommand::ReportUnusable { broker, .. }) if broker == id);
             old.doubtful.contains(id) || old.lost_storage(*id).is_some() || speaks
         });
         let may_come =
@@ -411,7 +425,7 @@ proptest! {
     ) {
         let mut image = ClusterImage::default();
         let mut replayed = ClusterImage::default();
-        let mut all = vec![Command::CreateCluster { cluster_id: Some("c".into()) }];
+        let mut all = vec![NodeCommand::CreateCluster { cluster_id: Some("c".into()) }.into()];
         for id in 0..4 {
             let register = Step::Register { broker: id, clean: false, had_storage: false, same_lock: true };
             all.push(command(&image, &register, id.into()).unwrap());
@@ -461,10 +475,11 @@ proptest! {
             // Deciding the same command again changes nothing, if the command describes a state. (Doubt is an
             // exception: it counts only for members of the ELR, and a damaged replica may have got there by the first
             // command.)
-            let doubts = matches!(&asked, Command::ReportUnusable { doubtful, .. } if !doubtful.is_empty());
-            if !doubts && matches!(asked, Command::FenceBroker { .. } | Command::UnfenceBroker { .. }
-                | Command::ReportUnusable { .. } | Command::BeginControlledShutdown { .. }
-                | Command::ElectPreferred { .. } | Command::RegisterBroker(_)) {
+            let doubts = matches!(&asked, Node(NodeCommand::ReportUnusable { doubtful, .. }) if !doubtful.is_empty());
+            if !doubts && matches!(asked, Node(NodeCommand::FenceBroker { .. } | NodeCommand::UnfenceBroker { .. }
+                | NodeCommand::ReportUnusable { .. } | NodeCommand::BeginControlledShutdown { .. }
+                | NodeCommand::RegisterBroker(_))
+                | Admin(AdminCommand::ElectLeaders { election: Election::Preferred, .. })) {
                 let again = decide(&image, &asked, seed);
                 prop_assert!(again.is_ok_and(|d| d.records.is_empty()));
             }

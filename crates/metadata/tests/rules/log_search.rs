@@ -66,7 +66,7 @@ fn an_operator_can_end_the_search_for_logs() {
     test.register(4);
     test.cluster.report_end(4, 2, 90);
     let partitions = [test.cluster.topic_partition()].into();
-    test.cluster.run(&Command::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
+    test.cluster.run(&AdminCommand::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
     (1..=3).for_each(|id| test.cluster.report_end(id, -1, 0));
     let state = test.cluster.partition();
     assert_eq!((state.leader, &state.unclean.as_ref().unwrap().not_heard), (Some(b(4)), &ids(&[5])));

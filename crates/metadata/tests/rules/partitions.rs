@@ -37,8 +37,11 @@ fn each_kind_of_invalid_proposal_is_refused_with_its_own_error() {
     assert_eq!(code(c, 1, &|p| _ = p.new_isr.remove(0)), ErrorCode::InvalidRequest);
     assert_eq!(code(c, 1, &|p| p.new_isr.push(p.new_isr[1])), ErrorCode::InvalidRequest);
     assert_eq!(code(c, 1, &|p| p.new_isr[1].broker = b(4)), ErrorCode::InvalidRequest);
-    let stale =
-        Command::AlterPartitions { broker: b(1), broker_epoch: BrokerEpoch::new(99), partitions: vec![good.clone()] };
+    let stale = NodeCommand::AlterPartitions {
+        broker: b(1),
+        broker_epoch: BrokerEpoch::new(99),
+        partitions: vec![good.clone()],
+    };
     assert_eq!(c.run(&stale).unwrap_err().code(), ErrorCode::StaleBrokerEpoch);
     assert_eq!(c.partition().partition_epoch, PartitionEpoch::FIRST, "nothing was changed");
     c.propose(good).unwrap();
@@ -86,17 +89,17 @@ fn t16_after_min_insync_replicas_is_lowered_replicas_outside_the_isr_are_not_eli
 fn t21_a_topic_created_again_is_another_topic() {
     let mut cluster = Cluster::with_topic(1, &[]);
     let first = cluster.topic_partition();
-    cluster.run(&Command::DeleteTopic { name: "t".into() }).unwrap();
+    cluster.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
     assert!(cluster.image.partition(first).is_none());
     cluster.seed = 7;
     cluster.create("t", vec![ids(&[1])], &[]).unwrap();
     assert_ne!(cluster.topic_partition().topic, first.topic);
     assert_eq!(cluster.image.topic_by_name("t").unwrap().id, cluster.topic_partition().topic);
     // A request for the first topic does not delete the second one.
-    let late = cluster.run(&Command::DeleteTopicById { topic: first.topic });
+    let late = cluster.run(&AdminCommand::DeleteTopicById { topic: first.topic });
     assert_eq!(late.unwrap_err().code(), ErrorCode::UnknownTopicId);
     let second = cluster.topic_partition().topic;
-    cluster.run(&Command::DeleteTopicById { topic: second }).unwrap();
+    cluster.run(&AdminCommand::DeleteTopicById { topic: second }).unwrap();
     assert!(cluster.image.topic_by_name("t").is_none());
 }
 
@@ -118,9 +121,7 @@ fn invalid_requests_for_topics_are_refused_with_their_own_errors_and_change_noth
     assert_eq!(code(c.create("n", vec![ids(&[1])], &[("x", "1")])), ErrorCode::InvalidConfig);
     assert_eq!(code(c.alter(&[("retention.ms", "x")], 5)), ErrorCode::InvalidConfig);
     assert_eq!(code(c.alter(&[("retention.ms", "5")], PARTITIONS_PER_TOPIC_MAX + 1)), ErrorCode::InvalidPartitionCount);
-    assert_eq!(code(c.run(&Command::DeleteTopic { name: "n".into() })), ErrorCode::UnknownTopic);
-    let elect = Command::ElectPreferred { topics: BTreeSet::from(["n".to_owned()]) };
-    assert_eq!(code(c.run(&elect)), ErrorCode::UnknownTopic);
+    assert_eq!(code(c.run(&AdminCommand::DeleteTopic { name: "n".into() })), ErrorCode::UnknownTopic);
     assert_eq!(c.image.version, version);
 }
 
@@ -146,7 +147,7 @@ fn a_response_shows_the_topic_as_it_will_be() {
 fn validate_only_returns_the_topic_and_changes_nothing() {
     let mut cluster = Cluster::new(3);
     let before = cluster.image.clone();
-    let response = cluster.run(&Command::CreateTopic {
+    let response = cluster.run(&AdminCommand::CreateTopic {
         name: "v".into(),
         partitions: 6,
         replication_factor: 3,
@@ -177,11 +178,10 @@ fn leadership_returns_to_the_first_replica_when_asked() {
     let mut cluster = Cluster::with_topic(3, &[]);
     cluster.fence(1);
     cluster.restart_clean(1);
-    let elect = Command::ElectPreferred { topics: BTreeSet::new() };
-    assert_eq!(cluster.run(&elect), Ok(CommandResponse::PreferredElected { moved: 0 }), "1 is not in sync");
+    assert_eq!(cluster.elect_preferred(), 0, "1 is not in sync");
     cluster.set_isr(&[1, 2, 3]);
     let epoch = cluster.partition().leader_epoch;
-    assert_eq!(cluster.run(&elect), Ok(CommandResponse::PreferredElected { moved: 1 }));
+    assert_eq!(cluster.elect_preferred(), 1);
     assert_eq!((cluster.leader(), cluster.partition().leader_epoch), (Some(1), epoch.next()));
 }
 
@@ -194,7 +194,7 @@ fn partitions_return_to_each_preferred_leader_a_few_at_a_time() {
     cluster.create("t", assignments, &[]).unwrap();
     for drained in [true, false] {
         for broker in [b(1), b(3)] {
-            cluster.run(&Command::SetBrokerDrained { broker, drained }).unwrap();
+            cluster.run(&AdminCommand::SetBrokerDrained { broker, drained }).unwrap();
         }
     }
     let led_by = |cluster: &Cluster| [1, 2, 3].map(|id| cluster.image.led_by(b(id)));
@@ -206,7 +206,7 @@ fn partitions_return_to_each_preferred_leader_a_few_at_a_time() {
         let step = (returns.partitions.len(), returns.has_more);
         if !returns.partitions.is_empty() {
             let partitions = returns.partitions;
-            cluster.run(&Command::ElectLeaders { election: Election::Preferred, partitions }).unwrap();
+            cluster.run(&AdminCommand::ElectLeaders { election: Election::Preferred, partitions }).unwrap();
         }
         step
     });
@@ -220,12 +220,11 @@ fn t46_preferred_elections_skip_a_broker_whose_disk_is_full() {
     // A broker with a full disk reports its copies as unusable if other replicas can take writes.
     cluster.report_unusable(1, true, false);
     assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(2), &ids(&[2, 3])));
-    let elect = Command::ElectPreferred { topics: BTreeSet::new() };
-    assert_eq!(cluster.run(&elect), Ok(CommandResponse::PreferredElected { moved: 0 }));
+    assert_eq!(cluster.elect_preferred(), 0);
     assert!(next_preferred_returns(&cluster.image, |_| false, 30).partitions.is_empty());
     cluster.report_unusable(1, false, false);
     cluster.set_isr(&[1, 2, 3]);
-    assert_eq!(cluster.run(&elect), Ok(CommandResponse::PreferredElected { moved: 1 }));
+    assert_eq!(cluster.elect_preferred(), 1);
     assert_eq!(cluster.leader(), Some(1));
 }
 
@@ -234,17 +233,17 @@ fn controllers_can_be_added_and_removed() {
     let mut cluster = Cluster::new(0);
     let controller = ControllerId::new(4);
     let endpoint = HostPort::new("h", 1);
-    cluster.run(&Command::AddController { controller, endpoint: endpoint.clone() }).unwrap();
+    cluster.run(&NodeCommand::AddController { controller, endpoint: endpoint.clone() }).unwrap();
     assert_eq!(cluster.image.controllers[&controller].endpoint, endpoint);
-    cluster.run(&Command::RemoveController { controller }).unwrap();
-    let again = cluster.run(&Command::RemoveController { controller });
+    cluster.run(&NodeCommand::RemoveController { controller }).unwrap();
+    let again = cluster.run(&NodeCommand::RemoveController { controller });
     assert_eq!(again.unwrap_err().code(), ErrorCode::UnknownController);
 }
 
 #[test]
 fn the_cluster_is_created_once() {
     let mut cluster = Cluster::new(0);
-    let create = |id: Option<&str>| Command::CreateCluster { cluster_id: id.map(str::to_owned) };
+    let create = |id: Option<&str>| NodeCommand::CreateCluster { cluster_id: id.map(str::to_owned) };
     assert!(cluster.run(&create(None)).is_ok() && cluster.run(&create(Some("c"))).is_ok());
     assert_eq!(cluster.run(&create(Some("d"))).unwrap_err().code(), ErrorCode::Conflict);
     assert_eq!(cluster.image.cluster_id, "c");
@@ -257,7 +256,7 @@ fn the_cluster_is_created_once() {
 fn each_cluster_counts_its_producer_ids_in_a_range_of_its_own() {
     let first_id = |seed| {
         let mut image = ClusterImage::default();
-        let create = Command::CreateCluster { cluster_id: Some("same".into()) };
+        let create = NodeCommand::CreateCluster { cluster_id: Some("same".into()) };
         image.replay_all(&decide(&image, &create, seed).unwrap().records).unwrap();
         image.next_producer_id.0.get()
     };
@@ -290,7 +289,7 @@ fn a_record_that_does_not_fit_changes_nothing() {
 
 #[test]
 fn defaults_replace_only_numbers_that_were_left_out() {
-    let create = |partitions, replication_factor, assignments| Command::CreateTopic {
+    let create = |partitions, replication_factor, assignments| AdminCommand::CreateTopic {
         name: "t".into(),
         partitions,
         replication_factor,
@@ -305,7 +304,7 @@ fn defaults_replace_only_numbers_that_were_left_out() {
 
 fn elect(cluster: &mut Cluster, election: Election) -> Vec<ElectionOutcome> {
     let partitions = BTreeSet::from([cluster.topic_partition()]);
-    match cluster.run(&Command::ElectLeaders { election, partitions }) {
+    match cluster.run(&AdminCommand::ElectLeaders { election, partitions }) {
         Ok(CommandResponse::LeadersElected { partitions }) => {
             partitions.into_iter().map(|(_, outcome)| outcome).collect()
         }
@@ -325,11 +324,11 @@ fn an_election_returns_an_outcome_for_each_partition() {
     assert_eq!(elect(&mut cluster, Election::Preferred), [ElectionOutcome::Elected]);
     assert_eq!(cluster.leader(), Some(1));
     let unknown = TopicPartition::new(cluster.topic_partition().topic, PartitionId::new(9));
-    let command = Command::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::from([unknown]) };
+    let command = AdminCommand::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::from([unknown]) };
     let expected = vec![(unknown, ElectionOutcome::UnknownPartition)];
     assert_eq!(cluster.run(&command), Ok(CommandResponse::LeadersElected { partitions: expected }));
     // A request for all partitions returns only those for which an election was needed.
-    let command = Command::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::new() };
+    let command = AdminCommand::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::new() };
     assert_eq!(cluster.run(&command), Ok(CommandResponse::LeadersElected { partitions: vec![] }));
 }
 
@@ -356,13 +355,13 @@ fn t19_an_unclean_election_that_an_operator_asks_for_chooses_the_longest_log_wha
 }
 
 /// Returns a request that changes only the given configs.
-fn alter(set: &[(&str, &str)], unset: &[&str], lists: &[(&str, &str, bool)]) -> Command {
+fn alter(set: &[(&str, &str)], unset: &[&str], lists: &[(&str, &str, bool)]) -> AdminCommand {
     let list = |(key, items, add): &(&str, &str, bool)| ListChange {
         key: (*key).to_owned(),
         items: (*items).to_owned(),
         add: *add,
     };
-    Command::AlterTopic {
+    AdminCommand::AlterTopic {
         name: "t".into(),
         set_configs: strings(set),
         unset_configs: unset.iter().map(|key| (*key).to_owned()).collect(),
@@ -403,7 +402,7 @@ fn a_request_that_must_add_partitions_fails_if_another_has_added_them_already() 
     let mut cluster = Cluster::with_topic(3, &[]);
     let grow = |to, must| {
         let mut command = alter(&[], &[], &[]);
-        let Command::AlterTopic { partitions, must_grow, .. } = &mut command else { unreachable!() };
+        let AdminCommand::AlterTopic { partitions, must_grow, .. } = &mut command else { unreachable!() };
         *partitions = to;
         *must_grow = must;
         command
@@ -417,7 +416,7 @@ fn a_request_that_must_add_partitions_fails_if_another_has_added_them_already() 
 #[test]
 fn new_partitions_can_have_given_replicas_and_validate_only_adds_nothing() {
     let mut cluster = Cluster::with_topic(3, &[]);
-    let grow = |partitions, assignments: &[&[u32]], validate_only| Command::AlterTopic {
+    let grow = |partitions, assignments: &[&[u32]], validate_only| AdminCommand::AlterTopic {
         name: "t".into(),
         set_configs: strings(&[]),
         unset_configs: BTreeSet::new(),
@@ -455,7 +454,7 @@ fn cut(pairs: &[(u32, u32)]) -> Unreachable {
 
 fn leave_cut_leaders(cluster: &mut Cluster, unreachable: Unreachable) {
     let partitions = cut_off_partitions(&cluster.image, &unreachable);
-    cluster.run(&Command::LeaveCutLeaders { unreachable, partitions }).unwrap();
+    cluster.run(&NodeCommand::LeaveCutLeaders { unreachable, partitions }).unwrap();
 }
 
 #[test]
@@ -498,7 +497,7 @@ fn a_leader_stays_if_no_other_side_of_a_cut_is_better() {
 #[test]
 fn no_command_deletes_or_changes_an_internal_topic() {
     let mut cluster = Cluster::with_topic(1, &[]);
-    let create = Command::CreateTopic {
+    let create = AdminCommand::CreateTopic {
         name: GROUPS_TOPIC.to_owned(),
         partitions: 1,
         replication_factor: 1,
@@ -509,15 +508,15 @@ fn no_command_deletes_or_changes_an_internal_topic() {
     cluster.run(&create).unwrap();
     let topic = cluster.image.topic_by_name(GROUPS_TOPIC).unwrap().id;
     let mut shorten = alter(&[("retention.ms", "1")], &[], &[]);
-    let Command::AlterTopic { name, .. } = &mut shorten else { unreachable!() };
+    let AdminCommand::AlterTopic { name, .. } = &mut shorten else { unreachable!() };
     *name = GROUPS_TOPIC.to_owned();
-    let delete = Command::DeleteTopic { name: GROUPS_TOPIC.to_owned() };
-    for command in [delete, Command::DeleteTopicById { topic }, shorten] {
+    let delete = AdminCommand::DeleteTopic { name: GROUPS_TOPIC.to_owned() };
+    for command in [delete, AdminCommand::DeleteTopicById { topic }, shorten] {
         assert_eq!(cluster.run(&command).unwrap_err().code(), ErrorCode::InvalidTopicName, "{command:?}");
     }
     // Tools note which of its replicas they move.
     let mut note = alter(&[("leader.replication.throttled.replicas", "0:1")], &[], &[]);
-    let Command::AlterTopic { name, .. } = &mut note else { unreachable!() };
+    let AdminCommand::AlterTopic { name, .. } = &mut note else { unreachable!() };
     *name = GROUPS_TOPIC.to_owned();
     cluster.run(&note).unwrap();
     assert_eq!(cluster.image.topic(topic).unwrap().configs["leader.replication.throttled.replicas"], "0:1");

@@ -31,7 +31,7 @@ fn send_reassignment(
     planned: Vec<PlanBasis>,
 ) -> Result<(), CommandError> {
     let partitions = vec![(cluster.topic_partition(), target.map(ids))];
-    let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, planned };
+    let command = AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned };
     match cluster.run(&command).unwrap() {
         CommandResponse::PartitionsReassigned { mut partitions } => partitions.remove(0).1,
         other => panic!("{other:?}"),
@@ -137,7 +137,7 @@ pub fn a_new_replica_that_leads_gives_way_when_the_move_is_cancelled() {
 #[test]
 pub fn a_move_to_a_drained_broker_does_not_make_it_the_leader() {
     let mut cluster = cluster(3, &[1, 2]);
-    cluster.run(&Command::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
     reassign(&mut cluster, Some(&[3, 2])).unwrap();
     end_move_with(&mut cluster, &[1, 2, 3]);
     assert_eq!((&cluster.partition().isr, cluster.leader()), (&ids(&[3, 2]), Some(2)));
@@ -147,8 +147,8 @@ pub fn a_move_to_a_drained_broker_does_not_make_it_the_leader() {
 #[test]
 fn a_planned_move_to_a_broker_that_was_drained_since_is_refused() {
     let mut cluster = cluster(4, &[1, 2]);
-    cluster.run(&Command::SetBrokerDrained { broker: b(2), drained: true }).unwrap();
-    cluster.run(&Command::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(2), drained: true }).unwrap();
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
     let rejected = move_as_planned(&mut cluster, &[1, 2], &[3, 2]).unwrap_err();
     assert!(rejected.code() == ErrorCode::Conflict && rejected.to_string().contains("broker 3"), "{rejected}");
     move_as_planned(&mut cluster, &[1, 2], &[4, 2]).unwrap();
@@ -235,7 +235,7 @@ fn a_removed_broker_returns_drained_unless_its_data_dirs_are_empty() {
     let mut cluster = Cluster::new(2);
     let remove = |cluster: &mut Cluster| {
         cluster.fence(2);
-        cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+        cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
         cluster.image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
     };
     remove(&mut cluster);
@@ -250,9 +250,9 @@ fn a_removed_broker_returns_drained_unless_its_data_dirs_are_empty() {
 #[test]
 fn a_process_that_was_frozen_during_its_removal_does_not_register_again() {
     let mut cluster = Cluster::new(1);
-    let register = Command::RegisterBroker(cluster.registration(2, None, true));
+    let register = NodeCommand::RegisterBroker(cluster.registration(2, None, true));
     cluster.run(&register).unwrap();
-    cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
     assert_eq!(cluster.run(&register), Err(CommandError::BrokerRemoved { broker: b(2) }));
     assert_eq!(cluster.image.broker(b(2)), None);
 }
@@ -260,7 +260,7 @@ fn a_process_that_was_frozen_during_its_removal_does_not_register_again() {
 #[test]
 fn a_data_dir_stays_cordoned_across_restarts_until_it_is_uncordoned_or_its_broker_is_removed() {
     let mut cluster = Cluster::new(2);
-    let set = |id, cordoned| Command::SetDataDirCordoned { broker: b(id), path: "/a".to_owned(), cordoned };
+    let set = |id, cordoned| AdminCommand::SetDataDirCordoned { broker: b(id), path: "/a".to_owned(), cordoned };
     assert_eq!(cluster.run(&set(3, true)), Err(CommandError::UnknownBroker { broker: b(3) }));
     for id in [1, 2] {
         cluster.run(&set(id, true)).unwrap();
@@ -271,7 +271,7 @@ fn a_data_dir_stays_cordoned_across_restarts_until_it_is_uncordoned_or_its_broke
     assert!(image.is_cordoned(b(1), "/a/"));
     assert!(image.is_cordoned(b(1), "/a") && !image.is_cordoned(b(1), "/b"));
     cluster.run(&set(1, false)).unwrap();
-    cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
     assert!(cluster.image.cordoned_data_dirs.is_empty());
 }
 
@@ -383,7 +383,7 @@ fn replicas_that_make_no_sense_are_refused() {
 #[test]
 fn a_broker_is_unregistered_only_once_it_is_out_of_service_and_has_no_replicas() {
     let mut cluster = cluster(3, &[1, 2]);
-    let unregister = |cluster: &mut Cluster, id| cluster.run(&Command::UnregisterBroker { broker: b(id) });
+    let unregister = |cluster: &mut Cluster, id| cluster.run(&AdminCommand::UnregisterBroker { broker: b(id) });
     assert!(matches!(unregister(&mut cluster, 3).unwrap_err(), CommandError::BrokerInUse { .. }));
     cluster.fence(2);
     assert!(matches!(unregister(&mut cluster, 2).unwrap_err(), CommandError::BrokerInUse { .. }));
@@ -402,7 +402,7 @@ fn an_unclean_election_for_all_partitions_waits_for_the_full_copy_of_a_move() {
     reassign(&mut cluster, Some(&[2])).unwrap();
     cluster.fence(1);
     assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[1])));
-    let elect = |partitions| Command::ElectLeaders { election: Election::Unclean, partitions };
+    let elect = |partitions| AdminCommand::ElectLeaders { election: Election::Unclean, partitions };
     let nothing = CommandResponse::LeadersElected { partitions: Vec::new() };
     assert_eq!(cluster.run(&elect(BTreeSet::new())), Ok(nothing));
     assert!(!cluster.partition().unclean_asked);

@@ -52,7 +52,7 @@ impl ClusterWithDataDirs {
     pub fn register(&mut self, id: u32) {
         let mut registration = self.cluster.registration(id, None, true);
         registration.known_metadata = KnownMetadata::Remembered(self.known.get(&id).cloned().into_iter().collect());
-        self.cluster.run(&Command::RegisterBroker(registration)).unwrap();
+        self.cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
         self.cluster.unfence(id);
         self.show_metadata();
     }
@@ -60,7 +60,7 @@ impl ClusterWithDataDirs {
     pub fn report_no_log(&mut self, id: u32) {
         let ends = vec![PartitionLogEnd::without_log(self.cluster.topic_partition())];
         let broker_epoch = self.cluster.epoch(id);
-        self.cluster.run(&Command::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
+        self.cluster.run(&NodeCommand::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
     }
 }
 
@@ -71,7 +71,7 @@ fn t53_a_running_broker_with_another_history_is_refused_whatever_its_version() {
     let registration = test.cluster.registration(1, None, true);
     test.cluster.fence(2);
     let in_use = KnownMetadata::InUse(test.cluster.image.history());
-    let again = Command::RegisterBroker(Registration {
+    let again = NodeCommand::RegisterBroker(Registration {
         incarnation: test.cluster.image.broker(b(1)).unwrap().incarnation,
         known_metadata: in_use,
         ..registration
@@ -161,7 +161,7 @@ fn t53_a_restore_is_detected_once_and_brokers_that_register_later_change_nothing
     test.register(2);
     // The operator asks for an election, so it does not wait for broker 3.
     test.cluster
-        .run(&Command::ElectLeaders {
+        .run(&AdminCommand::ElectLeaders {
             election: Election::Unclean,
             partitions: [test.cluster.topic_partition()].into(),
         })
@@ -227,7 +227,7 @@ fn after_a_restore_the_election_does_not_wait_for_a_broker_without_a_log() {
 fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let partition = test.cluster.topic_partition();
-    let reassign = |replicas: &[u32]| Command::ReassignPartitions {
+    let reassign = |replicas: &[u32]| AdminCommand::ReassignPartitions {
         partitions: vec![(partition, Some(ids(replicas)))],
         allow_replication_factor_change: true,
         planned: Vec::new(),
@@ -254,7 +254,7 @@ fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
 fn report_later_epoch(cluster: &mut Cluster, id: u32, epoch: i32) {
     let epochs = vec![(cluster.topic_partition(), LeaderEpoch::new(epoch))];
     let broker_epoch = cluster.epoch(id);
-    cluster.run(&Command::ReportLaterEpochs { broker: b(id), broker_epoch, epochs }).unwrap();
+    cluster.run(&NodeCommand::ReportLaterEpochs { broker: b(id), broker_epoch, epochs }).unwrap();
 }
 
 /// No data dir remembers the metadata. The only sign of a restore is a log that can't be continued in the leader epoch
@@ -352,7 +352,7 @@ impl ClusterWithLogs {
                 }
             }
             Step::ElectPreferred => {
-                self.test.cluster.run(&Command::ElectPreferred { topics: Default::default() }).unwrap();
+                self.test.cluster.elect_preferred();
             }
         }
         self.test.show_metadata();

@@ -76,7 +76,7 @@ impl Fake {
             mute: Arc::new(watch::Sender::new(None)),
             answers_proposals: Arc::new(watch::Sender::new(true)),
         };
-        fake.run(&Command::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
+        fake.run(&NodeCommand::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
         for (me, listener) in listeners.into_iter().enumerate() {
             let server = ControllerServer::new(Node { me, fake: fake.clone() });
             let router = tonic::transport::Server::builder().add_service(server);
@@ -85,7 +85,7 @@ impl Fake {
         fake
     }
 
-    pub(crate) fn run(&self, command: &Command) -> Result<CommandResponse, CommandError> {
+    pub(crate) fn run(&self, command: &(impl Clone + Into<Command>)) -> Result<CommandResponse, CommandError> {
         let mut state = self.state.lock();
         state.seed += 1;
         let now = TimestampMs::new(i64::try_from(state.seed).unwrap() * 1000);
@@ -123,7 +123,7 @@ impl Fake {
     }
 
     pub(crate) fn create_topic(&self, name: &str, replicas: &[u32], configs: &[(&str, &str)]) -> TopicPartition {
-        let command = Command::CreateTopic {
+        let command = AdminCommand::CreateTopic {
             name: name.into(),
             partitions: 0,
             replication_factor: 0,
@@ -140,7 +140,7 @@ impl Fake {
     /// Registers and unfences a broker that has no process.
     pub(crate) fn add_broker(&self, id: u32) -> BrokerEpoch {
         let broker = BrokerId::new(id);
-        let response = self.run(&Command::RegisterBroker(Registration {
+        let response = self.run(&NodeCommand::RegisterBroker(Registration {
             broker,
             incarnation: IncarnationId::from_u128(u128::from(id) << 64 | u128::from(self.image().version.get())),
             cluster_id: None,
@@ -156,7 +156,7 @@ impl Fake {
             known_metadata: KnownMetadata::default(),
         }));
         let Ok(CommandResponse::Registered { broker_epoch, .. }) = response else { panic!("{response:?}") };
-        self.run(&Command::UnfenceBroker { broker, broker_epoch }).unwrap();
+        self.run(&NodeCommand::UnfenceBroker { broker, broker_epoch }).unwrap();
         broker_epoch
     }
 }
@@ -184,7 +184,7 @@ impl Node {
         Err(status_from_error(error))
     }
 
-    fn run(&self, command: &Command) -> Result<CommandResponse, Status> {
+    fn run(&self, command: &(impl Clone + Into<Command>)) -> Result<CommandResponse, Status> {
         self.fake.run(command).map_err(|e| status_from_error(v1::Error::new(e.code(), e.to_string())))
     }
 }
@@ -218,7 +218,7 @@ fn on_heartbeat(
         last_epoch: LeaderEpoch::new(end.last_epoch),
         log_end_offset: Offset::new(end.log_end_offset),
     });
-    let mut commands = vec![Command::ReportUnusable {
+    let mut commands = vec![NodeCommand::ReportUnusable {
         broker,
         broker_epoch,
         unusable: partitions(&heartbeat.unusable),
@@ -231,12 +231,12 @@ fn on_heartbeat(
     let epochs = heartbeat.later_epochs.iter().map(|known| {
         (known.partition.as_ref().unwrap().topic_partition().unwrap(), LeaderEpoch::new(known.leader_epoch))
     });
-    commands.push(Command::ReportLaterEpochs { broker, broker_epoch, epochs: epochs.collect() });
-    commands.push(Command::ReportLogEnds { broker, broker_epoch, ends: ends.collect() });
+    commands.push(NodeCommand::ReportLaterEpochs { broker, broker_epoch, epochs: epochs.collect() });
+    commands.push(NodeCommand::ReportLogEnds { broker, broker_epoch, ends: ends.collect() });
     if heartbeat.wants_shutdown {
-        commands.push(Command::BeginControlledShutdown { broker, broker_epoch });
+        commands.push(NodeCommand::BeginControlledShutdown { broker, broker_epoch });
     } else if heartbeat.metadata_version >= needed {
-        commands.push(Command::UnfenceBroker { broker, broker_epoch });
+        commands.push(NodeCommand::UnfenceBroker { broker, broker_epoch });
     }
     // An error means that the broker epoch is stale, which the session notices by itself.
     commands.iter().for_each(|command| _ = fake.run(command));
@@ -269,7 +269,7 @@ impl Controller for Node {
             endpoint: endpoint(&it.endpoint),
         };
         let broker = BrokerId::new(register.broker_id);
-        let response = self.run(&Command::RegisterBroker(Registration {
+        let response = self.run(&NodeCommand::RegisterBroker(Registration {
             broker,
             incarnation: IncarnationId::from_slice(&register.incarnation_id).unwrap(),
             cluster_id: Some(register.cluster_id.clone()).filter(|id| !id.is_empty()),
@@ -385,7 +385,7 @@ impl Controller for Node {
                 .collect(),
             recovered: p.recovered,
         };
-        let response = self.run(&Command::AlterPartitions {
+        let response = self.run(&NodeCommand::AlterPartitions {
             broker: BrokerId::new(request.broker_id),
             broker_epoch: BrokerEpoch::new(request.broker_epoch),
             partitions: request.partitions.iter().map(one).collect(),
@@ -410,7 +410,10 @@ impl Controller for Node {
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
         self.check().await?;
-        let command = Command::from_json(&request.into_inner().command).unwrap().with_defaults(1, 1);
+        let command = match Command::from_json(&request.into_inner().command).unwrap() {
+            Command::Admin(command) => command.with_defaults(1, 1).into(),
+            command => command,
+        };
         let response = self.run(&command)?;
         let version = self.fake.image().version.get();
         Ok(Response::new(ExecuteResponse { response: response.to_json().into(), version }))
@@ -440,7 +443,7 @@ impl Controller for Node {
         let v1::AddControllerRequest { controller_id, endpoint } = request.into_inner();
         let endpoint = endpoint.unwrap();
         let endpoint = HostPort::new(endpoint.host, endpoint.port as u16);
-        self.run(&Command::AddController { controller: ControllerId::new(controller_id), endpoint })?;
+        self.run(&NodeCommand::AddController { controller: ControllerId::new(controller_id), endpoint })?;
         Ok(Response::new(v1::AddControllerResponse {}))
     }
 
@@ -450,7 +453,7 @@ impl Controller for Node {
     ) -> Result<Response<v1::RemoveControllerResponse>, Status> {
         self.check().await?;
         let controller = ControllerId::new(request.into_inner().controller_id);
-        self.run(&Command::RemoveController { controller })?;
+        self.run(&NodeCommand::RemoveController { controller })?;
         Ok(Response::new(v1::RemoveControllerResponse {}))
     }
 }

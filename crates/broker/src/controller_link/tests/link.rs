@@ -62,7 +62,7 @@ async fn t48_a_starting_broker_publishes_no_metadata_from_before_its_registratio
     fake.add_broker(2);
     fake.create_topic("gone", &[2], &[]);
     let past = fake.image().version.get();
-    fake.run(&Command::DeleteTopic { name: "gone".into() }).unwrap();
+    fake.run(&AdminCommand::DeleteTopic { name: "gone".into() }).unwrap();
     let there = fake.create_topic("there", &[2], &[]);
     fake.hold_at(Some(past));
     let link = ClusterLink::start(config(&fake.endpoints, 1), Env::real());
@@ -106,8 +106,12 @@ async fn t53_a_link_ends_if_the_controllers_go_on_from_an_older_copy_of_their_me
         assert_eq!(link.image().version, known.version, "what it published stays as it was");
         // The next process registers with the metadata that this one has applied, and is accepted.
         let config = LinkConfig { known_metadata: vec![known.history()], ..config(&fake.endpoints, 1) };
-        fake.run(&Command::FenceBroker { broker: BrokerId::new(1), broker_epoch: link.broker_epoch(), reason: None })
-            .unwrap();
+        fake.run(&NodeCommand::FenceBroker {
+            broker: BrokerId::new(1),
+            broker_epoch: link.broker_epoch(),
+            reason: None,
+        })
+        .unwrap();
         let next = start(config);
         assert!(within(next.unfenced()).await);
         assert_eq!(fake.image().restored_at, [MetadataVersion::new(copy)].into());
@@ -123,7 +127,7 @@ async fn every_new_image_comes_with_the_list_of_its_changes() {
     let tp = fake.create_topic("t", &[1], &[]);
     let step = within(watch.next()).await.unwrap();
     assert_eq!((step.changes.topics.len(), step.image.partition(tp).is_some()), (1, true));
-    fake.run(&Command::DeleteTopic { name: "t".into() }).unwrap();
+    fake.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
     let step = within(watch.next()).await.unwrap();
     assert!(step.changes.topics.contains(&tp.topic) && step.image.topic(tp.topic).is_none());
     assert!(step.before.topic(tp.topic).is_some());
@@ -277,8 +281,8 @@ async fn damage_and_log_ends_are_reported_until_the_metadata_shows_them() {
     let epoch = fake.image().broker(BrokerId::new(2)).unwrap().broker_epoch;
     let mut leave = proposal(&fake.image(), awaited, &[2]);
     leave.new_isr[0].broker_epoch = epoch;
-    fake.run(&Command::AlterPartitions { broker: two, broker_epoch: epoch, partitions: vec![leave] }).unwrap();
-    fake.run(&Command::FenceBroker { broker: two, broker_epoch: epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::AlterPartitions { broker: two, broker_epoch: epoch, partitions: vec![leave] }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker: two, broker_epoch: epoch, reason: None }).unwrap();
     let image = caught_up(&fake, &link).await;
     assert_eq!(image.awaited_log_ends(one), [awaited]);
     let last_epoch = LeaderEpoch::FIRST;
@@ -376,7 +380,7 @@ async fn t18_a_process_ends_when_another_registers_under_its_broker_id() {
     let (fake, link) = unfenced(1).await;
     let broker = BrokerId::new(1);
     let broker_epoch = link.broker_epoch();
-    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     fake.add_broker(1);
     let fatal = within(link.fatal()).await;
     assert!(matches!(fatal, LinkFatal::Superseded(_)), "{fatal}");
@@ -399,7 +403,7 @@ async fn t18_a_second_process_waits_until_the_first_is_fenced() {
     .await;
     assert_eq!(second.broker_epoch(), BrokerEpoch::NONE);
     first.close().await;
-    fake.run(&Command::FenceBroker { broker: BrokerId::new(1), broker_epoch: first.broker_epoch(), reason: None })
+    fake.run(&NodeCommand::FenceBroker { broker: BrokerId::new(1), broker_epoch: first.broker_epoch(), reason: None })
         .unwrap();
     assert!(within(second.unfenced()).await);
     assert!(second.broker_epoch() > first.broker_epoch());

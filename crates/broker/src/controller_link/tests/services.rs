@@ -5,17 +5,17 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use highwater_env::{ListenerRole, Net, TcpNet};
 use highwater_findings::{BrokerReport, DataDirReport, GroupReport};
-use highwater_metadata::{Command, DEFAULT_LISTENER, NamedEndpoint};
+use highwater_metadata::{DEFAULT_LISTENER, NamedEndpoint, NodeCommand};
 use highwater_protocol::topic_id_bytes;
 use highwater_protocol::v1::admin_server::{Admin, AdminServer};
 use highwater_protocol::v1::metadata_server::Metadata;
 use highwater_protocol::v1::{
     AddControllerRequest, AlterTopicRequest, BrokerStanding, CheckClusterRequest, CreateTopicRequest,
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DescribeLogDirsRequest,
-    DescribePartitionsRequest, DescribeTopicConfigsRequest, ElectLeadersRequest, ElectPreferredLeadersRequest,
-    ElectionOutcome, GetMetadataRequest, ListReassignmentsRequest, MoveLogRequest, PartitionElected,
-    PartitionReassignment, PartitionToElect, PlanReassignmentsRequest, ReassignPartitionsRequest,
-    RemoveControllerRequest, ReplicaAssignment, UnregisterBrokerRequest, WatchMetadataRequest,
+    DescribePartitionsRequest, DescribeTopicConfigsRequest, ElectLeadersRequest, ElectionOutcome, GetMetadataRequest,
+    ListReassignmentsRequest, MoveLogRequest, PartitionElected, PartitionReassignment, PartitionToElect,
+    PlanReassignmentsRequest, ReassignPartitionsRequest, RemoveControllerRequest, ReplicaAssignment,
+    UnregisterBrokerRequest, WatchMetadataRequest,
 };
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, RequestError, TopicPartition};
 use tokio_stream::StreamExt as _;
@@ -264,8 +264,6 @@ async fn refusals_keep_their_codes() {
     assert_eq!(code(&admin.delete_topic(delete).await.unwrap_err()), ErrorCode::UnknownTopic);
     let configs = Request::new(DescribeTopicConfigsRequest { name: "none".into() });
     assert_eq!(code(&admin.describe_topic_configs(configs).await.unwrap_err()), ErrorCode::UnknownTopic);
-    let elect = Request::new(ElectPreferredLeadersRequest { topics: vec!["none".into()] });
-    assert_eq!(code(&admin.elect_preferred_leaders(elect).await.unwrap_err()), ErrorCode::UnknownTopic);
     let remove = Request::new(RemoveControllerRequest { controller_id: 77 });
     assert_eq!(code(&admin.remove_controller(remove).await.unwrap_err()), ErrorCode::UnknownController);
     let bad_id = DescribePartitionsRequest { topic_id: vec![1, 2].into(), partitions: vec![] };
@@ -404,8 +402,8 @@ async fn elect_leaders_answers_for_each_partition_and_waits_for_an_unclean_elect
         new_isr: vec![highwater_metadata::IsrMember { broker, broker_epoch: BrokerEpoch::NONE }],
         recovered: false,
     };
-    fake.run(&Command::AlterPartitions { broker, broker_epoch, partitions: vec![proposal] }).unwrap();
-    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::AlterPartitions { broker, broker_epoch, partitions: vec![proposal] }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     assert_eq!(fake.image().partition(tp).unwrap().leader, None);
     caught_up(&fake, &link).await;
     let report = async {

@@ -495,7 +495,6 @@ unscripted! {
     delete_records(v1::DeleteRecordsRequest) -> v1::DeleteRecordsResponse;
     describe_topic_configs(v1::DescribeTopicConfigsRequest) -> v1::DescribeTopicConfigsResponse;
     describe_partitions(v1::DescribePartitionsRequest) -> v1::DescribePartitionsResponse;
-    elect_preferred_leaders(v1::ElectPreferredLeadersRequest) -> v1::ElectPreferredLeadersResponse;
     add_controller(v1::AddControllerRequest) -> v1::AddControllerResponse;
     remove_controller(v1::RemoveControllerRequest) -> v1::RemoveControllerResponse;
     describe_acls(v1::DescribeAclsRequest) -> v1::DescribeAclsResponse;

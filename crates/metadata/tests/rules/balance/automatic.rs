@@ -13,7 +13,7 @@ fn targets(moves: &[BalanceMove]) -> Vec<(TopicPartition, Option<Vec<BrokerId>>)
 /// Begins moves, as the active controller and operators do. `None` cancels the move of a partition.
 fn reassign(cluster: &mut Cluster, partitions: Vec<(TopicPartition, Option<Vec<BrokerId>>)>) {
     let allow_replication_factor_change = true;
-    let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, planned: Vec::new() };
+    let command = AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned: Vec::new() };
     let CommandResponse::PartitionsReassigned { partitions } = cluster.run(&command).unwrap() else { panic!() };
     assert!(partitions.iter().all(|(_, result)| result.is_ok()), "{partitions:?}");
 }
@@ -160,7 +160,7 @@ fn a_drained_broker_that_returns_leads_what_it_led_before() {
     let before = cluster.image.clone();
     let mut balancer = AutoBalancer::default();
     for (drained, ms) in [(true, 0), (false, 20_000)] {
-        cluster.run(&Command::SetBrokerDrained { broker: b(1), drained }).unwrap();
+        cluster.run(&AdminCommand::SetBrokerDrained { broker: b(1), drained }).unwrap();
         let moves = next_moves(&mut balancer, &cluster.image, &empty_disks(&cluster.image), after(ms));
         assert!(moves.is_empty(), "drained: {drained}, {moves:?}");
     }
