@@ -18,6 +18,7 @@ mod finding;
 mod kinds;
 mod lag;
 mod report;
+mod report_json;
 mod rules;
 mod scan;
 mod summary;
@@ -30,6 +31,7 @@ pub use report::{
     BrokerReport, ClientTrouble, ClusterReport, ControllerReport, DataDirReport, GroupPartition, GroupReport,
     GroupState, LaggingReplica, OpenTransaction, TopicActivity, TrafficSample, TroubleKind,
 };
+pub use report_json::JsonReport;
 pub use rules::unreachable_address;
 pub use summary::{about, summary};
 

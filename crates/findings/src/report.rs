@@ -1,4 +1,7 @@
 //! The state of a whole cluster at one moment, from which the findings follow.
+//!
+//! Brokers send each other their [`BrokerReport`] and [`GroupReport`]s as JSON, also during a rolling upgrade. So a field
+//! that is added after a release needs `#[serde(default)]`.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -10,6 +13,9 @@ use highwater_types::{
     BrokerId, CertificateValidity, ControllerId, GroupId, Offset, TimestampMs, TlsStatus, TopicId, TopicName,
     TopicPartition,
 };
+use serde::{Deserialize, Serialize};
+
+use crate::report_json::{known_entries, rate};
 
 /// The metadata, and the reports of the nodes that have answered.
 #[derive(Debug, Clone, PartialEq)]
@@ -50,7 +56,7 @@ pub struct ControllerReport {
 }
 
 /// A broker's report about itself and the partitions that it leads.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BrokerReport {
     pub data_dirs: Vec<DataDirReport>,
     /// The topics of which the broker has replicas.
@@ -63,6 +69,7 @@ pub struct BrokerReport {
     pub open_transactions: Vec<OpenTransaction>,
     /// Clients whose requests the broker has refused or delayed in the last 10 minutes, those with the most such
     /// requests first.
+    #[serde(deserialize_with = "known_entries")]
     pub troubled_clients: Vec<ClientTrouble>,
     /// The traffic of the last 15 minutes, the oldest sample first. The samples are equally far apart.
     pub traffic: Vec<TrafficSample>,
@@ -79,7 +86,7 @@ pub struct BrokerReport {
     pub changed_settings: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DataDirReport {
     pub path: String,
     pub total_bytes: u64,
@@ -93,15 +100,19 @@ pub struct DataDirReport {
 }
 
 /// The size and the traffic of a topic on one broker. Rates are those of the last 30 seconds.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopicActivity {
     /// The bytes of all replicas on this broker.
     pub replica_bytes: u64,
     /// The bytes of the partitions that this broker leads.
     pub led_bytes: u64,
+    #[serde(deserialize_with = "rate")]
     pub bytes_in_per_second: f64,
+    #[serde(deserialize_with = "rate")]
     pub records_in_per_second: f64,
+    #[serde(deserialize_with = "rate")]
     pub bytes_out_per_second: f64,
+    #[serde(deserialize_with = "rate")]
     pub records_out_per_second: f64,
 }
 
@@ -118,7 +129,7 @@ impl AddAssign<&TopicActivity> for TopicActivity {
 }
 
 /// A replica that lacks records which its leader has. The leader reports it.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LaggingReplica {
     pub partition: TopicPartition,
     pub broker: BrokerId,
@@ -130,7 +141,7 @@ pub struct LaggingReplica {
 }
 
 /// A transaction that keeps `read_committed` consumers from reading further.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTransaction {
     pub partition: TopicPartition,
     pub producer_id: i64,
@@ -146,7 +157,7 @@ pub struct OpenTransaction {
 }
 
 /// A client whose requests a broker has refused or delayed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientTrouble {
     pub kind: TroubleKind,
     /// The user, as in `User:alice`. Empty: the client has not logged in.
@@ -164,7 +175,8 @@ pub struct ClientTrouble {
     pub last_at: TimestampMs,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum TroubleKind {
     /// The login failed.
     LoginFailed,
@@ -175,15 +187,17 @@ pub enum TroubleKind {
 }
 
 /// The traffic between the broker and its clients during one interval.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct TrafficSample {
     /// The end of the interval.
     pub at: TimestampMs,
+    #[serde(deserialize_with = "rate")]
     pub bytes_in_per_second: f64,
+    #[serde(deserialize_with = "rate")]
     pub bytes_out_per_second: f64,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GroupReport {
     pub group: GroupId,
     /// The coordinator of the group.
@@ -197,17 +211,19 @@ pub struct GroupReport {
     pub closing_per_second: Option<f64>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum GroupState {
     /// The group has no members.
     Empty,
-    /// The members are agreeing on who reads what.
-    Rebalancing,
     Stable,
+    /// The members are agreeing on who reads what. A state that only a later release knows counts as this one.
+    #[serde(other)]
+    Rebalancing,
 }
 
 /// The position of a group in one partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupPartition {
     pub partition: TopicPartition,
     /// The next record that the group reads. `None`: the partition's leader did not answer.

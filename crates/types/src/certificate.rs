@@ -1,5 +1,7 @@
 //! What a node reports about its TLS: its certificates, its last reload, and the certificates of others.
 
+use serde::{Deserialize, Serialize};
+
 use crate::{NodeName, TimestampMs};
 
 /// The longest notice of an expiry: 14 days.
@@ -7,7 +9,7 @@ const NOTICE_MAX_MS: i64 = 14 * 24 * 3600 * 1000;
 
 /// The validity period of a node's own certificate, or of a CA that it trusts (RFC 5280, section 4.1.2.5). If a file has
 /// several certificates, this is the period of the one that expires first.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateValidity {
     /// The use of the certificate. An own certificate: `nodes`, `monitoring`, or the name of a listener. A CA:
     /// `cluster_ca`, or `client_ca:` and the name of a listener.
@@ -30,7 +32,7 @@ impl CertificateValidity {
 }
 
 /// The state of a node's TLS. Empty without TLS.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsStatus {
     /// The reason for which the node has rejected the current contents of its TLS files. `None`: it uses them.
     pub reload_error: Option<String>,
@@ -39,7 +41,7 @@ pub struct TlsStatus {
 }
 
 /// A certificate that another node has presented.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerCertificate {
     pub node: NodeName,
     /// The time of the last handshake, by the clock of the reporting node.

@@ -3,13 +3,16 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{BrokerId, ControllerId};
 
 /// The name of a broker or controller, as a URI in its certificate: `highwater://broker/1` or
 /// `highwater://controller/2`. The certificate of a node with both roles has both names.
 ///
 /// A caller is broker 1 only if its certificate has the name of broker 1, whatever its requests say.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum NodeName {
     Broker(BrokerId),
     Controller(ControllerId),

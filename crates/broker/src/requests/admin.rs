@@ -69,7 +69,7 @@ pub trait OtherBrokers: Send + Sync + 'static {
     fn report(&self, broker: &HostPort) -> BoxFuture<'_, Result<BrokerReport, RequestError>>;
 
     /// Returns what the broker says about the groups that it coordinates.
-    fn report_groups(&self, broker: &HostPort, id: BrokerId) -> BoxFuture<'_, Result<Vec<GroupReport>, RequestError>>;
+    fn report_groups(&self, broker: &HostPort) -> BoxFuture<'_, Result<Vec<GroupReport>, RequestError>>;
 
     fn move_log(
         &self,

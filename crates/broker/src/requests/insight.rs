@@ -148,7 +148,7 @@ impl InsightRequests {
         let at = &broker.internal_endpoint;
         let (report, groups) = tokio::join!(
             timeout(ANSWER_TIMEOUT, self.others.report(at)),
-            timeout(ANSWER_TIMEOUT, self.others.report_groups(at, id)),
+            timeout(ANSWER_TIMEOUT, self.others.report_groups(at)),
         );
         (id, report.ok().and_then(Result::ok), groups.ok().and_then(Result::ok).unwrap_or_default())
     }

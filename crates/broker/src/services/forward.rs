@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_findings::{BrokerReport, GroupReport};
+use highwater_findings::{BrokerReport, GroupReport, JsonReport};
 use highwater_protocol::internal::reports_client::ReportsClient;
 use highwater_protocol::internal::{ReportBrokerRequest, ReportGroupsRequest};
 use highwater_protocol::v1::admin_client::AdminClient;
@@ -14,7 +14,6 @@ use tonic::{Response, Status};
 
 use super::admin_wire as wire;
 use super::caller::forwarded;
-use super::report_wire;
 use crate::controller_link::Peers;
 use crate::requests::{DescribedPartition, LogDir, OtherBrokers, PartitionResults};
 
@@ -38,6 +37,13 @@ impl GrpcBrokers {
     fn reports(&self, broker: &HostPort) -> ReportsClient<Channel> {
         ReportsClient::new(self.peers.channel(broker)).max_decoding_message_size(MESSAGE_SIZE_MAX)
     }
+}
+
+/// Parses the report of another broker.
+fn parse_report<T: JsonReport>(json: &[u8]) -> Result<T, RequestError> {
+    let unreadable =
+        |error| RequestError::new(ErrorCode::Internal, format!("a broker's report can't be parsed: {error}"));
+    T::from_json(json).map_err(unreadable)
 }
 
 /// Waits for the answer of the broker at `endpoint`.
@@ -113,20 +119,17 @@ impl OtherBrokers for GrpcBrokers {
     fn report(&self, broker: &HostPort) -> BoxFuture<'_, Result<BrokerReport, RequestError>> {
         let mut client = self.reports(broker);
         let endpoint = broker.clone();
-        Box::pin(async move {
-            let report = answer(endpoint, client.report_broker(ReportBrokerRequest {})).await;
-            report.map(report_wire::broker_report_from_wire)
-        })
+        Box::pin(
+            async move { parse_report(&answer(endpoint, client.report_broker(ReportBrokerRequest {})).await?.report) },
+        )
     }
 
-    fn report_groups(&self, broker: &HostPort, id: BrokerId) -> BoxFuture<'_, Result<Vec<GroupReport>, RequestError>> {
+    fn report_groups(&self, broker: &HostPort) -> BoxFuture<'_, Result<Vec<GroupReport>, RequestError>> {
         let mut client = self.reports(broker);
         let endpoint = broker.clone();
-        Box::pin(async move {
-            let reported = answer(endpoint, client.report_groups(ReportGroupsRequest {})).await?;
-            let decode = |group| report_wire::group_report_from_wire(group, id);
-            Ok(reported.groups.into_iter().filter_map(decode).collect())
-        })
+        Box::pin(
+            async move { parse_report(&answer(endpoint, client.report_groups(ReportGroupsRequest {})).await?.groups) },
+        )
     }
 
     fn move_log(

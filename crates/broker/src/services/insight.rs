@@ -17,7 +17,6 @@ use tonic::{Request, Response, Status};
 
 use super::admin_check::standing_in;
 use super::caller::caller_of;
-use super::report_wire::micros;
 use crate::requests::{Caller, InsightRequests, coordinator_of};
 
 /// The Insight service. The [module](self) describes it.
@@ -204,4 +203,8 @@ fn group_activity(report: &ClusterReport, group: &GroupReport) -> GroupActivity 
         last_commit_ms: group.last_commit.map(TimestampMs::get),
         topics: topics.map(|topic| topic.name.to_string()).collect(),
     }
+}
+
+fn micros(time: std::time::Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -19,7 +19,6 @@ pub mod metadata;
 pub(crate) mod produce_session;
 mod quota_pause;
 mod reassignment_wire;
-mod report_wire;
 pub(crate) mod reports;
 pub(crate) mod request_memory;
 pub(crate) mod request_time;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use highwater_findings::JsonReport;
 use highwater_protocol::internal::reports_server::Reports;
 use highwater_protocol::internal::{
     ReportBrokerRequest, ReportBrokerResponse, ReportGroupsRequest, ReportGroupsResponse,
 };
 use tonic::{Request, Response, Status};
 
-use super::report_wire;
 use crate::requests::SelfReport;
 
 #[derive(Clone)]
@@ -17,11 +17,10 @@ pub(crate) struct ReportsService(pub Arc<dyn SelfReport>);
 #[tonic::async_trait]
 impl Reports for ReportsService {
     async fn report_broker(&self, _: Request<ReportBrokerRequest>) -> Result<Response<ReportBrokerResponse>, Status> {
-        Ok(Response::new(report_wire::broker_report(self.0.broker().await)))
+        Ok(Response::new(ReportBrokerResponse { report: self.0.broker().await.to_json().into() }))
     }
 
     async fn report_groups(&self, _: Request<ReportGroupsRequest>) -> Result<Response<ReportGroupsResponse>, Status> {
-        let groups = self.0.groups().await.into_iter().map(report_wire::group_report).collect();
-        Ok(Response::new(ReportGroupsResponse { groups }))
+        Ok(Response::new(ReportGroupsResponse { groups: self.0.groups().await.to_json().into() }))
     }
 }
