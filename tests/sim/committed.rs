@@ -74,7 +74,7 @@ fn replica_roles(image: &ClusterImage, topic: &TopicState, state: &PartitionStat
         isr: state.isr.clone(),
         eligible: [&state.elr[..], &state.last_known_elr[..]].concat(),
         min_insync: topic.config().min_insync_effective(state.replication_factor()),
-        willing: replicas_where(&|it| it.is_some_and(|it| it.takes_load() && !state.unusable.contains(&it.id))),
+        willing: replicas_where(&|it| it.is_some_and(|it| it.takes_load() && !state.is_unusable(it.id))),
         drained: replicas_where(&|it| it.is_some_and(|it| it.drained)),
         unregistered: replicas_where(&|it| it.is_none()),
     }

@@ -508,7 +508,7 @@ fn partition_view(state: &PartitionState) -> PartitionView {
         replication_factor: state.replication_factor(),
         isr: state.isr.clone(),
         elr: state.elr.clone(),
-        unusable: state.unusable.clone(),
+        unusable: state.unusable_replicas(),
         leader: state.leader,
         leader_epoch: state.leader_epoch,
         partition_epoch: state.partition_epoch,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{Command, NodeCommand};
+use highwater_metadata::NodeCommand;
 use highwater_protocol::v1;
 use highwater_types::{ControllerId, ErrorCode, HostPort};
 use openraft::error::{ClientWriteError, RaftError};
@@ -244,7 +244,7 @@ fn change_in_progress() -> v1::Error {
 #[cfg(test)]
 mod tests {
     use highwater_env::Env;
-    use highwater_metadata::CommandResponse;
+    use highwater_metadata::{Command, CommandResponse};
     use highwater_types::MetadataVersion;
 
     use super::*;

@@ -69,7 +69,7 @@ impl Scan<'_> {
             Some(BrokerStanding::InService) => {}
         }
         let Some(report) = self.report.brokers.get(&broker) else { return Absence::NotAnswering };
-        if partition.state.unusable.contains(&broker) {
+        if partition.state.is_unusable(broker) {
             return if report.data_dirs.iter().any(|dir| dir.error.is_some()) {
                 Absence::DiskOffline
             } else if report.data_dirs.iter().any(|dir| dir.is_full) {

@@ -84,9 +84,9 @@ impl<'a> Scan<'a> {
         let is_under_replicated = state.is_under_replicated();
         match state.leader {
             None => self.unavailable.push(partition),
-            Some(leader) if state.unopened.contains(&leader) => self.unavailable.push(partition),
+            Some(leader) if state.is_unopened(leader) => self.unavailable.push(partition),
             // A broker that can't write leads only if no other replica can.
-            Some(leader) if state.unusable.contains(&leader) => self.refusing.push(partition),
+            Some(leader) if state.is_unusable(leader) => self.refusing.push(partition),
             Some(_) if is_under_replicated && state.isr.len() < min_insync() => self.refusing.push(partition),
             Some(_) if is_under_replicated => self.under_replicated.push(partition),
             Some(_) => {}

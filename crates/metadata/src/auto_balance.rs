@@ -265,7 +265,7 @@ impl AutoBalancer {
 fn moves_without_space(image: &ClusterImage, disks: &ClusterDisks) -> Vec<BalanceMove> {
     let lacks_space = |state: &PartitionState, broker: BrokerId| {
         // The broker may have several disks. It reports only the replicas on the full one.
-        !state.removing.contains(&broker) && state.unusable.contains(&broker) && disks.refuse_writes(broker)
+        !state.removing.contains(&broker) && state.is_unusable(broker) && disks.refuse_writes(broker)
     };
     let going_back = |(partition, state): (TopicPartition, &PartitionState)| {
         let broker = state.adding.iter().copied().find(|broker| lacks_space(state, *broker))?;
@@ -289,7 +289,7 @@ fn is_healthy(image: &ClusterImage, disks: &ClusterDisks, now: TimestampMs, sett
         !state.is_offline()
             && state.isr.len() + excused >= state.replication_factor()
             && !state.recovering
-            && state.unusable.iter().all(has_full_disk)
+            && state.unusable_replicas().iter().all(has_full_disk)
     };
     let is_ready = |broker: &BrokerState| match broker.is_active() {
         true => has_settled(broker),

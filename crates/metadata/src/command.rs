@@ -14,6 +14,7 @@ use crate::error::CommandError;
 use crate::event::FenceReason;
 use crate::history::MetadataHistory;
 use crate::image::{JsonError, NamedEndpoint, TopicState};
+use crate::replica_condition::ReplicaReport;
 use crate::throttles::MoveThrottle;
 
 /// A broker's request to register.
@@ -305,24 +306,12 @@ pub enum NodeCommand {
         broker_epoch: BrokerEpoch,
         ends: Vec<PartitionLogEnd>,
     },
-    /// Reports every partition that the broker can't serve now. A partition that was reported before and is missing
-    /// here can be served again.
-    ReportUnusable {
+    /// Reports every replica that the broker can't serve now, or whose log is not what the controllers expect. A
+    /// replica that was reported before and is missing here can be served again.
+    ReportReplicas {
         broker: BrokerId,
         broker_epoch: BrokerEpoch,
-        /// The data is damaged or offline. The replica still counts as a copy, and leads if there is no better one.
-        unusable: BTreeSet<TopicPartition>,
-        /// The partitions in `unusable` whose logs can't be opened, so that the broker can't say where they end.
-        unopened: BTreeSet<TopicPartition>,
-        /// The data is lost. The replica does not count as a copy any more.
-        lost: BTreeSet<TopicPartition>,
-        /// The lost data may be in a data dir that is missing now, and can come back with it.
-        lost_may_return: bool,
-        /// The data was reported as lost, and its data dir is back with everything that it had.
-        returned: BTreeSet<TopicPartition>,
-        /// Recovery had to cut the log where synced records may have been (T43). The replica does not count as a full
-        /// copy.
-        doubtful: BTreeSet<TopicPartition>,
+        replicas: Vec<(TopicPartition, ReplicaReport)>,
     },
     /// Reports partitions that the broker should lead, but whose logs know a later leader epoch than the metadata.
     /// Other partitions are skipped.

@@ -105,7 +105,7 @@ impl DataDirsFound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::partition_state::LostStorage;
+    use crate::replica_condition::LostStorage;
 
     const ME: BrokerId = BrokerId::new(1);
 
@@ -121,10 +121,8 @@ mod tests {
     /// run.
     fn verdict(broker_served: i64, lost_after: Option<i64>, copy: CopyFound) -> CopyVerdict {
         let mut state = PartitionState::new(vec![ME], vec![ME]);
-        state.storage_lost = lost_after
-            .map(|epoch| LostStorage { broker: ME, served_epoch: run(epoch), found_in: run(epoch + 1) })
-            .into_iter()
-            .collect();
+        let lost = lost_after.map(|epoch| LostStorage { served_epoch: run(epoch), found_in: run(epoch + 1) });
+        state.update_condition(ME, |condition| condition.lost = lost);
         DataDirsFound { broker_served: run(broker_served), are_complete: true }.judge(ME, &state, copy)
     }
 

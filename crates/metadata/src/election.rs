@@ -26,7 +26,7 @@
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TopicConfig, UncleanElection};
 
-use crate::partition_state::{Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
+use crate::partition_state::{PartitionState, ReplicaLogEnd, UncleanReport};
 
 /// The state of the brokers and the topic's configuration, as far as an election depends on them.
 pub(crate) struct ElectionRules<'a> {
@@ -57,8 +57,8 @@ impl CopyChanges {
 
 /// Decides leader, ISR and ELR of a partition after a change. Returns `None` if the partition stays as it was.
 ///
-/// `old` is the partition before the change. `next` is the same with other fields changed already, such as `unusable`
-/// or `replicas`. `wished_isr` is the ISR that the leader proposes, or else the present one.
+/// `old` is the partition before the change. `next` is the same with other fields changed already, such as
+/// `conditions` or `replicas`. `wished_isr` is the ISR that the leader proposes, or else the present one.
 ///
 /// 1. Replicas that can't be in sync leave the ISR ([`Replicas::keep_in_sync`]).
 /// 2. A copy is elected if there is one ([`Replicas::elect_copy`]).
@@ -122,8 +122,8 @@ pub(crate) fn decide_leadership(
 /// Ends the search for logs after a restore of the metadata, if there is one. Call it once the partition has a leader.
 ///
 /// In the lost history a replica may have been moved away while its broker was down. Then its log is outdated (see
-/// [`Newcomer`]), and ends in an earlier leader epoch than the logs that were written to after the move. So each
-/// replica whose log does not end in the same epoch as the leader's begins with an empty log.
+/// [`crate::ReplicaCondition::new_since`]), and ends in an earlier leader epoch than the logs that were written to after
+/// the move. So each replica whose log does not end in the same epoch as the leader's begins with an empty log.
 ///
 /// A broker may also have been restored from the same backup as the metadata, so that nothing shows its age. In a
 /// compacted topic, a log that is shorter than the leader's may then lack tombstones that no other log has any more. So
@@ -143,8 +143,9 @@ fn end_log_search(next: &mut PartitionState, config: &TopicConfig) {
     let outdated = replicas_where(next, |b| !next.isr.contains(&b) && !can_continue(b));
     let leader_epoch = next.leader_epoch;
     next.last_known_elr.retain(|b| !outdated.contains(b));
-    next.newcomers.retain(|newcomer| !outdated.contains(&newcomer.broker));
-    next.newcomers.extend(outdated.into_iter().map(|broker| Newcomer { broker, leader_epoch }));
+    for broker in outdated {
+        next.update_condition(broker, |condition| condition.new_since = Some(leader_epoch));
+    }
 }
 
 /// Returns `next` with a new partition epoch if it differs from `old`, and `None` if it does not (T13: proposals that
@@ -165,9 +166,13 @@ pub(crate) fn with_new_partition_epoch(old: &PartitionState, mut next: Partition
 /// as another loss, and depose the leader. So the entry stays until the partition changes again.
 fn forget_faults_of_isr(next: &mut PartitionState, isr: &[BrokerId], unclean: Option<&UncleanReport>) {
     let elected_uncleanly = unclean.map(|report| report.chosen.broker);
-    next.storage_lost.retain(|lost| !isr.contains(&lost.broker) || elected_uncleanly == Some(lost.broker));
-    next.doubtful.retain(|b| !isr.contains(b));
-    next.newcomers.retain(|newcomer| !isr.contains(&newcomer.broker));
+    next.update_conditions(|broker, condition| {
+        if isr.contains(&broker) {
+            condition.lost = condition.lost.filter(|_| elected_uncleanly == Some(broker));
+            condition.doubtful = false;
+            condition.new_since = None;
+        }
+    });
 }
 
 /// The replicas of one partition while its leadership is decided. The fields are the arguments of
@@ -182,12 +187,12 @@ struct Replicas<'a> {
 impl Replicas<'_> {
     /// Returns whether the broker is in service, is not about to leave it, and can serve the partition's data.
     fn is_usable(&self, broker: BrokerId) -> bool {
-        (self.rules.active)(broker) && !self.next.unusable.contains(&broker)
+        (self.rules.active)(broker) && !self.next.is_unusable(broker)
     }
 
     /// Returns whether an operator gives up the replica: its log can't be opened, and an unclean election is asked for.
     fn is_given_up(&self, broker: BrokerId) -> bool {
-        self.next.unclean_asked && self.next.unopened.contains(&broker)
+        self.next.unclean_asked && self.next.is_unopened(broker)
     }
 
     /// Returns whether the replica had every committed record before the change, or has them back.
@@ -247,7 +252,7 @@ impl Replicas<'_> {
             .or_else(|| isr.iter().copied().find(should_lead))
             .or_else(|| present.filter(|b| self.is_usable(*b)))
             .or_else(|| isr.iter().copied().find(|b| self.is_usable(*b)))
-            .or(present.filter(|b| !self.next.unusable.contains(b)));
+            .or(present.filter(|b| !self.next.is_unusable(*b)));
         if let Some(leader) = in_sync {
             return Some((leader, isr));
         }
@@ -258,7 +263,7 @@ impl Replicas<'_> {
         if let Some(leader) = present {
             return Some((leader, isr));
         }
-        if !eligible.iter().all(|b| self.next.unusable.contains(b)) {
+        if !eligible.iter().all(|b| self.next.is_unusable(*b)) {
             return None;
         }
         eligible.into_iter().find(|b| (self.rules.active)(*b)).map(|leader| (leader, vec![leader]))
@@ -338,7 +343,7 @@ pub(crate) fn allows_unclean_election(
 /// record.
 fn only_doubtful_copies_are_left(state: &PartitionState) -> bool {
     let mut left = state.last_known_elr.iter().filter(|b| state.lost_storage(**b).is_none()).peekable();
-    left.peek().is_some() && left.all(|b| state.doubtful.contains(b))
+    left.peek().is_some() && left.all(|b| state.condition(*b).doubtful)
 }
 
 /// Returns whether no replica has its log, and none can get it back. Replicas that a move has brought do not count as
@@ -427,7 +432,7 @@ fn unclean_candidates(
     let mut candidates = replicas_where(offline, |b| {
         active(b) && !may_be_empty(b) && (policy != UncleanElection::None || had_every_record(b) || is_over)
     });
-    let is_undamaged = |b: &BrokerId| !offline.unusable.contains(b);
+    let is_undamaged = |b: &BrokerId| !offline.is_unusable(*b);
     let has_log = |b: &BrokerId| offline.lost_storage(*b).is_none() && !may_be_empty(*b);
     let may_return = offline.replicas.iter().any(|b| is_undamaged(b) && has_log(b));
     let must_wait = policy != UncleanElection::None && !offline.unclean_asked && may_return;
@@ -435,7 +440,7 @@ fn unclean_candidates(
         candidates.retain(is_undamaged);
     }
     if policy == UncleanElection::Proactive {
-        candidates.retain(|b| !offline.unopened.contains(b));
+        candidates.retain(|b| !offline.is_unopened(*b));
     }
     candidates
 }

@@ -46,6 +46,7 @@ mod partition_state;
 mod placement;
 mod quotas;
 mod record;
+mod replica_condition;
 mod snapshot;
 mod throttles;
 mod traffic;
@@ -75,10 +76,13 @@ pub use image::{
     NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
 pub use local_log::LogExtent;
-pub use partition_state::{LogSearch, LostStorage, Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
+pub use partition_state::{LogSearch, PartitionState, ReplicaLogEnd, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};
 pub use record::{Record, ReplayError};
+pub use replica_condition::{
+    Availability, LogPresence, LostStorage, ReplicaCondition, ReplicaConditions, ReplicaReport,
+};
 pub use snapshot::SnapshotError;
 pub use throttles::{MoveThrottle, MoveThrottles};
 pub use traffic::{BrokerTraffic, ClusterTraffic};

@@ -32,7 +32,7 @@ impl PartitionState {
     /// Returns whether a log of `broker` is from before the broker was last added as a replica. `created_in` is the
     /// leader epoch in which the log was created, or [`LeaderEpoch::NONE`] if that is not known.
     pub fn predates_replica(&self, broker: BrokerId, created_in: LeaderEpoch) -> bool {
-        self.newcomer(broker).is_some_and(|newcomer| created_in < newcomer.leader_epoch)
+        self.condition(broker).new_since.is_some_and(|added_in| created_in < added_in)
     }
 
     /// Returns whether a log of `broker` is from before the broker lost its copy, and so from an older disk.

@@ -29,7 +29,7 @@ impl PartitionState {
         let mut missing: Vec<BrokerId> = target.iter().copied().filter(|broker| !is_ready(*broker)).collect();
         let lowers_replication_factor = target.len() < self.replication_factor();
         if !lowers_replication_factor && target.len() - missing.len() >= min_insync_replicas.max(1) {
-            missing.retain(|broker| self.adding.contains(broker) || self.newcomer(*broker).is_some());
+            missing.retain(|broker| self.adding.contains(broker) || self.condition(*broker).new_since.is_some());
         }
         missing
     }
@@ -46,6 +46,6 @@ impl ClusterImage {
 
     /// Returns whether the broker is in service, and can use its log of the partition.
     pub(crate) fn can_be_in_sync(&self, state: &PartitionState, broker: BrokerId) -> bool {
-        self.is_active(broker) && !state.unusable.contains(&broker)
+        self.is_active(broker) && !state.is_unusable(broker)
     }
 }

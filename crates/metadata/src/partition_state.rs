@@ -1,8 +1,10 @@
 //! The state of one partition: its replicas, their leader, and what is known of their logs.
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
+use highwater_types::{BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
 use serde::{Deserialize, Serialize};
+
+use crate::replica_condition::{Availability, LostStorage, ReplicaCondition, ReplicaConditions, is_default};
 
 /// The controllers' decision about one partition. The lists have no duplicates, and are in the order of `replicas`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,9 +22,6 @@ pub struct PartitionState {
     /// The reason for the current move. Unknown if there is no move.
     #[serde(default, skip_serializing_if = "MoveReason::is_unknown")]
     pub move_reason: MoveReason,
-    /// Replicas that must begin with an empty log, and have joined no ISR since.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub newcomers: Vec<Newcomer>,
     pub isr: Vec<BrokerId>,
     /// Eligible leader replicas (KIP-966): outside the ISR, but with every committed record. They exist only while the
     /// ISR is below `min.insync.replicas`, because the high watermark stands still then.
@@ -36,31 +35,14 @@ pub struct PartitionState {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     /// The leader was chosen by an unclean election, and has not reported yet that it has recovered.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub recovering: bool,
-    /// Replicas that have reported their data as damaged or offline. They lead only if there is no other copy.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unusable: Vec<BrokerId>,
-    /// The members of `unusable` whose logs can't be opened. They serve no records, and their log ends are unknown.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unopened: Vec<BrokerId>,
-    /// Replicas that may have records only in their page cache, because `durability` was `replicated` before it was
-    /// `sync`. After an unclean restart they are not eligible any more. They leave this list when they join the ISR
-    /// anew, or shut down cleanly.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unsynced: Vec<BrokerId>,
-    /// Replicas whose storage is missing or lost. They have none of the older records until they join the ISR anew, or
-    /// the storage is back.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub storage_lost: Vec<LostStorage>,
-    /// Replicas in doubt: after an unclean stop, recovery had to cut their log where synced records may have been
-    /// (T43). They do not count as full copies until they join the ISR anew. If no other copy is left, the one whose
-    /// log goes furthest leads.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub doubtful: Vec<BrokerId>,
+    /// Read and change them with [`Self::condition`] and [`Self::update_condition`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub conditions: ReplicaConditions,
     /// An operator has asked for an unclean election, whatever the topic's policy. This lasts until the partition has a
     /// leader.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub unclean_asked: bool,
     /// The log ends that were reported for an unclean election; empty while the partition has a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -79,10 +61,6 @@ pub struct PartitionState {
     pub moved_at: Option<TimestampMs>,
 }
 
-fn is_false(value: &bool) -> bool {
-    !value
-}
-
 /// Returns whether two lists without duplicates name the same brokers, in any order.
 pub(crate) fn has_same_brokers(one: &[BrokerId], other: &[BrokerId]) -> bool {
     one.len() == other.len() && one.iter().all(|broker| other.contains(broker))
@@ -96,7 +74,6 @@ impl PartitionState {
             adding: Vec::new(),
             removing: Vec::new(),
             move_reason: MoveReason::Unknown,
-            newcomers: Vec::new(),
             leader: isr.first().copied(),
             isr,
             elr: Vec::new(),
@@ -104,11 +81,7 @@ impl PartitionState {
             leader_epoch: LeaderEpoch::FIRST,
             partition_epoch: PartitionEpoch::FIRST,
             recovering: false,
-            unusable: Vec::new(),
-            unopened: Vec::new(),
-            unsynced: Vec::new(),
-            storage_lost: Vec::new(),
-            doubtful: Vec::new(),
+            conditions: ReplicaConditions::default(),
             unclean_asked: false,
             log_ends: Vec::new(),
             log_search: None,
@@ -157,9 +130,38 @@ impl PartitionState {
         }
     }
 
-    /// Returns the entry of `broker` in `newcomers`, if it has one.
-    pub fn newcomer(&self, broker: BrokerId) -> Option<&Newcomer> {
-        self.newcomers.iter().find(|newcomer| newcomer.broker == broker)
+    /// Returns what is known of the replica on `broker`; the default if the broker has none.
+    pub fn condition(&self, broker: BrokerId) -> ReplicaCondition {
+        self.conditions.get(broker)
+    }
+
+    /// Changes the condition of the replica on `broker`.
+    pub fn update_condition(&mut self, broker: BrokerId, update: impl FnOnce(&mut ReplicaCondition)) {
+        debug_assert!(self.replicas.contains(&broker), "broker {broker} has no replica: {self:?}");
+        let mut condition = self.condition(broker);
+        update(&mut condition);
+        self.conditions.set(broker, condition);
+    }
+
+    /// Changes the condition of every replica.
+    pub(crate) fn update_conditions(&mut self, update: impl Fn(BrokerId, &mut ReplicaCondition)) {
+        for broker in self.replicas.clone() {
+            self.update_condition(broker, |condition| update(broker, condition));
+        }
+    }
+
+    /// Returns whether the replica is [`Availability::Unusable`] or [`Availability::Unopened`].
+    pub fn is_unusable(&self, broker: BrokerId) -> bool {
+        self.condition(broker).availability != Availability::Online
+    }
+
+    pub fn is_unopened(&self, broker: BrokerId) -> bool {
+        self.condition(broker).availability == Availability::Unopened
+    }
+
+    /// Returns the replicas for which [`Self::is_unusable`] holds.
+    pub fn unusable_replicas(&self) -> Vec<BrokerId> {
+        self.replicas.iter().copied().filter(|broker| self.is_unusable(*broker)).collect()
     }
 
     /// Returns whether a move has brought the replica, and no committed record depends on it: its log may be empty.
@@ -172,19 +174,10 @@ impl PartitionState {
     /// they become replicas again.
     pub(crate) fn set_replicas(&mut self, replicas: Vec<BrokerId>, adding: Vec<BrokerId>, removing: Vec<BrokerId>) {
         let stays = |broker: &BrokerId| replicas.contains(broker);
-        for list in [
-            &mut self.isr,
-            &mut self.elr,
-            &mut self.last_known_elr,
-            &mut self.unusable,
-            &mut self.unopened,
-            &mut self.unsynced,
-            &mut self.doubtful,
-        ] {
+        for list in [&mut self.isr, &mut self.elr, &mut self.last_known_elr] {
             list.retain(stays);
         }
-        self.newcomers.retain(|newcomer| stays(&newcomer.broker));
-        self.storage_lost.retain(|lost| stays(&lost.broker));
+        self.conditions.retain(stays);
         self.log_ends.retain(|end| stays(&end.broker));
         self.replicas = replicas;
         self.adding = adding;
@@ -210,9 +203,9 @@ impl PartitionState {
         self.isr.len() < self.replication_factor()
     }
 
-    /// Returns the entry of `broker` in `storage_lost`, if it has one.
-    pub fn lost_storage(&self, broker: BrokerId) -> Option<&LostStorage> {
-        self.storage_lost.iter().find(|lost| lost.broker == broker)
+    /// Returns the loss of the replica's storage, if it has not ended.
+    pub fn lost_storage(&self, broker: BrokerId) -> Option<LostStorage> {
+        self.condition(broker).lost
     }
 
     /// Returns the brokers that the [`LogSearch`] still waits for; empty if there is no search.
@@ -223,34 +216,6 @@ impl PartitionState {
     pub fn is_offline(&self) -> bool {
         self.leader.is_none()
     }
-}
-
-/// A replica that has joined no ISR since a move has brought it. It starts with an empty log, even if its broker still
-/// has one from an earlier time as a replica. After a restore of the metadata, a replica that may have been moved away
-/// in the lost history is a newcomer too.
-///
-/// Example: broker 3 is down while a partition moves from it to broker 4, and back to it. In between a key is deleted,
-/// and compaction removes the key's tombstone from the other logs. If broker 3 went on with its old log, the deleted
-/// value would be back once it leads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Newcomer {
-    pub broker: BrokerId,
-    /// The partition's leader epoch when it became a replica. Each replica that leaves begins a new leader epoch. So a
-    /// log from an earlier time as a replica was created in an earlier leader epoch.
-    pub leader_epoch: LeaderEpoch,
-}
-
-/// A replica whose copy is not on the disks that its broker has now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LostStorage {
-    pub broker: BrokerId,
-    /// The last broker epoch in which the copy was in service. If a data dir says the same of itself, it still has the
-    /// copy, and brings it back. [`BrokerEpoch::NONE`]: the copy was removed from a disk that is there, and can't come
-    /// back.
-    pub served_epoch: BrokerEpoch,
-    /// The broker epoch in which the loss was found. A log that was created in an earlier one does not replace the
-    /// copy: it is from an older disk.
-    pub found_in: BrokerEpoch,
 }
 
 /// The search for a partition's logs after a restore of the metadata. The partition may have moved since the backup was

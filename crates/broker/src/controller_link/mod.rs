@@ -36,7 +36,7 @@ use std::time::Duration;
 use highwater_env::Env;
 use highwater_metadata::{
     AlterPartition, AlteredPartition, BrokerDisks, BrokerTraffic, ClusterImage, MetadataHistory, NamedEndpoint,
-    PartitionLogEnd,
+    PartitionLogEnd, ReplicaReport,
 };
 use highwater_types::{
     BrokerEpoch, BrokerId, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, RequestError, TopicPartition,
@@ -338,44 +338,10 @@ impl ClusterLink {
         }
     }
 
-    /// Reports all partitions whose data here is damaged or offline. Call it before [`Self::set_applied`] with the
-    /// version in which these partitions first appear.
-    pub fn set_unusable(&self, unusable: impl IntoIterator<Item = TopicPartition>) {
-        let unusable = unusable.into_iter().collect();
-        if self.shared.report(|report| std::mem::replace(&mut report.unusable, unusable) != report.unusable) {
-            self.shared.wake.notify_one();
-        }
-    }
-
-    /// Reports all partitions whose logs here can't be opened. They have to be among those of [`Self::set_unusable`].
-    pub fn set_unopened(&self, unopened: impl IntoIterator<Item = TopicPartition>) {
-        let unopened = unopened.into_iter().collect();
-        if self.shared.report(|report| std::mem::replace(&mut report.unopened, unopened) != report.unopened) {
-            self.shared.wake.notify_one();
-        }
-    }
-
-    /// Reports all partitions whose log was here and is gone. `may_return`: a data dir is missing that may have them.
-    pub fn set_lost(&self, lost: impl IntoIterator<Item = TopicPartition>, may_return: bool) {
-        let lost = lost.into_iter().collect();
-        if self.shared.report(|report| report.set_lost(lost, may_return)) {
-            self.shared.wake.notify_one();
-        }
-    }
-
-    /// Reports all partitions that the controllers count as lost here, and whose log is back.
-    pub fn set_returned(&self, returned: impl IntoIterator<Item = TopicPartition>) {
-        let returned = returned.into_iter().collect();
-        if self.shared.report(|report| std::mem::replace(&mut report.returned, returned) != report.returned) {
-            self.shared.wake.notify_one();
-        }
-    }
-
-    /// Reports all partitions whose log here may lack acknowledged records, and which the controllers count as full
-    /// copies.
-    pub fn set_doubtful(&self, doubtful: impl IntoIterator<Item = TopicPartition>) {
-        let doubtful = doubtful.into_iter().collect();
-        if self.shared.report(|report| std::mem::replace(&mut report.doubtful, doubtful) != report.doubtful) {
+    /// Reports all replicas that this broker can't serve, or whose logs are not what the controllers expect. Call this
+    /// before [`Self::set_applied`], so that the controllers know of a lost log before they unfence the broker.
+    pub fn set_replicas(&self, replicas: BTreeMap<TopicPartition, ReplicaReport>) {
+        if self.shared.report(|report| std::mem::replace(&mut report.replicas, replicas) != report.replicas) {
             self.shared.wake.notify_one();
         }
     }

@@ -7,7 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use highwater_metadata::{ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LostStorage, PartitionState};
+use highwater_metadata::{
+    Availability, ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LogPresence, LostStorage, PartitionState,
+    ReplicaReport,
+};
 use highwater_storage::{DataDir, DataDirError, RecoveryReport, ServiceRun, run_on};
 use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
 
@@ -185,7 +188,7 @@ impl Partitions {
         {
             let CopyReport { lost, may_return, returned } = &mut *self.copies.lock();
             let is_heard = |state: &PartitionState| {
-                let is_known = |lost: &LostStorage| *may_return || lost.served_epoch == BrokerEpoch::NONE;
+                let is_known = |lost: LostStorage| *may_return || lost.served_epoch == BrokerEpoch::NONE;
                 !state.replicas.contains(&me) || state.lost_storage(me).is_some_and(is_known)
             };
             lost.retain(|tp| !image.partition(*tp).is_none_or(is_heard));
@@ -201,6 +204,27 @@ impl Partitions {
             }
             counts
         });
+    }
+
+    /// Returns a report for each replica that can't be served, or whose log is not what the controllers expect.
+    pub fn replica_reports(&self) -> BTreeMap<TopicPartition, ReplicaReport> {
+        let mut reports: BTreeMap<TopicPartition, ReplicaReport> = BTreeMap::new();
+        let unopened = self.unopened();
+        for tp in self.unusable() {
+            let availability = if unopened.contains(&tp) { Availability::Unopened } else { Availability::Unusable };
+            reports.entry(tp).or_default().availability = availability;
+        }
+        for tp in self.returned() {
+            reports.entry(tp).or_default().presence = LogPresence::Returned;
+        }
+        let lost = if self.lost_may_return() { LogPresence::Missing } else { LogPresence::Gone };
+        for tp in self.lost() {
+            reports.entry(tp).or_default().presence = lost;
+        }
+        for tp in self.doubtful() {
+            reports.entry(tp).or_default().doubtful = true;
+        }
+        reports
     }
 
     /// Returns the partitions whose log was here and is gone, as far as the controllers do not know it yet.

@@ -149,7 +149,7 @@ impl Partitions {
         self.kept.lock().retain(|tp, log| {
             let partition = Arc::clone(&log.partition);
             match image.partition(*tp).filter(|state| state.replicas.contains(&me)) {
-                Some(state) if state.newcomer(me).is_some() && log.is_superseded(image) => {
+                Some(state) if state.condition(me).new_since.is_some() && log.is_superseded(image) => {
                     unneeded.push((partition, Disposal::Replace(log.extent)));
                 }
                 Some(_) => assigned.push(partition),

@@ -50,7 +50,7 @@ impl MovingPartition {
             removing: state.removing.clone(),
             isr: state.isr.clone(),
             blocked_by: image.move_blockers(topic, state),
-            is_leader_unusable: state.leader.is_some_and(|leader| state.unusable.contains(&leader)),
+            is_leader_unusable: state.leader.is_some_and(|leader| state.is_unusable(leader)),
             reason: state.move_reason,
         }
     }

@@ -47,11 +47,7 @@ pub(super) async fn run(core: Arc<Core>, link: ClusterLink) {
 }
 
 fn report_partitions(core: &Core, link: &ClusterLink) {
-    link.set_unopened(core.partitions.unopened());
-    link.set_unusable(core.partitions.unusable());
-    link.set_lost(core.partitions.lost(), core.partitions.lost_may_return());
-    link.set_returned(core.partitions.returned());
-    link.set_doubtful(core.partitions.doubtful());
+    link.set_replicas(core.partitions.replica_reports());
     link.set_later_epochs(core.partitions.later_epochs());
 }
 

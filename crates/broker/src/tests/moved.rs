@@ -1,7 +1,7 @@
 //! Partitions that move away from the broker, and come back.
 
 use highwater_metadata::{
-    ClusterImage, LogSearch, LostStorage, Newcomer, PartitionLogEnd, PartitionState, Record, ReplicaLogEnd, TopicState,
+    ClusterImage, LogSearch, LostStorage, PartitionLogEnd, PartitionState, Record, ReplicaLogEnd, TopicState,
     UncleanReport,
 };
 use highwater_protocol::v1::Acks;
@@ -40,7 +40,7 @@ pub(super) fn begin_return(state: &mut PartitionState) {
     state.adding = vec![broker(ME)];
     state.removing = vec![broker(2)];
     let leader_epoch = state.leader_epoch.next();
-    state.newcomers = vec![Newcomer { broker: broker(ME), leader_epoch }];
+    state.update_condition(broker(ME), |condition| condition.new_since = Some(leader_epoch));
 }
 
 /// Waits until the partition's log is open again.
@@ -152,7 +152,8 @@ async fn a_log_with_records_from_after_the_return_of_the_partition_stays() {
     let (test, tp) = start().await;
     let image = with_change(test.image.clone(), tp, |state| {
         begin_return(state);
-        state.newcomers[0].leader_epoch = state.leader_epoch;
+        let added_in = state.leader_epoch;
+        state.update_condition(broker(ME), |condition| condition.new_since = Some(added_in));
     });
     let test = TestBroker::start_with_image(test.kill().await, image, |_| {}).await;
     assert_eq!(test.log_end(tp), 1);
@@ -322,9 +323,9 @@ async fn start_on_older_disk(change: impl FnOnce(&mut PartitionState)) -> (TestB
     (TestBroker::start_with_image(test.kill().await, image, |_| {}).await, tp)
 }
 
-fn lost_after(served_epoch: i64) -> Vec<LostStorage> {
+fn lost_after(served_epoch: i64) -> LostStorage {
     let served_epoch = BrokerEpoch::new(served_epoch);
-    vec![LostStorage { broker: broker(ME), served_epoch, found_in: served_epoch.next() }]
+    LostStorage { served_epoch, found_in: served_epoch.next() }
 }
 
 /// Compaction may have removed tombstones that the older log never had.
@@ -334,7 +335,8 @@ async fn t52_a_log_from_an_older_disk_is_not_continued() {
     wait_until_reopened(&test, tp).await;
     assert_eq!((test.log_end(tp), test.core.partitions.lost()), (0, [tp].into()));
     send_first_record(&test, tp);
-    test.change(tp, |state| state.storage_lost = lost_after(20)).await;
+    test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(20))))
+        .await;
     assert_eq!(test.log_end(tp), 1, "the new log stays");
 }
 
@@ -354,7 +356,8 @@ async fn t52_a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_respon
 #[tokio::test]
 async fn t52_a_log_from_an_older_disk_stays_until_another_broker_leads() {
     let (mut test, tp) = start_on_older_disk(lose_leader).await;
-    test.change(tp, |state| state.storage_lost = lost_after(20)).await;
+    test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(20))))
+        .await;
     assert_eq!(test.log_end(tp), 1);
     test.change(tp, |state| state.leader = Some(broker(2))).await;
     wait_until_reopened(&test, tp).await;
@@ -364,6 +367,9 @@ async fn t52_a_log_from_an_older_disk_stays_until_another_broker_leads() {
 /// The replica has been in no ISR since its disk went missing, so compaction has waited for it.
 #[tokio::test]
 async fn t52_a_log_that_returns_with_all_that_it_had_is_continued() {
-    let (test, tp) = start_on_older_disk(|state| state.storage_lost = lost_after(11)).await;
+    let (test, tp) = start_on_older_disk(|state| {
+        state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(11)))
+    })
+    .await;
     assert_eq!((test.log_end(tp), test.core.partitions.returned()), (1, [tp].into()));
 }

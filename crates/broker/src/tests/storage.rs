@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, LostStorage, Record};
+use highwater_metadata::{Availability, ClusterImage, LostStorage, Record};
 use highwater_protocol::v1::Acks;
 use highwater_storage::sim::{Crash, SimDisk, SimLatency};
 use highwater_types::{BrokerEpoch, ControllerId, ErrorCode, ProducerId, TimestampMs, TopicPartition};
@@ -87,7 +87,7 @@ async fn t46_a_replica_on_a_full_disk_is_reported_as_unusable_if_another_replica
         state.leader = Some(broker(2));
         state.isr = vec![broker(2)];
         state.elr = vec![broker(ME), broker(3)];
-        state.unusable = vec![broker(ME)];
+        state.update_condition(broker(ME), |condition| condition.availability = Availability::Unusable);
     })
     .await;
     assert_eq!(test.core.partitions.unusable(), [shared].into());
@@ -179,13 +179,16 @@ async fn t52_a_replica_without_its_folder_is_reported_as_lost() {
     disk.mount().remove_dir_all(&PathBuf::from(format!("/data/{tp}"))).unwrap();
     let mut test = restart(disk, image).await;
     assert_eq!(test.core.partitions.lost(), [tp].into());
-    test.change(tp, |state| state.storage_lost = vec![lost_after(BrokerEpoch::NONE)]).await;
+    test.change(tp, |state| {
+        state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(BrokerEpoch::NONE)))
+    })
+    .await;
     assert!(test.core.partitions.lost().is_empty(), "the metadata has the report");
 }
 
 /// Describes the loss of this broker's storage, which was last in service in `served_epoch`.
 fn lost_after(served_epoch: BrokerEpoch) -> LostStorage {
-    LostStorage { broker: broker(ME), served_epoch, found_in: served_epoch.next() }
+    LostStorage { served_epoch, found_in: served_epoch.next() }
 }
 
 /// Starts a broker, appends a record to a partition, kills the broker, and starts it again. `change` changes the disk
@@ -241,12 +244,12 @@ async fn t52_lost_replicas_are_reported_as_returned_when_their_data_dir_is_back(
         let mut state = image.partition(tp).unwrap().clone();
         state.elr = Vec::new();
         state.last_known_elr = vec![broker(ME)];
-        state.storage_lost = vec![lost_after(served_epoch)];
+        state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(served_epoch)));
         image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
     })
     .await;
     assert_eq!((test.core.partitions.lost(), test.core.partitions.returned()), ([].into(), [tp].into()));
-    test.change(tp, |state| state.storage_lost.clear()).await;
+    test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = None)).await;
     assert!(test.core.partitions.returned().is_empty(), "the metadata has the report");
 }
 
@@ -269,7 +272,9 @@ async fn two_copies(first: &str, lost: bool) -> (TestBroker, TopicPartition) {
     next_run(&mut image);
     if lost {
         let mut state = image.partition(tp).unwrap().clone();
-        state.storage_lost = vec![lost_after(image.broker(broker(ME)).unwrap().served_epoch)];
+        state.update_condition(broker(ME), |condition| {
+            condition.lost = Some(lost_after(image.broker(broker(ME)).unwrap().served_epoch))
+        });
         image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
     }
     let test = TestBroker::start_with_image(test.kill().await, image.clone(), dirs(&["/two"])).await;
@@ -332,7 +337,11 @@ async fn t43_a_log_that_recovery_truncated_before_intact_batches_is_reported_as_
     // The broker reports the doubt until the metadata has it, also after a restart.
     let mut test = restart(test.kill().await, image).await;
     assert_eq!(test.core.partitions.doubtful(), [tp].into());
-    test.change(tp, |state| (state.elr, state.doubtful) = (vec![], vec![broker(ME)])).await;
+    test.change(tp, |state| {
+        state.elr.clear();
+        state.update_condition(broker(ME), |condition| condition.doubtful = true);
+    })
+    .await;
     assert!(test.core.partitions.doubtful().is_empty(), "the metadata has the report");
 }
 
@@ -500,7 +509,7 @@ async fn trap_58_a_replica_whose_disk_does_not_answer_steps_back_where_the_other
     test.change(shared, |state| {
         state.leader = Some(broker(2));
         state.isr = vec![broker(2), broker(3)];
-        state.unusable = vec![broker(ME)];
+        state.update_condition(broker(ME), |condition| condition.availability = Availability::Unusable);
     })
     .await;
     assert_eq!(test.core.partitions.unusable(), [shared].into());

@@ -214,7 +214,7 @@ async fn a_follower_with_a_failed_disk_leaves_the_isr_and_writes_continue() {
     let result = one.produce(tp, "b").await;
     assert_eq!(result.error, None, "{result:?}");
     assert_eq!(fake.image().partition(tp).unwrap().isr, [BrokerId::new(1)]);
-    assert_eq!(fake.image().partition(tp).unwrap().unusable, [BrokerId::new(2)]);
+    assert_eq!(fake.image().partition(tp).unwrap().unusable_replicas(), [BrokerId::new(2)]);
     assert!(matches!(soon(two.handle.fatal()).await, Fatal::Storage(_)));
 }
 

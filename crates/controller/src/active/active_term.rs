@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{
-    AdminCommand, ClusterImage, Command, DecisionInputs, Election, NodeCommand, decide_with, next_preferred_returns,
+    AdminCommand, Availability, ClusterImage, Command, DecisionInputs, Election, LogPresence, NodeCommand,
+    ReplicaReport, decide_with, next_preferred_returns,
 };
 use highwater_protocol::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, TimestampMs};
@@ -16,7 +17,7 @@ use super::balancing::{self, Balancing};
 use super::links::LeaderLinks;
 use super::pauses::PauseDetector;
 use super::probe::PortProbes;
-use super::queue::{AppliedCommand, Heartbeat, Proposal, SessionEvent, StorageReport, outcome_unknown};
+use super::queue::{AppliedCommand, Heartbeat, Proposal, SessionEvent, outcome_unknown};
 use super::rivals::Rivals;
 use super::sessions::LivenessTracker;
 use super::{ActiveLoop, Role, not_active};
@@ -205,33 +206,26 @@ impl ActiveTerm {
         let Some(state) = self.image.broker(broker).filter(|state| state.broker_epoch == broker_epoch).cloned() else {
             return;
         };
-        let Heartbeat { metadata_version, wants_shutdown, log_ends, storage, unreachable, later_epochs, .. } =
+        let Heartbeat { metadata_version, wants_shutdown, log_ends, replicas, unreachable, later_epochs, .. } =
             heartbeat;
         if !wants_shutdown {
             self.rivals.on_heartbeat(broker, Instant::now());
         }
         self.update_links(broker, unreachable);
         // The report of damaged replicas has to come before the command that unfences the broker.
-        if self.sessions.update_storage_report(broker, &storage) {
-            let StorageReport { unusable, unopened, lost, lost_may_return, returned, doubtful } = storage;
-            let counts = [unusable.len(), lost.len(), returned.len(), doubtful.len()];
-            if let [unusable, lost, returned, doubtful] = counts
-                && counts != [0; 4]
-            {
-                let what = "a broker reports replicas that it can't serve, whose data is gone or back, or that may \
-                            lack records";
-                tracing::info!(%broker, unusable, lost, returned, doubtful, "{what}");
+        if self.sessions.update_storage_report(broker, &replicas) {
+            if !replicas.is_empty() {
+                let count = |has: fn(&ReplicaReport) -> bool| replicas.iter().filter(|(_, report)| has(report)).count();
+                tracing::info!(
+                    %broker,
+                    unusable = count(|report| report.availability != Availability::Online),
+                    lost = count(|report| report.presence.is_lost()),
+                    returned = count(|report| report.presence == LogPresence::Returned),
+                    doubtful = count(|report| report.doubtful),
+                    "a broker reports replicas that it can't serve, whose data is gone or back, or that may lack records"
+                );
             }
-            self.propose(NodeCommand::ReportUnusable {
-                broker,
-                broker_epoch,
-                unusable,
-                unopened,
-                lost,
-                lost_may_return,
-                returned,
-                doubtful,
-            });
+            self.propose(NodeCommand::ReportReplicas { broker, broker_epoch, replicas });
         }
         if state.fenced && !wants_shutdown && self.sessions.has_caught_up(broker, metadata_version) {
             self.propose(NodeCommand::UnfenceBroker { broker, broker_epoch });

@@ -28,7 +28,7 @@ use highwater_types::{ControllerId, ErrorCode, MetadataVersion};
 use openraft::ServerState;
 use tokio::sync::{mpsc, watch};
 
-pub(crate) use queue::{AppliedCommand, Heartbeat, Proposal, Proposals, SessionEvent, StorageReport};
+pub(crate) use queue::{AppliedCommand, Heartbeat, Proposal, Proposals, SessionEvent};
 pub(crate) use sessions::ConnectionId;
 
 use crate::config::ControllerConfig;

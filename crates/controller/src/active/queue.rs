@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use highwater_metadata::{BrokerDisks, BrokerTraffic, Command, CommandResponse, PartitionLogEnd};
+use highwater_metadata::{BrokerDisks, BrokerTraffic, Command, CommandResponse, PartitionLogEnd, ReplicaReport};
 use highwater_protocol::v1;
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, MetadataVersion, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
@@ -62,7 +62,8 @@ pub(crate) struct Heartbeat {
     pub metadata_version: MetadataVersion,
     pub wants_shutdown: bool,
     pub log_ends: Vec<PartitionLogEnd>,
-    pub storage: StorageReport,
+    /// The replicas that the broker can't serve, or that may lack records.
+    pub replicas: Vec<(TopicPartition, ReplicaReport)>,
     /// The leaders that the broker can't fetch from.
     pub unreachable: BTreeSet<BrokerId>,
     /// Partitions that the broker should lead but does not, because its log has a later leader epoch than the
@@ -72,23 +73,6 @@ pub(crate) struct Heartbeat {
     pub disks: Option<BrokerDisks>,
     /// `None`: as the broker has stated it before.
     pub traffic: Option<BrokerTraffic>,
-}
-
-/// The replicas on a broker that it can't serve, or that may lack records.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct StorageReport {
-    /// Replicas that are damaged or offline. They are still there, but must not lead.
-    pub unusable: BTreeSet<TopicPartition>,
-    /// The replicas in `unusable` whose logs can't be opened.
-    pub unopened: BTreeSet<TopicPartition>,
-    /// Replicas whose data is gone. An empty log took their place and must not count as a copy.
-    pub lost: BTreeSet<TopicPartition>,
-    /// A data dir is missing that may have the lost replicas, so that they can come back.
-    pub lost_may_return: bool,
-    /// Replicas that were reported as lost and are back with all of their data.
-    pub returned: BTreeSet<TopicPartition>,
-    /// Replicas whose logs recovery had to truncate, so that they may lack committed records.
-    pub doubtful: BTreeSet<TopicPartition>,
 }
 
 /// An event of a broker's stream.

@@ -7,11 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, FenceCause, FenceReason};
-use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion};
+use highwater_metadata::{ClusterImage, FenceCause, FenceReason, ReplicaReport};
+use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion, TopicPartition};
 use tokio::time::Instant;
-
-use super::queue::StorageReport;
 
 /// Identifies one stream of a broker. A broker that reconnects has a new stream, and the end of the old one
 /// must not count for the new one.
@@ -42,7 +40,7 @@ struct BrokerLiveness {
     /// The metadata version that the broker must have applied before it is unfenced.
     version_needed: MetadataVersion,
     /// The broker's last report of replicas that it can't serve. `None`: no report yet.
-    storage: Option<StorageReport>,
+    storage: Option<Vec<(TopicPartition, ReplicaReport)>>,
 }
 
 impl LivenessTracker {
@@ -135,10 +133,14 @@ impl LivenessTracker {
     }
 
     /// Notes the broker's report of replicas that it can't serve. Returns whether it differs from the last one.
-    pub(crate) fn update_storage_report(&mut self, broker: BrokerId, storage: &StorageReport) -> bool {
+    pub(crate) fn update_storage_report(
+        &mut self,
+        broker: BrokerId,
+        storage: &[(TopicPartition, ReplicaReport)],
+    ) -> bool {
         match self.brokers.get_mut(&broker) {
-            Some(session) if session.storage.as_ref() != Some(storage) => {
-                session.storage = Some(storage.clone());
+            Some(session) if session.storage.as_deref() != Some(storage) => {
+                session.storage = Some(storage.to_vec());
                 true
             }
             _ => false,
@@ -312,11 +314,8 @@ mod tests {
     #[tokio::test]
     async fn a_storage_report_counts_as_new_once_and_again_after_reports_were_forgotten() {
         let mut sessions = opened(Instant::now());
-        let tp = highwater_types::TopicPartition::new(
-            highwater_types::TopicId::from_u128(7),
-            highwater_types::PartitionId::new(0),
-        );
-        let report = StorageReport { doubtful: [tp].into(), ..StorageReport::default() };
+        let tp = TopicPartition::new(highwater_types::TopicId::from_u128(7), highwater_types::PartitionId::new(0));
+        let report = [(tp, ReplicaReport { doubtful: true, ..ReplicaReport::default() })];
         assert!(sessions.update_storage_report(BROKER, &report));
         assert!(!sessions.update_storage_report(BROKER, &report));
         sessions.forget_storage_reports();

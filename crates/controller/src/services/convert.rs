@@ -1,10 +1,9 @@
 //! Converts messages to and from the types of `highwater-metadata`.
 
-use std::collections::BTreeSet;
-
 use highwater_metadata::{
-    AlterPartition, AlteredPartition, BrokerDisks, BrokerTraffic, CommandError, DataDirSpace, IsrMember, KnownMetadata,
-    MetadataHistory, MetadataTerm, NamedEndpoint, PartitionLogEnd, Registration,
+    AlterPartition, AlteredPartition, Availability, BrokerDisks, BrokerTraffic, CommandError, DataDirSpace, IsrMember,
+    KnownMetadata, LogPresence, MetadataHistory, MetadataTerm, NamedEndpoint, PartitionLogEnd, Registration,
+    ReplicaReport,
 };
 use highwater_protocol::internal::{self, AlterPartitionResult, BrokerHeartbeat, RegisterBroker, TopicIdPartition};
 use highwater_protocol::{PartitionKey, ProtocolError, v1};
@@ -13,7 +12,7 @@ use highwater_types::{
     TopicPartition,
 };
 
-use crate::active::{Heartbeat, StorageReport};
+use crate::active::Heartbeat;
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 
@@ -103,13 +102,29 @@ fn check_length<T>(field: &'static str, list: &[T]) -> Result<()> {
     Ok(())
 }
 
+/// Fails at a value that this build does not know, because it must not pass for a healthy replica.
+fn replica_report(message: internal::ReplicaReport) -> Result<(TopicPartition, ReplicaReport)> {
+    use internal::replica_report as wire;
+    let unknown = |field, value: i32| ProtocolError::Value { field, value: value.into() };
+    let availability = match wire::Availability::try_from(message.availability) {
+        Ok(wire::Availability::Online) => Availability::Online,
+        Ok(wire::Availability::Unusable) => Availability::Unusable,
+        Ok(wire::Availability::Unopened) => Availability::Unopened,
+        Err(_) => return Err(unknown("replicas.availability", message.availability)),
+    };
+    let presence = match wire::Presence::try_from(message.presence) {
+        Ok(wire::Presence::AsKnown) => LogPresence::AsKnown,
+        Ok(wire::Presence::Missing) => LogPresence::Missing,
+        Ok(wire::Presence::Gone) => LogPresence::Gone,
+        Ok(wire::Presence::Returned) => LogPresence::Returned,
+        Err(_) => return Err(unknown("replicas.presence", message.presence)),
+    };
+    Ok((partition_of(message.partition)?, ReplicaReport { availability, presence, doubtful: message.doubtful }))
+}
+
 pub(super) fn heartbeat(message: BrokerHeartbeat) -> Result<Heartbeat> {
     check_length("log_ends", &message.log_ends)?;
-    check_length("unusable", &message.unusable)?;
-    check_length("unopened", &message.unopened)?;
-    check_length("lost", &message.lost)?;
-    check_length("doubtful", &message.doubtful)?;
-    check_length("returned", &message.returned)?;
+    check_length("replicas", &message.replicas)?;
     check_length("unreachable", &message.unreachable)?;
     check_length("later_epochs", &message.later_epochs)?;
     let log_ends = message.log_ends.into_iter().map(|end| {
@@ -119,17 +134,6 @@ pub(super) fn heartbeat(message: BrokerHeartbeat) -> Result<Heartbeat> {
             log_end_offset: Offset::new(end.log_end_offset),
         })
     });
-    let partitions = |list: Vec<internal::TopicIdPartition>| {
-        list.into_iter().map(|partition| partition.topic_partition()).collect::<Result<BTreeSet<_>>>()
-    };
-    let storage = StorageReport {
-        unusable: partitions(message.unusable)?,
-        unopened: partitions(message.unopened)?,
-        lost: partitions(message.lost)?,
-        lost_may_return: message.lost_may_return,
-        returned: partitions(message.returned)?,
-        doubtful: partitions(message.doubtful)?,
-    };
     let later_epochs = message.later_epochs.into_iter();
     let later_epochs =
         later_epochs.map(|known| Ok((partition_of(known.partition)?, LeaderEpoch::new(known.leader_epoch))));
@@ -137,7 +141,7 @@ pub(super) fn heartbeat(message: BrokerHeartbeat) -> Result<Heartbeat> {
         metadata_version: MetadataVersion::new(message.metadata_version),
         wants_shutdown: message.wants_shutdown,
         log_ends: log_ends.collect::<Result<_>>()?,
-        storage,
+        replicas: message.replicas.into_iter().map(replica_report).collect::<Result<_>>()?,
         unreachable: message.unreachable.into_iter().map(BrokerId::new).collect(),
         later_epochs: later_epochs.collect::<Result<_>>()?,
         disks: message.disks.map(disks).transpose()?,

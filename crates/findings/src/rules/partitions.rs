@@ -131,7 +131,7 @@ fn copies_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
         let why = |broker: BrokerId| {
             if state.lost_storage(broker).is_some() {
                 Absence::Lost
-            } else if state.doubtful.contains(&broker) {
+            } else if state.condition(broker).doubtful {
                 Absence::InDoubt
             } else {
                 scan.absence(partition, broker)

@@ -52,9 +52,9 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
     partition.leader = None;
     partition.changed_at = Some(ago(600));
     partition.last_known_elr = vec![b(2), b(3)];
-    partition.storage_lost =
-        vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) }];
-    partition.doubtful = vec![b(3)];
+    let lost = LostStorage { served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) };
+    partition.update_condition(b(2), |condition| condition.lost = Some(lost));
+    partition.update_condition(b(3), |condition| condition.doubtful = true);
     scene.assert_finds(
         "copies_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \
          copy is left that has all records for certain: broker 2 has lost its copy and broker 3 may have lost records \
@@ -74,8 +74,8 @@ fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
     let tp = highwater_types::TopicPartition::new(topic.id, highwater_types::PartitionId::new(0));
     let partition = &mut topic.partitions[0];
     (partition.leader, partition.isr) = (None, Vec::new());
-    partition.storage_lost =
-        vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) }];
+    let lost = LostStorage { served_epoch: BrokerEpoch::new(1), found_in: BrokerEpoch::new(2) };
+    partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     scene.broker(1).kept_logs = vec![tp];
     scene.assert_finds(
         "copies_lost: `logs`: its only partition can be neither written nor read. No copy is left that has all records \
@@ -126,7 +126,8 @@ fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_given_up
 #[test]
 fn a_full_disk_of_the_only_possible_leader_is_the_cause_of_refused_writes() {
     let mut scene = Scene::new(3, &[("logs", &[&[2]])]);
-    scene.topic("logs").partitions[0].unusable = vec![b(2)];
+    scene.topic("logs").partitions[0]
+        .update_condition(b(2), |condition| condition.availability = Availability::Unusable);
     let dir = &mut scene.broker(2).data_dirs[0];
     (dir.is_full, dir.free_bytes) = (true, 100 << 20);
     let texts = scene.texts();
@@ -235,7 +236,7 @@ fn a_move_from_a_corrupt_only_replica_is_stuck_and_the_advice_names_a_way_out() 
     let mut scene = Scene::new(2, &[("orders", &[&[1]])]);
     let partition = &mut scene.topic("orders").partitions[0];
     (partition.replicas, partition.adding, partition.removing) = (vec![b(2), b(1)], vec![b(2)], vec![b(1)]);
-    partition.unusable = vec![b(1)];
+    partition.update_condition(b(1), |condition| condition.availability = Availability::Unusable);
     let text = stuck_move(&scene).unwrap();
     assert!(
         text.contains("broker 1 can't use its copy") && text.contains("unclean.leader.election=balanced"),
@@ -253,8 +254,8 @@ fn after_a_restore_of_the_metadata_the_brokers_that_may_have_the_logs_are_named(
     partition.leader = None;
     partition.changed_at = Some(ago(600));
     partition.last_known_elr = vec![b(2)];
-    partition.storage_lost =
-        vec![LostStorage { broker: b(2), served_epoch: BrokerEpoch::NONE, found_in: BrokerEpoch::new(2) }];
+    let lost = LostStorage { served_epoch: BrokerEpoch::NONE, found_in: BrokerEpoch::new(2) };
+    partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     partition.log_search = Some(highwater_metadata::LogSearch { unheard: vec![b(4)] });
     scene.assert_finds(
         "copies_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \

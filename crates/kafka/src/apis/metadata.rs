@@ -181,7 +181,7 @@ pub(super) fn describe_partition(
     state: &PartitionState,
 ) -> MetadataResponsePartition {
     let nodes = |brokers: &[BrokerId]| brokers.iter().map(|broker| node_id(*broker)).collect();
-    let is_offline = |broker: &BrokerId| !image.is_unfenced(*broker) || state.unusable.contains(broker);
+    let is_offline = |broker: &BrokerId| !image.is_unfenced(*broker) || state.is_unusable(*broker);
     let offline: Vec<_> = state.replicas.iter().copied().filter(is_offline).collect();
     let leader = state.leader.filter(|leader| listener.endpoint_in_service(image, *leader).is_some());
     let error = match (state.leader, leader) {

@@ -9,8 +9,8 @@ use crate::election::CopyChanges;
 use crate::error::CommandError;
 use crate::event::{FenceCause, FenceReason};
 use crate::image::{BrokerState, ClusterImage};
-use crate::partition_state::LostStorage;
 use crate::record::Record;
+use crate::replica_condition::{Availability, LostStorage};
 
 /// The number of producer ids in one block. Ids that a broker has not given out when it ends are never used.
 const PRODUCER_IDS_PER_BLOCK: u32 = 1000;
@@ -106,19 +106,18 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
         if !next.replicas.contains(&broker) {
             return is_searching.then_some(CopyChanges::NONE);
         }
-        let is_synced = topic.config().durability == Durability::Sync && !next.unsynced.contains(&broker);
+        let is_synced = topic.config().durability == Durability::Sync && !next.condition(broker).unsynced;
         let kept = !storage_is_new && (was_clean || is_synced);
-        if was_clean {
-            next.unsynced.retain(|b| *b != broker);
-        }
-        if storage_is_new && next.lost_storage(broker).is_none() {
-            let is_gone = mutation::is_on(Mutation::MissingDiskIsGone);
-            let served_epoch = if is_gone { BrokerEpoch::NONE } else { state.served_epoch };
-            next.storage_lost.push(LostStorage { broker, served_epoch, found_in: state.broker_epoch });
-        }
-        // These reports are from the run before. The new process reports its damaged data again before it is unfenced.
-        next.unusable.retain(|b| *b != broker);
-        next.unopened.retain(|b| *b != broker);
+        next.update_condition(broker, |condition| {
+            condition.unsynced &= !was_clean;
+            if storage_is_new && condition.lost.is_none() {
+                let is_gone = mutation::is_on(Mutation::MissingDiskIsGone);
+                let served_epoch = if is_gone { BrokerEpoch::NONE } else { state.served_epoch };
+                condition.lost = Some(LostStorage { served_epoch, found_in: state.broker_epoch });
+            }
+            // That report is from the run before. The new process reports corrupt data again before it is unfenced.
+            condition.availability = Availability::Online;
+        });
         Some(if kept { CopyChanges::NONE } else { CopyChanges::lost(broker) })
     }));
     let broker_epoch = state.broker_epoch;

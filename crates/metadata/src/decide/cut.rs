@@ -65,7 +65,7 @@ fn find_leader_beyond_cut(
     let reaches = |from: BrokerId, to: BrokerId| from == to || !unreachable.contains(&(from, to));
     // Only replicas with every committed record count, on either side.
     let is_copy = |b: &BrokerId| state.isr.contains(b) || state.elr.contains(b);
-    let can_serve = |b: &BrokerId| image.is_active(*b) && !state.unusable.contains(b);
+    let can_serve = |b: &BrokerId| image.is_active(*b) && !state.is_unusable(*b);
     let copies: Vec<BrokerId> = state.replicas.iter().copied().filter(|b| is_copy(b) && can_serve(b)).collect();
     let min_insync = topic.config().min_insync_effective(state.replication_factor());
     let side_of = |to: BrokerId| copies.iter().filter(|from| reaches(**from, to)).count();

@@ -53,9 +53,8 @@ pub fn next_preferred_returns(
 
 /// Returns the first replica, if it can lead now.
 fn available_preferred_leader(image: &ClusterImage, state: &PartitionState) -> Option<BrokerId> {
-    let can_lead = |id: &BrokerId| {
-        state.isr.contains(id) && image.takes_load(*id) && !state.unusable.contains(id) && !state.recovering
-    };
+    let can_lead =
+        |id: &BrokerId| state.isr.contains(id) && image.takes_load(*id) && !state.is_unusable(*id) && !state.recovering;
     state.replicas.first().copied().filter(can_lead)
 }
 
@@ -108,7 +107,7 @@ fn elect_preferred_leader(image: &ClusterImage, old: &PartitionState) -> (Electi
 /// **Example**: a partition moves from broker 1 to broker 2, which has copied a tenth of the log. Broker 1 restarts,
 /// and an operator asks for unclean elections in the whole cluster. Broker 2 would win, and nine tenths would be lost.
 fn waits_for_copies_of_move(state: &PartitionState) -> bool {
-    state.is_moving() && state.leader.is_none() && state.elr.iter().any(|copy| !state.unusable.contains(copy))
+    state.is_moving() && state.leader.is_none() && state.elr.iter().any(|copy| !state.is_unusable(*copy))
 }
 
 /// Holds an unclean election as soon as possible, whatever the topic's policy (T19). The request is noted in the
@@ -122,10 +121,10 @@ fn ask_for_unclean_election(
     topic: &TopicState,
     old: &PartitionState,
 ) -> (ElectionOutcome, Option<PartitionState>) {
-    if old.leader.is_some_and(|leader| !old.unopened.contains(&leader)) {
+    if old.leader.is_some_and(|leader| !old.is_unopened(leader)) {
         return (ElectionOutcome::NotNeeded, None);
     }
-    if !old.replicas.iter().any(|replica| image.is_active(*replica) && !old.unopened.contains(replica)) {
+    if !old.replicas.iter().any(|replica| image.is_active(*replica) && !old.is_unopened(*replica)) {
         return (ElectionOutcome::NoReplicaAvailable, None);
     }
     let config = topic.config();

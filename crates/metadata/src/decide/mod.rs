@@ -207,25 +207,8 @@ fn decide_node_command(image: &ClusterImage, command: &NodeCommand, seed: u64) -
         NodeCommand::ReportLogEnds { broker, broker_epoch, ends } => {
             partitions::report_log_ends(image, *broker, *broker_epoch, ends)
         }
-        NodeCommand::ReportUnusable {
-            broker,
-            broker_epoch,
-            unusable,
-            unopened,
-            lost,
-            lost_may_return,
-            returned,
-            doubtful,
-        } => {
-            let copies = partitions::CopyReport {
-                unusable,
-                unopened,
-                lost,
-                lost_may_return: *lost_may_return,
-                returned,
-                doubtful,
-            };
-            partitions::report_unusable(image, *broker, *broker_epoch, &copies)
+        NodeCommand::ReportReplicas { broker, broker_epoch, replicas } => {
+            partitions::report_replicas(image, *broker, *broker_epoch, replicas)
         }
         NodeCommand::ReportLaterEpochs { broker, broker_epoch, epochs } => {
             restored::report_later_epochs(image, *broker, *broker_epoch, epochs)

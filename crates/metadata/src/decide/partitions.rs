@@ -1,6 +1,6 @@
 //! Decides ISR proposals, and handles what brokers report of their logs and disks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, TopicPartition};
@@ -10,8 +10,9 @@ use crate::command::{AlterPartition, AlteredPartition, CommandResponse, IsrMembe
 use crate::election::CopyChanges;
 use crate::error::{CommandError, Ineligible};
 use crate::image::ClusterImage;
-use crate::partition_state::{LostStorage, PartitionState, ReplicaLogEnd};
+use crate::partition_state::{PartitionState, ReplicaLogEnd};
 use crate::record::Record;
+use crate::replica_condition::{LogPresence, LostStorage, ReplicaReport};
 
 /// Decides the ISR proposals of a leader. Each is accepted or refused by itself.
 ///
@@ -102,7 +103,7 @@ fn decide_proposal(
     next.recovering &= !proposal.recovered;
     if config.durability == Durability::Sync {
         // A replica joins by what it has on disk.
-        next.unsynced.retain(|b| old.isr.contains(b) || !isr.contains(b));
+        next.update_conditions(|b, condition| condition.unsynced &= old.isr.contains(&b) || !isr.contains(&b));
     }
     let brokers = Brokers::unchanged(image);
     let settled = brokers.decide_leadership(old, next, &isr, &CopyChanges::NONE, &config);
@@ -137,7 +138,7 @@ fn check_isr_member(
     if state.shutting_down {
         return refuse(Ineligible::ShuttingDown);
     }
-    if old.unusable.contains(&broker) {
+    if old.is_unusable(broker) {
         return refuse(Ineligible::Unusable);
     }
     Ok(())
@@ -176,69 +177,50 @@ pub(super) fn report_log_ends(
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// A broker's report of its copies. [`crate::NodeCommand::ReportUnusable`] explains the fields.
-pub(super) struct CopyReport<'a> {
-    pub unusable: &'a BTreeSet<TopicPartition>,
-    pub unopened: &'a BTreeSet<TopicPartition>,
-    pub lost: &'a BTreeSet<TopicPartition>,
-    pub lost_may_return: bool,
-    pub returned: &'a BTreeSet<TopicPartition>,
-    pub doubtful: &'a BTreeSet<TopicPartition>,
-}
-
 /// Takes a broker's report of copies that are damaged, lost, back or in doubt, and elects other leaders where that is
 /// necessary.
-pub(super) fn report_unusable(
+pub(super) fn report_replicas(
     image: &ClusterImage,
     broker: BrokerId,
     broker_epoch: BrokerEpoch,
-    report: &CopyReport<'_>,
+    reports: &[(TopicPartition, ReplicaReport)],
 ) -> Result<Decision, CommandError> {
     let state = check_broker_epoch(image, broker, broker_epoch)?;
-    let may_return = report.lost_may_return && !mutation::is_on(Mutation::MissingDiskIsGone);
-    let lost_after = if may_return { state.served_epoch } else { BrokerEpoch::NONE };
+    let reports: BTreeMap<_, _> = reports.iter().copied().collect();
     let records = Brokers::unchanged(image).decide_leadership_where(|partition, topic, next| {
         if !next.replicas.contains(&broker) {
             return None;
         }
-        let is_unusable = report.unusable.contains(&partition);
-        let is_unopened = is_unusable && report.unopened.contains(&partition);
+        let report = reports.get(&partition).copied().unwrap_or_default();
+        let known = next.condition(broker);
         // A broker finds lost copies when it starts, and is unfenced only after this report. If it repeats the report
         // later, the copy may have been fetched anew, and be in sync by now.
-        let is_lost = report.lost.contains(&partition) && state.fenced;
-        let known_as_lost = next.lost_storage(broker).map(|lost| lost.served_epoch);
+        let is_lost = report.presence.is_lost() && state.fenced;
+        let may_return = report.presence == LogPresence::Missing;
         // A broker repeats a report until it sees its effect in the metadata. The repetition must not change anything.
         let is_newly_lost =
-            is_lost && known_as_lost.is_none_or(|served| !report.lost_may_return && served != BrokerEpoch::NONE);
-        let returns = report.returned.contains(&partition) && !is_lost && known_as_lost.is_some() && state.fenced;
+            is_lost && known.lost.is_none_or(|lost| !may_return && lost.served_epoch != BrokerEpoch::NONE);
+        let returns = report.presence == LogPresence::Returned && known.lost.is_some() && state.fenced;
         // A doubt arises when a log is opened. A replica that is in the ISR has joined it since, and is not in doubt
         // any more.
-        let is_newly_doubtful = report.doubtful.contains(&partition) && next.elr.contains(&broker);
-        let is_as_known =
-            is_unusable == next.unusable.contains(&broker) && is_unopened == next.unopened.contains(&broker);
-        if is_as_known && !is_newly_lost && !is_newly_doubtful && !returns {
+        let is_newly_doubtful = report.doubtful && next.elr.contains(&broker);
+        if report.availability == known.availability && !is_newly_lost && !is_newly_doubtful && !returns {
             return None;
         }
-        if is_newly_lost || returns {
-            next.storage_lost.retain(|lost| lost.broker != broker);
-        }
-        next.unusable.retain(|b| *b != broker);
-        if is_unusable {
-            next.unusable.push(broker);
-        }
-        next.unopened.retain(|b| *b != broker);
-        if is_unopened {
-            next.unopened.push(broker);
-        }
-        if is_newly_lost {
-            next.storage_lost.push(LostStorage { broker, served_epoch: lost_after, found_in: broker_epoch });
-        }
-        if is_newly_doubtful && !next.doubtful.contains(&broker) {
-            next.doubtful.push(broker);
-        }
+        next.update_condition(broker, |condition| {
+            condition.availability = report.availability;
+            condition.doubtful |= is_newly_doubtful;
+            if is_newly_lost {
+                let may_return = may_return && !mutation::is_on(Mutation::MissingDiskIsGone);
+                let served_epoch = if may_return { state.served_epoch } else { BrokerEpoch::NONE };
+                condition.lost = Some(LostStorage { served_epoch, found_in: broker_epoch });
+            } else if returns {
+                condition.lost = None;
+            }
+        });
         let is_distrusted = is_lost || is_newly_doubtful;
-        let has_all = next.last_known_elr.contains(&broker) && !next.doubtful.contains(&broker);
-        let is_synced = topic.config().durability == Durability::Sync && !next.unsynced.contains(&broker);
+        let has_all = next.last_known_elr.contains(&broker) && !next.condition(broker).doubtful;
+        let is_synced = topic.config().durability == Durability::Sync && !next.condition(broker).unsynced;
         let returned = if returns && has_all && is_synced && !is_distrusted { vec![broker] } else { Vec::new() };
         Some(CopyChanges { lost: if is_distrusted { vec![broker] } else { Vec::new() }, returned })
     });

@@ -25,8 +25,8 @@ use super::{Brokers, Decision};
 use crate::command::{CommandResponse, PlanBasis};
 use crate::election::{CopyChanges, with_new_partition_epoch};
 use crate::error::CommandError;
-use crate::image::{BrokerState, ClusterImage, TopicState};
-use crate::partition_state::{Newcomer, PartitionState};
+use crate::image::{ClusterImage, TopicState};
+use crate::partition_state::PartitionState;
 use crate::record::Record;
 
 /// Begins, replaces or cancels the moves of several partitions. Each is accepted or refused by itself.
@@ -166,9 +166,10 @@ fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], r
     }
     let leader_epoch = old.leader_epoch;
     let added = target.iter().filter(|b| !old.replicas.contains(b)).filter_map(|b| image.broker(*b));
-    let newcomer = |state: &BrokerState| Newcomer { broker: state.id, leader_epoch };
     if !mutation::is_on(Mutation::OldCopyGoesOn) {
-        next.newcomers.extend(added.map(newcomer));
+        for broker in added {
+            next.update_condition(broker.id, |condition| condition.new_since = Some(leader_epoch));
+        }
     }
     next
 }
@@ -181,7 +182,7 @@ fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], r
 fn cancel_move(image: &ClusterImage, topic: &TopicState, old: &PartitionState) -> Result<PartitionState, String> {
     let original = old.original_replicas();
     let stays_in_sync =
-        |b: &&BrokerId| old.isr.contains(b) && image.is_active(**b) && !old.unusable.contains(b) && !old.recovering;
+        |b: &&BrokerId| old.isr.contains(b) && image.is_active(**b) && !old.is_unusable(**b) && !old.recovering;
     let in_sync = original.iter().filter(stays_in_sync).count();
     let needed = topic.config().min_insync_effective(old.replication_factor());
     let has_copies = in_sync >= needed || mutation::is_on(Mutation::CancelledMoveLosesCopies);

@@ -155,11 +155,10 @@ pub(super) fn note_search_result(state: &mut PartitionState, broker: BrokerId, h
             state.move_reason = MoveReason::Requested;
         }
     }
-    for list in [&mut state.last_known_elr, &mut state.doubtful] {
-        if !list.contains(&broker) {
-            list.push(broker);
-        }
+    if !state.last_known_elr.contains(&broker) {
+        state.last_known_elr.push(broker);
     }
+    state.update_condition(broker, |condition| condition.doubtful = true);
 }
 
 fn skip_numbers(from: i64, by: i64, times: u32) -> i64 {
@@ -170,11 +169,13 @@ fn distrust_copies(state: &mut PartitionState, restores: u32) -> CopyChanges {
     let skipped = LEADER_EPOCHS_SKIPPED.saturating_mul(i32::try_from(restores).unwrap_or(i32::MAX));
     state.leader_epoch = LeaderEpoch::new(state.leader_epoch.get().saturating_add(skipped));
     state.last_known_elr.clone_from(&state.replicas);
-    state.doubtful.clone_from(&state.replicas);
-    // These entries are from the time of the copy. A replica without a log reports that again, or reports an empty log.
-    state.storage_lost.clear();
-    // A replica that was new in the copy may have caught up since, and have the only log after the move has ended.
-    state.newcomers.clear();
+    state.update_conditions(|_, condition| {
+        condition.doubtful = true;
+        // A loss is from the time of the copy. A replica without a log reports that again, or reports an empty log.
+        condition.lost = None;
+        // A replica that was new in the copy may have caught up since, and have the only log after the move has ended.
+        condition.new_since = None;
+    });
     state.log_ends.clear();
     CopyChanges { lost: state.replicas.clone(), returned: Vec::new() }
 }
@@ -202,7 +203,7 @@ pub(super) fn report_later_epochs(
         }
         let has_other = next.isr.iter().chain(&next.elr).any(|other| *other != broker);
         has_other.then(|| {
-            next.doubtful.push(broker);
+            next.update_condition(broker, |condition| condition.doubtful = true);
             CopyChanges::lost(broker)
         })
     });

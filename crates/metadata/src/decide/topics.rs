@@ -198,7 +198,7 @@ fn apply_configs_to_partitions(
         let mut next = old.clone();
         if becomes_sync {
             // Replicas may have acknowledged records so far that are only in their page cache.
-            next.unsynced.clone_from(&next.replicas);
+            next.update_conditions(|_, condition| condition.unsynced = true);
         }
         let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &after);
         let state = settled.or_else(|| {

@@ -79,7 +79,7 @@ impl<'a> PartitionDiff<'a> {
         let is_drained = self.image.broker(from).is_some_and(|broker| broker.drained);
         if !self.image.is_active(from) {
             LeaderCause::LeaderGone
-        } else if new.unusable.contains(&from) {
+        } else if new.is_unusable(from) {
             LeaderCause::Unusable
         } else if !new.replicas.contains(&from) || is_drained {
             LeaderCause::Moved
@@ -108,7 +108,7 @@ impl<'a> PartitionDiff<'a> {
             IsrCause::Moved
         } else if !self.image.is_active(broker) {
             IsrCause::BrokerGone
-        } else if self.new.unusable.contains(&broker) {
+        } else if self.new.is_unusable(broker) {
             IsrCause::Unusable
         } else if self.new.leader == self.old.leader {
             IsrCause::Slow
@@ -120,7 +120,7 @@ impl<'a> PartitionDiff<'a> {
     /// A new leader and the new replicas of a move are left out: the events of the election and of the move name them.
     fn joined_isr(&self, at: TimestampMs) -> impl Iterator<Item = EventKind> {
         let joined = self.new.isr.iter().copied().filter(move |broker| {
-            let is_in_other_event = self.new.leader == Some(*broker) || self.old.newcomer(*broker).is_some();
+            let is_in_other_event = self.new.leader == Some(*broker) || self.old.condition(*broker).new_since.is_some();
             !self.old.isr.contains(broker) && !is_in_other_event
         });
         joined.map(move |broker| {

@@ -1,6 +1,6 @@
 //! Registration, fencing, elections, and which replicas stay eligible (T10, T14, T17, T18, T19).
 
-use crate::cluster::{Cluster, b, ids};
+use crate::cluster::{Cluster, b, ids, replicas_with};
 use highwater_metadata::*;
 use highwater_types::*;
 
@@ -143,11 +143,11 @@ fn t17_a_replica_on_new_disks_is_no_copy_whatever_the_durability() {
 fn t17_after_a_change_to_durability_sync_only_copies_that_joined_since_are_trusted_after_a_crash() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
     cluster.alter(&[("durability", "sync")], 0).unwrap();
-    assert_eq!(cluster.partition().unsynced, ids(&[1, 2]));
+    assert_eq!(replicas_with(cluster.partition(), |condition| condition.unsynced), ids(&[1, 2]));
     // Broker 2 joins the ISR again by what it has on its disk. Broker 1 has been in the ISR all the time.
     cluster.set_isr(&[1]);
     cluster.set_isr(&[1, 2]);
-    assert_eq!(cluster.partition().unsynced, ids(&[1]));
+    assert_eq!(replicas_with(cluster.partition(), |condition| condition.unsynced), ids(&[1]));
     cluster.fence(1);
     cluster.fence(2);
     cluster.restart_unclean(1);
@@ -462,7 +462,7 @@ fn a_replica_with_lost_storage_is_no_copy() {
     assert_eq!(cluster.image.version, version, "said once is enough");
     cluster.restart_unclean(2);
     cluster.set_isr(&[1, 2]);
-    assert!(cluster.partition().storage_lost.is_empty());
+    assert!(replicas_with(cluster.partition(), |condition| condition.lost.is_some()).is_empty());
 }
 
 #[test]

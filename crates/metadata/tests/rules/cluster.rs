@@ -13,6 +13,11 @@ pub fn ids(ids: &[u32]) -> Vec<BrokerId> {
     ids.iter().copied().map(b).collect()
 }
 
+/// Returns the replicas whose condition has a property.
+pub fn replicas_with(state: &PartitionState, has: impl Fn(ReplicaCondition) -> bool) -> Vec<BrokerId> {
+    state.replicas.iter().copied().filter(|broker| has(state.condition(*broker))).collect()
+}
+
 #[derive(Clone)]
 pub struct Cluster {
     pub image: ClusterImage,
@@ -234,54 +239,26 @@ impl Cluster {
         self.report_copy(id, unusable, lost, false);
     }
 
+    pub fn report_replica(&mut self, id: u32, report: ReplicaReport) {
+        let replicas = vec![(self.topic_partition(), report)];
+        self.run(&NodeCommand::ReportReplicas { broker: b(id), broker_epoch: self.epoch(id), replicas }).unwrap();
+    }
+
     pub fn report_copy(&mut self, id: u32, unusable: bool, lost: bool, doubtful: bool) {
-        let broker_epoch = self.epoch(id);
-        let set = |yes: bool| yes.then(|| self.topic_partition()).into_iter().collect();
-        self.run(&NodeCommand::ReportUnusable {
-            broker: b(id),
-            broker_epoch,
-            unusable: set(unusable),
-            unopened: BTreeSet::new(),
-            lost: set(lost),
-            lost_may_return: false,
-            returned: BTreeSet::new(),
-            doubtful: set(doubtful),
-        })
-        .unwrap();
+        let availability = if unusable { Availability::Unusable } else { Availability::Online };
+        let presence = if lost { LogPresence::Gone } else { LogPresence::AsKnown };
+        self.report_replica(id, ReplicaReport { availability, presence, doubtful });
     }
 
     /// Reports that a broker can't open its log.
     pub fn report_unopened(&mut self, id: u32) {
-        let broker_epoch = self.epoch(id);
-        let log = BTreeSet::from([self.topic_partition()]);
-        self.run(&NodeCommand::ReportUnusable {
-            broker: b(id),
-            broker_epoch,
-            unusable: log.clone(),
-            unopened: log,
-            lost: BTreeSet::new(),
-            lost_may_return: false,
-            returned: BTreeSet::new(),
-            doubtful: BTreeSet::new(),
-        })
-        .unwrap();
+        self.report_replica(id, ReplicaReport { availability: Availability::Unopened, ..ReplicaReport::default() });
     }
 
     /// Reports that a starting broker's copy is missing with its data dir, or that it is back with it.
     pub fn report_data_dir(&mut self, id: u32, is_missing: bool) {
-        let broker_epoch = self.epoch(id);
-        let set = |yes: bool| yes.then(|| self.topic_partition()).into_iter().collect();
-        self.run(&NodeCommand::ReportUnusable {
-            broker: b(id),
-            broker_epoch,
-            unusable: BTreeSet::new(),
-            unopened: BTreeSet::new(),
-            lost: set(is_missing),
-            lost_may_return: is_missing,
-            returned: set(!is_missing),
-            doubtful: BTreeSet::new(),
-        })
-        .unwrap();
+        let presence = if is_missing { LogPresence::Missing } else { LogPresence::Returned };
+        self.report_replica(id, ReplicaReport { presence, ..ReplicaReport::default() });
     }
 
     /// Starts a broker whose copy was removed from disks that are there.

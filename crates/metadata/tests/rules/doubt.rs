@@ -1,6 +1,6 @@
 //! Replicas in doubt: recovery had to cut their log where synced records may have been (T43).
 
-use crate::cluster::{Cluster, b, ids};
+use crate::cluster::{Cluster, b, ids, replicas_with};
 use highwater_metadata::{AdminCommand, Election};
 use highwater_types::*;
 
@@ -19,15 +19,24 @@ fn t43_a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
     assert_eq!(cluster.partition().elr, ids(&[1, 2]));
     cluster.restart_in_doubt(1);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.elr, &p.last_known_elr, &p.doubtful), (None, &ids(&[2]), &ids(&[1]), &ids(&[1])));
+    assert_eq!(
+        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
+        (None, &ids(&[2]), &ids(&[1]), &ids(&[1]))
+    );
     assert!(cluster.image.awaited_log_ends(b(1)).is_empty(), "2 is still eligible");
     cluster.restart_unclean(2);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.doubtful), (Some(b(2)), &ids(&[2]), &ids(&[1])));
+    assert_eq!(
+        (p.leader, &p.isr, &replicas_with(p, |condition| condition.doubtful)),
+        (Some(b(2)), &ids(&[2]), &ids(&[1]))
+    );
     assert!(!p.recovering, "a clean election");
     // After it has caught up, broker 1 is a full copy again.
     cluster.set_isr(&[1, 2]);
-    assert_eq!((&cluster.partition().isr, &cluster.partition().doubtful), (&ids(&[1, 2]), &ids(&[])));
+    assert_eq!(
+        (&cluster.partition().isr, &replicas_with(cluster.partition(), |condition| condition.doubtful)),
+        (&ids(&[1, 2]), &ids(&[]))
+    );
     cluster.fence(2);
     assert_eq!(cluster.leader(), Some(1));
 }
@@ -47,7 +56,10 @@ fn t43_if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever
     assert_eq!(cluster.leader(), None, "2 has not said where it ends");
     cluster.report_end(2, 0, 100);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.elr, &p.doubtful), (Some(b(2)), &ids(&[2]), &ids(&[]), &ids(&[1])));
+    assert_eq!(
+        (p.leader, &p.isr, &p.elr, &replicas_with(p, |condition| condition.doubtful)),
+        (Some(b(2)), &ids(&[2]), &ids(&[]), &ids(&[1]))
+    );
     let report = p.unclean.as_ref().unwrap();
     assert_eq!(report.others.len(), 2, "3 was behind, and what it has is not what was committed");
     assert!(p.recovering && report.chosen.log_end_offset == Offset::new(100), "and it says so");
@@ -79,7 +91,10 @@ fn t43_with_durability_replicated_doubt_does_not_allow_an_unclean_election() {
     let mut cluster = after_power_loss(&[("durability", "replicated")]);
     (1..=3).for_each(|id| cluster.restart_in_doubt(id));
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.last_known_elr, &p.doubtful), (None, &ids(&[1, 2]), &ids(&[])));
+    assert_eq!(
+        (p.leader, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
+        (None, &ids(&[1, 2]), &ids(&[]))
+    );
     assert!(cluster.image.awaited_log_ends(b(1)).is_empty(), "the policy is none");
 }
 
@@ -91,7 +106,10 @@ fn t43_a_repeated_report_of_doubt_does_not_remove_a_replica_from_the_isr() {
     cluster.set_isr(&[1, 2]);
     // The broker repeats the report, because it has not seen its effect in the metadata yet.
     cluster.report_copy(1, false, false, true);
-    assert_eq!((&cluster.partition().isr, &cluster.partition().doubtful), (&ids(&[1, 2]), &ids(&[])));
+    assert_eq!(
+        (&cluster.partition().isr, &replicas_with(cluster.partition(), |condition| condition.doubtful)),
+        (&ids(&[1, 2]), &ids(&[]))
+    );
 }
 
 #[test]
@@ -201,4 +219,21 @@ fn t43_an_operator_can_replace_a_leader_whose_log_can_t_be_opened() {
     cluster.report_end(2, 0, 7);
     assert_eq!(cluster.leader(), Some(2));
     assert!(cluster.partition().recovering, "and it is reported as an unclean election");
+}
+
+#[test]
+fn a_doubtful_replica_whose_disk_is_missing_for_a_while_stays_doubtful() {
+    let mut cluster = Cluster::with_topic(2, &[]);
+    cluster.fence(2);
+    cluster.fence(1);
+    cluster.restart_in_doubt(1);
+    for is_missing in [true, false] {
+        cluster.fence(1);
+        cluster.register(1, None, true).unwrap();
+        cluster.report_data_dir(1, is_missing);
+        cluster.unfence(1);
+        let condition = cluster.partition().condition(b(1));
+        assert_eq!((condition.doubtful, condition.lost.is_some()), (true, is_missing));
+        assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[2])));
+    }
 }

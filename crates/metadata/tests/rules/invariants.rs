@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{b, strings};
+use crate::cluster::{b, replicas_with, strings};
 use highwater_metadata::Command::{Admin, Node};
 use highwater_metadata::*;
 use highwater_types::*;
@@ -272,17 +272,24 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
         }
         .into(),
         Step::Unusable { broker, unusable, unopened, lost, may_return, returned, doubtful } => {
-            NodeCommand::ReportUnusable {
-                broker: b(broker),
-                broker_epoch: epoch(broker),
-                unusable: picked(broker, unusable),
-                unopened: picked(broker, unopened),
-                lost: picked(broker, lost),
-                lost_may_return: may_return,
-                returned: picked(broker, returned),
-                doubtful: picked(broker, doubtful),
-            }
-            .into()
+            let [unusable, unopened, lost, returned, doubtful] =
+                [unusable, unopened, lost, returned, doubtful].map(|bits| picked(broker, bits));
+            let report = |tp: TopicPartition| {
+                let availability = match (unusable.contains(&tp), unopened.contains(&tp)) {
+                    (false, _) => Availability::Online,
+                    (true, false) => Availability::Unusable,
+                    (true, true) => Availability::Unopened,
+                };
+                let presence = match (lost.contains(&tp), returned.contains(&tp)) {
+                    (true, _) if may_return => LogPresence::Missing,
+                    (true, _) => LogPresence::Gone,
+                    (false, true) => LogPresence::Returned,
+                    (false, false) => LogPresence::AsKnown,
+                };
+                (tp, ReplicaReport { availability, presence, doubtful: doubtful.contains(&tp) })
+            };
+            let replicas = image.partitions_of(b(broker)).map(|(tp, _)| report(tp)).collect();
+            NodeCommand::ReportReplicas { broker: b(broker), broker_epoch: epoch(broker), replicas }.into()
         }
     })
 }
@@ -295,8 +302,9 @@ fn check(image: &ClusterImage) {
         if let Some(leader) = p.leader {
             assert!(p.isr.contains(&leader) && image.is_unfenced(leader), "{p:?}");
         }
-        let lost = p.storage_lost.iter().map(|lost| lost.broker).collect();
-        let newcomers: Vec<BrokerId> = p.newcomers.iter().map(|newcomer| newcomer.broker).collect();
+        let newcomers = replicas_with(p, |condition| condition.new_since.is_some());
+        let has_condition = |id: &BrokerId| p.condition(*id) != ReplicaCondition::default();
+        assert!((0..8).map(b).filter(has_condition).all(|id| p.replicas.contains(&id)), "{p:?}");
         let may_be_new = |id: &BrokerId| p.adding.contains(id) || (image.restorations > 0 && p.replicas.contains(id));
         assert!(newcomers.iter().all(|id| may_be_new(id) && !p.isr.contains(id)), "{p:?}");
         assert!(p.leader.is_none() || p.log_search.is_none(), "{p:?}");
@@ -306,26 +314,15 @@ fn check(image: &ClusterImage) {
             !p.is_moving(),
             "each move has a reason, and only while it lasts: {p:?}"
         );
-        let may_lead = |id: &BrokerId| p.isr.contains(id) && image.is_active(*id) && !p.unusable.contains(id);
+        let may_lead = |id: &BrokerId| p.isr.contains(id) && image.is_active(*id) && !p.is_unusable(*id);
         let is_complete = !p.target_replicas().is_empty() && p.target_replicas().iter().all(may_lead);
         assert!(!p.is_moving() || p.recovering || !is_complete, "T23: the move should have ended: {p:?}");
-        for list in [
-            &p.adding,
-            &p.removing,
-            &p.isr,
-            &p.elr,
-            &p.last_known_elr,
-            &p.unusable,
-            &p.unopened,
-            &p.unsynced,
-            &lost,
-            &p.doubtful,
-        ] {
+        for list in [&p.adding, &p.removing, &p.isr, &p.elr, &p.last_known_elr] {
             assert!(list.iter().all(|id| p.replicas.contains(id)), "{p:?}");
             assert_eq!(list.iter().collect::<BTreeSet<_>>().len(), list.len(), "{p:?}");
         }
         assert!(p.isr.iter().all(|id| image.is_unfenced(*id)), "{p:?}");
-        assert!(!p.doubtful.iter().any(|id| p.isr.contains(id) || p.elr.contains(id)), "T43: {p:?}");
+        assert!(!p.isr.iter().chain(&p.elr).any(|id| p.condition(*id).doubtful), "T43: {p:?}");
         assert!(!p.elr.iter().any(|id| p.isr.contains(id)), "{p:?}");
         assert!(!p.last_known_elr.iter().any(|id| p.isr.contains(id) || p.elr.contains(id)), "{p:?}");
         assert!(p.isr.len() < min || (p.elr.is_empty() && p.last_known_elr.is_empty()), "{p:?}");
@@ -333,12 +330,12 @@ fn check(image: &ClusterImage) {
         assert!(copies > 0, "the last copy is forgotten: {p:?}");
         assert!(p.leader.is_none() || (p.log_ends.is_empty() && !p.unclean_asked), "{p:?}");
         if let Some(leader) = p.leader {
-            let usable = |id: &BrokerId| image.is_active(*id) && !p.unusable.contains(id);
+            let usable = |id: &BrokerId| image.is_active(*id) && !p.is_unusable(*id);
             assert!(usable(&leader) || !p.isr.iter().any(usable), "a better leader is in sync: {p:?}");
-            let should_lead = |id: &BrokerId| image.takes_load(*id) && !p.unusable.contains(id);
+            let should_lead = |id: &BrokerId| image.takes_load(*id) && !p.is_unusable(*id);
             assert!(should_lead(&leader) || !p.isr.iter().any(should_lead), "a drained broker leads: {p:?}");
         } else {
-            let usable = |id: &BrokerId| image.is_active(*id) && !p.unusable.contains(id);
+            let usable = |id: &BrokerId| image.is_active(*id) && !p.is_unusable(*id);
             assert!(!p.elr.iter().any(usable), "offline while one could lead: {p:?}");
         }
     }
@@ -377,10 +374,15 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
         let was_unclean = new.unclean != old.unclean;
         let was_restored =
             after.restored_at != before.restored_at || matches!(command, Node(NodeCommand::ReportLaterEpochs { .. }));
+        let report_of = |id: BrokerId| match command {
+            Node(NodeCommand::ReportReplicas { broker, replicas, .. }) if *broker == id => {
+                replicas.iter().find(|(reported, _)| *reported == tp).map(|(_, report)| *report)
+            }
+            _ => None,
+        };
         for gone in old.isr.iter().chain(&old.elr).filter(|id| !copies.contains(id)) {
             let is_distrusted = matches!(command, Node(NodeCommand::RegisterBroker(r)) if r.broker == *gone)
-                || matches!(command, Node(NodeCommand::ReportUnusable { broker, lost, doubtful, .. })
-                    if broker == gone && (lost.contains(&tp) || doubtful.contains(&tp)));
+                || report_of(*gone).is_some_and(|report| report.presence.is_lost() || report.doubtful);
             assert!(new.isr.len() >= min || is_distrusted || was_unclean || was_restored, "{gone} {old:?} {new:?}");
             assert!(new.isr.len() >= min || new.last_known_elr.contains(gone), "{gone} {old:?} {new:?}");
         }
@@ -394,8 +396,7 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
             let was = old.isr.contains(joined) || old.elr.contains(joined);
             let is_back = old.last_known_elr.contains(joined)
                 && old.lost_storage(*joined).is_some()
-                && matches!(command, Node(NodeCommand::ReportUnusable { broker, returned, .. })
-                    if broker == joined && returned.contains(&tp));
+                && report_of(*joined).is_some_and(|report| report.presence == LogPresence::Returned);
             let may = was || was_unclean || is_back || matches!(command, Node(NodeCommand::AlterPartitions { .. }));
             assert!(may, "{old:?} {new:?}");
         }
@@ -406,8 +407,8 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
         let copies = old.isr.iter().chain(&old.elr).chain(&old.last_known_elr);
         let only_doubtful_left = copies.clone().all(|id| {
             let speaks = matches!(command, Node(NodeCommand::RegisterBroker(r)) if r.broker == *id)
-                || matches!(command, Node(NodeCommand::ReportUnusable { broker, .. }) if broker == id);
-            old.doubtful.contains(id) || old.lost_storage(*id).is_some() || speaks
+                || matches!(command, Node(NodeCommand::ReportReplicas { broker, .. }) if broker == id);
+            old.condition(*id).doubtful || old.lost_storage(*id).is_some() || speaks
         });
         let may_come =
             was_asked || policy != UncleanElection::None || new.original_replicas().len() == 1 || only_doubtful_left;
@@ -475,9 +476,10 @@ proptest! {
             // Deciding the same command again changes nothing, if the command describes a state. (Doubt is an
             // exception: it counts only for members of the ELR, and a damaged replica may have got there by the first
             // command.)
-            let doubts = matches!(&asked, Node(NodeCommand::ReportUnusable { doubtful, .. }) if !doubtful.is_empty());
+            let doubts = matches!(&asked, Node(NodeCommand::ReportReplicas { replicas, .. })
+                if replicas.iter().any(|(_, report)| report.doubtful));
             if !doubts && matches!(asked, Node(NodeCommand::FenceBroker { .. } | NodeCommand::UnfenceBroker { .. }
-                | NodeCommand::ReportUnusable { .. } | NodeCommand::BeginControlledShutdown { .. }
+                | NodeCommand::ReportReplicas { .. } | NodeCommand::BeginControlledShutdown { .. }
                 | NodeCommand::RegisterBroker(_))
                 | Admin(AdminCommand::ElectLeaders { election: Election::Preferred, .. })) {
                 let again = decide(&image, &asked, seed);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use highwater_metadata::*;
 use highwater_types::*;
 
-use crate::cluster::{Cluster, b, ids};
+use crate::cluster::{Cluster, b, ids, replicas_with};
 
 /// Asks for other replicas of the only partition, or cancels its move.
 fn reassign(cluster: &mut Cluster, target: Option<&[u32]>) -> Result<(), CommandError> {
@@ -67,7 +67,14 @@ pub fn t23_the_old_replicas_stay_until_all_new_ones_are_in_sync() {
     end_move_with(&mut cluster, &[1, 2, 3, 4]);
     let moved = cluster.partition();
     assert_eq!((&moved.replicas, &moved.isr, moved.leader), (&ids(&[3, 4]), &ids(&[3, 4]), Some(b(3))));
-    assert_eq!((moved.adding.len(), moved.removing.len(), moved.newcomers.len()), (0, 0, 0));
+    assert_eq!(
+        (
+            moved.adding.len(),
+            moved.removing.len(),
+            replicas_with(moved, |condition| condition.new_since.is_some()).len()
+        ),
+        (0, 0, 0)
+    );
     assert!(moved.leader_epoch > before.leader_epoch);
 }
 
@@ -306,17 +313,28 @@ fn a_move_that_replaces_another_keeps_those_of_its_replicas_that_are_in_sync() {
 #[test]
 pub fn a_replica_that_comes_back_is_a_newcomer_until_it_is_in_sync() {
     let mut cluster = cluster(3, &[1, 2]);
-    assert_eq!(cluster.partition().newcomers, []);
+    assert_eq!(replicas_with(cluster.partition(), |condition| condition.new_since.is_some()), []);
     reassign(&mut cluster, Some(&[2, 3])).unwrap();
-    let first = *cluster.partition().newcomer(b(3)).unwrap();
+    let first = cluster.partition().condition(b(3)).new_since.unwrap();
     reassign(&mut cluster, None).unwrap();
     reassign(&mut cluster, Some(&[2, 3])).unwrap();
-    let second = *cluster.partition().newcomer(b(3)).unwrap();
-    assert!(second.leader_epoch > first.leader_epoch);
+    let second = cluster.partition().condition(b(3)).new_since.unwrap();
+    assert!(second > first);
     reassign(&mut cluster, Some(&[2, 3, 1])).unwrap();
-    assert_eq!(cluster.partition().newcomers, [second], "brokers 1 and 2 have been replicas all the time");
+    assert_eq!(
+        replicas_with(cluster.partition(), |condition| condition.new_since.is_some()),
+        [b(3)],
+        "brokers 1 and 2 have been replicas all the time"
+    );
+    assert_eq!(cluster.partition().condition(b(3)).new_since, Some(second));
     cluster.set_isr(&[1, 2, 3]);
-    assert_eq!((cluster.partition().newcomers.len(), cluster.partition().is_moving()), (0, false));
+    assert_eq!(
+        (
+            replicas_with(cluster.partition(), |condition| condition.new_since.is_some()).len(),
+            cluster.partition().is_moving()
+        ),
+        (0, false)
+    );
 }
 
 /// With two replicas and `min.insync.replicas` 2, a partition that has one in sync would refuse all writes.

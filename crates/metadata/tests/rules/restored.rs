@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{Cluster, b, ids};
+use crate::cluster::{Cluster, b, ids, replicas_with};
 use highwater_metadata::*;
 use highwater_types::*;
 use proptest::prelude::*;
@@ -118,7 +118,7 @@ fn t53_the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twi
     test.register(2);
     let p = test.cluster.partition();
     assert_eq!(
-        (p.leader, &p.elr, &p.last_known_elr, &p.doubtful),
+        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
         (None, &ids(&[]), &ids(&[1, 2, 3]), &ids(&[1, 2, 3]))
     );
     assert!(test.cluster.epoch(2) > broker_epoch);
@@ -146,8 +146,8 @@ fn after_a_restore_a_shorter_log_of_a_compacted_topic_is_not_continued() {
         (1..=3).for_each(|id| test.register(id));
         [(1, 200), (2, 200), (3, 100)].into_iter().for_each(|(id, end)| test.cluster.report_end(id, 0, end));
         let state = test.cluster.partition();
-        assert_eq!((state.leader, state.newcomer(b(2))), (Some(b(1)), None));
-        assert_eq!(state.newcomer(b(3)).is_some(), begins_empty, "{policy}");
+        assert_eq!((state.leader, state.condition(b(2)).new_since), (Some(b(1)), None));
+        assert_eq!(state.condition(b(3)).new_since.is_some(), begins_empty, "{policy}");
     }
 }
 
@@ -234,7 +234,7 @@ fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
     };
     test.cluster.run(&reassign(&[1])).unwrap();
     test.cluster.run(&reassign(&[3])).unwrap();
-    assert!(test.cluster.partition().newcomer(b(3)).is_some());
+    assert!(test.cluster.partition().condition(b(3)).new_since.is_some());
     let copy = test.cluster.image.clone();
     let proposal = test.cluster.proposal(&[1, 3]);
     test.cluster.propose(proposal).unwrap_err();
@@ -242,7 +242,7 @@ fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
     test.begin_term();
     test.restore(&copy);
     test.register(3);
-    assert_eq!(test.cluster.partition().newcomers, []);
+    assert_eq!(replicas_with(test.cluster.partition(), |condition| condition.new_since.is_some()), []);
     test.register(1);
     test.register(2);
     test.report_no_log(2);

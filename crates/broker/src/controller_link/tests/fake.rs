@@ -212,22 +212,22 @@ fn on_heartbeat(
     heartbeat: BrokerHeartbeat,
 ) -> HeartbeatAck {
     fake.state.lock().heartbeats.push(heartbeat.clone());
-    let partitions = |list: &[TopicIdPartition]| list.iter().map(|tp| tp.topic_partition().unwrap()).collect();
+    let replicas = heartbeat.replicas.iter().map(|wire| {
+        let availability = [Availability::Online, Availability::Unusable, Availability::Unopened];
+        let presence = [LogPresence::AsKnown, LogPresence::Missing, LogPresence::Gone, LogPresence::Returned];
+        let report = ReplicaReport {
+            availability: availability[wire.availability as usize],
+            presence: presence[wire.presence as usize],
+            doubtful: wire.doubtful,
+        };
+        (wire.partition.as_ref().unwrap().topic_partition().unwrap(), report)
+    });
     let ends = heartbeat.log_ends.iter().map(|end| PartitionLogEnd {
         partition: end.partition.as_ref().unwrap().topic_partition().unwrap(),
         last_epoch: LeaderEpoch::new(end.last_epoch),
         log_end_offset: Offset::new(end.log_end_offset),
     });
-    let mut commands = vec![NodeCommand::ReportUnusable {
-        broker,
-        broker_epoch,
-        unusable: partitions(&heartbeat.unusable),
-        unopened: partitions(&heartbeat.unopened),
-        lost: partitions(&heartbeat.lost),
-        lost_may_return: heartbeat.lost_may_return,
-        returned: partitions(&heartbeat.returned),
-        doubtful: partitions(&heartbeat.doubtful),
-    }];
+    let mut commands = vec![NodeCommand::ReportReplicas { broker, broker_epoch, replicas: replicas.collect() }];
     let epochs = heartbeat.later_epochs.iter().map(|known| {
         (known.partition.as_ref().unwrap().topic_partition().unwrap(), LeaderEpoch::new(known.leader_epoch))
     });

@@ -3,6 +3,7 @@ use std::sync::atomic::Ordering;
 use futures::FutureExt;
 use highwater_env::Env;
 use highwater_metadata::*;
+use highwater_protocol::internal::replica_report::Presence;
 use highwater_types::*;
 
 use super::super::{ClusterLink, LinkFatal};
@@ -268,12 +269,14 @@ async fn damage_and_log_ends_are_reported_until_the_metadata_shows_them() {
     fake.add_broker(2);
     let tp = fake.create_topic("t", &[1, 2], &[]);
     caught_up(&fake, &link).await;
-    link.set_unusable([tp]);
+    link.set_replicas(
+        [(tp, ReplicaReport { availability: Availability::Unusable, ..ReplicaReport::default() })].into(),
+    );
     let one = BrokerId::new(1);
-    let image = image_where(&link, |image| image.partition(tp).unwrap().unusable == [one]).await;
+    let image = image_where(&link, |image| image.partition(tp).unwrap().unusable_replicas() == [one]).await;
     assert_eq!(image.partition(tp).unwrap().leader, Some(BrokerId::new(2)));
-    link.set_unusable([]);
-    image_where(&link, |image| image.partition(tp).unwrap().unusable.is_empty()).await;
+    link.set_replicas([].into());
+    image_where(&link, |image| image.partition(tp).unwrap().unusable_replicas().is_empty()).await;
 
     let alone = [("unclean.leader.election", "proactive"), ("min.insync.replicas", "1")];
     let awaited = fake.create_topic("u", &[2, 1], &alone);
@@ -311,13 +314,19 @@ async fn lost_and_doubtful_logs_are_reported_before_the_metadata_version_is() {
         caught_up(&fake, &link).await
     };
     let tp = TopicPartition::new(TopicId::from_u128(5), PartitionId::new(0));
-    link.set_lost([tp], false);
-    link.set_doubtful([tp]);
+    link.set_replicas(
+        [(tp, ReplicaReport { presence: LogPresence::Gone, doubtful: true, ..ReplicaReport::default() })].into(),
+    );
     link.set_applied(image.version);
     assert!(within(link.unfenced()).await);
     let heartbeats = fake.state.lock().heartbeats.clone();
     let claims = |h: &&highwater_protocol::internal::BrokerHeartbeat| h.metadata_version >= image.version.get();
-    assert!(heartbeats.iter().filter(claims).all(|h| h.lost.len() == 1 && h.doubtful.len() == 1));
+    assert!(
+        heartbeats
+            .iter()
+            .filter(claims)
+            .all(|h| matches!(&h.replicas[..], [only] if only.presence() == Presence::Gone && only.doubtful))
+    );
 }
 
 #[tokio::test]

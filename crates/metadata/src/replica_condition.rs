@@ -1,0 +1,141 @@
+//! The condition of a replica as the controllers know it, and the reports of brokers from which they learn it.
+
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch};
+use serde::{Deserialize, Serialize};
+
+/// Whether a broker can serve its log of a partition.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Availability {
+    #[default]
+    Online,
+    /// The data is corrupt or offline. The replica keeps its place in the ELR, and leads only if no other replica has
+    /// every committed record.
+    Unusable,
+    /// The replica is unusable, and its log can't even be opened. It serves no records, and its log end is unknown.
+    Unopened,
+}
+
+/// What is known of one replica, apart from its membership in ISR and ELR. The default is a healthy replica.
+///
+/// The fields are independent of each other: each has its own cause, and ends by its own rule.
+///
+/// **Example**: recovery truncates the log of broker 1, so the replica is `doubtful`. Then the broker restarts without
+/// that disk, so the replica is also `lost`. When the disk is back, only the loss ends. The replica is still doubtful,
+/// and must not return to the ELR.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaCondition {
+    /// The availability that the broker's current process has reported last.
+    #[serde(skip_serializing_if = "is_default")]
+    pub availability: Availability,
+    /// The replica may have records only in its page cache, because `durability` was `replicated` before it was `sync`.
+    /// After an unclean restart it is not eligible any more. This ends when it rejoins the ISR, or shuts down cleanly.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unsynced: bool,
+    /// The replica may lack committed records: recovery had to truncate its log where synced records may have been
+    /// (T43), or the metadata was restored. This ends when it rejoins the ISR. If only such replicas are left, the one
+    /// whose log goes furthest leads.
+    #[serde(skip_serializing_if = "is_default")]
+    pub doubtful: bool,
+    /// The replica's storage is missing or lost. This ends when it rejoins the ISR, or the storage is back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lost: Option<LostStorage>,
+    /// The partition's leader epoch in which a move added the replica. This ends when it joins the ISR.
+    ///
+    /// A new replica starts with an empty log, even if its broker still has one from an earlier time as a replica. Each
+    /// replica that leaves begins a new leader epoch, so such a log was created in an earlier one. After a restore of
+    /// the metadata, a replica that may have been moved away in the lost history is new too.
+    ///
+    /// Example: broker 3 is down while a partition moves from it to broker 4, and back to it. In between a key is
+    /// deleted, and compaction removes the key's tombstone from the other logs. If broker 3 continued its old log, the
+    /// deleted value would be back once it leads.
+    #[serde(skip_serializing_if = "is_default")]
+    pub new_since: Option<LeaderEpoch>,
+}
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// The loss of a replica's log: it is not on the disks that the broker has now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostStorage {
+    /// The last broker epoch in which the copy was in service. If a data dir says the same of itself, it still has the
+    /// copy, and brings it back. [`BrokerEpoch::NONE`]: the copy was removed from a disk that is there, and can't come
+    /// back.
+    pub served_epoch: BrokerEpoch,
+    /// The broker epoch in which the loss was found. A log that was created in an earlier one does not replace the
+    /// copy: it is from an older disk.
+    pub found_in: BrokerEpoch,
+}
+
+/// The conditions of a partition's replicas.
+///
+/// **Invariant**: the entries are ordered by broker, and a healthy replica has none. So equal conditions compare as
+/// equal, and a command that changes nothing begins no new partition epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaConditions(Vec<(BrokerId, ReplicaCondition)>);
+
+impl ReplicaConditions {
+    pub(crate) fn get(&self, broker: BrokerId) -> ReplicaCondition {
+        self.0.iter().find(|(known, _)| *known == broker).map(|(_, condition)| *condition).unwrap_or_default()
+    }
+
+    pub(crate) fn set(&mut self, broker: BrokerId, condition: ReplicaCondition) {
+        self.retain(|known| *known != broker);
+        if !is_default(&condition) {
+            self.0.insert(self.0.partition_point(|(known, _)| *known < broker), (broker, condition));
+        }
+    }
+
+    pub(crate) fn retain(&mut self, stays: impl Fn(&BrokerId) -> bool) {
+        self.0.retain(|(broker, _)| stays(broker));
+    }
+}
+
+/// A broker's report about one of its replicas. The default is a replica about which there is nothing to report.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    pub availability: Availability,
+    pub presence: LogPresence,
+    /// Recovery had to truncate the log where synced records may have been (T43).
+    pub doubtful: bool,
+}
+
+/// Whether a starting broker has found the log that the controllers expect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LogPresence {
+    #[default]
+    AsKnown,
+    /// The log is lost. It may be in a data directory that is missing now, and can come back with it.
+    Missing,
+    /// The log is lost, and can't come back.
+    Gone,
+    /// The log was reported as lost, and its data directory is back with everything that it had.
+    Returned,
+}
+
+impl LogPresence {
+    pub fn is_lost(self) -> bool {
+        matches!(self, Self::Missing | Self::Gone)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_conditions_compare_as_equal_whatever_their_history() {
+        let [one, two, three] = [1, 2, 3].map(BrokerId::new);
+        let doubtful = ReplicaCondition { doubtful: true, ..ReplicaCondition::default() };
+        let (mut direct, mut roundabout) = (ReplicaConditions::default(), ReplicaConditions::default());
+        [one, two].into_iter().for_each(|broker| direct.set(broker, doubtful));
+        [three, two, one, two].into_iter().for_each(|broker| roundabout.set(broker, doubtful));
+        roundabout.set(three, ReplicaCondition::default());
+        assert_eq!(direct, roundabout);
+        assert_eq!(serde_json::to_string(&direct).unwrap(), r#"[[1,{"doubtful":true}],[2,{"doubtful":true}]]"#);
+    }
+}
