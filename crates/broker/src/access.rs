@@ -71,7 +71,7 @@ impl Caller {
     }
 
     /// Returns the client for which this caller, a node, sends a request. The client's rights count, not the node's.
-    pub(crate) fn acting_for(self, client: ClientIdentity) -> Self {
+    pub fn acting_for(self, client: ClientIdentity) -> Self {
         let ClientIdentity { principal, address } = client;
         Self { principal, address, is_node: false, is_forwarding_broker: false, ..self }
     }
@@ -109,6 +109,11 @@ impl Rules {
 }
 
 impl AccessControl {
+    /// Writes all audit lines that were held back, because the broker stops.
+    pub fn flush_audit_log(&self) {
+        self.audit().flush_all();
+    }
+
     pub fn new(super_users: Vec<Principal>, allow_everyone_if_no_acl: bool) -> Self {
         Self {
             super_users,
@@ -139,7 +144,7 @@ impl AccessControl {
     }
 
     /// Returns the rate limits of the audit log.
-    pub(crate) fn audit(&self) -> &AuditLimiter {
+    pub fn audit(&self) -> &AuditLimiter {
         &self.audit
     }
 
@@ -249,7 +254,7 @@ impl AccessControl {
     }
 
     /// Returns who `caller` is, if ACLs decide which topics it may see.
-    pub(crate) fn viewer(&self, caller: &Caller) -> Option<ClientIdentity> {
+    pub fn viewer(&self, caller: &Caller) -> Option<ClientIdentity> {
         let identity = || ClientIdentity { principal: caller.principal.clone(), address: caller.address };
         self.applies_to(caller).then(identity)
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use highwater_metadata::ClusterImage;
+use highwater_replica::{LeaderConfirmation, Partitions};
 use highwater_types::{BrokerId, Offset, PartitionId, TopicId, TopicPartition};
 
-use crate::partitions::{LeaderConfirmation, Partitions};
 use crate::requests::{DescribedPartition, OtherBrokers};
 
 /// The pause between two attempts doubles from the first to the second of these.
@@ -16,7 +16,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const CONCURRENT_REQUESTS: usize = 16;
 
-pub(super) async fn run(partitions: Arc<Partitions>, others: Arc<dyn OtherBrokers>) {
+pub(crate) async fn run(partitions: Arc<Partitions>, others: Arc<dyn OtherBrokers>) {
     let mut images = partitions.images();
     let mut pause = PAUSE_MIN;
     loop {
