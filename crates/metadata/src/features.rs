@@ -1,4 +1,4 @@
-//! The feature level of the cluster (KIP-584): which records need which level, and when the level is raised.
+//! The feature level of the cluster (KIP-584): when it is raised, and which nodes it keeps out.
 //!
 //! No command raises the level. The first decision that needs a higher level raises it, or is refused.
 //!
@@ -43,38 +43,6 @@ impl UnsupportedLevel {
 pub(crate) fn deserialize_supported<'de, D: Deserializer<'de>>(deserializer: D) -> Result<FeatureLevel, D::Error> {
     let level = FeatureLevel::deserialize(deserializer)?;
     UnsupportedLevel::check(level).map(|()| level).map_err(serde::de::Error::custom)
-}
-
-impl Record {
-    /// Returns the level that the cluster must have before this record is written. A new kind of record needs a new
-    /// level, because older releases can't parse it.
-    pub(crate) fn required_level(&self) -> FeatureLevel {
-        match self {
-            Self::ClusterCreated { .. }
-            | Self::BrokerRegistered { .. }
-            | Self::BrokerChanged { .. }
-            | Self::BrokerDrained { .. }
-            | Self::DataDirCordoned { .. }
-            | Self::BrokerUnregistered { .. }
-            | Self::TopicCreated { .. }
-            | Self::TopicDeleted { .. }
-            | Self::TopicConfigured { .. }
-            | Self::PartitionsAdded { .. }
-            | Self::PartitionChanged { .. }
-            | Self::ProducerIdsAllocated { .. }
-            | Self::ControllerChanged { .. }
-            | Self::ControllerRemoved { .. }
-            | Self::TermBegan { .. }
-            | Self::MetadataRestored { .. }
-            | Self::AclsCreated { .. }
-            | Self::AclsDeleted { .. }
-            | Self::CredentialChanged(_)
-            | Self::LoginSecretChosen { .. }
-            | Self::QuotaChanged(_)
-            | Self::MoveThrottleChanged(_)
-            | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
-        }
-    }
 }
 
 /// Returns the record that raises the cluster to `level`; `None` if the cluster has that level. Fails if a broker or

@@ -151,6 +151,36 @@ pub enum ReplayError {
 }
 
 impl Record {
+    /// Returns the level that the cluster must have before this record is written. A new kind of record needs a new
+    /// level, because older releases can't parse it.
+    pub(crate) fn required_level(&self) -> FeatureLevel {
+        match self {
+            Self::ClusterCreated { .. }
+            | Self::BrokerRegistered { .. }
+            | Self::BrokerChanged { .. }
+            | Self::BrokerDrained { .. }
+            | Self::DataDirCordoned { .. }
+            | Self::BrokerUnregistered { .. }
+            | Self::TopicCreated { .. }
+            | Self::TopicDeleted { .. }
+            | Self::TopicConfigured { .. }
+            | Self::PartitionsAdded { .. }
+            | Self::PartitionChanged { .. }
+            | Self::ProducerIdsAllocated { .. }
+            | Self::ControllerChanged { .. }
+            | Self::ControllerRemoved { .. }
+            | Self::TermBegan { .. }
+            | Self::MetadataRestored { .. }
+            | Self::AclsCreated { .. }
+            | Self::AclsDeleted { .. }
+            | Self::CredentialChanged(_)
+            | Self::LoginSecretChosen { .. }
+            | Self::QuotaChanged(_)
+            | Self::MoveThrottleChanged(_)
+            | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
+        }
+    }
+
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a record serializes")
     }
