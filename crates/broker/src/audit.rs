@@ -133,7 +133,7 @@ impl<'a> AdminChange<'a> {
 
     /// Returns the change that a command makes. Returns `None` if the command is only validated.
     pub(crate) fn by_command(caller: &'a Caller, command: &AdminCommand, image: &ClusterImage) -> Option<Self> {
-        let description = (!command.is_validate_only()).then(|| Description::of_command(command, image))?;
+        let description = Description::of_command(command, image)?;
         Some(Self { caller, description, outcome_is_known: false })
     }
 
@@ -173,7 +173,10 @@ impl Drop for AdminChange<'_> {
 }
 
 impl Description {
-    fn of_command(command: &AdminCommand, image: &ClusterImage) -> Self {
+    fn of_command(command: &AdminCommand, image: &ClusterImage) -> Option<Self> {
+        if command.is_validate_only() {
+            return None;
+        }
         let (action, resource, details) = match command {
             AdminCommand::CreateTopic { name, configs, .. } => {
                 let configs = list(configs, ", ", |(key, value)| format!("{key}={value}"));
@@ -247,7 +250,7 @@ impl Description {
                 ("alter throttles", list(changes, "; ", describe_throttle), String::new())
             }
         };
-        Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) }
+        Some(Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) })
     }
 }
 

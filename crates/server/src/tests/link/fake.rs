@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_env::{ListenerRole, Net, TcpNet};
-use highwater_metadata::{MetadataHistory, MetadataTerm, *};
+use highwater_metadata::{MetadataHistory, MetadataTerm, ReplicaReport, *};
 use highwater_protocol::internal::broker_message::Message as FromBroker;
 use highwater_protocol::internal::controller_message::Message as ToBroker;
 use highwater_protocol::internal::controller_server::{Controller, ControllerServer};
