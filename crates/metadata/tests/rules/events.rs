@@ -278,7 +278,7 @@ fn a_broker_with_thousands_of_partitions_that_dies_gives_few_events_and_keeps_th
     let counts = counts.fold((0usize, 0usize), |sum, it| (sum.0 + it.0 as usize, sum.1 + it.1 as usize));
     assert_eq!(counts, (led, replicas));
     assert!(events.len() <= 5, "{events:?}");
-    assert_eq!(cluster.image.events.len(), 20 + events.len());
+    assert_eq!(cluster.image.events.len(), 4 + 20 + events.len(), "those of 4 brokers and 20 topics stay");
 }
 
 #[test]
