@@ -22,7 +22,6 @@ mod metadata;
 mod produce_session;
 mod quota_pause;
 mod reassignment_wire;
-mod report_wire;
 mod reports;
 mod request_memory;
 mod request_time;

@@ -46,6 +46,7 @@ mod partition_state;
 mod placement;
 mod quotas;
 mod record;
+mod replica_condition;
 mod snapshot;
 mod throttles;
 mod traffic;
@@ -56,8 +57,9 @@ pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use changes::Changes;
 pub use command::{
-    AlterPartition, AlteredPartition, Command, CommandResponse, CredentialChange, Election, ElectionOutcome, IsrMember,
-    KnownMetadata, ListChange, PartitionLogEnd, PlanBasis, QuotaChange, Registration, ThrottleChange,
+    AdminCommand, AlterPartition, AlteredPartition, Command, CommandResponse, CredentialChange, Election,
+    ElectionOutcome, IsrMember, KnownMetadata, ListChange, NodeCommand, PartitionLogEnd, PlanBasis, QuotaChange,
+    Registration, ThrottleChange,
 };
 pub use copies_found::{CopyFound, CopyVerdict, DataDirsFound};
 pub use decide::{
@@ -74,10 +76,13 @@ pub use image::{
     NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
 pub use local_log::LogExtent;
-pub use partition_state::{LogSearch, LostStorage, Newcomer, PartitionState, ReplicaLogEnd, UncleanReport};
+pub use partition_state::{LogSearch, PartitionState, ReplicaLogEnd, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};
 pub use record::{Record, ReplayError};
+pub use replica_condition::{
+    Availability, LogPresence, LostStorage, ReplicaCondition, ReplicaConditions, ReplicaReport,
+};
 pub use snapshot::SnapshotError;
 pub use throttles::{MoveThrottle, MoveThrottles};
 pub use traffic::{BrokerTraffic, ClusterTraffic};

@@ -13,6 +13,11 @@ pub fn ids(ids: &[u32]) -> Vec<BrokerId> {
     ids.iter().copied().map(b).collect()
 }
 
+/// Returns the replicas whose condition has a property.
+pub fn replicas_with(state: &PartitionState, has: impl Fn(ReplicaCondition) -> bool) -> Vec<BrokerId> {
+    state.replicas.iter().copied().filter(|broker| has(state.condition(*broker))).collect()
+}
+
 #[derive(Clone)]
 pub struct Cluster {
     pub image: ClusterImage,
@@ -43,7 +48,7 @@ impl Cluster {
             seed: 7,
             now: None,
         };
-        cluster.run(&Command::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
+        cluster.run(&NodeCommand::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
         for id in 1..=brokers {
             cluster.register(id, None, false).unwrap();
             cluster.unfence(id);
@@ -58,14 +63,14 @@ impl Cluster {
         cluster
     }
 
-    pub fn run(&mut self, command: &Command) -> Result<CommandResponse, CommandError> {
+    pub fn run(&mut self, command: &(impl Clone + Into<Command>)) -> Result<CommandResponse, CommandError> {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let inputs = DecisionInputs {
             disks: &self.disks,
             controller_levels: &self.controller_levels,
             cluster_partitions_max: self.partitions_max,
         };
-        let mut decision = decide_with(&self.image, inputs, command, self.seed)?;
+        let mut decision = decide_with(&self.image, inputs, &command.clone().into(), self.seed)?;
         if let Some(now) = self.now {
             decision = decision.decided_at(&self.image, now);
         }
@@ -79,7 +84,7 @@ impl Cluster {
         assignments: Vec<Vec<BrokerId>>,
         configs: &[(&str, &str)],
     ) -> Result<CommandResponse, CommandError> {
-        self.run(&Command::CreateTopic {
+        self.run(&AdminCommand::CreateTopic {
             name: name.into(),
             partitions: 0,
             replication_factor: 0,
@@ -90,7 +95,7 @@ impl Cluster {
     }
 
     pub fn place(&mut self, name: &str, partitions: u32, rf: u32) -> Result<CommandResponse, CommandError> {
-        self.run(&Command::CreateTopic {
+        self.run(&AdminCommand::CreateTopic {
             name: name.into(),
             partitions,
             replication_factor: rf,
@@ -126,7 +131,14 @@ impl Cluster {
         had_storage: bool,
     ) -> Result<CommandResponse, CommandError> {
         let registration = self.registration(id, clean, had_storage);
-        self.run(&Command::RegisterBroker(registration))
+        self.run(&NodeCommand::RegisterBroker(registration))
+    }
+
+    /// Elects the preferred leaders of all partitions. Returns how many have another leader now.
+    pub fn elect_preferred(&mut self) -> usize {
+        let elect = AdminCommand::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::new() };
+        let Ok(CommandResponse::LeadersElected { partitions }) = self.run(&elect) else { panic!("no election") };
+        partitions.iter().filter(|(_, outcome)| *outcome == ElectionOutcome::Elected).count()
     }
 
     pub fn epoch(&self, id: u32) -> BrokerEpoch {
@@ -135,17 +147,17 @@ impl Cluster {
 
     pub fn fence(&mut self, id: u32) {
         let broker_epoch = self.epoch(id);
-        self.run(&Command::FenceBroker { broker: b(id), broker_epoch, reason: None }).unwrap();
+        self.run(&NodeCommand::FenceBroker { broker: b(id), broker_epoch, reason: None }).unwrap();
     }
 
     pub fn unfence(&mut self, id: u32) {
         let broker_epoch = self.epoch(id);
-        self.run(&Command::UnfenceBroker { broker: b(id), broker_epoch }).unwrap();
+        self.run(&NodeCommand::UnfenceBroker { broker: b(id), broker_epoch }).unwrap();
     }
 
     pub fn shut_down(&mut self, id: u32) {
         let broker_epoch = self.epoch(id);
-        self.run(&Command::BeginControlledShutdown { broker: b(id), broker_epoch }).unwrap();
+        self.run(&NodeCommand::BeginControlledShutdown { broker: b(id), broker_epoch }).unwrap();
     }
 
     /// Starts a broker after it was killed: there is no marker of a clean shutdown, and the disks are the same.
@@ -190,7 +202,7 @@ impl Cluster {
 
     pub fn propose_as(&mut self, broker: u32, proposal: AlterPartition) -> Result<AlteredPartition, CommandError> {
         let broker_epoch = self.epoch(broker);
-        let command = Command::AlterPartitions { broker: b(broker), broker_epoch, partitions: vec![proposal] };
+        let command = NodeCommand::AlterPartitions { broker: b(broker), broker_epoch, partitions: vec![proposal] };
         match self.run(&command)? {
             CommandResponse::PartitionsAltered { mut partitions } => partitions.remove(0).1,
             other => panic!("{other:?}"),
@@ -203,7 +215,7 @@ impl Cluster {
     }
 
     pub fn alter(&mut self, set: &[(&str, &str)], partitions: u32) -> Result<CommandResponse, CommandError> {
-        self.run(&Command::AlterTopic {
+        self.run(&AdminCommand::AlterTopic {
             name: "t".into(),
             set_configs: strings(set),
             unset_configs: Default::default(),
@@ -220,61 +232,33 @@ impl Cluster {
         let log_end_offset = Offset::new(end);
         let ends = vec![PartitionLogEnd { partition: self.topic_partition(), last_epoch, log_end_offset }];
         let broker_epoch = self.epoch(id);
-        self.run(&Command::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
+        self.run(&NodeCommand::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
     }
 
     pub fn report_unusable(&mut self, id: u32, unusable: bool, lost: bool) {
         self.report_copy(id, unusable, lost, false);
     }
 
+    pub fn report_replica(&mut self, id: u32, report: ReplicaReport) {
+        let replicas = vec![(self.topic_partition(), report)];
+        self.run(&NodeCommand::ReportReplicas { broker: b(id), broker_epoch: self.epoch(id), replicas }).unwrap();
+    }
+
     pub fn report_copy(&mut self, id: u32, unusable: bool, lost: bool, doubtful: bool) {
-        let broker_epoch = self.epoch(id);
-        let set = |yes: bool| yes.then(|| self.topic_partition()).into_iter().collect();
-        self.run(&Command::ReportUnusable {
-            broker: b(id),
-            broker_epoch,
-            unusable: set(unusable),
-            unopened: BTreeSet::new(),
-            lost: set(lost),
-            lost_may_return: false,
-            returned: BTreeSet::new(),
-            doubtful: set(doubtful),
-        })
-        .unwrap();
+        let availability = if unusable { Availability::Unusable } else { Availability::Online };
+        let presence = if lost { LogPresence::Gone } else { LogPresence::AsKnown };
+        self.report_replica(id, ReplicaReport { availability, presence, doubtful });
     }
 
     /// Reports that a broker can't open its log.
     pub fn report_unopened(&mut self, id: u32) {
-        let broker_epoch = self.epoch(id);
-        let log = BTreeSet::from([self.topic_partition()]);
-        self.run(&Command::ReportUnusable {
-            broker: b(id),
-            broker_epoch,
-            unusable: log.clone(),
-            unopened: log,
-            lost: BTreeSet::new(),
-            lost_may_return: false,
-            returned: BTreeSet::new(),
-            doubtful: BTreeSet::new(),
-        })
-        .unwrap();
+        self.report_replica(id, ReplicaReport { availability: Availability::Unopened, ..ReplicaReport::default() });
     }
 
     /// Reports that a starting broker's copy is missing with its data dir, or that it is back with it.
     pub fn report_data_dir(&mut self, id: u32, is_missing: bool) {
-        let broker_epoch = self.epoch(id);
-        let set = |yes: bool| yes.then(|| self.topic_partition()).into_iter().collect();
-        self.run(&Command::ReportUnusable {
-            broker: b(id),
-            broker_epoch,
-            unusable: BTreeSet::new(),
-            unopened: BTreeSet::new(),
-            lost: set(is_missing),
-            lost_may_return: is_missing,
-            returned: set(!is_missing),
-            doubtful: BTreeSet::new(),
-        })
-        .unwrap();
+        let presence = if is_missing { LogPresence::Missing } else { LogPresence::Returned };
+        self.report_replica(id, ReplicaReport { presence, ..ReplicaReport::default() });
     }
 
     /// Starts a broker whose copy was removed from disks that are there.

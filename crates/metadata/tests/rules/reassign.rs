@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use highwater_metadata::*;
 use highwater_types::*;
 
-use crate::cluster::{Cluster, b, ids};
+use crate::cluster::{Cluster, b, ids, replicas_with};
 
 /// Asks for other replicas of the only partition, or cancels its move.
 fn reassign(cluster: &mut Cluster, target: Option<&[u32]>) -> Result<(), CommandError> {
@@ -31,7 +31,7 @@ fn send_reassignment(
     planned: Vec<PlanBasis>,
 ) -> Result<(), CommandError> {
     let partitions = vec![(cluster.topic_partition(), target.map(ids))];
-    let command = Command::ReassignPartitions { partitions, allow_replication_factor_change, planned };
+    let command = AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned };
     match cluster.run(&command).unwrap() {
         CommandResponse::PartitionsReassigned { mut partitions } => partitions.remove(0).1,
         other => panic!("{other:?}"),
@@ -67,7 +67,14 @@ pub fn t23_the_old_replicas_stay_until_all_new_ones_are_in_sync() {
     end_move_with(&mut cluster, &[1, 2, 3, 4]);
     let moved = cluster.partition();
     assert_eq!((&moved.replicas, &moved.isr, moved.leader), (&ids(&[3, 4]), &ids(&[3, 4]), Some(b(3))));
-    assert_eq!((moved.adding.len(), moved.removing.len(), moved.newcomers.len()), (0, 0, 0));
+    assert_eq!(
+        (
+            moved.adding.len(),
+            moved.removing.len(),
+            replicas_with(moved, |condition| condition.new_since.is_some()).len()
+        ),
+        (0, 0, 0)
+    );
     assert!(moved.leader_epoch > before.leader_epoch);
 }
 
@@ -137,7 +144,7 @@ pub fn a_new_replica_that_leads_gives_way_when_the_move_is_cancelled() {
 #[test]
 pub fn a_move_to_a_drained_broker_does_not_make_it_the_leader() {
     let mut cluster = cluster(3, &[1, 2]);
-    cluster.run(&Command::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
     reassign(&mut cluster, Some(&[3, 2])).unwrap();
     end_move_with(&mut cluster, &[1, 2, 3]);
     assert_eq!((&cluster.partition().isr, cluster.leader()), (&ids(&[3, 2]), Some(2)));
@@ -147,8 +154,8 @@ pub fn a_move_to_a_drained_broker_does_not_make_it_the_leader() {
 #[test]
 fn a_planned_move_to_a_broker_that_was_drained_since_is_refused() {
     let mut cluster = cluster(4, &[1, 2]);
-    cluster.run(&Command::SetBrokerDrained { broker: b(2), drained: true }).unwrap();
-    cluster.run(&Command::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(2), drained: true }).unwrap();
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
     let rejected = move_as_planned(&mut cluster, &[1, 2], &[3, 2]).unwrap_err();
     assert!(rejected.code() == ErrorCode::Conflict && rejected.to_string().contains("broker 3"), "{rejected}");
     move_as_planned(&mut cluster, &[1, 2], &[4, 2]).unwrap();
@@ -235,7 +242,7 @@ fn a_removed_broker_returns_drained_unless_its_data_dirs_are_empty() {
     let mut cluster = Cluster::new(2);
     let remove = |cluster: &mut Cluster| {
         cluster.fence(2);
-        cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+        cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
         cluster.image = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
     };
     remove(&mut cluster);
@@ -251,9 +258,9 @@ fn a_removed_broker_returns_drained_unless_its_data_dirs_are_empty() {
 #[test]
 fn a_process_that_was_frozen_during_its_removal_does_not_register_again() {
     let mut cluster = Cluster::new(1);
-    let register = Command::RegisterBroker(cluster.registration(2, None, true));
+    let register = NodeCommand::RegisterBroker(cluster.registration(2, None, true));
     cluster.run(&register).unwrap();
-    cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
     assert_eq!(cluster.run(&register), Err(CommandError::BrokerRemoved { broker: b(2) }));
     assert_eq!(cluster.image.broker(b(2)), None);
 }
@@ -261,7 +268,7 @@ fn a_process_that_was_frozen_during_its_removal_does_not_register_again() {
 #[test]
 fn a_data_dir_stays_cordoned_across_restarts_until_it_is_uncordoned_or_its_broker_is_removed() {
     let mut cluster = Cluster::new(2);
-    let set = |id, cordoned| Command::SetDataDirCordoned { broker: b(id), path: "/a".to_owned(), cordoned };
+    let set = |id, cordoned| AdminCommand::SetDataDirCordoned { broker: b(id), path: "/a".to_owned(), cordoned };
     assert_eq!(cluster.run(&set(3, true)), Err(CommandError::UnknownBroker { broker: b(3) }));
     for id in [1, 2] {
         cluster.run(&set(id, true)).unwrap();
@@ -272,7 +279,7 @@ fn a_data_dir_stays_cordoned_across_restarts_until_it_is_uncordoned_or_its_broke
     assert!(image.is_cordoned(b(1), "/a/"));
     assert!(image.is_cordoned(b(1), "/a") && !image.is_cordoned(b(1), "/b"));
     cluster.run(&set(1, false)).unwrap();
-    cluster.run(&Command::UnregisterBroker { broker: b(2) }).unwrap();
+    cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
     assert!(cluster.image.cordoned_data_dirs.is_empty());
 }
 
@@ -307,17 +314,28 @@ fn a_move_that_replaces_another_keeps_those_of_its_replicas_that_are_in_sync() {
 #[test]
 pub fn a_replica_that_comes_back_is_a_newcomer_until_it_is_in_sync() {
     let mut cluster = cluster(3, &[1, 2]);
-    assert_eq!(cluster.partition().newcomers, []);
+    assert_eq!(replicas_with(cluster.partition(), |condition| condition.new_since.is_some()), []);
     reassign(&mut cluster, Some(&[2, 3])).unwrap();
-    let first = *cluster.partition().newcomer(b(3)).unwrap();
+    let first = cluster.partition().condition(b(3)).new_since.unwrap();
     reassign(&mut cluster, None).unwrap();
     reassign(&mut cluster, Some(&[2, 3])).unwrap();
-    let second = *cluster.partition().newcomer(b(3)).unwrap();
-    assert!(second.leader_epoch > first.leader_epoch);
+    let second = cluster.partition().condition(b(3)).new_since.unwrap();
+    assert!(second > first);
     reassign(&mut cluster, Some(&[2, 3, 1])).unwrap();
-    assert_eq!(cluster.partition().newcomers, [second], "brokers 1 and 2 have been replicas all the time");
+    assert_eq!(
+        replicas_with(cluster.partition(), |condition| condition.new_since.is_some()),
+        [b(3)],
+        "brokers 1 and 2 have been replicas all the time"
+    );
+    assert_eq!(cluster.partition().condition(b(3)).new_since, Some(second));
     cluster.set_isr(&[1, 2, 3]);
-    assert_eq!((cluster.partition().newcomers.len(), cluster.partition().is_moving()), (0, false));
+    assert_eq!(
+        (
+            replicas_with(cluster.partition(), |condition| condition.new_since.is_some()).len(),
+            cluster.partition().is_moving()
+        ),
+        (0, false)
+    );
 }
 
 /// With two replicas and `min.insync.replicas` 2, a partition that has one in sync would refuse all writes.
@@ -384,7 +402,7 @@ fn replicas_that_make_no_sense_are_refused() {
 #[test]
 fn a_broker_is_unregistered_only_once_it_is_out_of_service_and_has_no_replicas() {
     let mut cluster = cluster(3, &[1, 2]);
-    let unregister = |cluster: &mut Cluster, id| cluster.run(&Command::UnregisterBroker { broker: b(id) });
+    let unregister = |cluster: &mut Cluster, id| cluster.run(&AdminCommand::UnregisterBroker { broker: b(id) });
     assert!(matches!(unregister(&mut cluster, 3).unwrap_err(), CommandError::BrokerInUse { .. }));
     cluster.fence(2);
     assert!(matches!(unregister(&mut cluster, 2).unwrap_err(), CommandError::BrokerInUse { .. }));
@@ -403,7 +421,7 @@ fn an_unclean_election_for_all_partitions_waits_for_the_full_copy_of_a_move() {
     reassign(&mut cluster, Some(&[2])).unwrap();
     cluster.fence(1);
     assert_eq!((cluster.leader(), &cluster.partition().elr), (None, &ids(&[1])));
-    let elect = |partitions| Command::ElectLeaders { election: Election::Unclean, partitions };
+    let elect = |partitions| AdminCommand::ElectLeaders { election: Election::Unclean, partitions };
     let nothing = CommandResponse::LeadersElected { partitions: Vec::new() };
     assert_eq!(cluster.run(&elect(BTreeSet::new())), Ok(nothing));
     assert!(!cluster.partition().unclean_asked);
