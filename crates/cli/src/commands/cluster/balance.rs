@@ -11,7 +11,7 @@ use super::moves::plan_table;
 use super::removal_plan::{find_broker, find_drained_broker, plan_removal, replan_removal};
 use super::space::check_space;
 use crate::args::{ConfirmArgs, ConnectArgs};
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::output::print_line;
 
 /// The interval at which a removal checks whether its broker has stopped.
