@@ -11,7 +11,7 @@ use crate::Principal;
 /// Rules are separated by commas. The first rule that fits names the client:
 /// - `RULE:PATTERN/REPLACEMENT/` fits if the regular expression matches the whole distinguished name. `$1` stands for
 ///   its first group. An `L` or `U` at the end makes the name lower or upper case. A slash is written `\/`.
-/// - `COMMON_NAME` fits if the subject has exactly one common name, at any position, and takes its whole value. Kafka
+/// - `COMMON_NAME` fits if the subject has exactly one common name, without `=`, and takes its whole value. Kafka
 ///   has no such rule.
 /// - `DEFAULT` fits always, and takes the whole distinguished name.
 ///
@@ -90,7 +90,8 @@ impl PrincipalRules {
     pub fn apply(&self, distinguished_name: &str, common_name: Option<&str>) -> Option<Principal> {
         let name = self.0.iter().find_map(|rule| match rule {
             Rule::Default => Some(distinguished_name.to_owned()),
-            Rule::CommonName => common_name.map(str::to_owned),
+            // A name with `=` could pass for the whole subject of another certificate.
+            Rule::CommonName => common_name.filter(|name| !name.contains('=')).map(str::to_owned),
             Rule::Replace(rule) => rule.apply(distinguished_name),
         })?;
         (!name.is_empty()).then(|| Principal::user(&name))
@@ -344,5 +345,7 @@ mod tests {
         assert_eq!(rules.apply(r"O=Acme,CN=Billing\, EU", Some("Billing, EU")), Some(Principal::user("Billing, EU")));
         assert_eq!(rules.apply("O=Acme", None), Some(Principal::user("O=Acme")));
         assert_eq!(names("COMMON_NAME", "O=Acme"), None);
+        let disguised = rules.apply(r"CN=CN=ops\,O=Acme", Some("CN=ops,O=Acme"));
+        assert_ne!(disguised, rules.apply("CN=ops,O=Acme", None));
     }
 }

@@ -39,6 +39,8 @@ pub(crate) struct PassPlan {
     pub(crate) aborted: Vec<AbortedTransaction>,
     pub(crate) unsettled: Vec<Arc<Settlement>>,
     pub(crate) segment_bytes: u64,
+    /// `segment.ms`, if retention deletes the log's segments by age.
+    pub(crate) merge_window_ms: Option<u64>,
     pub(crate) index_interval_bytes: u32,
     pub(crate) delete_retention_ms: u64,
     pub(crate) limits: CompactionLimits,
@@ -279,13 +281,23 @@ impl RunningPass {
 
 /// Returns groups of neighbouring segments that fit into one segment together. Segments in which nothing is to be
 /// cleaned are left out.
+///
+/// Retention goes by a segment's newest record. If old segments were merged with new ones again and again, their records
+/// would never expire. So only segments of the same window of time are merged. The windows are fixed, because a limit on
+/// the distance between two segments would move on with each pass.
 fn group_segments(plan: &PassPlan, clean_to: Offset) -> VecDeque<Vec<SealedSegment>> {
+    let window =
+        |sealed: &SealedSegment| u64::try_from(sealed.max_timestamp.get()).ok()?.checked_div(plan.merge_window_ms?);
+    let has_same_window = |group: &[SealedSegment], sealed| {
+        group.iter().find_map(window).zip(window(sealed)).is_none_or(|(of_group, own)| of_group == own)
+    };
     let mut groups: VecDeque<Vec<SealedSegment>> = VecDeque::new();
     let mut bytes = 0;
     for sealed in plan.segments.iter().filter(|sealed| sealed.base() < clean_to) {
         match groups.back_mut() {
             Some(group)
                 if bytes + sealed.len <= plan.segment_bytes
+                    && has_same_window(group, sealed)
                     && sealed.end.distance_from(group[0].base()) <= u64::from(u32::MAX) =>
             {
                 bytes += sealed.len;

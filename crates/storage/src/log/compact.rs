@@ -128,6 +128,7 @@ impl Log {
             aborted: self.producers.states.aborted_in(Offset::ZERO, end),
             unsettled: self.compaction.unsettled.clone(),
             segment_bytes: self.config.segment_bytes,
+            merge_window_ms: self.config.retention_ms.map(|_| self.config.segment_ms),
             index_interval_bytes: self.config.index_interval_bytes,
             delete_retention_ms: self.config.compaction?.delete_retention_ms,
             limits,

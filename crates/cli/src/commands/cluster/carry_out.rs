@@ -13,7 +13,7 @@ use super::begun::BegunMoves;
 use super::copied::CopyMeter;
 use super::removal_plan::{find_drained_broker, replan_removal};
 use super::space::check_space;
-use super::stalls::{StallDetector, explain_stalls};
+use super::stalls::{StallDetector, explain_stalls, has_obstacle};
 use crate::failure::{Failure, Outcome};
 use crate::output::{join_or_dash, print_message};
 
@@ -140,11 +140,15 @@ impl PlanExecutor<'_> {
         // The progress is shown only at a terminal.
         let mut meter = if bar.is_hidden() { None } else { Some(CopyMeter::start(self.admin, &moves).await) };
         let mut waiting = moves.into_iter();
+        // Moves that can't copy anything do not count, so that they hold up no others.
+        let mut idle = 0;
         while waiting.len() + self.begun.partitions().len() > 0 {
-            let free = self.at_once.saturating_sub(self.begun.partitions().len());
+            let free = (self.at_once + idle).saturating_sub(self.begun.partitions().len());
             self.begin(&waiting.by_ref().take(free).collect::<Vec<_>>()).await?;
             let moving = self.begun.update(self.admin).await?;
             self.give_up_stalled(&moving).await;
+            let begun: BTreeSet<TopicPartition> = self.begun.partitions().collect();
+            idle = moving.iter().filter(|moving| begun.contains(&moving.partition) && has_obstacle(moving)).count();
             let left = waiting.len() + self.begun.partitions().len();
             bar.set_position(bar.length().unwrap_or(0).saturating_sub(left as u64));
             let catching_up: BTreeSet<BrokerId> = moving.iter().flat_map(MovingPartition::catching_up).collect();

@@ -925,3 +925,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn compaction_does_not_keep_old_records_from_expiring() {
+    let mut f = seeded(1 << 20, 1);
+    f.log.update_config(LogConfig { retention_ms: Some(10_000), segment_ms: 2_000, ..f.config.clone() });
+    for now in (0..20_000).step_by(1_000) {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        let key = if now == 0 { "once" } else { "often" };
+        builder.append(ms(now), Some(key.as_bytes()), Some(b"v"), &[]).unwrap();
+        f.append(split(builder.build().unwrap()).unwrap().remove(0));
+        f.roll_and_commit();
+        f.compact(now).unwrap().unwrap();
+        f.log.apply_retention(ms(now), f.log.end_offset()).unwrap();
+    }
+    assert!(pairs(&f.all()).iter().all(|(_, key, _)| key == "often"));
+}
