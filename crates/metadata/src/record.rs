@@ -151,6 +151,36 @@ pub enum ReplayError {
 }
 
 impl Record {
+    /// Returns the level that the cluster must have before this record is written. A new kind of record needs a new
+    /// level, because older releases can't parse it.
+    pub(crate) fn required_level(&self) -> FeatureLevel {
+        match self {
+            Self::ClusterCreated { .. }
+            | Self::BrokerRegistered { .. }
+            | Self::BrokerChanged { .. }
+            | Self::BrokerDrained { .. }
+            | Self::DataDirCordoned { .. }
+            | Self::BrokerUnregistered { .. }
+            | Self::TopicCreated { .. }
+            | Self::TopicDeleted { .. }
+            | Self::TopicConfigured { .. }
+            | Self::PartitionsAdded { .. }
+            | Self::PartitionChanged { .. }
+            | Self::ProducerIdsAllocated { .. }
+            | Self::ControllerChanged { .. }
+            | Self::ControllerRemoved { .. }
+            | Self::TermBegan { .. }
+            | Self::MetadataRestored { .. }
+            | Self::AclsCreated { .. }
+            | Self::AclsDeleted { .. }
+            | Self::CredentialChanged(_)
+            | Self::LoginSecretChosen { .. }
+            | Self::QuotaChanged(_)
+            | Self::MoveThrottleChanged(_)
+            | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
+        }
+    }
+
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a record serializes")
     }
@@ -170,7 +200,9 @@ impl ClusterImage {
             Record::BrokerRegistered { broker } => {
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(broker.broker_epoch.next()));
                 self.brokers.insert(broker.id, broker.clone());
-                self.removed_brokers.remove(&broker.id);
+                if !broker.drained {
+                    self.removed_brokers.remove(&broker.id);
+                }
             }
             Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, .. } => {
                 let state = self.brokers.get_mut(broker).filter(|b| b.broker_epoch == *broker_epoch);
@@ -186,6 +218,9 @@ impl ClusterImage {
             Record::BrokerDrained { broker, drained, .. } => {
                 if let Some(state) = self.brokers.get_mut(broker) {
                     state.drained = *drained;
+                }
+                if !drained {
+                    self.removed_brokers.remove(broker);
                 }
             }
             Record::DataDirCordoned { broker, path, cordoned } => self.set_cordoned(*broker, path, *cordoned),

@@ -54,11 +54,7 @@ pub(crate) async fn run(
 }
 
 fn report_partitions(partitions: &Partitions, link: &ClusterLink) {
-    link.set_unopened(partitions.unopened());
-    link.set_unusable(partitions.unusable());
-    link.set_lost(partitions.lost(), partitions.lost_may_return());
-    link.set_returned(partitions.returned());
-    link.set_doubtful(partitions.doubtful());
+    link.set_replicas(partitions.replica_reports());
     link.set_later_epochs(partitions.later_epochs());
 }
 

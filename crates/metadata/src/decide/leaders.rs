@@ -9,7 +9,6 @@ use super::{Brokers, Decision};
 use crate::command::{CommandResponse, Election, ElectionOutcome};
 use crate::election;
 use crate::election::CopyChanges;
-use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::record::Record;
@@ -54,27 +53,9 @@ pub fn next_preferred_returns(
 
 /// Returns the first replica, if it can lead now.
 fn available_preferred_leader(image: &ClusterImage, state: &PartitionState) -> Option<BrokerId> {
-    let can_lead = |id: &BrokerId| {
-        state.isr.contains(id) && image.takes_load(*id) && !state.unusable.contains(id) && !state.recovering
-    };
+    let can_lead =
+        |id: &BrokerId| state.isr.contains(id) && image.takes_load(*id) && !state.is_unusable(*id) && !state.recovering;
     state.replicas.first().copied().filter(can_lead)
-}
-
-pub(super) fn elect_preferred_in_topics(
-    image: &ClusterImage,
-    topics: &BTreeSet<String>,
-) -> Result<Decision, CommandError> {
-    if let Some(name) = topics.iter().find(|name| image.topic_by_name(name).is_none()) {
-        return Err(CommandError::UnknownTopic { name: name.clone() });
-    }
-    let asked = image.topics.values().filter(|t| topics.is_empty() || topics.contains(t.name.as_str()));
-    let moved = asked.flat_map(|topic| topic.iter()).filter_map(|(partition, old)| {
-        let (_, state) = elect_preferred_leader(image, old);
-        state.map(|state| Record::PartitionChanged { partition, state })
-    });
-    let records: Vec<Record> = moved.collect();
-    let moved = u32::try_from(records.len()).unwrap_or(u32::MAX);
-    Ok(Decision::new(records, CommandResponse::PreferredElected { moved }))
 }
 
 /// Elects leaders for `partitions`, or for all partitions if the set is empty. An unclean election for all partitions
@@ -126,7 +107,7 @@ fn elect_preferred_leader(image: &ClusterImage, old: &PartitionState) -> (Electi
 /// **Example**: a partition moves from broker 1 to broker 2, which has copied a tenth of the log. Broker 1 restarts,
 /// and an operator asks for unclean elections in the whole cluster. Broker 2 would win, and nine tenths would be lost.
 fn waits_for_copies_of_move(state: &PartitionState) -> bool {
-    state.is_moving() && state.leader.is_none() && state.elr.iter().any(|copy| !state.unusable.contains(copy))
+    state.is_moving() && state.leader.is_none() && state.elr.iter().any(|copy| !state.is_unusable(*copy))
 }
 
 /// Holds an unclean election as soon as possible, whatever the topic's policy (T19). The request is noted in the
@@ -140,10 +121,10 @@ fn ask_for_unclean_election(
     topic: &TopicState,
     old: &PartitionState,
 ) -> (ElectionOutcome, Option<PartitionState>) {
-    if old.leader.is_some_and(|leader| !old.unopened.contains(&leader)) {
+    if old.leader.is_some_and(|leader| !old.is_unopened(leader)) {
         return (ElectionOutcome::NotNeeded, None);
     }
-    if !old.replicas.iter().any(|replica| image.is_active(*replica) && !old.unopened.contains(replica)) {
+    if !old.replicas.iter().any(|replica| image.is_active(*replica) && !old.is_unopened(*replica)) {
         return (ElectionOutcome::NoReplicaAvailable, None);
     }
     let config = topic.config();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{Cluster, b, ids};
+use crate::cluster::{Cluster, b, ids, replicas_with};
 use highwater_metadata::*;
 use highwater_types::*;
 use proptest::prelude::*;
@@ -52,7 +52,7 @@ impl ClusterWithDataDirs {
     pub fn register(&mut self, id: u32) {
         let mut registration = self.cluster.registration(id, None, true);
         registration.known_metadata = KnownMetadata::Remembered(self.known.get(&id).cloned().into_iter().collect());
-        self.cluster.run(&Command::RegisterBroker(registration)).unwrap();
+        self.cluster.run(&NodeCommand::RegisterBroker(registration)).unwrap();
         self.cluster.unfence(id);
         self.show_metadata();
     }
@@ -60,7 +60,7 @@ impl ClusterWithDataDirs {
     pub fn report_no_log(&mut self, id: u32) {
         let ends = vec![PartitionLogEnd::without_log(self.cluster.topic_partition())];
         let broker_epoch = self.cluster.epoch(id);
-        self.cluster.run(&Command::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
+        self.cluster.run(&NodeCommand::ReportLogEnds { broker: b(id), broker_epoch, ends }).unwrap();
     }
 }
 
@@ -71,7 +71,7 @@ fn t53_a_running_broker_with_another_history_is_refused_whatever_its_version() {
     let registration = test.cluster.registration(1, None, true);
     test.cluster.fence(2);
     let in_use = KnownMetadata::InUse(test.cluster.image.history());
-    let again = Command::RegisterBroker(Registration {
+    let again = NodeCommand::RegisterBroker(Registration {
         incarnation: test.cluster.image.broker(b(1)).unwrap().incarnation,
         known_metadata: in_use,
         ..registration
@@ -118,7 +118,7 @@ fn t53_the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twi
     test.register(2);
     let p = test.cluster.partition();
     assert_eq!(
-        (p.leader, &p.elr, &p.last_known_elr, &p.doubtful),
+        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.doubtful)),
         (None, &ids(&[]), &ids(&[1, 2, 3]), &ids(&[1, 2, 3]))
     );
     assert!(test.cluster.epoch(2) > broker_epoch);
@@ -146,8 +146,8 @@ fn after_a_restore_a_shorter_log_of_a_compacted_topic_is_not_continued() {
         (1..=3).for_each(|id| test.register(id));
         [(1, 200), (2, 200), (3, 100)].into_iter().for_each(|(id, end)| test.cluster.report_end(id, 0, end));
         let state = test.cluster.partition();
-        assert_eq!((state.leader, state.newcomer(b(2))), (Some(b(1)), None));
-        assert_eq!(state.newcomer(b(3)).is_some(), begins_empty, "{policy}");
+        assert_eq!((state.leader, state.condition(b(2)).new_since), (Some(b(1)), None));
+        assert_eq!(state.condition(b(3)).new_since.is_some(), begins_empty, "{policy}");
     }
 }
 
@@ -161,7 +161,7 @@ fn t53_a_restore_is_detected_once_and_brokers_that_register_later_change_nothing
     test.register(2);
     // The operator asks for an election, so it does not wait for broker 3.
     test.cluster
-        .run(&Command::ElectLeaders {
+        .run(&AdminCommand::ElectLeaders {
             election: Election::Unclean,
             partitions: [test.cluster.topic_partition()].into(),
         })
@@ -227,14 +227,14 @@ fn after_a_restore_the_election_does_not_wait_for_a_broker_without_a_log() {
 fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let partition = test.cluster.topic_partition();
-    let reassign = |replicas: &[u32]| Command::ReassignPartitions {
+    let reassign = |replicas: &[u32]| AdminCommand::ReassignPartitions {
         partitions: vec![(partition, Some(ids(replicas)))],
         allow_replication_factor_change: true,
         planned: Vec::new(),
     };
     test.cluster.run(&reassign(&[1])).unwrap();
     test.cluster.run(&reassign(&[3])).unwrap();
-    assert!(test.cluster.partition().newcomer(b(3)).is_some());
+    assert!(test.cluster.partition().condition(b(3)).new_since.is_some());
     let copy = test.cluster.image.clone();
     let proposal = test.cluster.proposal(&[1, 3]);
     test.cluster.propose(proposal).unwrap_err();
@@ -242,7 +242,7 @@ fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
     test.begin_term();
     test.restore(&copy);
     test.register(3);
-    assert_eq!(test.cluster.partition().newcomers, []);
+    assert_eq!(replicas_with(test.cluster.partition(), |condition| condition.new_since.is_some()), []);
     test.register(1);
     test.register(2);
     test.report_no_log(2);
@@ -254,7 +254,7 @@ fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
 fn report_later_epoch(cluster: &mut Cluster, id: u32, epoch: i32) {
     let epochs = vec![(cluster.topic_partition(), LeaderEpoch::new(epoch))];
     let broker_epoch = cluster.epoch(id);
-    cluster.run(&Command::ReportLaterEpochs { broker: b(id), broker_epoch, epochs }).unwrap();
+    cluster.run(&NodeCommand::ReportLaterEpochs { broker: b(id), broker_epoch, epochs }).unwrap();
 }
 
 /// No data dir remembers the metadata. The only sign of a restore is a log that can't be continued in the leader epoch
@@ -352,7 +352,7 @@ impl ClusterWithLogs {
                 }
             }
             Step::ElectPreferred => {
-                self.test.cluster.run(&Command::ElectPreferred { topics: Default::default() }).unwrap();
+                self.test.cluster.elect_preferred();
             }
         }
         self.test.show_metadata();

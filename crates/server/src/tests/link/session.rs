@@ -4,6 +4,7 @@ use futures::FutureExt;
 use highwater_broker::controller_link::{ClusterLink, LinkFatal};
 use highwater_env::Env;
 use highwater_metadata::*;
+use highwater_protocol::internal::replica_report::Presence;
 use highwater_types::*;
 
 use super::fake::Fake;
@@ -62,7 +63,7 @@ async fn t48_a_starting_broker_publishes_no_metadata_from_before_its_registratio
     fake.add_broker(2);
     fake.create_topic("gone", &[2], &[]);
     let past = fake.image().version.get();
-    fake.run(&Command::DeleteTopic { name: "gone".into() }).unwrap();
+    fake.run(&AdminCommand::DeleteTopic { name: "gone".into() }).unwrap();
     let there = fake.create_topic("there", &[2], &[]);
     fake.hold_at(Some(past));
     let link = ClusterLink::start(config(&fake.endpoints, 1), Env::real());
@@ -106,8 +107,12 @@ async fn t53_a_link_ends_if_the_controllers_go_on_from_an_older_copy_of_their_me
         assert_eq!(link.image().version, known.version, "what it published stays as it was");
         // The next process registers with the metadata that this one has applied, and is accepted.
         let config = LinkConfig { known_metadata: vec![known.history()], ..config(&fake.endpoints, 1) };
-        fake.run(&Command::FenceBroker { broker: BrokerId::new(1), broker_epoch: link.broker_epoch(), reason: None })
-            .unwrap();
+        fake.run(&NodeCommand::FenceBroker {
+            broker: BrokerId::new(1),
+            broker_epoch: link.broker_epoch(),
+            reason: None,
+        })
+        .unwrap();
         let next = start(config);
         assert!(within(next.unfenced()).await);
         assert_eq!(fake.image().restored_at, [MetadataVersion::new(copy)].into());
@@ -123,7 +128,7 @@ async fn every_new_image_comes_with_the_list_of_its_changes() {
     let tp = fake.create_topic("t", &[1], &[]);
     let step = within(watch.next()).await.unwrap();
     assert_eq!((step.changes.topics.len(), step.image.partition(tp).is_some()), (1, true));
-    fake.run(&Command::DeleteTopic { name: "t".into() }).unwrap();
+    fake.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
     let step = within(watch.next()).await.unwrap();
     assert!(step.changes.topics.contains(&tp.topic) && step.image.topic(tp.topic).is_none());
     assert!(step.before.topic(tp.topic).is_some());
@@ -264,12 +269,14 @@ async fn damage_and_log_ends_are_reported_until_the_metadata_shows_them() {
     fake.add_broker(2);
     let tp = fake.create_topic("t", &[1, 2], &[]);
     caught_up(&fake, &link).await;
-    link.set_unusable([tp]);
+    link.set_replicas(
+        [(tp, ReplicaReport { availability: Availability::Unusable, ..ReplicaReport::default() })].into(),
+    );
     let one = BrokerId::new(1);
-    let image = image_where(&link, |image| image.partition(tp).unwrap().unusable == [one]).await;
+    let image = image_where(&link, |image| image.partition(tp).unwrap().unusable_replicas() == [one]).await;
     assert_eq!(image.partition(tp).unwrap().leader, Some(BrokerId::new(2)));
-    link.set_unusable([]);
-    image_where(&link, |image| image.partition(tp).unwrap().unusable.is_empty()).await;
+    link.set_replicas([].into());
+    image_where(&link, |image| image.partition(tp).unwrap().unusable_replicas().is_empty()).await;
 
     let alone = [("unclean.leader.election", "proactive"), ("min.insync.replicas", "1")];
     let awaited = fake.create_topic("u", &[2, 1], &alone);
@@ -277,8 +284,8 @@ async fn damage_and_log_ends_are_reported_until_the_metadata_shows_them() {
     let epoch = fake.image().broker(BrokerId::new(2)).unwrap().broker_epoch;
     let mut leave = proposal(&fake.image(), awaited, &[2]);
     leave.new_isr[0].broker_epoch = epoch;
-    fake.run(&Command::AlterPartitions { broker: two, broker_epoch: epoch, partitions: vec![leave] }).unwrap();
-    fake.run(&Command::FenceBroker { broker: two, broker_epoch: epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::AlterPartitions { broker: two, broker_epoch: epoch, partitions: vec![leave] }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker: two, broker_epoch: epoch, reason: None }).unwrap();
     let image = caught_up(&fake, &link).await;
     assert_eq!(image.awaited_log_ends(one), [awaited]);
     let last_epoch = LeaderEpoch::FIRST;
@@ -307,13 +314,19 @@ async fn lost_and_doubtful_logs_are_reported_before_the_metadata_version_is() {
         caught_up(&fake, &link).await
     };
     let tp = TopicPartition::new(TopicId::from_u128(5), PartitionId::new(0));
-    link.set_lost([tp], false);
-    link.set_doubtful([tp]);
+    link.set_replicas(
+        [(tp, ReplicaReport { presence: LogPresence::Gone, doubtful: true, ..ReplicaReport::default() })].into(),
+    );
     link.set_applied(image.version);
     assert!(within(link.unfenced()).await);
     let heartbeats = fake.state.lock().heartbeats.clone();
     let claims = |h: &&highwater_protocol::internal::BrokerHeartbeat| h.metadata_version >= image.version.get();
-    assert!(heartbeats.iter().filter(claims).all(|h| h.lost.len() == 1 && h.doubtful.len() == 1));
+    assert!(
+        heartbeats
+            .iter()
+            .filter(claims)
+            .all(|h| matches!(&h.replicas[..], [only] if only.presence() == Presence::Gone && only.doubtful))
+    );
 }
 
 #[tokio::test]
@@ -376,7 +389,7 @@ async fn t18_a_process_ends_when_another_registers_under_its_broker_id() {
     let (fake, link) = unfenced(1).await;
     let broker = BrokerId::new(1);
     let broker_epoch = link.broker_epoch();
-    fake.run(&Command::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
     fake.add_broker(1);
     let fatal = within(link.fatal()).await;
     assert!(matches!(fatal, LinkFatal::Superseded(_)), "{fatal}");
@@ -399,7 +412,7 @@ async fn t18_a_second_process_waits_until_the_first_is_fenced() {
     .await;
     assert_eq!(second.broker_epoch(), BrokerEpoch::NONE);
     first.close().await;
-    fake.run(&Command::FenceBroker { broker: BrokerId::new(1), broker_epoch: first.broker_epoch(), reason: None })
+    fake.run(&NodeCommand::FenceBroker { broker: BrokerId::new(1), broker_epoch: first.broker_epoch(), reason: None })
         .unwrap();
     assert!(within(second.unfenced()).await);
     assert!(second.broker_epoch() > first.broker_epoch());
