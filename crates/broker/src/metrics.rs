@@ -69,7 +69,7 @@ impl BrokerMetrics {
         }
     }
 
-    pub fn transaction_ended(&self, result: TransactionResult) {
+    pub(crate) fn transaction_ended(&self, result: TransactionResult) {
         match result {
             TransactionResult::Commit => self.commits.inc(),
             TransactionResult::Abort => self.aborts.inc(),

@@ -151,17 +151,17 @@ impl Coordinators {
     }
 
     /// Returns the receiver of the transaction coordinators' actions. Returns `None` if it was taken before.
-    pub fn take_transaction_actions(&self) -> Option<TransactionActions> {
+    pub(crate) fn take_transaction_actions(&self) -> Option<TransactionActions> {
         self.transaction_actions.lock().take()
     }
 
     /// Creates the internal topic of transactions if it does not exist yet.
-    pub async fn create_transactions_topic(&self) -> Result<(), RequestError> {
+    pub(crate) async fn create_transactions_topic(&self) -> Result<(), RequestError> {
         self.create_topic_if_missing(TRANSACTIONS_TOPIC, self.transaction_partitions).await
     }
 
     /// Creates the internal topic of groups if it does not exist yet.
-    pub async fn create_groups_topic(&self) -> Result<(), RequestError> {
+    pub(crate) async fn create_groups_topic(&self) -> Result<(), RequestError> {
         self.create_topic_if_missing(GROUPS_TOPIC, self.groups_partitions).await
     }
 

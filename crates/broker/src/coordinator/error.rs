@@ -27,7 +27,7 @@ pub enum CallError<E> {
     #[error("the coordinator can't serve now: {why}")]
     Unavailable { why: String },
     /// A transaction of the producer may have ended after the call's
-    /// [`TransactionGuard`](crate::partition::TransactionGuard) was taken. The caller has to verify the transaction
+    /// [`TransactionGuard`](highwater_replica::partition::TransactionGuard) was taken. The caller has to verify the transaction
     /// again.
     #[error("a transaction of this producer has ended since the request was verified")]
     Outdated,

@@ -94,7 +94,7 @@ impl Coordinators {
 
     /// Returns the lag of all groups that this broker coordinates. Leaves out those whose coordinator does not answer
     /// in time.
-    pub async fn all_lags(&self) -> Vec<GroupLag> {
+    pub(crate) async fn all_lags(&self) -> Vec<GroupLag> {
         let mut found = Vec::new();
         for partition in self.groups.loaded_partitions() {
             let asked = self.groups.call(partition, Request::DescribeProgress(None));

@@ -38,7 +38,7 @@ pub struct AnsweredProduceRequest<Context> {
 ///
 /// To add a request:
 /// 1. Take a [`next_token`](Self::next_token). Tokens grow, so their order is that of the requests.
-/// 2. Call [`Partitions::produce`](crate::Partitions::produce) with that token and [`answers`](Self::answers).
+/// 2. Call [`RecordRequests::produce`](crate::RecordRequests::produce) with that token and [`answers`](Self::answers).
 /// 3. [`add`](Self::add) the request. Its answer may have arrived already.
 ///
 /// Whenever [`wait_for_answer`](Self::wait_for_answer) returns, one more request is answered. A protocol can then send

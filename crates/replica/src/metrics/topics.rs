@@ -60,7 +60,7 @@ impl Topics {
     pub const OTHERS: &str = "(others)";
 
     /// Returns the counters of a topic. Each partition keeps them, because this call takes a lock.
-    pub fn counters_of(&self, topic: TopicId) -> Arc<TopicCounters> {
+    pub(crate) fn counters_of(&self, topic: TopicId) -> Arc<TopicCounters> {
         let mut own = self.own.lock();
         if own.len() >= TOPICS_MAX && !own.contains_key(&topic) {
             return Arc::clone(&self.others);

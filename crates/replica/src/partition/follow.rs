@@ -46,7 +46,7 @@ pub struct AppliedResponse {
 impl Partition {
     /// Takes a follower's fetch as an acknowledgement of the records before its offsets (T7). Reads no records: see
     /// [`replica_read`](Self::replica_read).
-    pub fn on_replica_fetch(&self, fetch: &FollowerFetch) -> Result<AcknowledgedFetch, PartitionError> {
+    pub(crate) fn on_replica_fetch(&self, fetch: &FollowerFetch) -> Result<AcknowledgedFetch, PartitionError> {
         self.with_state(|state, wakeups| {
             // The leader's state machine checks the leader epoch: its errors tell the follower more than `as_leader`
             // could.
@@ -70,7 +70,7 @@ impl Partition {
 
     /// Reads the records for a fetch that [`on_replica_fetch`](Self::on_replica_fetch) has taken, up to the end of the
     /// log. Returns up to `max_bytes`, or one larger batch if `at_least_one` is set.
-    pub fn replica_read(
+    pub(crate) fn replica_read(
         &self,
         fetch: &FollowerFetch,
         max_bytes: usize,
@@ -107,7 +107,7 @@ impl Partition {
 
     /// Takes note that the replication stream of `follower` has ended. `silent_for`: the time for which the follower
     /// owed an answer before that.
-    pub fn on_replica_session_closed(&self, follower: BrokerId, silent_for: Duration) {
+    pub(crate) fn on_replica_session_closed(&self, follower: BrokerId, silent_for: Duration) {
         self.with_state(|state, wakeups| {
             if let Some(leader) = state.role.leader_mut() {
                 let open_until = self.context.clock.now().saturating_sub(silent_for);
@@ -155,7 +155,7 @@ impl Partition {
     }
 
     /// Applies a leader's error for this partition. Returns how to go on.
-    pub fn on_leader_error(&self, error: &LeaderError) -> Result<FollowerReaction, PartitionError> {
+    pub(crate) fn on_leader_error(&self, error: &LeaderError) -> Result<FollowerReaction, PartitionError> {
         self.with_state(|state, wakeups| {
             let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
                 return Ok(FollowerReaction::WaitForMetadata);

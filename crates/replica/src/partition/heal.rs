@@ -12,7 +12,7 @@ use super::{Partition, PartitionError};
 impl Partition {
     /// Returns the first damaged range, with the leader to fetch it from and its leader epoch. `None` if nothing is
     /// damaged, or if this replica follows nobody.
-    pub fn next_damage_to_heal(&self) -> Option<(DamagedRange, BrokerId, LeaderEpoch)> {
+    pub(crate) fn next_damage_to_heal(&self) -> Option<(DamagedRange, BrokerId, LeaderEpoch)> {
         let state = self.lock();
         let follower = state.role.follower()?;
         Some((state.log.open()?.damage()?, follower.leader()?, follower.view().leader_epoch))
@@ -47,12 +47,12 @@ impl Partition {
     }
 
     /// See [`highwater_storage::Log::begin_heal`].
-    pub fn begin_heal(&self, range: DamagedRange) -> Result<HealJob, PartitionError> {
+    pub(crate) fn begin_heal(&self, range: DamagedRange) -> Result<HealJob, PartitionError> {
         self.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
     }
 
     /// Takes the result of a repair. Returns false if the range was truncated meanwhile.
-    pub fn finish_heal(&self, healed: Healed) -> bool {
+    pub(crate) fn finish_heal(&self, healed: Healed) -> bool {
         self.with_state(|state, wakeups| {
             let Some(log) = state.log.open_mut() else { return false };
             let range = healed.range();
@@ -69,7 +69,7 @@ impl Partition {
         })
     }
 
-    pub fn abandon_heal(&self) {
+    pub(crate) fn abandon_heal(&self) {
         if let Some(log) = self.lock().log.open_mut() {
             log.abandon_heal();
         }
