@@ -27,7 +27,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = [
     ["README.md"],
     ["docs/getting-started/first-cluster.md", "docs/guides/command-line.md", "docs/guides/thin-clients.md"],
-    ["docs/guides/security.md"],
+    ["docs/guides/security.md", "docs/guides/cluster-tls.md"],
 ]
 BLOCK = re.compile(r"(?:^<!-- (?P<mark>.+?) -->\n)?^```(?P<language>\w*)\n(?P<code>.*?)^```$", re.MULTILINE | re.DOTALL)
 NOT_RUN, BESIDE = "not run: ", "run beside the blocks after it, once it says: "

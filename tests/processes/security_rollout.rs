@@ -1,4 +1,4 @@
-//! A running cluster gets TLS, users and ACLs by the steps of `docs/guides/security.md`, while its clients work.
+//! A running cluster gets TLS, users and ACLs by the steps of `docs/guides/cluster-tls.md`, while its clients work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -153,7 +153,7 @@ pub struct ProducerConfig {
     ///
     /// If this is set, the producer makes a span of each record, from [`send`](crate::Producer::send) to the
     /// acknowledgement, and adds the span to the record's headers. So the spans of brokers and consumers join the same
-    /// trace. Records that have the header already are sent as they are. docs/guides/operations.md has an example for
+    /// trace. Records that have the header already are sent as they are. docs/guides/tracing.md has an example for
     /// OpenTelemetry. Default: no spans.
     pub trace_parent: Option<fn() -> Option<String>>,
 }
