@@ -300,6 +300,7 @@ async fn register(net: &Arc<dyn Net>, port: u16, broker_id: u32, host: &str) -> 
         client_endpoint: endpoint("proxy.invalid"),
         internal_endpoint: endpoint(host),
         previous_broker_epoch: -1,
+        feature_level: highwater_types::FeatureLevel::SUPPORTED.get(),
         ..RegisterBroker::default()
     };
     let register = BrokerMessage { message: Some(FromBroker::Register(register)) };
