@@ -364,8 +364,8 @@ fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
         })
         .collect();
     let mut missing = BTreeSet::new();
-    for folder in ["crates", "tests"] {
-        for_each_text(&root.join(folder), &mut |path, text| {
+    for directory in ["crates", "tests"] {
+        for_each_text(&root.join(directory), &mut |path, text| {
             let unknown = words(text).flat_map(references).filter(|number| !documented.contains(number));
             missing.extend(unknown.map(|number| format!("{number}, in {}", path.display())));
         });
@@ -381,12 +381,11 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the numbers of traps and guarantees that a word refers to. `T7` in a comment refers to T7, and the test
-/// `t1_t4_a_log_is_truncated` to T1 and T4. Tests can also begin with `trap_7_` or `p1_`.
+/// `p1_p2_records_survive` to P1 and P2.
 fn references(word: &str) -> Vec<String> {
     let is_name = word.contains('_');
-    let word = word.strip_prefix("trap_").map_or_else(|| word.to_owned(), |rest| format!("t{rest}"));
     let reference = |part: &str| {
-        let kind = part.chars().next().filter(|kind| if is_name { "tp" } else { "TP" }.contains(*kind))?;
+        let kind = part.chars().next().filter(|kind| if is_name { "p" } else { "TP" }.contains(*kind))?;
         let number: u32 = part[1..].parse().ok()?;
         // P50 and P99 are percentiles.
         (kind.eq_ignore_ascii_case(&'t') || number < 10).then(|| part.to_ascii_uppercase())
@@ -395,8 +394,8 @@ fn references(word: &str) -> Vec<String> {
 }
 
 /// Calls `check` for each source file and script in a folder, tests included.
-fn for_each_text(folder: &Path, check: &mut impl FnMut(&Path, &str)) {
-    for entry in std::fs::read_dir(folder).expect("a source folder") {
+fn for_each_text(directory: &Path, check: &mut impl FnMut(&Path, &str)) {
+    for entry in std::fs::read_dir(directory).expect("a source directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             for_each_text(&path, check);
@@ -406,8 +405,8 @@ fn for_each_text(folder: &Path, check: &mut impl FnMut(&Path, &str)) {
     }
 }
 
-fn for_each_source(folder: &Path, check: &mut impl FnMut(&Path, &str)) {
-    for entry in std::fs::read_dir(folder).expect("a source folder") {
+fn for_each_source(directory: &Path, check: &mut impl FnMut(&Path, &str)) {
+    for entry in std::fs::read_dir(directory).expect("a source directory") {
         let path = entry.expect("an entry").path();
         // Test modules may name the real things that they replace.
         if path.file_stem().is_some_and(|stem| stem == "tests") {

@@ -26,17 +26,17 @@ fn p1_to_p7_the_guarantees_hold_under_random_faults() {
 }
 
 #[test]
-fn t23_the_guarantees_hold_while_replicas_move_and_brokers_die() {
+fn the_guarantees_hold_while_replicas_move_and_brokers_die() {
     assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "moved,crash,network", "--minutes", "0.2"]));
 }
 
 #[test]
-fn t23_the_guarantees_hold_while_logs_move_between_data_dirs_and_brokers_die() {
+fn the_guarantees_hold_while_logs_move_between_data_dirs_and_brokers_die() {
     assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "relocated", "--minutes", "0.2"]));
 }
 
 #[test]
-fn t23_the_guarantees_hold_while_brokers_are_added_drained_and_removed() {
+fn the_guarantees_hold_while_brokers_are_added_drained_and_removed() {
     let run = ["--seed", "1", "--seeds", "2", "--workloads", "none", "--minutes", "0.3"];
     assert_passed(&simulate(&[&run[..], &["--faults", "scaling,crash,network"]].concat()));
 }
@@ -44,7 +44,7 @@ fn t23_the_guarantees_hold_while_brokers_are_added_drained_and_removed() {
 /// A failure can only be studied if its seed gives the same history again.
 #[test]
 fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {
-    let dir = TempDir::new().expect("a temporary folder");
+    let dir = TempDir::new().expect("a temporary directory");
     let seeds =
         std::env::var("HIGHWATER_SIM_SEED").map_or_else(|_| vec!["11".to_owned(), "12".to_owned()], |s| vec![s]);
     for seed in seeds {

@@ -11,7 +11,7 @@ groups:
         expr: sum by (code) (highwater_findings{severity="outage"}) > 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "clients are refused, or records can't be read ({{ $labels.code }}); highwater explain says why, and what to do"}
+        annotations: {summary: "clients are rejected, or records can't be read ({{ $labels.code }}); highwater explain says why, and what to do"}
       - alert: HighwaterNoActiveController
         expr: sum(highwater_controller_active) != 1
         for: 30s
@@ -21,7 +21,7 @@ groups:
         expr: sum(highwater_partitions_under_min_isr) > 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $value }} partitions refuse acks=all: too few replicas are in sync"}
+        annotations: {summary: "{{ $value }} partitions reject acks=all: too few replicas are in sync"}
       - alert: HighwaterDiskOffline
         expr: max by (instance, dir) (highwater_disk_offline) == 1
         labels: {severity: page}
@@ -29,7 +29,7 @@ groups:
       - alert: HighwaterDiskFull
         expr: max by (instance, dir) (highwater_disk_full) == 1
         labels: {severity: page}
-        annotations: {summary: "{{ $labels.instance }}: {{ $labels.dir }} is full; appends are refused"}
+        annotations: {summary: "{{ $labels.instance }}: {{ $labels.dir }} is full; appends are rejected"}
       - alert: HighwaterCertificateExpires
         expr: min by (instance, certificate) (highwater_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: ticket}
@@ -43,7 +43,7 @@ groups:
         expr: up{job=~"highwater-.*"} == 0
         for: 1m
         labels: {severity: page}
-        annotations: {summary: "{{ $labels.instance }} does not answer"}
+        annotations: {summary: "{{ $labels.instance }} does not respond"}
   - name: highwater-look
     rules:
       - alert: HighwaterUnderReplicated
@@ -66,7 +66,7 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }}: 1 of 100 fsyncs of {{ $labels.dir }} takes {{ $value }} s or more"}
-      - alert: HighwaterGroupStandsStill
+      - alert: HighwaterGroupStalled
         expr: highwater_group_lag > 0 and changes(highwater_group_committed_offsets[10m]) == 0
         for: 10m
         labels: {severity: ticket}

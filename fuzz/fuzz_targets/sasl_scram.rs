@@ -17,7 +17,7 @@ fn log_in(first: &[u8], last: impl FnOnce(&str) -> Vec<u8>) {
     let Ok(first) = ScramClientFirst::parse(first) else { return };
     let (challenge, server) = first.challenge(MECHANISM, Some(&CREDENTIAL), b"secret", "server");
     let nonce = challenge.split(',').next().expect("the challenge begins with the nonce");
-    assert!(server.verify(&last(nonce)).is_err(), "the client has logged in without the password");
+    assert!(server.verify(&last(nonce)).is_err(), "the client has authenticated without the password");
 }
 
 fuzz_target!(|data: &[u8]| {

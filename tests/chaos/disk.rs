@@ -31,7 +31,7 @@ fn disk(scene: &Scene) -> &SmallDisk {
 /// The other brokers take over, and the broker recovers by itself. It notices the full disk by the free space that is
 /// left, or by a write that fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t46_writes_go_on_while_the_disk_of_one_broker_is_full_and_it_recovers_by_itself() {
+async fn writes_go_on_while_the_disk_of_one_broker_is_full_and_it_recovers_by_itself() {
     let Some(mut scene) = scene().await else { return };
     let writers = scene.start_writers();
     let tail = scene.start_reader();
@@ -60,7 +60,7 @@ async fn t46_writes_go_on_while_the_disk_of_one_broker_is_full_and_it_recovers_b
 
 /// If no other replica can take over, the writer is told why its record is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t46_a_write_without_space_is_refused_with_a_clear_error_and_succeeds_once_there_is_space() {
+async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_there_is_space() {
     let Some(scene) = scene().await else { return };
     let alone = "alone";
     // A topic with one replica for each partition, on any broker. With three partitions, one of them is on the small

@@ -96,7 +96,7 @@ async fn p1_a_leader_cut_off_from_everybody_acknowledges_nothing_that_is_lost() 
 /// The active controller is cut off from the other controllers. It must stop deciding (T20: a controller without a
 /// quorum stops acting as leader), and another one takes over. Once connected again, it follows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t20_an_active_controller_cut_off_from_the_quorum_is_replaced_and_decides_nothing() {
+async fn an_active_controller_cut_off_from_the_quorum_is_replaced_and_decides_nothing() {
     let Some(mut scene) = scene().await else { return };
     let writers = scene.start_writers();
     scene.wait_acknowledged(300).await;

@@ -47,7 +47,7 @@ KINDS = {
 }
 
 
-class Strangers(threading.Thread):
+class Unidentified(threading.Thread):
     """Opens connections, and holds them until `end`."""
 
     def __init__(self, ports, count, greeting, goes_on):
@@ -102,7 +102,7 @@ class Strangers(threading.Thread):
         self.join()
 
 
-class SlowReaders(Strangers):
+class SlowReaders(Unidentified):
     """Asks for all records of the topic on each connection, and reads 256 KiB of them every 4 seconds."""
 
     def __init__(self, ports, count):
@@ -124,9 +124,9 @@ class SlowReaders(Strangers):
             key.fileobj.close()
 
 
-def start_cluster(binary, folder):
-    cluster = Cluster(binary, folder / "cluster", PORT)
-    certificates = folder / "certificates"
+def start_cluster(binary, directory):
+    cluster = Cluster(binary, directory / "cluster", PORT)
+    certificates = directory / "certificates"
     subprocess.run([binary, "certificates", "--node", "1@localhost", "--dir", certificates], check=True, stdout=subprocess.DEVNULL)
     files = {"certificate": str(certificates / "node-1.pem"), "certificate_key": str(certificates / "node-1.key")}
     for broker in cluster.brokers.values():
@@ -183,7 +183,7 @@ def measure_patterns(cluster, count, seconds):
     subscribers = PatternMembers([port_of(broker) for broker in brokers], ADDRESS, count)
     subscribers.start()
     print(f"{count} members join with patterns: p99 {p99_ms(cluster, seconds)} ms", flush=True)
-    until("the members with patterns", lambda: subscribers.joined() + subscribers.refused() == count, within_s=300)
+    until("the members with patterns", lambda: subscribers.joined() + subscribers.rejected() == count, within_s=300)
     with ThreadPoolExecutor(1) as thread:
         p99, slowest_ms = thread.submit(p99_ms, cluster, seconds), 0
         for number in itertools.count():
@@ -204,7 +204,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=lambda it: Path(it).resolve())
     parser.add_argument("--count", type=int, default=10_000, help="connections to hold")
-    parser.add_argument("--readers", type=int, default=150, help="connections that hardly read their answers")
+    parser.add_argument("--readers", type=int, default=150, help="connections that hardly read their responses")
     parser.add_argument("--patterns", type=int, default=1000, help="members that subscribe to a regular expression each")
     parser.add_argument("--seconds", type=int, default=10, help="time of each measurement, at most 40")
     arguments = parser.parse_args()
@@ -213,8 +213,8 @@ def main():
         parser.error(f"only {most} files can be open (ulimit -Hn)")
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
-    with tempfile.TemporaryDirectory() as folder:
-        cluster = start_cluster(arguments.binary, Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = start_cluster(arguments.binary, Path(directory))
         consumers = []
         try:
             cluster.command("topic", "create", "watched", "--partitions", PARTITIONS)
@@ -228,12 +228,12 @@ def main():
             print(f"without other connections: p99 {p99_ms(cluster, arguments.seconds)} ms", flush=True)
             for kind, (greeting, offset, goes_on) in KINDS.items() if arguments.count else ():
                 ports = [port_of(broker) + offset for broker in cluster.brokers.values()]
-                strangers = Strangers(ports, arguments.count, greeting, goes_on)
-                strangers.start()
-                until("the connections", lambda: strangers.attempts >= arguments.count, within_s=300)
-                p99, held = p99_ms(cluster, arguments.seconds), strangers.held()
+                unidentified = Unidentified(ports, arguments.count, greeting, goes_on)
+                unidentified.start()
+                until("the connections", lambda: unidentified.attempts >= arguments.count, within_s=300)
+                p99, held = p99_ms(cluster, arguments.seconds), unidentified.held()
                 lost = len(before - members(cluster))
-                strangers.end()
+                unidentified.end()
                 print(f"{kind}: p99 {p99} ms, {held} of {arguments.count} connections held, {lost} members lost", flush=True)
                 if lost:
                     return 1

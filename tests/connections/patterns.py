@@ -31,7 +31,7 @@ def compact(text):
 
 class Member:
     def __init__(self, number):
-        self.number, self.epoch, self.was_refused = number, 0, False
+        self.number, self.epoch, self.was_rejected = number, 0, False
         # The index of the broker that the member takes for its coordinator.
         self.broker = 0
 
@@ -55,7 +55,7 @@ class Member:
         elif error in REMOVED:
             self.epoch = 0
         elif error == INVALID_REGULAR_EXPRESSION:
-            self.was_refused = True
+            self.was_rejected = True
         else:
             assert error in NOT_HERE, f"member {self.number}: error {error}, {response[12:]}"
         return error in NOT_HERE
@@ -91,11 +91,11 @@ class PatternMembers:
             self.stopping.wait(began + HEARTBEAT_S - time.monotonic())
 
     def joined(self):
-        assert all(it.is_alive() for it in self.threads), "a member was refused"
+        assert all(it.is_alive() for it in self.threads), "a member was rejected"
         return sum(it.epoch > 0 for it in self.members)
 
-    def refused(self):
-        return sum(it.was_refused and it.epoch == 0 for it in self.members)
+    def rejected(self):
+        return sum(it.was_rejected and it.epoch == 0 for it in self.members)
 
     def end(self):
         self.stopping.set()

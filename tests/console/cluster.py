@@ -17,10 +17,10 @@ class Cluster:
 
     def __init__(self, binary):
         self.binary = binary
-        self.folder = tempfile.TemporaryDirectory(prefix="highwater-console-")
+        self.directory = tempfile.TemporaryDirectory(prefix="highwater-console-")
 
     def __enter__(self):
-        command = [self.binary, "cluster", "up", "--controllers", "1", "--data-dir", self.folder.name]
+        command = [self.binary, "cluster", "up", "--controllers", "1", "--data-dir", self.directory.name]
         # Its own process group, so that a signal to the test does not end it before the test does.
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True)
         try:
@@ -52,7 +52,7 @@ class Cluster:
             self.process.communicate(timeout=60)
         except subprocess.TimeoutExpired:
             self.process.kill()
-        self.folder.cleanup()
+        self.directory.cleanup()
 
     def run(self, *arguments, stdin=""):
         """Runs `highwater` with these arguments, and returns its output. Values of records need not be text."""
@@ -62,4 +62,4 @@ class Cluster:
 
     def act_on_node(self, action, node):
         """`action` is kill or start, and `node` is as in broker-3."""
-        self.run("cluster", action, node, "--data-dir", self.folder.name)
+        self.run("cluster", action, node, "--data-dir", self.directory.name)

@@ -14,5 +14,5 @@ venv=$(mktemp -d)
 trap 'rm -rf "$venv"' EXIT
 python3 -m venv "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement requirements.txt
-"$venv/bin/python" test_rights.py "$binary"
+"$venv/bin/python" test_permissions.py "$binary"
 "$venv/bin/python" test_console.py "$binary" ${screenshots:+"$screenshots"}

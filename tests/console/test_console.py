@@ -142,7 +142,7 @@ def check_download(cluster):
     assert contents[0] == contents[1]
 
 
-def check_refusals(cluster):
+def check_rejections(cluster):
     """Other sites can't use the console through a browser."""
 
     def status(path, headers, data=None):
@@ -191,7 +191,7 @@ def main():
             check_search_command(browser, cluster)
             check_download(cluster)
             check_reset(browser, cluster)
-            check_refusals(cluster)
+            check_rejections(cluster)
             check_trouble(browser, cluster, screenshots)
         finally:
             browser.close()

@@ -112,7 +112,7 @@ for service in $nodes; do
   [ "$(docker inspect -f '{{.Config.StopTimeout}}' "$id")" = 75 ] || fail "$service does not have 75 s to stop"
   users=$(docker top "$id" -eo uid,pid | awk 'NR > 1 { print $1 }' | sort -u)
   [ "$users" = 65532 ] || fail "$service has processes of user $users"
-  if docker cp "$0" "$id:/written" >/dev/null 2>&1; then fail "$service has a root folder that can be written"; fi
+  if docker cp "$0" "$id:/written" >/dev/null 2>&1; then fail "$service has a root directory that can be written"; fi
 done
 say "containers: not root, read-only, no capabilities, limited resources"
 
@@ -127,14 +127,14 @@ kafka=(kcat -b "$at" -X security.protocol=SASL_SSL -X ssl.ca.location="$work/clu
 from_host topic create greetings --partitions 6 >/dev/null
 printf '%s\n' {1..60} | from_host produce greetings >/dev/null
 [ "$("${kafka[@]}" -t greetings -C -o beginning -e -q | sort -n | tr '\n' ' ')" = "$(echo {1..60}) " ] || fail "kcat reads other records"
-refuses() { # what, command...
+rejects() { # what, command...
   local what=$1; shift
   if "$@" >>"$work/said" 2>&1; then fail "a broker serves $what"; fi
 }
-refuses "a client without TLS" "$binary" topic list -b "$at" --timeout 3
-refuses "a client that has not logged in" "$binary" topic list -b "$at" --tls-ca "$work/cluster-ca.pem"
-refuses "a Kafka client without TLS" kcat -b "$at" -L -m 3
-refuses "a Kafka client that has not logged in" kcat -b "$at" -L -m 3 -X security.protocol=SSL -X ssl.ca.location="$work/cluster-ca.pem"
+rejects "a client without TLS" "$binary" topic list -b "$at" --timeout 3
+rejects "a client that has not authenticated" "$binary" topic list -b "$at" --tls-ca "$work/cluster-ca.pem"
+rejects "a Kafka client without TLS" kcat -b "$at" -L -m 3
+rejects "a Kafka client that has not authenticated" kcat -b "$at" -L -m 3 -X security.protocol=SSL -X ssl.ca.location="$work/cluster-ca.pem"
 say "clients on this machine need TLS and a password"
 
 # Prints the number of nodes whose metrics are in a debug bundle.
@@ -232,7 +232,7 @@ load_goes_on() {
 began=$SECONDS
 victim=$(leader 0)
 cli_in_broker cluster drain "$victim" >/dev/null || fail "broker-$victim can't be drained"
-until_true "no leaders on broker-$victim, and still replicas" 30 broker_is "$victim" 'drained, in service.*  0  +[1-9]'
+until_true "no leaders on broker-$victim, and still replicas" 30 broker_is "$victim" 'drained, online.*  0  +[1-9]'
 load_goes_on "while broker-$victim is drained"
 cli_in_broker cluster undrain "$victim" >/dev/null || fail "broker-$victim can't be undrained"
 say "broker-$victim drained and undrained within $((SECONDS - began)) s"
@@ -241,7 +241,7 @@ say "broker-$victim drained and undrained within $((SECONDS - began)) s"
 began=$SECONDS
 "${compose[@]}" run --rm -T certificates certificates --dir /data --broker 4@broker-4 >>"$work/said" 2>&1
 "${compose[@]}" up -d --no-deps broker-4 >>"$work/said" 2>&1
-until_true "broker-4 in service" 60 broker_is 4 'in service'
+until_true "broker-4 online" 60 broker_is 4 'online'
 cli_in_broker topic move orders --partition 0 --to "4,$(printf '%s\n' 1 2 3 | grep -vx "$victim" | paste -sd, -)" >/dev/null ||
   fail "no partition can be moved to broker-4"
 until_true "a copy on broker-4" 60 no_moves
@@ -311,7 +311,7 @@ say "shut down cleanly within $((SECONDS - began)) s"
 up "new containers on the old volumes"
 docker cp "$(node broker-1):/certificates/cluster-ca.pem" "$work/second-ca.pem" >/dev/null
 cmp "$work/cluster-ca.pem" "$work/second-ca.pem" || fail "the second start has made other certificates"
-from_host topic list >/dev/null || fail "the user can't log in after the second start"
+from_host topic list >/dev/null || fail "the user can't authenticate after the second start"
 read_all >"$work/again"
 same "the log has changed by a restart" "$work/read" "$work/again"
 echo 'after:1' | cli produce orders --key-separator : >/dev/null || fail "no writes after the restart"

@@ -17,9 +17,9 @@ python3 -m venv "$work/venv"
 HIGHWATER="$binary" "$work/venv/bin/python" tests/deploy/manifests.py
 
 if command -v kubectl >/dev/null; then
-  for folder in deploy/kubernetes deploy/kubernetes-tls; do
-    kubectl kustomize "$folder" >"$work/kustomized" || fail "$folder can't be built"
-    echo "kustomize: $folder has $(grep -c '^kind:' "$work/kustomized") objects"
+  for directory in deploy/kubernetes deploy/kubernetes-tls; do
+    kubectl kustomize "$directory" >"$work/kustomized" || fail "$directory can't be built"
+    echo "kustomize: $directory has $(grep -c '^kind:' "$work/kustomized") objects"
   done
 else
   echo "kustomize: no kubectl here; manifests.py has read the files as they are"

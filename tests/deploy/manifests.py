@@ -161,9 +161,9 @@ class Compose(Case):
     def test_the_first_start_makes_all_certificates_and_later_starts_keep_them(self):
         it = self.services["certificates"]
         self.assertEqual((it["volumes"], it["restart"]), (["certificates:/data"], "no"))
-        with tempfile.TemporaryDirectory() as folder:
-            command = [folder if word == "/data" else word for word in it["command"].split()]
-            read = lambda: {f"/certificates/{path.name}": path.read_bytes() for path in Path(folder).iterdir()}
+        with tempfile.TemporaryDirectory() as directory:
+            command = [directory if word == "/data" else word for word in it["command"].split()]
+            read = lambda: {f"/certificates/{path.name}": path.read_bytes() for path in Path(directory).iterdir()}
             made = highwater(*command)
             self.assertEqual(made.returncode, 0, made.stderr)
             first = read()
@@ -225,10 +225,10 @@ class Observability(Case):
         mounts = dict(volume.split(":")[:2] for volume in self.compose["grafana"]["volumes"])
         mounts = {inside: outside for outside, inside in mounts.items()}
         provider = yaml.safe_load((ROOT / "deploy/grafana/provisioning/dashboards/highwater.yml").read_text())
-        folder = provider["providers"][0]["options"]["path"]
+        directory = provider["providers"][0]["options"]["path"]
         home = Path(self.compose["grafana"]["environment"]["GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH"])
-        self.assertEqual(str(home.parent), folder)
-        dashboard = json.loads((ROOT / mounts[folder] / home.name).read_text())
+        self.assertEqual(str(home.parent), directory)
+        dashboard = json.loads((ROOT / mounts[directory] / home.name).read_text())
         source = yaml.safe_load((ROOT / "deploy/grafana/provisioning/datasources/prometheus.yml").read_text())
         source = source["datasources"][0]
         self.assertEqual(source["url"], "http://prometheus:9090")
@@ -502,11 +502,11 @@ class Systemd(Case):
 
     def test_the_example_keeps_its_data_where_the_unit_may_write(self):
         config = (ROOT / "deploy/systemd/highwater.toml").read_text()
-        folder = "/var/lib/" + self.value("StateDirectory") + "/"
+        directory = "/var/lib/" + self.value("StateDirectory") + "/"
         paths = re.findall(r'^data_dirs? = .*"(/[^"]+)"', config, re.M)
         self.assertEqual(len(paths), 2)
         for path in paths:
-            self.assertTrue(path.startswith(folder), path)
+            self.assertTrue(path.startswith(directory), path)
 
     def test_systemd_does_not_restart_a_server_with_a_wrong_configuration(self):
         with tempfile.NamedTemporaryFile(suffix=".toml") as wrong:

@@ -30,10 +30,10 @@ else:
 service, name = given.method.split("/")
 pool = descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(channel))
 described = pool.FindServiceByName(service).FindMethodByName(name)
-asked, answered = (message_factory.GetMessageClass(it) for it in (described.input_type, described.output_type))
+asked, responded = (message_factory.GetMessageClass(it) for it in (described.input_type, described.output_type))
 call = channel.unary_stream if described.server_streaming else channel.unary_unary
-answer = call(f"/{given.method}", request_serializer=asked.SerializeToString, response_deserializer=answered.FromString)(
+response = call(f"/{given.method}", request_serializer=asked.SerializeToString, response_deserializer=responded.FromString)(
     json_format.Parse(given.data, asked()), timeout=30
 )
-for message in answer if described.server_streaming else [answer]:
+for message in response if described.server_streaming else [response]:
     print(json_format.MessageToJson(message))

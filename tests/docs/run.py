@@ -62,7 +62,7 @@ class Session:
         command = ["bash", "-c", f'exec "$@" 3>&{told}', "bash", *command]
         self.process = subprocess.Popen(
             command,
-            cwd=place.folder,
+            cwd=place.directory,
             env=place.env,
             stdin=subprocess.PIPE,
             stdout=self.log,
@@ -104,10 +104,10 @@ class Place:
 
     def __init__(self, binary, scratch):
         self.scratch = Path(scratch)
-        self.folder = self.scratch / "highwater"
-        self.folder.mkdir()
+        self.directory = self.scratch / "highwater"
+        self.directory.mkdir()
         for name in source_names():
-            (self.folder / name).symlink_to(ROOT / name)
+            (self.directory / name).symlink_to(ROOT / name)
         tools = self.scratch / "tools"
         tools.mkdir()
         (tools / "highwater").symlink_to(binary)
@@ -137,7 +137,7 @@ def run_example(place, manifest, code):
     example = ROOT / "crates/client/examples/readme.rs"
     if example.read_text().split("\n", 1)[1] != code:
         raise Failed(f"it is not what {example.relative_to(ROOT)} has after its first line")
-    application = place.folder.parent / "application"
+    application = place.directory.parent / "application"
     (application / "src").mkdir(parents=True)
     (application / "src/main.rs").write_text(code)
     (application / "Cargo.toml").write_text(f'[package]\nname = "application"\nedition = "2024"\n\n{manifest}')
@@ -151,8 +151,8 @@ def run_example(place, manifest, code):
         raise Failed(f"exit code {ran.returncode}: {ran.stdout}{ran.stderr}")
 
 
-def cargo(folder, *arguments):
-    ran = subprocess.run(["cargo", *arguments], cwd=folder, capture_output=True, text=True)
+def cargo(directory, *arguments):
+    ran = subprocess.run(["cargo", *arguments], cwd=directory, capture_output=True, text=True)
     if ran.returncode != 0:
         raise Failed(f"cargo {arguments[0]}: {ran.stderr}")
     return ran.stdout

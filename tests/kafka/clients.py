@@ -317,12 +317,12 @@ class Kcat:
         offset is. Other clients ask again, as this does."""
         command = ["kcat", "-b", self.bootstrap, "-Q", "-t", f"{topic}:{partition}:{place}"]
 
-        def answer():
+        def response():
             done = subprocess.run(command, capture_output=True, timeout=SOON_S)
             assert done.returncode == 0 or b"Not leader for partition" in done.stderr, done
             return done.stdout.decode().splitlines()
 
-        [line] = until("the offset", answer)
+        [line] = until("the offset", response)
         return int(line.rsplit("offset", 1)[1])
 
 

@@ -29,17 +29,17 @@ def until(what, check, within_s=SOON_S):
 class Node:
     """One process of the cluster."""
 
-    def __init__(self, binary, folder):
-        self.binary, self.folder = binary, folder
+    def __init__(self, binary, directory):
+        self.binary, self.directory = binary, directory
         self.process = None
         self.read_config()
 
     def read_config(self):
-        self.config = tomllib.loads((self.folder / "highwater.toml").read_text())
+        self.config = tomllib.loads((self.directory / "highwater.toml").read_text())
 
     def configure(self, section, **settings):
         """Changes settings of a node that does not run."""
-        path = self.folder / "highwater.toml"
+        path = self.directory / "highwater.toml"
         lines = path.read_text().splitlines()
         if f"[{section}]" not in lines:
             lines.append(f"[{section}]")
@@ -57,8 +57,8 @@ class Node:
         return self.config["broker"]["listen"]
 
     def start(self):
-        with open(self.folder / "node.log", "ab") as log:
-            command = [self.binary, "server", "--end-with-stdin", "--config", self.folder / "highwater.toml"]
+        with open(self.directory / "node.log", "ab") as log:
+            command = [self.binary, "server", "--end-with-stdin", "--config", self.directory / "highwater.toml"]
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
 
     def kill(self):
@@ -100,13 +100,13 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, binary, folder, port, brokers=3, settings=(), controllers=1):
+    def __init__(self, binary, directory, port, brokers=3, settings=(), controllers=1):
         self.binary = str(binary)
-        self.folder = folder
+        self.directory = directory
         # Further variables for the command line tool, such as those for TLS.
         self.environment = {}
         command = [self.binary, "cluster", "up", "--controllers", str(controllers), "--brokers", str(brokers)]
-        command += ["--port", str(port), "--data-dir", str(folder)]
+        command += ["--port", str(port), "--data-dir", str(directory)]
         for setting in settings:
             command += ["--set", setting]
         # Users see the same output of `cluster up`.
@@ -120,15 +120,15 @@ class Cluster:
             up.send_signal(signal.SIGINT)
             up.stdout.read()
         assert up.returncode == 0, f"cluster up: exit code {up.returncode}"
-        self.controllers = [Node(self.binary, folder / f"controller-{number}") for number in range(1, controllers + 1)]
+        self.controllers = [Node(self.binary, directory / f"controller-{number}") for number in range(1, controllers + 1)]
         self.controller = self.controllers[0]
-        self.brokers = {number: Node(self.binary, folder / f"broker-{number}") for number in range(1, brokers + 1)}
+        self.brokers = {number: Node(self.binary, directory / f"broker-{number}") for number in range(1, brokers + 1)}
         assert self.kafka == ",".join(broker.kafka for broker in self.brokers.values())
 
     def start(self):
         for node in [*self.controllers, *self.brokers.values()]:
             node.start()
-        until("all brokers in service", lambda: self.in_service() == set(self.brokers))
+        until("all brokers online", lambda: self.online() == set(self.brokers))
 
     def end(self):
         for node in [*self.brokers.values(), *self.controllers]:
@@ -149,7 +149,7 @@ class Cluster:
         assert (done.returncode != 0) == fails, (arguments, done)
         return done.stdout.decode()
 
-    def in_service(self):
+    def online(self):
         done = subprocess.run(
             [self.binary, "cluster", "describe", "--bootstrap", self.bootstrap, "--timeout", "2s", "--output", "json"],
             capture_output=True,
@@ -157,7 +157,7 @@ class Cluster:
         )
         if done.returncode != 0:
             return set()
-        return {it["id"] for it in json.loads(done.stdout)["brokers"] if it["state"] == "in service"}
+        return {it["id"] for it in json.loads(done.stdout)["brokers"] if it["state"] == "online"}
 
     def is_healthy(self):
         command = [self.binary, "cluster", "health", "--bootstrap", self.bootstrap, "--timeout", "2s"]
@@ -174,7 +174,7 @@ class Cluster:
         """The bytes of the partition's log on the first broker that has it."""
         topic_id = self.describe(topic)["topic_id"]
         for broker in self.brokers.values():
-            folder = broker.folder / "data" / f"{topic_id}-{partition}"
-            if folder.exists():
-                return b"".join(path.read_bytes() for path in sorted(folder.glob("*.log")))
+            directory = broker.directory / "data" / f"{topic_id}-{partition}"
+            if directory.exists():
+                return b"".join(path.read_bytes() for path in sorted(directory.glob("*.log")))
         raise AssertionError(f"no broker has {topic}-{partition}")

@@ -1,5 +1,5 @@
 """Extracts the Java client from the Python package that contains it (requirements-java.txt), and prints its class path.
-Usage: jars.py FOLDER_OF_THE_PACKAGE FOLDER_FOR_JARS"""
+Usage: jars.py DIRECTORY_OF_THE_PACKAGE DIRECTORY_FOR_JARS"""
 
 import re
 import sys
@@ -8,12 +8,12 @@ from pathlib import Path
 
 WANTED = re.compile(r"/(kafka-clients|slf4j-api|lz4-java)-[\d.]+\.jar$")
 
-package, folder = next(Path(sys.argv[1]).glob("*.whl")), Path(sys.argv[2])
-folder.mkdir(exist_ok=True)
+package, directory = next(Path(sys.argv[1]).glob("*.whl")), Path(sys.argv[2])
+directory.mkdir(exist_ok=True)
 jars = []
 with zipfile.ZipFile(package) as files:
     for name in filter(WANTED.search, files.namelist()):
-        jars.append(folder / Path(name).name)
+        jars.append(directory / Path(name).name)
         jars[-1].write_bytes(files.read(name))
 assert len(jars) == 3, f"{package} has {jars}"
 print(":".join(map(str, jars)))

@@ -17,11 +17,11 @@ SOURCES = Path(__file__).parent / "java"
 
 
 class Java:
-    def __init__(self, folder, program="JavaClient"):
+    def __init__(self, directory, program="JavaClient"):
         """Compiles the program into the folder."""
-        self.class_path = f"{JARS}:{folder}"
+        self.class_path = f"{JARS}:{directory}"
         self.program = program
-        subprocess.run(["javac", "-cp", JARS, "-sourcepath", SOURCES, "-d", folder, SOURCES / f"{program}.java"], check=True)
+        subprocess.run(["javac", "-cp", JARS, "-sourcepath", SOURCES, "-d", directory, SOURCES / f"{program}.java"], check=True)
 
     def command(self, *arguments):
         return ["java", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", self.class_path, self.program, *arguments]
@@ -30,8 +30,8 @@ class Java:
 @functools.cache
 def compiled(program):
     """Compiles the program once for all tests of this process."""
-    folder = tempfile.TemporaryDirectory()
-    java = Java(folder.name, program)
+    directory = tempfile.TemporaryDirectory()
+    java = Java(directory.name, program)
     # The folder is deleted when nothing refers to it any more.
-    java.folder = folder
+    java.directory = directory
     return java

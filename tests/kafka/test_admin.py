@@ -13,7 +13,7 @@ from clients import Confluent, Record
 from cluster import SOON_S, until
 
 
-class Refused(Exception):
+class Rejected(Exception):
     """The broker refused a request. `code` is the number of its error."""
 
     def __init__(self, code):
@@ -29,7 +29,7 @@ class ConfluentAdmin:
         try:
             return {key: future.result(SOON_S) for key, future in futures.items()}
         except confluent_kafka.KafkaException as failure:
-            raise Refused(failure.args[0].code()) from failure
+            raise Rejected(failure.args[0].code()) from failure
 
     def create(self, topic, partitions, configs=None, validate_only=False):
         new = confluent_kafka.admin.NewTopic(topic, partitions, 3, config=configs or {})
@@ -74,7 +74,7 @@ class KafkaPythonAdmin:
         try:
             return what(admin)
         except kafka.errors.BrokerResponseError as failure:
-            raise Refused(failure.errno) from failure
+            raise Rejected(failure.errno) from failure
         finally:
             admin.close()
 
@@ -99,11 +99,11 @@ class KafkaPythonAdmin:
 
     def set_config(self, topic, name, value):
         resource = kafka.admin.ConfigResource("topic", topic, {name: value})
-        answer = self.call(lambda admin: admin.alter_configs([resource], raise_on_unknown=False))
-        said = answer["topic"][topic]
+        response = self.call(lambda admin: admin.alter_configs([resource], raise_on_unknown=False))
+        said = response["topic"][topic]
         if said != "OK":
             # The library returns only a text, such as "[Error 40] ...".
-            raise Refused(int(said.split("]")[0].removeprefix("[Error ")))
+            raise Rejected(int(said.split("]")[0].removeprefix("[Error ")))
 
     def delete_records(self, topic, partition, before):
         at = kafka.TopicPartition(topic, partition)
@@ -124,7 +124,7 @@ class AioKafkaAdmin:
             try:
                 return await what(admin)
             except aiokafka.errors.BrokerResponseError as failure:
-                raise Refused(failure.errno) from failure
+                raise Rejected(failure.errno) from failure
             finally:
                 await admin.close()
 
@@ -134,16 +134,16 @@ class AioKafkaAdmin:
         """Raises the first error. aiokafka returns errors instead of raising them."""
         for _, code, *_ in errors:
             if code:
-                raise Refused(code)
+                raise Rejected(code)
 
     def create(self, topic, partitions, configs=None, validate_only=False):
         new = aiokafka.admin.NewTopic(topic, partitions, 3, topic_configs=configs or {})
-        answer = self.call(lambda admin: admin.create_topics([new], validate_only=validate_only))
-        self.check(answer.topic_errors)
+        response = self.call(lambda admin: admin.create_topics([new], validate_only=validate_only))
+        self.check(response.topic_errors)
 
     def delete(self, topic):
-        answer = self.call(lambda admin: admin.delete_topics([topic]))
-        self.check(answer.topic_error_codes)
+        response = self.call(lambda admin: admin.delete_topics([topic]))
+        self.check(response.topic_error_codes)
 
     def topics(self):
         described = self.call(lambda admin: admin.describe_topics())
@@ -158,18 +158,18 @@ class AioKafkaAdmin:
         )
 
     def configs(self, topic):
-        [answer] = self.call(lambda admin: admin.describe_configs([self.resource(topic)]))
-        [(code, _, _, _, found)] = [it[:5] for it in answer.resources]
+        [response] = self.call(lambda admin: admin.describe_configs([self.resource(topic)]))
+        [(code, _, _, _, found)] = [it[:5] for it in response.resources]
         if code:
-            raise Refused(code)
+            raise Rejected(code)
         return {it[0]: it[1] for it in found}
 
     def set_config(self, topic, name, value):
         # aiokafka has only AlterConfigs, which replaces all configs of the topic.
-        [answer] = self.call(lambda admin: admin.alter_configs([self.resource(topic, {name: value})]))
-        for code, *_ in answer.resources:
+        [response] = self.call(lambda admin: admin.alter_configs([self.resource(topic, {name: value})]))
+        for code, *_ in response.resources:
             if code:
-                raise Refused(code)
+                raise Rejected(code)
 
     def delete_records(self, topic, partition, before):
         at = aiokafka.TopicPartition(topic, partition)
@@ -188,8 +188,8 @@ def admin(library):
     return ADMINS[library.name](library.bootstrap)
 
 
-def refused_with(code, call):
-    with pytest.raises(Refused) as failure:
+def rejected_with(code, call):
+    with pytest.raises(Rejected) as failure:
         call()
     assert failure.value.code == code
 
@@ -203,9 +203,9 @@ def test_topics_are_created_listed_extended_and_deleted(cluster, library, admin)
     described = cluster.describe(topic)
     configs = {it["name"]: it["value"] for it in described["configs"]}
     assert (configs["cleanup.policy"], configs["max.message.bytes"]) == ("compact", "2000000")
-    refused_with(TOPIC_EXISTS, lambda: admin.create(topic, 3))
-    refused_with(INVALID_TOPIC, lambda: admin.create("no/name", 3))
-    refused_with(INVALID_CONFIG, lambda: admin.create("other", 3, {"cleanup.policy": "never"}))
+    rejected_with(TOPIC_EXISTS, lambda: admin.create(topic, 3))
+    rejected_with(INVALID_TOPIC, lambda: admin.create("no/name", 3))
+    rejected_with(INVALID_CONFIG, lambda: admin.create("other", 3, {"cleanup.policy": "never"}))
     # A client must notice the new partitions, and be able to write to them.
     admin.grow(topic, 5)
     # Every broker must know the new number.
@@ -213,10 +213,10 @@ def test_topics_are_created_listed_extended_and_deleted(cluster, library, admin)
     library.produce(topic, [Record(b"in a new one", b"key", partition=4)])
     [got] = library.consume(topic, {4: 0}, 1)
     assert got.value == b"in a new one"
-    refused_with(INVALID_PARTITIONS, lambda: admin.grow(topic, 2))
+    rejected_with(INVALID_PARTITIONS, lambda: admin.grow(topic, 2))
     admin.delete(topic)
     assert topic not in admin.topics()
-    refused_with(UNKNOWN_TOPIC, lambda: admin.delete(topic))
+    rejected_with(UNKNOWN_TOPIC, lambda: admin.delete(topic))
     assert admin.brokers() == set(cluster.brokers)
 
 
@@ -225,14 +225,14 @@ def test_configs_are_described_and_changed(library, admin, new_topic):
     assert admin.configs(topic)["retention.ms"] == str(7 * 86_400_000)
     admin.set_config(topic, "retention.ms", "86400000")
     assert admin.configs(topic)["retention.ms"] == "86400000"
-    refused_with(INVALID_CONFIG, lambda: admin.set_config(topic, "retention.ms", "soon"))
-    refused_with(INVALID_CONFIG, lambda: admin.set_config(topic, "no.such.config", "1"))
+    rejected_with(INVALID_CONFIG, lambda: admin.set_config(topic, "retention.ms", "soon"))
+    rejected_with(INVALID_CONFIG, lambda: admin.set_config(topic, "no.such.config", "1"))
     assert admin.configs(topic)["retention.ms"] == "86400000"
     if library.name == "kafka-python":
         # kafka-python does not report the error.
         assert admin.configs("not-there") == {}
     else:
-        refused_with(UNKNOWN_TOPIC, lambda: admin.configs("not-there"))
+        rejected_with(UNKNOWN_TOPIC, lambda: admin.configs("not-there"))
 
 
 def test_records_are_deleted_up_to_an_offset(library, admin, new_topic):
@@ -242,7 +242,7 @@ def test_records_are_deleted_up_to_an_offset(library, admin, new_topic):
     assert library.ends(topic, 0) == (12, 20)
     got = library.consume(topic, {0: 12}, 8)
     assert [it.value for it in got] == [b"%d" % n for n in range(12, 20)]
-    refused_with(1, lambda: admin.delete_records(topic, 0, 1000))
+    rejected_with(1, lambda: admin.delete_records(topic, 0, 1000))
 
 
 def test_a_compacted_topic_keeps_the_newest_of_each_key(cluster, clients, new_topic):
@@ -276,13 +276,13 @@ def test_log_dirs_are_described(cluster, new_topic):
 
     def sizes():
         """The size of each replica of the topic, by broker and partition."""
-        answers = KafkaPythonAdmin(cluster.kafka).call(lambda admin: admin.describe_log_dirs({topic: [0, 1]}))
-        assert all(folder["error_code"] == 0 and folder["total_bytes"] > 0 for it in answers for folder in it["log_dirs"])
+        responses = KafkaPythonAdmin(cluster.kafka).call(lambda admin: admin.describe_log_dirs({topic: [0, 1]}))
+        assert all(directory["error_code"] == 0 and directory["total_bytes"] > 0 for it in responses for directory in it["log_dirs"])
         return {
             (it["broker"], partition["partition_index"]): partition["partition_size"]
-            for it in answers
-            for folder in it["log_dirs"]
-            for of in folder["topics"]
+            for it in responses
+            for directory in it["log_dirs"]
+            for of in directory["topics"]
             for partition in of["partitions"]
         }
 

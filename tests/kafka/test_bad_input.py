@@ -43,7 +43,7 @@ class RawConnection:
         except (BrokenPipeError, ConnectionResetError):
             return False
 
-    def answer(self):
+    def next_response(self):
         """The body of the next answer, or None if the broker has closed the connection."""
         head = self.read(4)
         return head and self.read(struct.unpack(">i", head)[0])
@@ -92,7 +92,7 @@ def test_lengths_that_are_wrong_close_the_connection(leader):
     for head in [-1, -(2**31), 0, 1, 7, 2**31 - 1, 1 << 30]:
         connection = RawConnection(broker.kafka)
         connection.send(struct.pack(">i", head) + b"\0" * 8)
-        assert connection.answer() is None, f"length {head}"
+        assert connection.next_response() is None, f"length {head}"
     load.until_acknowledged(200)
     check_memory(broker, before)
 
@@ -101,7 +101,7 @@ def test_incomplete_and_invalid_requests_close_the_connection(leader):
     broker, topic, load, before = leader
     whole = frame(METADATA, 1, struct.pack(">i", 1) + text(topic))
     connection = RawConnection(broker.kafka)
-    assert connection.send(whole) and connection.answer()
+    assert connection.send(whole) and connection.next_response()
     for body in [
         b"",
         # Arrays that claim 2^31 - 1, -1000 and a million topics.
@@ -115,19 +115,19 @@ def test_incomplete_and_invalid_requests_close_the_connection(leader):
     ]:
         connection = RawConnection(broker.kafka)
         connection.send(frame(METADATA, 1, body))
-        assert connection.answer() is None, body
+        assert connection.next_response() is None, body
     # A request that ends in the middle.
     connection = RawConnection(broker.kafka)
     connection.send(whole[:-3])
     connection.io.shutdown(socket.SHUT_WR)
-    assert connection.answer() is None
+    assert connection.next_response() is None
     # The first bytes of other protocols.
     for words in [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc"]:
         connection = RawConnection(broker.kafka)
         connection.send(words)
         # Some of these bytes look like a length that is never reached, so the connection has to end.
         connection.io.shutdown(socket.SHUT_WR)
-        assert connection.answer() is None, words
+        assert connection.next_response() is None, words
     load.until_acknowledged(200)
     check_memory(broker, before)
 
@@ -137,15 +137,15 @@ def test_unknown_apis_and_versions_close_the_connection(leader):
     for key, version in [(999, 0), (-1, 0), (METADATA, 99), (METADATA, -1), (PRODUCE, 2), (FETCH, 3), (32_767, 32_767)]:
         connection = RawConnection(broker.kafka)
         connection.send(frame(key, version, b"\0" * 16))
-        assert connection.answer() is None, (key, version)
+        assert connection.next_response() is None, (key, version)
     # A newer version of ApiVersions gets an answer, so that the client can try an older one: UNSUPPORTED_VERSION, and
     # the supported versions.
     connection = RawConnection(broker.kafka)
     connection.send(frame(API_VERSIONS, 99, b"\0" * 16))
-    correlation_id, error, count = struct.unpack_from(">ihi", connection.answer())
+    correlation_id, error, count = struct.unpack_from(">ihi", connection.next_response())
     assert (correlation_id, error) == (7, 35) and count >= 9
     connection.send(frame(API_VERSIONS, 0, b"", 8))
-    correlation_id, error, _ = struct.unpack_from(">ihi", connection.answer())
+    correlation_id, error, _ = struct.unpack_from(">ihi", connection.next_response())
     assert (correlation_id, error) == (8, 0), "on the same connection"
     load.until_acknowledged(200)
 
@@ -172,7 +172,7 @@ def test_random_bytes_and_broken_requests(leader):
         # The broker closes the connection as soon as the bytes can't be Kafka's protocol.
         with contextlib.suppress(OSError):
             connection.io.shutdown(socket.SHUT_WR)
-        while connection.answer() is not None:
+        while connection.next_response() is not None:
             pass
     load.until_acknowledged(200)
     check_memory(broker, before)
@@ -212,13 +212,13 @@ def produce(topic, partition, records):
     return frame(PRODUCE, 3, head + records)
 
 
-def test_invalid_batches_are_refused(cluster, leader, new_topic):
+def test_invalid_batches_are_rejected(cluster, leader, new_topic):
     broker, _, load, before = leader
     topic = new_topic()
     at = cluster.brokers[cluster.leader(topic)]
     one = record(b"sound")
     corrupt, invalid_request, unsupported_codec, invalid = 2, 42, 76, 87
-    refused = {
+    rejected = {
         "a wrong checksum": (batch(one, crc=12345), {corrupt}),
         "more records than are there": (batch(one, count=1000), {invalid, corrupt}),
         "fewer records than are there": (batch(one + one, count=1), {invalid, corrupt}),
@@ -239,16 +239,16 @@ def test_invalid_batches_are_refused(cluster, leader, new_topic):
         "no bytes": (b"", {invalid, corrupt, invalid_request}),
     }
     connection = RawConnection(at.kafka)
-    for what, (records, errors) in refused.items():
+    for what, (records, errors) in rejected.items():
         assert connection.send(produce(topic, 0, records)), what
-        answer = connection.answer()
-        assert answer is not None, f"{what}: the connection was closed"
-        (error,) = struct.unpack_from(">h", answer, len(answer) - 4 - 8 - 8 - 2)
+        response = connection.next_response()
+        assert response is not None, f"{what}: the connection was closed"
+        (error,) = struct.unpack_from(">h", response, len(response) - 4 - 8 - 8 - 2)
         assert error in errors, f"{what}: error {error}"
     # The same connection still accepts a valid batch.
     assert connection.send(produce(topic, 0, batch(one)))
-    answer = connection.answer()
-    error, offset = struct.unpack_from(">hq", answer, len(answer) - 4 - 8 - 8 - 2)
+    response = connection.next_response()
+    error, offset = struct.unpack_from(">hq", response, len(response) - 4 - 8 - 8 - 2)
     assert (error, offset) == (0, 0)
     [got] = Confluent(cluster.kafka).consume(topic, {0: 0}, 1)
     assert got.value == b"sound"
@@ -315,9 +315,9 @@ def test_a_batch_that_decompresses_to_a_large_size_takes_little_memory(cluster, 
     for it in connections:
         assert it.send(request)
     for it in connections:
-        answer = it.answer()
-        assert answer is not None, "the connection was closed"
-        (error,) = struct.unpack_from(">h", answer, len(answer) - 4 - 8 - 8 - 2)
+        response = it.next_response()
+        assert response is not None, "the connection was closed"
+        (error,) = struct.unpack_from(">h", response, len(response) - 4 - 8 - 8 - 2)
         assert error == too_large, f"error {error}"
         it.close()
     check_memory(broker, before)
@@ -342,7 +342,7 @@ def test_slow_writers_and_silent_connections_take_little_memory(leader):
         it.close()
 
 
-def test_a_client_that_does_not_read_its_answers_takes_little_memory(cluster, leader, new_topic):
+def test_a_client_that_does_not_read_its_responses_takes_little_memory(cluster, leader, new_topic):
     _, _, load, _ = leader
     topic = new_topic()
     broker = cluster.brokers[cluster.leader(topic)]

@@ -18,7 +18,7 @@ def all_up(cluster):
     for broker in cluster.brokers.values():
         if broker.process.poll() is not None:
             broker.start()
-    until("all brokers in service", lambda: cluster.in_service() == set(cluster.brokers))
+    until("all brokers online", lambda: cluster.online() == set(cluster.brokers))
 
 
 def test_a_killed_leader_loses_nothing_acknowledged_and_leaves_nothing_twice(cluster, client, load):
@@ -26,9 +26,9 @@ def test_a_killed_leader_loses_nothing_acknowledged_and_leaves_nothing_twice(clu
     leader = cluster.leader(load.topic)
     cluster.brokers[leader].kill()
     load.until_acknowledged(2000)
-    assert leader not in cluster.in_service()
+    assert leader not in cluster.online()
     cluster.brokers[leader].start()
-    until("the broker back in service", lambda: cluster.in_service() == set(cluster.brokers))
+    until("the broker back online", lambda: cluster.online() == set(cluster.brokers))
     load.until_acknowledged(1000)
     load.end()
     check_log(client, load)
@@ -43,7 +43,7 @@ def test_a_rolling_restart_fails_no_request_of_a_client(cluster, client, load):
         broker.stop()
         load.until_acknowledged(500)
         broker.start()
-        until("the broker back in service", lambda: cluster.in_service() == set(cluster.brokers))
+        until("the broker back online", lambda: cluster.online() == set(cluster.brokers))
         until("all replicas in sync", lambda: all_in_sync(cluster, load.topic))
     load.end()
     check_log(client, load)
@@ -99,9 +99,9 @@ def test_transactions_are_whole_or_not_at_all_when_brokers_are_killed(cluster, n
         broker.kill()
         for it in loads.values():
             it.until_committed(20)
-        assert number not in cluster.in_service()
+        assert number not in cluster.online()
         broker.start()
-        until("the broker back in service", lambda: cluster.in_service() == set(cluster.brokers))
+        until("the broker back online", lambda: cluster.online() == set(cluster.brokers))
         until("all replicas in sync", lambda: all(all_in_sync(cluster, it.topic) for it in loads.values()))
     for name in list(loads):
         end(name)

@@ -66,7 +66,7 @@ def test_java_client_while_every_broker_in_turn_is_killed(cluster, java):
             broker.kill()
             rounds(20)
             broker.start()
-            until("the broker back in service", lambda: cluster.in_service() == set(cluster.brokers))
+            until("the broker back online", lambda: cluster.online() == set(cluster.brokers))
             rounds(20)
 
 
@@ -78,16 +78,16 @@ def test_java_client_while_every_partition_moves_off_its_leader(cluster, java):
 
 
 def test_java_client_unregisters_a_broker_that_has_stopped(cluster, java, tmp_path):
-    shutil.copy(cluster.brokers[1].folder / "highwater.toml", tmp_path)
+    shutil.copy(cluster.brokers[1].directory / "highwater.toml", tmp_path)
     fourth = Node(cluster.binary, tmp_path)
     fourth.configure("broker", id=4, listen=f"127.0.0.1:{PORT + 3}", data_dirs=[str(tmp_path / "data")])
     fourth.configure("node", console_listen="off", metrics_listen=f"127.0.0.1:{PORT + 43}")
     fourth.start()
     try:
-        until("the fourth broker in service", lambda: 4 in cluster.in_service())
+        until("the fourth broker online", lambda: 4 in cluster.online())
     finally:
         fourth.stop()
-    until("the fourth broker out of service", lambda: cluster.in_service() == set(cluster.brokers))
+    until("the fourth broker to be fenced", lambda: cluster.online() == set(cluster.brokers))
 
     def listed():
         return {it["id"] for it in json.loads(cluster.command("cluster", "describe", "--output", "json"))["brokers"]}

@@ -248,6 +248,6 @@ def test_a_batch_that_times_out_while_replicas_are_missing_is_stored_once(cluste
         follower.kill()
         follower.start()
     assert producer.flush(SOON_S) == 0 and not any(errors), errors
-    until("all brokers in service", lambda: cluster.in_service() == set(cluster.brokers))
+    until("all brokers online", lambda: cluster.online() == set(cluster.brokers))
     client = Confluent(cluster.kafka)
     assert [record.value for record in client.consume(topic, {0: 0}, client.ends(topic, 0)[1])] == values(10)

@@ -31,14 +31,14 @@ def make_token(lasts_s=300, key=RSA_KEY, algorithm="RS256", **claims):
     return jwt.encode(claims, key, algorithm, headers={"kid": "ec" if key is EC_KEY else "rsa"})
 
 
-def accepting_tokens(binary, folder):
+def accepting_tokens(binary, directory):
     """A server that accepts the tokens of `make_token`. It is not started yet."""
     keys = [
         jwt.algorithms.RSAAlgorithm.to_jwk(RSA_KEY.public_key(), as_dict=True) | {"kid": "rsa"},
         jwt.algorithms.ECAlgorithm.to_jwk(EC_KEY.public_key(), as_dict=True) | {"kid": "ec"},
     ]
-    (folder / "keys.json").write_text(json.dumps({"keys": keys}))
-    return Secured(binary, folder, oauth_jwks=str(folder / "keys.json"), oauth_issuer=ISSUER, oauth_audience=AUDIENCE)
+    (directory / "keys.json").write_text(json.dumps({"keys": keys}))
+    return Secured(binary, directory, oauth_jwks=str(directory / "keys.json"), oauth_issuer=ISSUER, oauth_audience=AUDIENCE)
 
 
 @pytest.fixture(scope="module")
@@ -87,7 +87,7 @@ def with_tokens(secured, make, encrypted=False):
 
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plaintext", "tls"])
 @pytest.mark.parametrize("name", ["confluent-kafka", "kafka-python", "aiokafka"])
-def test_each_client_can_log_in_with_a_token_and_use_its_rights(secured, topic, name, encrypted):
+def test_each_client_can_log_in_with_a_token_and_use_its_permissions(secured, topic, name, encrypted):
     config = with_tokens(secured, make_token, encrypted)
     if name != "confluent-kafka":
         provider = ForKafkaPython() if name == "kafka-python" else ForAiokafka()
@@ -98,9 +98,9 @@ def test_each_client_can_log_in_with_a_token_and_use_its_rights(secured, topic, 
 def send_message(connection, message):
     """Sends a message of the mechanism. Returns the error's code, the server's message and the lifetime in ms."""
     assert connection.send(frame(SASL_AUTHENTICATE, 1, struct.pack(">i", len(message)) + message))
-    answer = connection.answer()[4:]
-    code, error_length = struct.unpack(">hh", answer[:4])
-    rest = answer[4 + max(error_length, 0) :]
+    response = connection.next_response()[4:]
+    code, error_length = struct.unpack(">hh", response[:4])
+    rest = response[4 + max(error_length, 0) :]
     [length] = struct.unpack(">i", rest[:4])
     [lifetime_ms] = struct.unpack(">q", rest[4 + length :])
     return code, rest[4 : 4 + length], lifetime_ms
@@ -108,7 +108,7 @@ def send_message(connection, message):
 
 def log_in(connection, token, act_as=""):
     connection.send(frame(SASL_HANDSHAKE, 1, text("OAUTHBEARER")))
-    assert connection.answer()[4:6] == b"\0\0"
+    assert connection.next_response()[4:6] == b"\0\0"
     header = f"n,a={act_as}," if act_as else "n,,"
     return send_message(connection, f"{header}\x01auth=Bearer {token}\x01\x01".encode())
 
@@ -129,15 +129,15 @@ INVALID = {
 
 
 @pytest.mark.parametrize("why", INVALID)
-def test_an_invalid_token_is_refused(secured, why):
+def test_an_invalid_token_is_rejected(secured, why):
     connection = RawConnection(f"127.0.0.1:{SASL}")
     code, message, _ = log_in(connection, INVALID[why]())
     assert (code, json.loads(message)) == (0, {"status": "invalid_token"})
     assert send_message(connection, b"\x01")[0] == AUTHENTICATION_FAILED
-    assert connection.answer() is None, "the connection must be closed"
+    assert connection.next_response() is None, "the connection must be closed"
 
 
-def test_a_client_is_told_why_its_token_is_refused(secured):
+def test_a_client_is_told_why_its_token_is_rejected(secured):
     errors = []
     config = with_tokens(secured, lambda: make_token(aud="billing")) | {"error_cb": errors.append}
     client = confluent_kafka.Producer(config)
@@ -154,7 +154,7 @@ def test_nobody_can_act_as_another_user(secured):
 def test_a_login_ends_with_its_token(secured):
     """A client that does not log in again is disconnected at its next request (KIP-368)."""
     connection = RawConnection(f"127.0.0.1:{SASL}")
-    get_metadata = lambda: connection.send(frame(METADATA, 1, struct.pack(">i", 0))) and connection.answer()
+    get_metadata = lambda: connection.send(frame(METADATA, 1, struct.pack(">i", 0))) and connection.next_response()
     ends = int(time.time()) + 3
     code, message, lifetime_ms = log_in(connection, make_token(exp=ends))
     assert (code, message) == (0, b"")
@@ -206,7 +206,7 @@ def test_java_logs_in_with_a_token_and_again_on_the_same_connections(secured, to
 
 
 def test_the_command_line_logs_in_with_the_token_in_a_file(secured, topic):
-    file = secured.folder / "alice.token"
+    file = secured.directory / "alice.token"
 
     def produce(token):
         file.write_text(token + "\n")
@@ -214,6 +214,6 @@ def test_the_command_line_logs_in_with_the_token_in_a_file(secured, topic):
         return subprocess.run([secured.binary, "produce", topic, "--value", "value", *login], capture_output=True, text=True)
 
     assert produce(make_token()).returncode == 0
-    refused = produce(make_token(lasts_s=-1))
-    assert refused.returncode != 0
-    assert "it has expired" in refused.stderr
+    rejected = produce(make_token(lasts_s=-1))
+    assert rejected.returncode != 0
+    assert "it has expired" in rejected.stderr

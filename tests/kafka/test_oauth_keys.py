@@ -21,7 +21,7 @@ class Provider(http.server.ThreadingHTTPServer):
     """Serves the public keys in `keys`. Its certificate is that of the server, which names the same host."""
 
     def __init__(self, secured):
-        super().__init__(("localhost", PROVIDER), Answer)
+        super().__init__(("localhost", PROVIDER), Handler)
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         context.load_cert_chain(secured.path("node-1.pem"), secured.path("node-1.key"))
         self.socket = context.wrap_socket(self.socket, server_side=True)
@@ -33,7 +33,7 @@ class Provider(http.server.ThreadingHTTPServer):
         self.server_close()
 
 
-class Answer(http.server.BaseHTTPRequestHandler):
+class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         body = json.dumps({"keys": self.server.keys}).encode()
         self.send_response(200 if self.path == "/keys" else 404)

@@ -166,7 +166,7 @@ def test_consumers_go_back_to_the_leader_when_the_replica_in_their_rack_dies(pla
             assert readers[name].read(100) == [it.value for it in sent[100:]], name
     finally:
         placed.brokers[near].start()
-        until("the broker back in service", lambda: placed.in_service() == set(placed.brokers))
+        until("the broker back online", lambda: placed.online() == set(placed.brokers))
     for name in waiting:
         assert readers[name].read(100) == [it.value for it in sent[100:]], name
     for reader in readers.values():

@@ -147,7 +147,7 @@ def test_a_throttled_consumer_stays_a_member_of_its_group(cluster, new_topic, li
     consumer.close()
 
 
-def test_a_client_is_held_to_its_share_of_a_processor(cluster, new_topic, limit):
+def test_a_client_is_held_to_its_share_of_a_cpu(cluster, new_topic, limit):
     """It waits for a second at most, so that the heartbeats of members arrive in time."""
     client_id, topic = limit(request_percentage=0.001), new_topic()
     waits = []
@@ -163,7 +163,7 @@ def test_a_client_is_held_to_its_share_of_a_processor(cluster, new_topic, limit)
     assert 0 < max(waits) <= 1, waits
 
 
-def test_a_client_that_makes_too_many_partitions_is_refused(cluster, limit):
+def test_a_client_that_makes_too_many_partitions_is_rejected(cluster, limit):
     client_id = limit(controller_mutation_rate=0.1)
     admin = kafka.KafkaAdminClient(bootstrap_servers=cluster.kafka, client_id=client_id)
     topic = {"num_partitions": 3, "replication_factor": 1}
@@ -184,8 +184,8 @@ def test_quotas_can_be_set_and_listed_through_both_protocols(cluster):
         Entry = AlterClientQuotasRequest.EntryData
         entity = Entry.EntityData(entity_type="user", entity_name="quota-test")
         entry = Entry(entity=[entity], ops=[Entry.OpData(key="producer_byte_rate", **op)])
-        answer = send(AlterClientQuotasRequest(entries=[entry], validate_only=False))
-        assert [it.error_code for it in answer.entries] == [0], answer
+        response = send(AlterClientQuotasRequest(entries=[entry], validate_only=False))
+        assert [it.error_code for it in response.entries] == [0], response
 
     def listed():
         rows = json.loads(cluster.command("quota", "list", "--output", "json"))
@@ -194,8 +194,8 @@ def test_quotas_can_be_set_and_listed_through_both_protocols(cluster):
     alter(value=1e6, remove=False)
     assert listed() == [("producer_byte_rate", 1e6)]
     component = DescribeClientQuotasRequest.ComponentData(entity_type="user", match_type=0, match="quota-test")
-    answer = send(DescribeClientQuotasRequest(components=[component], strict=True))
-    assert [(it.key, it.value) for entry in answer.entries for it in entry.values] == [("producer_byte_rate", 1e6)]
+    response = send(DescribeClientQuotasRequest(components=[component], strict=True))
+    assert [(it.key, it.value) for entry in response.entries for it in entry.values] == [("producer_byte_rate", 1e6)]
     alter(value=0, remove=True)
     assert listed() == []
     admin.close()

@@ -41,7 +41,7 @@ def test_replicas_are_moved_to_other_brokers_and_a_move_is_cancelled(cluster, ne
     # Broker 3 can't catch up, so the move waits until it is cancelled.
     cluster.brokers[3].kill()
     # kafka-python fails if it picks a dead broker that is still listed.
-    until("the broker out of service", lambda: cluster.in_service() == {1, 2})
+    until("the broker to be fenced", lambda: cluster.online() == {1, 2})
     assert alter([3, 2]) is None
     found = moving()
     assert (found["replicas"], found["adding_replicas"], found["removing_replicas"]) == ([3, 2, 1], [3, 2], [1])
@@ -50,7 +50,7 @@ def test_replicas_are_moved_to_other_brokers_and_a_move_is_cancelled(cluster, ne
     assert (moving(), partition()["replicas"]) == (None, [1])
     assert alter(None) == NOTHING_TO_CANCEL
     cluster.brokers[3].start()
-    until("the broker back in service", lambda: cluster.in_service() == set(cluster.brokers))
+    until("the broker back online", lambda: cluster.online() == set(cluster.brokers))
 
     move([3, 2])
     got = client.consume(topic, {0: 0}, 500)

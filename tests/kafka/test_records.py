@@ -176,7 +176,7 @@ def test_an_offset_out_of_range_is_an_error_or_resets_the_consumer(cluster, clie
     assert not isinstance(failure.value, TimeoutError)
 
 
-def test_a_message_that_is_too_large_is_refused_and_the_client_still_works(client, new_topic):
+def test_a_message_that_is_too_large_is_rejected_and_the_client_still_works(client, new_topic):
     topic = new_topic(max_message_bytes=100_000)
     large = [Record(os.urandom(75_000).hex().encode())]
     if client.name == "kcat":

@@ -17,7 +17,7 @@ from test_oauth import accepting_tokens, make_token, with_tokens
 from test_security import PASSWORD, copy_by_confluent, kcat_command
 
 WRONG_PASSWORD, NEW_PASSWORD = "incorrect-donkey", "battery-staple"
-TOKEN, REFUSED_TOKEN = make_token(lasts_s=7200), make_token(aud="billing")
+TOKEN, REJECTED_TOKEN = make_token(lasts_s=7200), make_token(aud="billing")
 METRICS_TOKEN, WRONG_METRICS_TOKEN = "the-token-of-the-scraper", "the-token-of-a-stranger"
 
 
@@ -38,7 +38,7 @@ def secrets(secured):
     found = [PASSWORD, WRONG_PASSWORD, NEW_PASSWORD, METRICS_TOKEN, WRONG_METRICS_TOKEN]
     found += [base64.b64encode(f"alice:{it}".encode()).decode().rstrip("=") for it in (PASSWORD, WRONG_PASSWORD)]
     # Only the signature of a token is secret.
-    found += [it.split(".")[2][:40] for it in (TOKEN, REFUSED_TOKEN)]
+    found += [it.split(".")[2][:40] for it in (TOKEN, REJECTED_TOKEN)]
     # The first characters of a key in PEM are the same for all keys of its kind.
     found += [it.read_text().splitlines()[2] for it in secured.certificates.glob("*.key")]
     return [it.encode() for it in found]
@@ -49,8 +49,8 @@ def use_by_kafka_protocol(secured):
     logins = [secured.by_password(it, encrypted=True) for it in ("PLAIN", "SCRAM-SHA-512")]
     for number, config in enumerate([*logins, with_tokens(secured, lambda: TOKEN)]):
         assert copy_by_confluent(config, "orders", f"group-{number}") == b"value"
-    refused = [[*kcat_command(it | {"sasl.password": WRONG_PASSWORD}), "-L", "-m", "1"] for it in logins]
-    return b"".join(subprocess.run(it, capture_output=True, timeout=SOON_S).stderr for it in refused)
+    rejected = [[*kcat_command(it | {"sasl.password": WRONG_PASSWORD}), "-L", "-m", "1"] for it in logins]
+    return b"".join(subprocess.run(it, capture_output=True, timeout=SOON_S).stderr for it in rejected)
 
 
 class CommandLine:
@@ -77,7 +77,7 @@ def command_line_of(process):
     return arguments
 
 
-def use_by_command_line(secured, folder):
+def use_by_command_line(secured, directory):
     """Logs in with each secret, right and wrong. Returns what the commands show, by the place where they show it."""
     cli = CommandLine(secured)
     admin = {"HIGHWATER_TLS_CERTIFICATE": secured.path("user-admin.pem"), "HIGHWATER_TLS_KEY": secured.path("user-admin.key")}
@@ -86,13 +86,13 @@ def use_by_command_line(secured, folder):
     cli.run(admin, "user", "list")
     cli.run(alice, "topic", "list", "--help")
     cli.run(alice | {"HIGHWATER_PASSWORD": WRONG_PASSWORD}, "topic", "list", fails=True)
-    for token in TOKEN, REFUSED_TOKEN:
-        (folder / "token").write_text(token)
-        cli.run({}, "topic", "list", "--token-file", folder / "token", fails=token is REFUSED_TOKEN)
-    cli.run({}, "config", "check", "--config", secured.folder / "highwater.toml")
+    for token in TOKEN, REJECTED_TOKEN:
+        (directory / "token").write_text(token)
+        cli.run({}, "topic", "list", "--token-file", directory / "token", fails=token is REJECTED_TOKEN)
+    cli.run({}, "config", "check", "--config", secured.directory / "highwater.toml")
     metrics = ["--metrics", secured.node.config["node"]["metrics_listen"], "--metrics-token-file", secured.path("metrics.token")]
-    cli.run(admin, "debug", "bundle", "--output", folder / "bundle", *metrics)
-    with tarfile.open(folder / "bundle") as bundle:
+    cli.run(admin, "debug", "bundle", "--output", directory / "bundle", *metrics)
+    with tarfile.open(directory / "bundle") as bundle:
         bundled = b"".join(bundle.extractfile(it).read() for it in bundle if it.isfile())
     assert b"highwater_build_info" in bundled
     with cli.start(alice, "consume", "orders") as consumer:
@@ -121,12 +121,12 @@ def test_no_secret_is_shown_anywhere(secured, tmp_path_factory):
     shown = {"errors of Kafka clients": use_by_kafka_protocol(secured)}
     shown |= use_by_command_line(secured, tmp_path_factory.mktemp("client"))
     shown |= {"DescribeConfigs": described_configs(secured), "the arguments of the server": command_line_of(secured.process)}
-    with pytest.raises(urllib.error.HTTPError, match="401") as refusal:
+    with pytest.raises(urllib.error.HTTPError, match="401") as rejection:
         scrape(secured, WRONG_METRICS_TOKEN)
-    shown |= {"the refusal of a scraper": refusal.value.read(), "the metrics": scrape(secured, METRICS_TOKEN)}
+    shown |= {"the rejection of a scraper": rejection.value.read(), "the metrics": scrape(secured, METRICS_TOKEN)}
     assert all(shown.values()), "each place has something to search"
     # The server writes the rest of its log when it ends.
     secured.end()
-    shown |= {str(it): it.read_bytes() for it in secured.folder.rglob("*") if it.is_file() and it.parent != secured.certificates}
-    assert b" TRACE " in shown[str(secured.folder / "node.log")]
+    shown |= {str(it): it.read_bytes() for it in secured.directory.rglob("*") if it.is_file() and it.parent != secured.certificates}
+    assert b" TRACE " in shown[str(secured.directory / "node.log")]
     assert [(place, secret) for place, text in shown.items() for secret in secrets(secured) if secret in text] == []

@@ -29,18 +29,18 @@ PASSWORD = "correct horse"
 class Secured:
     """A server that is a cluster of its own, with certificates of `highwater certificates`, and the user alice."""
 
-    def __init__(self, binary, folder, port=SSL, **security):
+    def __init__(self, binary, directory, port=SSL, **security):
         """`port` and the next two are those of the listeners, in the order of SSL, SASL and SASL_SSL."""
-        self.binary, self.folder, self.port = str(binary), folder, port
-        self.certificates = folder / "certificates"
+        self.binary, self.directory, self.port = str(binary), directory, port
+        self.certificates = directory / "certificates"
         names = ["--node", "1@localhost", "--user", "admin", "--user", "alice"]
         subprocess.run([self.binary, "certificates", *names, "--dir", self.certificates], check=True, stdout=subprocess.PIPE)
         sections = {
             "node": {"metrics_listen": f"127.0.0.1:{port + 4}"},
-            "controller": {"listen": f"127.0.0.1:{port + 3}", "data_dir": str(folder / "controller")},
+            "controller": {"listen": f"127.0.0.1:{port + 3}", "data_dir": str(directory / "controller")},
             "broker": {
                 "listen": f"127.0.0.1:{port}",
-                "data_dirs": [str(folder / "broker")],
+                "data_dirs": [str(directory / "broker")],
                 "group_initial_rebalance_delay_ms": 0,
             },
             "kafka": {"listeners": [f"LOGIN://127.0.0.1:{port + 1}", f"BOTH://127.0.0.1:{port + 2}"]},
@@ -58,21 +58,21 @@ class Secured:
         for section, settings in sections.items():
             # Strings and lists of them look the same in JSON and in TOML.
             lines += [f"[{section}]", *(f"{name} = {json.dumps(value)}" for name, value in settings.items())]
-        (folder / "highwater.toml").write_text("\n".join(lines) + "\n")
-        self.node = Node(self.binary, folder)
+        (directory / "highwater.toml").write_text("\n".join(lines) + "\n")
+        self.node = Node(self.binary, directory)
 
     def path(self, name):
         return str(self.certificates / name)
 
     def start(self):
-        with open(self.folder / "node.log", "ab") as log:
-            command = [self.binary, "server", "--end-with-stdin", "--config", self.folder / "highwater.toml"]
+        with open(self.directory / "node.log", "ab") as log:
+            command = [self.binary, "server", "--end-with-stdin", "--config", self.directory / "highwater.toml"]
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
         self.admin = confluent_kafka.admin.AdminClient(self.as_admin())
-        until("the server answers", self.is_ready)
+        until("the server responds", self.is_ready)
 
     def is_ready(self):
-        assert self.process.poll() is None, (self.folder / "node.log").read_text()[-2000:]
+        assert self.process.poll() is None, (self.directory / "node.log").read_text()[-2000:]
         try:
             return self.admin.list_topics(timeout=1).brokers
         except confluent_kafka.KafkaException:
@@ -237,28 +237,28 @@ def copy_by_kcat(config, topic, group):
     return done.stdout.strip()
 
 
-def java_settings(config, folder):
-    """Writes the same settings for the Java client into a file in `folder`, and returns the file."""
+def java_settings(config, directory):
+    """Writes the same settings for the Java client into a file in `directory`, and returns the file."""
     found = {name: config[name] for name in ("bootstrap.servers", "security.protocol", "sasl.mechanism") if name in config}
     if config["security.protocol"] != "SASL_PLAINTEXT":
         found |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": config["ssl.ca.location"]}
     if "ssl.certificate.location" in config:
         # Java needs the key and the certificate in one file.
         both = Path(config["ssl.key.location"]).read_text() + Path(config["ssl.certificate.location"]).read_text()
-        (folder / "both.pem").write_text(both)
-        found |= {"ssl.keystore.type": "PEM", "ssl.keystore.location": folder / "both.pem"}
+        (directory / "both.pem").write_text(both)
+        found |= {"ssl.keystore.type": "PEM", "ssl.keystore.location": directory / "both.pem"}
     if "sasl.username" in config:
         module = "plain.PlainLoginModule" if config["sasl.mechanism"] == "PLAIN" else "scram.ScramLoginModule"
         login = f'username="{config["sasl.username"]}" password="{config["sasl.password"]}"'
         found["sasl.jaas.config"] = f"org.apache.kafka.common.security.{module} required {login};"
-    (folder / "client.properties").write_text("".join(f"{name}={value}\n" for name, value in found.items()))
-    return folder / "client.properties"
+    (directory / "client.properties").write_text("".join(f"{name}={value}\n" for name, value in found.items()))
+    return directory / "client.properties"
 
 
 def run_java(config, *arguments):
     """Runs SecuredClient.java with these settings, and returns its output."""
-    with tempfile.TemporaryDirectory() as folder:
-        command = compiled("SecuredClient").command(java_settings(config, Path(folder)), *arguments)
+    with tempfile.TemporaryDirectory() as directory:
+        command = compiled("SecuredClient").command(java_settings(config, Path(directory)), *arguments)
         done = subprocess.run(command, capture_output=True, text=True, timeout=2 * SOON_S)
     assert done.returncode == 0, done
     return done.stdout.strip()
@@ -280,7 +280,7 @@ if JARS:
 
 @pytest.mark.parametrize("way", WAYS, ids=lambda it: f"{it[0]}-{'tls' if it[1] is not False else 'plaintext'}")
 @pytest.mark.parametrize("name", COPIES)
-def test_each_client_can_log_in_and_use_its_rights(secured, topic, name, way):
+def test_each_client_can_log_in_and_use_its_permissions(secured, topic, name, way):
     secured.allow(ResourceType.TOPIC, topic, AclOperation.READ, AclOperation.WRITE)
     secured.allow(ResourceType.GROUP, f"group-{topic}", AclOperation.READ)
     assert COPIES[name](settings(secured, way), topic, f"group-{topic}") == b"value"
@@ -296,7 +296,7 @@ def test_the_first_request_after_a_login_can_be_large(secured, topic):
     assert errors == [None], errors
 
 
-def test_without_a_right_there_is_an_error_and_no_record(secured, topic):
+def test_without_a_permission_there_is_an_error_and_no_record(secured, topic):
     config = secured.by_certificate("alice")
     errors = []
     producer = confluent_kafka.Producer({**config, "enable.idempotence": False})
@@ -312,7 +312,7 @@ def test_without_a_right_there_is_an_error_and_no_record(secured, topic):
     consumer.close()
 
 
-def test_a_denial_wins_over_a_right(secured, topic):
+def test_a_denial_wins_over_a_permission(secured, topic):
     secured.allow(ResourceType.TOPIC, topic, AclOperation.WRITE)
     config = secured.by_password("SCRAM-SHA-512", False)
 
@@ -340,9 +340,9 @@ ACL_FIELDS = ["restype", "name", "resource_pattern_type", "principal", "host", "
 def test_only_super_users_administer(secured):
     client = confluent_kafka.admin.AdminClient(secured.by_certificate("alice"))
     [created] = client.create_topics([confluent_kafka.admin.NewTopic("mine", 1, 1)]).values()
-    with pytest.raises(confluent_kafka.KafkaException) as refused:
+    with pytest.raises(confluent_kafka.KafkaException) as rejected:
         created.result(SOON_S)
-    assert refused.value.args[0].code() == confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED
+    assert rejected.value.args[0].code() == confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED
     # librdkafka shows an empty list in place of this error.
     client = kafka.KafkaAdminClient(**python_settings(secured.by_certificate("alice")))
     everything = kafka.admin.ACLFilter(
@@ -360,9 +360,9 @@ def test_only_super_users_administer(secured):
 
 
 def test_passwords_are_in_no_file_of_the_server(secured):
-    for folder, _, names in os.walk(secured.folder):
+    for directory, _, names in os.walk(secured.directory):
         for name in names:
-            path = os.path.join(folder, name)
+            path = os.path.join(directory, name)
             with open(path, "rb") as file:
                 assert PASSWORD.encode() not in file.read(), path
 
@@ -370,7 +370,7 @@ def test_passwords_are_in_no_file_of_the_server(secured):
 def test_renewed_certificates_are_used_without_a_restart(secured):
     """The files are read again at SIGHUP. A connection that exists goes on."""
     before = ssl.get_server_certificate(("localhost", SSL))
-    renewed = secured.folder / "renewed"
+    renewed = secured.directory / "renewed"
     renewed.mkdir()
     for name in "cluster-ca.pem", "cluster-ca.key":
         (renewed / name).write_bytes((secured.certificates / name).read_bytes())

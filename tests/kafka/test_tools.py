@@ -33,9 +33,9 @@ VERSIONS = "BrokerApiVersionsCommand"
 class Tools:
     """Runs the tools in one JVM, because each start of a JVM takes a second."""
 
-    def __init__(self, bootstrap, folder):
-        self.bootstrap, self.folder = bootstrap, folder
-        command = Java(folder, "KafkaTools").command()
+    def __init__(self, bootstrap, directory):
+        self.bootstrap, self.directory = bootstrap, directory
+        command = Java(directory, "KafkaTools").command()
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def run(self, tool, *arguments, fails=False):
@@ -55,7 +55,7 @@ class Tools:
 
     def json(self, name, content):
         """Writes a file for an option of a tool."""
-        path = self.folder / f"{name}.json"
+        path = self.directory / f"{name}.json"
         path.write_text(json.dumps({"version": 1, **content}))
         return path
 
@@ -81,7 +81,7 @@ def cluster(binary, tmp_path_factory):
 
 
 def data_dirs(broker):
-    return [str(broker.folder / name) for name in ("one", "two")]
+    return [str(broker.directory / name) for name in ("one", "two")]
 
 
 @pytest.fixture(scope="module")
@@ -102,8 +102,8 @@ def test_topics_and_their_configs(tools):
     tools.run(CONFIGS, "--alter", *topic, "--delete-config", "retention.ms")
     configs = re.findall(r"^  ([\w.]+=\S+) ", tools.run(CONFIGS, "--describe", *topic), re.MULTILINE)
     assert configs == ["cleanup.policy=compact,delete", "segment.ms=7000"]
-    refused = tools.run(CONFIGS, "--alter", *topic, "--add-config", "compression.type=zstd", fails=True)
-    assert "compression.type can't be" in refused
+    rejected = tools.run(CONFIGS, "--alter", *topic, "--add-config", "compression.type=zstd", fails=True)
+    assert "compression.type can't be" in rejected
     assert tools.run(TOPICS, "--describe", "--under-replicated-partitions") == ""
     tools.run(TOPICS, "--delete", "--topic", "plain")
     assert "plain" not in tools.run(TOPICS, "--list").split()
@@ -248,5 +248,5 @@ def test_the_cluster_is_described(cluster, tools):
     assert re.search(r"^1\s.*Leader\s*$", tools.run(QUORUM, "describe", "--replication"), re.MULTILINE)
     endpoints = tools.run(CLUSTER, "list-endpoints")
     assert all(re.search(rf"^{id} .*unfenced +broker", endpoints, re.MULTILINE) for id in cluster.brokers)
-    assert "it is in service" in tools.run(CLUSTER, "unregister", "--id", 1, fails=True)
+    assert "it is online" in tools.run(CLUSTER, "unregister", "--id", 1, fails=True)
     assert tools.run(VERSIONS).count("Produce(0): 0 to 13") == 3

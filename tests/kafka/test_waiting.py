@@ -18,7 +18,7 @@ def fetch(topic, wait_ms):
     return frame(FETCH, 4, head + text(topic) + struct.pack(">iiqi", 1, 0, 0, 1 << 20))
 
 
-def processor_seconds(broker):
+def cpu_seconds(broker):
     """The processor time that the broker has used, in seconds."""
     fields = Path(f"/proc/{broker.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / 100
@@ -34,11 +34,11 @@ def test_long_polls_cost_nothing_while_they_wait_and_end_with_the_first_record(c
 
     def while_polls_end(count):
         """The processor time that the broker uses while `count` polls of 0.1 s end without a record."""
-        before = processor_seconds(broker)
+        before = cpu_seconds(broker)
         for _ in range(count):
             bell.send(fetch(other, 100))
-            assert bell.answer()
-        return processor_seconds(broker) - before
+            assert bell.next_response()
+        return cpu_seconds(broker) - before
 
     def begun():
         return broker.metric("highwater_kafka_requests_total", api="Fetch")
@@ -50,7 +50,7 @@ def test_long_polls_cost_nothing_while_they_wait_and_end_with_the_first_record(c
         it.send(fetch(topic, 600_000))
     until("all of them waiting", lambda: begun() >= requests + CONSUMERS)
     with_them = while_polls_end(30)
-    print(f"processor seconds in 3 s: {alone:.2f} without, {with_them:.2f} with {CONSUMERS} that wait")
+    print(f"CPU seconds in 3 s: {alone:.2f} without, {with_them:.2f} with {CONSUMERS} that wait")
     # If each waiting request was checked only ten times a second, this would take more than a second.
     assert with_them < alone + 0.3
     each = (broker.resident_bytes(most=True) - memory) / CONSUMERS
@@ -58,5 +58,5 @@ def test_long_polls_cost_nothing_while_they_wait_and_end_with_the_first_record(c
     assert each < MORE_BYTES_EACH_MAX
     Confluent(cluster.kafka).produce(topic, [Record(b"wakes all", partition=0)])
     for it in waiting:
-        assert b"wakes all" in it.answer()
+        assert b"wakes all" in it.next_response()
         it.close()

@@ -133,11 +133,11 @@ def reports_of(connect, secured, caplog):
         return dict(zip(configs, threads.map(report, configs)))
 
 
-def reports_of_java(secured, folder):
+def reports_of_java(secured, directory):
     configs = wrong_settings(secured)
     # The client needs a further library to make tokens. It has this mechanism from the JDK.
     configs["unknown mechanism"]["sasl.mechanism"] = "DIGEST-MD5"
-    files = [java_settings(it, Path(tempfile.mkdtemp(dir=folder))) for it in configs.values()]
+    files = [java_settings(it, Path(tempfile.mkdtemp(dir=directory))) for it in configs.values()]
     said = run_java(right_settings(secured), "connect", str(TIMEOUT_S * 1000), *files)
     return dict(zip(configs, said.splitlines(), strict=True))
 

@@ -11,7 +11,7 @@ const PASSWORD: &str = "a-password-for-this-test";
 type Expected = (&'static str, [&'static str; 3]);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_and_refusals_are_in_the_audit_log_with_the_user() {
+async fn changes_and_rejections_are_in_the_audit_log_with_the_user() {
     // A client that does not log in is an administrator here.
     let secure = |config: LocalClusterConfig| {
         let config = LocalClusterConfig { controllers: 1, brokers: 2, ..config };
@@ -34,7 +34,7 @@ async fn changes_and_refusals_are_in_the_audit_log_with_the_user() {
     let expected: [Expected; 4] = [
         ("create topic", [by_admin, topic, r#"outcome="done""#]),
         ("alter users", [by_admin, "alice: SCRAM-SHA-512 set", r#"outcome="done""#]),
-        ("Delete Topic", [r#"principal="User:alice""#, topic, r#"outcome="refused""#]),
+        ("Delete Topic", [r#"principal="User:alice""#, topic, r#"outcome="denied""#]),
         ("delete topic", [by_admin, topic, r#"outcome="done""#]),
     ];
     for (action, fields) in expected {

@@ -101,8 +101,8 @@ async fn every_command_does_what_it_says_and_exits_as_documented() {
     assert_eq!(cluster["brokers"].as_array().map(Vec::len), Some(3), "{cluster}");
     assert_eq!(cluster["controllers"].as_array().map(Vec::len), Some(3), "{cluster}");
     let described = succeeds(&at, "cluster describe", "");
-    assert!(described.contains("in service") && described.contains("iB of "), "{described}");
-    assert_eq!((&cluster["problems"], &cluster["brokers"][0]["state"]), (&serde_json::json!([]), &"in service".into()));
+    assert!(described.contains("online") && described.contains("iB of "), "{described}");
+    assert_eq!((&cluster["problems"], &cluster["brokers"][0]["state"]), (&serde_json::json!([]), &"online".into()));
 
     // A group that has committed nothing beyond the first record, and a group that does not exist.
     succeeds(&at, "group reset-offsets billing orders --to beginning --partition 2", "");
@@ -157,7 +157,7 @@ async fn cluster_describe_shows_which_nodes_are_gone_and_a_lost_quorum() {
     scene.kill(NodeId::broker(2));
     described_until(&at, "who is gone", |cluster| {
         let state = |index: usize| cluster["brokers"][index]["state"].as_str().unwrap_or_default();
-        [state(0), state(1), state(2)] == ["in service", "unreachable", "stopped in good order"]
+        [state(0), state(1), state(2)] == ["online", "unreachable", "stopped cleanly"]
             && cluster["brokers"][2]["state_seconds"].is_u64()
     })
     .await;
@@ -240,7 +240,7 @@ fn a_command_whose_errors_nobody_reads_has_the_same_exit_code() {
 
 #[test]
 fn a_configuration_is_checked_with_line_numbers_and_the_default_is_good() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("h.toml");
     let path = file.display().to_string();
     std::fs::write(&file, succeeds("", "config print-default", "")).expect("it can be written");
@@ -254,7 +254,7 @@ fn a_configuration_is_checked_with_line_numbers_and_the_default_is_good() {
 
 #[test]
 fn a_configuration_is_checked_together_with_its_certificates_if_they_are_there() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().display();
     succeeds("", &format!("certificates --dir {path} --node 1@localhost"), "");
     let file = dir.path().join("h.toml");
@@ -279,7 +279,7 @@ fn a_configuration_is_checked_together_with_its_certificates_if_they_are_there()
 fn a_port_in_use_is_named_before_anything_is_written() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let taken = listener.local_addr().expect("it has an address").port();
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().display();
     for (role, other) in [("controller", "broker"), ("broker", "controller")] {
         let free = highwater_testkit::local_cluster::free_port(&[taken].into()).expect("a free port");
@@ -297,7 +297,7 @@ fn a_port_in_use_is_named_before_anything_is_written() {
 /// If the process that runs a local cluster is killed with `kill -9`, its nodes must end too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_nodes_of_a_local_cluster_end_with_the_process_that_runs_them() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("cluster");
     let mut up = Command::new(BINARY)
         .args(["cluster", "up", "--controllers", "1", "--brokers", "1", "--port", "21000", "--data-dir"])

@@ -79,8 +79,8 @@ async fn sizes_and_rates_are_printed_once_without_a_terminal_and_a_bundle_has_al
     let listed = json(&succeeds(&at, "topic list --output json", ""));
     assert_eq!(listed[0]["size_bytes"], topic["size_bytes"], "{listed}");
 
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let bundle = format!("debug bundle --output {}", folder.path().join("bundle.tar.gz").display());
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let bundle = format!("debug bundle --output {}", directory.path().join("bundle.tar.gz").display());
     // The nodes of this cluster serve no metrics.
     let said = succeeds(&at, &format!("{bundle} --metrics 127.0.0.1:1"), "");
     for file in ["cluster", "findings", "events", "activity", "topics", "groups"] {

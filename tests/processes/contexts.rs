@@ -31,7 +31,7 @@ impl User {
     }
 
     /// Fails unless the command refuses the arguments.
-    fn refuses(&self, args: &str, expected: &str) {
+    fn rejects(&self, args: &str, expected: &str) {
         let (code, said) = self.run(args, &[]);
         assert!(code == Some(2) && said.contains(expected), "highwater {args}: {code:?}, {said}");
     }
@@ -41,8 +41,8 @@ impl User {
 async fn a_context_names_the_cluster_and_in_production_nothing_is_deleted_without_a_confirmation() {
     let scene = Scene::new().await;
     let at = scene.cluster.bootstrap();
-    let user = User(tempfile::tempdir().expect("a temporary folder"));
-    user.refuses("context add prod", "--bootstrap");
+    let user = User(tempfile::tempdir().expect("a temporary directory"));
+    user.rejects("context add prod", "--bootstrap");
     user.succeeds(&format!("context add prod --bootstrap {at} --production"));
     user.succeeds("context add nowhere --bootstrap 127.0.0.1:1");
     let file = user.0.path().join("highwater/contexts.toml");
@@ -50,7 +50,7 @@ async fn a_context_names_the_cluster_and_in_production_nothing_is_deleted_withou
     assert_eq!(mode & 0o777, 0o600, "others can read the file");
 
     // The flag counts before the variable, and that before the chosen context.
-    user.refuses("use porod", "prod");
+    user.rejects("use porod", "prod");
     user.succeeds("use prod");
     assert!(user.succeeds("topic list").contains(TOPIC));
     assert_eq!(user.run("topic list --context nowhere --timeout 0.3", &[]).0, Some(3));
@@ -65,20 +65,20 @@ async fn a_context_names_the_cluster_and_in_production_nothing_is_deleted_withou
         "topic move orders --to 1",
         "group delete billing",
     ] {
-        user.refuses(args, "--yes");
+        user.rejects(args, "--yes");
         // The addresses are those of the context, although it is not named.
-        user.refuses(&format!("{args} --bootstrap {at}"), "--yes");
+        user.rejects(&format!("{args} --bootstrap {at}"), "--yes");
     }
     assert!(user.succeeds("topic list").contains("orders"));
     user.succeeds("topic delete orders --yes");
     user.succeeds("context remove prod");
-    user.refuses("topic list --context prod", "there is no context \"prod\"");
+    user.rejects("topic list --context prod", "there is no context \"prod\"");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shell_completes_names_of_the_cluster_and_gets_no_error_if_it_does_not_answer() {
+async fn a_shell_completes_names_of_the_cluster_and_gets_no_error_if_it_does_not_respond() {
     let scene = Scene::new().await;
-    let user = User(tempfile::tempdir().expect("a temporary folder"));
+    let user = User(tempfile::tempdir().expect("a temporary directory"));
     let beginning = &TOPIC[..2];
     let complete = |bootstrap: &str| {
         let variables = [("HIGHWATER_COMPLETE", "bash"), ("_CLAP_COMPLETE_INDEX", "5")];

@@ -40,7 +40,7 @@ async fn the_cluster_works_with_two_of_three_controllers_whichever_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_controller_is_added_and_a_founder_removed_while_records_are_written() {
+async fn a_controller_is_added_and_an_initial_voter_removed_while_records_are_written() {
     let mut scene = Scene::new().await;
     let writers = scene.start_writers();
     scene.wait_acknowledged(100).await;
@@ -73,7 +73,7 @@ async fn a_controller_is_added_and_a_founder_removed_while_records_are_written()
 /// Controllers keep some space on their disks in reserve, so that they can start when these are full. Here the disks
 /// are full to the last byte at each start. Topics can still be deleted, which frees space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t46_controllers_start_on_full_disks_and_decide() {
+async fn controllers_start_on_full_disks_and_decide() {
     if !SmallDisk::is_possible() {
         println!("skipped: this process may not mount a file system");
         return;
@@ -100,7 +100,7 @@ async fn t46_controllers_start_on_full_disks_and_decide() {
 impl Scene {
     async fn voters(&self) -> Vec<ControllerId> {
         let cluster = tokio::time::timeout(Duration::from_secs(10), self.client.admin().describe_cluster()).await;
-        let cluster = cluster.expect("an answer").unwrap_or_else(|error| panic!("{error}"));
+        let cluster = cluster.expect("a response").unwrap_or_else(|error| panic!("{error}"));
         let mut voters: Vec<_> = cluster.controllers.iter().filter(|it| it.voter).map(|it| it.id).collect();
         voters.sort();
         voters

@@ -34,8 +34,8 @@ fn add_data_dir(scene: &Scene, id: BrokerId) -> String {
 async fn alter(kafka: &mut Kafka, version: i16, dir: &str, partitions: Vec<i32>) -> Vec<i16> {
     let topic = AlterReplicaLogDirTopic::default().with_name(name(TOPIC)).with_partitions(partitions);
     let dir = AlterReplicaLogDir::default().with_path(StrBytes::from_string(dir.to_owned())).with_topics(vec![topic]);
-    let answer = kafka.call(version, &AlterReplicaLogDirsRequest::default().with_dirs(vec![dir])).await;
-    answer.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code).collect()
+    let response = kafka.call(version, &AlterReplicaLogDirsRequest::default().with_dirs(vec![dir])).await;
+    response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code).collect()
 }
 
 /// Returns the partitions of the topic that a broker uses in a data dir.

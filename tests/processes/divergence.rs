@@ -9,7 +9,7 @@ use highwater_testkit::workloads::appends::{Writers, WritersConfig};
 use crate::common::{PARTITIONS, Scene, TOPIC, broker, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t1_records_that_only_a_dead_leader_had_are_truncated_when_it_comes_back() {
+async fn records_that_only_a_dead_leader_had_are_truncated_when_it_comes_back() {
     let patient = |config: highwater_testkit::LocalClusterConfig| {
         // The followers are paused for a moment, and must stay in the ISR.
         config.setting("broker.replica_lag_time_max_ms", 60_000).setting("controller.session_timeout_ms", 60_000)

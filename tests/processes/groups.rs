@@ -24,8 +24,8 @@ fn owned(scene: &Scene, number: u32) -> usize {
     let mut owned = BTreeSet::new();
     for timed in scene.history.events() {
         match timed.event {
-            Event::Assigned { member, place, .. } if member == number => _ = owned.insert(place),
-            Event::Released { member, place, .. } if member == number => _ = owned.remove(&place),
+            Event::Assigned { member, partition, .. } if member == number => _ = owned.insert(partition),
+            Event::Released { member, partition, .. } if member == number => _ = owned.remove(&partition),
             _ => {}
         }
     }

@@ -8,7 +8,7 @@ use crate::common::{Scene, broker};
 /// T22: a follower leaves the ISR because of the time that it is behind, although its session with the controllers is
 /// alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t22_a_paused_follower_leaves_the_isr_and_joins_it_again_once_it_has_caught_up() {
+async fn a_paused_follower_leaves_the_isr_and_joins_it_again_once_it_has_caught_up() {
     let slow = |config: highwater_testkit::LocalClusterConfig| {
         // The leader must notice the slow follower before the controllers do.
         config.setting("broker.replica_lag_time_max_ms", 1000).setting("controller.session_timeout_ms", 60_000)

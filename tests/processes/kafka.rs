@@ -46,8 +46,8 @@ impl Kafka {
         let mut kafka = Self::connect(scene, leader).await;
         let leads = async {
             loop {
-                let answer = kafka.call(12, &fetch(12, uuid::Uuid::nil(), 0, 0).with_session_epoch(-1)).await;
-                match answer.responses[0].partitions[0].error_code {
+                let response = kafka.call(12, &fetch(12, uuid::Uuid::nil(), 0, 0).with_session_epoch(-1)).await;
+                match response.responses[0].partitions[0].error_code {
                     0 => break,
                     // The broker may not know the topic yet, or not that it leads the partition.
                     3 | 6 => tokio::time::sleep(Duration::from_millis(2)).await,
@@ -94,15 +94,15 @@ impl Kafka {
             self.io.read_exact(&mut frame).await?;
             std::io::Result::Ok(Bytes::from(frame))
         };
-        timeout(SOON, read).await.expect("an answer in time")
+        timeout(SOON, read).await.expect("a response in time")
     }
 
     /// Reads the next answer, which must have this correlation id.
     pub(crate) async fn receive<R: Request>(&mut self, version: i16, correlation_id: i32) -> R::Response {
-        let mut frame = self.read_frame().await.expect("an answer");
+        let mut frame = self.read_frame().await.expect("a response");
         let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version)).expect("a header");
-        assert_eq!(header.correlation_id, correlation_id, "answers come in the order of the requests");
-        let response = R::Response::decode(&mut frame, version).expect("an answer of this version");
+        assert_eq!(header.correlation_id, correlation_id, "responses come in the order of the requests");
+        let response = R::Response::decode(&mut frame, version).expect("a response of this version");
         assert!(!frame.has_remaining(), "{} bytes are left of it", frame.remaining());
         response
     }
@@ -216,8 +216,8 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
             if acks == 0 {
                 kafka.send(version, &request).await;
             } else {
-                let answer = kafka.call(version, &request).await;
-                let partition = &answer.responses[0].partition_responses[0];
+                let response = kafka.call(version, &request).await;
+                let partition = &response.responses[0].partition_responses[0];
                 assert_eq!((partition.error_code, partition.base_offset), (0, i64::from(next)), "version {version}");
             }
             next += 2;
@@ -238,15 +238,15 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         records: (next..next + 10).map(record).collect(),
         ..Default::default()
     };
-    let published = timeout(SOON, thin.publish(publish)).await.expect("an answer").expect("stored").into_inner();
+    let published = timeout(SOON, thin.publish(publish)).await.expect("a response").expect("stored").into_inner();
     assert_eq!(published.results.len(), 10);
     let all: Vec<u32> = (0..next + 10).collect();
-    let mut answers =
+    let mut responses =
         thin.read(v1::ReadRequest { topic: TOPIC.to_owned(), ..Default::default() }).await.expect("there").into_inner();
     let mut read = Vec::new();
-    while let Some(answer) = timeout(SOON, answers.message()).await.expect("an answer").expect("it can be read") {
+    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("it can be read") {
         let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec()).expect("there");
-        read.extend(answer.records.into_iter().map(|it| value(it).parse::<u32>().expect("there")));
+        read.extend(response.records.into_iter().map(|it| value(it).parse::<u32>().expect("there")));
     }
     assert_eq!(read, all, "read through gRPC, written through both protocols");
 
@@ -255,9 +255,9 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
             let mut found = Vec::new();
             while found.len() < all.len() {
                 let request = fetch(version, topic_id, found.len() as i64, 0).with_isolation_level(isolation);
-                let answer = kafka.call(version, &request).await;
-                assert_eq!(answer.error_code, 0);
-                let partition = &answer.responses[0].partitions[0];
+                let response = kafka.call(version, &request).await;
+                assert_eq!(response.error_code, 0);
+                let partition = &response.responses[0].partitions[0];
                 assert_eq!(
                     (partition.error_code, partition.high_watermark),
                     (0, all.len() as i64),
@@ -280,8 +280,8 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
             let asked = ListOffsetsPartition::default().with_partition_index(0).with_timestamp(timestamp);
             let topic = ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![asked]);
             let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
-            let answer = kafka.call(version, &request).await;
-            let found = &answer.topics[0].partitions[0];
+            let response = kafka.call(version, &request).await;
+            let found = &response.topics[0].partitions[0];
             assert_eq!((found.error_code, found.offset), (0, offset), "version {version} at {timestamp}");
         }
     }
@@ -296,7 +296,7 @@ async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only
     let first = reader.call(12, &fetch(12, uuid::Uuid::nil(), 0, 0).with_session_epoch(0)).await;
     assert!(first.session_id > 0, "a session begins");
     assert_eq!(first.responses[0].partitions[0].error_code, 0);
-    assert_eq!(first.responses[0].partitions[0].high_watermark, 0, "a whole answer has what has no records too");
+    assert_eq!(first.responses[0].partitions[0].high_watermark, 0, "a whole response has what has no records too");
     let go_on = |epoch: i32, wait_ms: i32| {
         let mut request = fetch(12, uuid::Uuid::nil(), 0, wait_ms);
         request.topics.clear();
@@ -317,29 +317,29 @@ async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only
     let mut other = Kafka::connect(&scene, other).await;
     let knows = async {
         loop {
-            let refused = other.call(12, &produce(-1, batch(0..1))).await;
-            let partition = &refused.responses[0].partition_responses[0];
+            let rejected = other.call(12, &produce(-1, batch(0..1))).await;
+            let partition = &rejected.responses[0].partition_responses[0];
             // The broker may not know the topic or its leader yet.
             if (partition.error_code, partition.current_leader.leader_id.0 as u32) == (6, leader.get()) {
-                break refused;
+                break rejected;
             }
             assert!(matches!(partition.error_code, 3 | 6), "error {}", partition.error_code);
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let refused = timeout(SOON, knows).await.expect("it says who leads");
-    assert_eq!(refused.node_endpoints[0].node_id.0 as u32, leader.get());
+    let rejected = timeout(SOON, knows).await.expect("it says who leads");
+    assert_eq!(rejected.node_endpoints[0].node_id.0 as u32, leader.get());
     let metadata = other.call(12, &MetadataRequest::default().with_topics(None)).await;
     let id = metadata.topics.iter().find(|it| it.name == Some(name(TOPIC))).expect("it knows the topic").topic_id;
-    let refused = other.call(16, &fetch(16, id, 0, 0).with_session_epoch(-1)).await;
-    let partition = &refused.responses[0].partitions[0];
+    let rejected = other.call(16, &fetch(16, id, 0, 0).with_session_epoch(-1)).await;
+    let partition = &rejected.responses[0].partitions[0];
     assert_eq!((partition.error_code, partition.current_leader.leader_id.0 as u32), (6, leader.get()));
-    assert_eq!(refused.node_endpoints[0].node_id.0 as u32, leader.get());
+    assert_eq!(rejected.node_endpoints[0].node_id.0 as u32, leader.get());
     assert!(ErrorCode::NotLeader.is_retriable());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t47_invalid_requests_close_their_connection_and_other_clients_are_not_affected() {
+async fn invalid_requests_close_their_connection_and_other_clients_are_not_affected() {
     let scene = Scene::new().await;
     let (leader, mut good) = Kafka::of_leader(&scene).await;
     let bytes = |frame: &[u8]| [&(frame.len() as i32).to_be_bytes()[..], frame].concat();
@@ -351,9 +351,9 @@ async fn t47_invalid_requests_close_their_connection_and_other_clients_are_not_a
         ("154 GB of topics", bytes(&[0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff])),
     ];
     for (what, frame) in nonsense {
-        let mut stranger = Kafka::connect(&scene, leader).await;
-        stranger.io.write_all(&frame).await.expect("it is taken");
-        assert!(stranger.is_closed().await, "{what}");
+        let mut outsider = Kafka::connect(&scene, leader).await;
+        outsider.io.write_all(&frame).await.expect("it is taken");
+        assert!(outsider.is_closed().await, "{what}");
     }
     // Clients that send slowly take little memory, and hold up no other client.
     let mut slow = Vec::new();
@@ -362,11 +362,11 @@ async fn t47_invalid_requests_close_their_connection_and_other_clients_are_not_a
         one.io.write_all(&[&(90_i32 << 20).to_be_bytes()[..], &[0, 0, 0, 9]].concat()).await.expect("it is taken");
         slow.push(one);
     }
-    let mut damaged = batch(0..1).to_vec();
-    let last = damaged.len() - 1;
-    damaged[last] ^= 1;
-    let refused = timeout(Duration::from_secs(20), good.call(9, &produce(-1, damaged.into()))).await.expect("in time");
-    assert_eq!(refused.responses[0].partition_responses[0].error_code, 2, "a damaged batch");
+    let mut corrupt = batch(0..1).to_vec();
+    let last = corrupt.len() - 1;
+    corrupt[last] ^= 1;
+    let rejected = timeout(Duration::from_secs(20), good.call(9, &produce(-1, corrupt.into()))).await.expect("in time");
+    assert_eq!(rejected.responses[0].partition_responses[0].error_code, 2, "a corrupt batch");
     let stored = good.call(9, &produce(-1, batch(0..1))).await;
     assert_eq!(stored.responses[0].partition_responses[0].error_code, 0);
     drop(slow);

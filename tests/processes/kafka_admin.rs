@@ -107,8 +107,8 @@ async fn topics_are_created_extended_and_deleted_in_every_version() {
         creatable("a b", 1, 1),
         creatable("odd", 1, 1).with_configs(vec![config("compression.type", "zstd")]),
     ];
-    let answer = kafka.call(7, &create(several.clone())).await;
-    let told: Vec<_> = answer.topics.iter().map(|topic| (topic.name.to_string(), topic.error_code)).collect();
+    let response = kafka.call(7, &create(several.clone())).await;
+    let told: Vec<_> = response.topics.iter().map(|topic| (topic.name.to_string(), topic.error_code)).collect();
     let expected = [
         ("by-hand", 0),
         ("twice", ResponseError::InvalidRequest.code()),
@@ -118,7 +118,7 @@ async fn topics_are_created_extended_and_deleted_in_every_version() {
         ("odd", ResponseError::InvalidConfig.code()),
     ];
     assert_eq!(told, expected.map(|(name, code)| (name.to_owned(), code)));
-    assert!(answer.topics[1..].iter().all(|topic| topic.error_message.as_ref().is_some_and(|text| !text.is_empty())));
+    assert!(response.topics[1..].iter().all(|topic| topic.error_message.as_ref().is_some_and(|text| !text.is_empty())));
     let tried = kafka.call(7, &create(vec![creatable("tried", 4, -1)]).with_validate_only(true)).await;
     assert_eq!((tried.topics[0].error_code, tried.topics[0].num_partitions), (0, 4));
     assert!(tried.topics[0].topic_id.is_nil());
@@ -190,8 +190,8 @@ async fn topics_are_created_extended_and_deleted_in_every_version() {
 /// The number of partitions that a topic has according to one broker.
 async fn partitions_of(kafka: &mut Kafka, topic: &str) -> Result<usize, i16> {
     let asked = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
-    let answer = kafka.call(12, &MetadataRequest::default().with_topics(Some(vec![asked]))).await;
-    let topic = &answer.topics[0];
+    let response = kafka.call(12, &MetadataRequest::default().with_topics(Some(vec![asked]))).await;
+    let topic = &response.topics[0];
     if topic.error_code != 0 {
         return Err(topic.error_code);
     }
@@ -225,8 +225,8 @@ async fn a_change_that_one_broker_was_asked_for_is_visible_on_all_brokers() {
         let mut stored = 0;
         for (_, kafka) in &mut brokers {
             for partition in 0..3 {
-                let answer = kafka.call(9, &produce_to(&topic, partition, -1, batch(0..1))).await;
-                match answer.responses[0].partition_responses[0].error_code {
+                let response = kafka.call(9, &produce_to(&topic, partition, -1, batch(0..1))).await;
+                match response.responses[0].partition_responses[0].error_code {
                     0 => stored += 1,
                     code => assert_eq!(code, ResponseError::NotLeaderOrFollower.code(), "partition {partition}"),
                 }
@@ -281,9 +281,9 @@ async fn configs_are_described_and_changed_in_every_version() {
         assert_eq!(changed.responses[0].error_code, 0, "{:?}", changed.responses[0].error_message);
         assert_eq!(config_of(&mut kafka, TOPIC, "retention.ms").await.1, 5);
         assert_eq!(config_of(&mut kafka, TOPIC, "cleanup.policy").await.0, "delete");
-        let refused = kafka.call(version, &change(&[(0, "flush.messages", Some("1"))])).await;
-        assert_eq!(refused.responses[0].error_code, ResponseError::InvalidConfig.code());
-        assert!(refused.responses[0].error_message.as_ref().is_some_and(|text| text.contains("durability")));
+        let rejected = kafka.call(version, &change(&[(0, "flush.messages", Some("1"))])).await;
+        assert_eq!(rejected.responses[0].error_code, ResponseError::InvalidConfig.code());
+        assert!(rejected.responses[0].error_message.as_ref().is_some_and(|text| text.contains("durability")));
     }
     for version in 0..=2 {
         let replace = |kind, of: &str, key: &str, value: &str| {
@@ -298,8 +298,8 @@ async fn configs_are_described_and_changed_in_every_version() {
         assert_eq!(config_of(&mut kafka, TOPIC, "retention.ms").await, ("9".to_owned(), 1));
         assert_eq!(config_of(&mut kafka, TOPIC, "segment.bytes").await.1, 5, "what is not named is put back");
         for (kind, of) in [(BROKER_KIND, "1"), (8, "1")] {
-            let refused = kafka.call(version, &replace(kind, of, "x", "1")).await;
-            assert_eq!(refused.responses[0].error_code, ResponseError::InvalidRequest.code());
+            let rejected = kafka.call(version, &replace(kind, of, "x", "1")).await;
+            assert_eq!(rejected.responses[0].error_code, ResponseError::InvalidRequest.code());
         }
         let unknown = kafka.call(version, &replace(TOPIC_KIND, "none", "retention.ms", "9")).await;
         assert_eq!(unknown.responses[0].error_code, ResponseError::UnknownTopicOrPartition.code());
@@ -374,8 +374,8 @@ async fn records_are_deleted_disks_described_and_leaders_elected_in_every_versio
         if version > 0 { request.with_election_type(0) } else { request }
     };
     for version in 0..=2 {
-        let refused = kafka.call(version, &elect(version, vec![0, 9])).await;
-        let mut told: Vec<_> = refused.replica_election_results[0]
+        let rejected = kafka.call(version, &elect(version, vec![0, 9])).await;
+        let mut told: Vec<_> = rejected.replica_election_results[0]
             .partition_result
             .iter()
             .map(|one| (one.partition_id, one.error_code))

@@ -21,8 +21,8 @@ pub(crate) async fn read_committed(kafka: &mut Kafka) -> (Vec<u32>, bool) {
     let mut values = Vec::new();
     let mut next = 0;
     loop {
-        let answer = kafka.call(12, &fetch(12, uuid::Uuid::nil(), next, 0).with_isolation_level(1)).await;
-        let partition = &answer.responses[0].partitions[0];
+        let response = kafka.call(12, &fetch(12, uuid::Uuid::nil(), next, 0).with_isolation_level(1)).await;
+        let partition = &response.responses[0].partitions[0];
         assert_eq!(partition.error_code, 0);
         // The offsets at which aborted transactions begin, for each producer. A marker ends a transaction.
         let mut begins: Vec<_> = partition.aborted_transactions.iter().flatten().collect();
@@ -128,8 +128,8 @@ async fn a_negative_committed_offset_is_returned_as_it_is_and_ignored_by_members
         .with_topics(vec![topic.with_partitions(stated.map(partition).into())]);
     let deadline = tokio::time::Instant::now() + SOON;
     loop {
-        let answer = kafka.call(5, &commit).await;
-        let codes: Vec<_> = answer.topics[0].partitions.iter().map(|it| it.error_code).collect();
+        let response = kafka.call(5, &commit).await;
+        let codes: Vec<_> = response.topics[0].partitions.iter().map(|it| it.error_code).collect();
         if codes == [0; 3] {
             break;
         }
@@ -138,14 +138,14 @@ async fn a_negative_committed_offset_is_returned_as_it_is_and_ignored_by_members
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     let asked = OffsetFetchRequest::default().with_group_id(text(GROUP).into()).with_topics(None);
-    let answer = kafka.call(5, &asked).await;
+    let response = kafka.call(5, &asked).await;
     let found: Vec<_> =
-        answer.topics[0].partitions.iter().map(|it| (it.partition_index, it.committed_offset)).collect();
+        response.topics[0].partitions.iter().map(|it| (it.partition_index, it.committed_offset)).collect();
     assert_eq!(found, stated);
     let asked = v1::FetchOffsetsRequest { group_id: GROUP.to_owned(), ..Default::default() };
-    let found = native.fetch_offsets(asked).await.expect("an answer").into_inner().offsets;
+    let found = native.fetch_offsets(asked).await.expect("a response").into_inner().offsets;
     assert_eq!(found.iter().map(|it| it.offset).collect::<Vec<_>>(), [-2, -1, 7]);
     // For members and for the computation of the lag, only the real offset counts.
-    let offsets = scene.client.admin().group_offsets(GROUP).await.expect("an answer");
+    let offsets = scene.client.admin().group_offsets(GROUP).await.expect("a response");
     assert_eq!(offsets.iter().map(|it| it.position.offset.get()).collect::<Vec<_>>(), [7]);
 }

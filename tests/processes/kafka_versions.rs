@@ -38,8 +38,8 @@ pub(crate) fn text(text: &str) -> StrBytes {
 type Versions = BTreeMap<i16, (i16, i16)>;
 
 async fn versions(kafka: &mut Kafka) -> Versions {
-    let answer = kafka.call(0, &ApiVersionsRequest::default()).await;
-    answer.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect()
+    let response = kafka.call(0, &ApiVersionsRequest::default()).await;
+    response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect()
 }
 
 /// Sends an empty request in each version of an API. The answer must be a complete answer of that version.
@@ -52,7 +52,7 @@ async fn ask_each<R: Request + Default>(kafka: &mut Kafka, versions: &Versions, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_version_that_a_broker_lists_is_answered() {
+async fn every_version_that_a_broker_lists_gets_a_response() {
     let scene = Scene::new().await;
     let (_, mut kafka) = Kafka::of_leader(&scene).await;
     let versions = versions(&mut kafka).await;
@@ -146,10 +146,10 @@ impl Aged {
                 _ => FindCoordinatorRequest::default().with_coordinator_keys(vec![text(key)]),
             };
             let request = if version == 0 { request } else { request.with_key_type(kind) };
-            let answer = any.call(version, &request).await;
-            let (code, id) = match answer.coordinators.first() {
+            let response = any.call(version, &request).await;
+            let (code, id) = match response.coordinators.first() {
                 Some(it) => (it.error_code, it.node_id),
-                None => (answer.error_code, answer.node_id),
+                None => (response.error_code, response.node_id),
             };
             match ResponseError::try_from_code(code) {
                 None => return Kafka::connect(scene, BrokerId::new(id.0 as u32)).await,
@@ -165,16 +165,16 @@ macro_rules! retry_while_retriable {
     ($call:expr, $code:expr) => {{
         let deadline = Instant::now() + SOON;
         loop {
-            let answer = $call;
+            let response = $call;
             #[allow(clippy::redundant_closure_call)]
-            let code: i16 = $code(&answer);
+            let code: i16 = $code(&response);
             match ResponseError::try_from_code(code) {
                 // The error for a transaction whose markers are still being written is not marked as retriable.
                 // Clients wait for it all the same.
                 Some(error)
                     if (error.is_retriable() || error == ResponseError::ConcurrentTransactions)
                         && Instant::now() < deadline => {}
-                _ => break answer,
+                _ => break response,
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -383,9 +383,9 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
                 break it.partitions;
             }
             assert!(Instant::now() < deadline, "nothing was assigned");
-            let answer = aged.call(&mut kafka, &beat(epoch, None)).await;
-            assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-            (epoch, assignment) = (answer.member_epoch, answer.assignment);
+            let response = aged.call(&mut kafka, &beat(epoch, None)).await;
+            assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+            (epoch, assignment) = (response.member_epoch, response.assignment);
             sleep(Duration::from_millis(20)).await;
         };
         all.sort_unstable();
@@ -477,7 +477,7 @@ impl Writer<'_> {
             let topics = it.results_by_topic_v3_and_below.iter();
             let many = it.results_by_transaction.iter().flat_map(|it| &it.topic_results);
             let mut all = topics.chain(many).flat_map(|it| &it.results_by_partition);
-            all.next().expect("an answer for the partition").partition_error_code
+            all.next().expect("a response for the partition").partition_error_code
         };
         let added = retry_while_retriable!(self.aged.call(&mut self.coordinator, &request).await, code);
         assert_eq!(code(&added), 0, "age {}", self.aged.age);
@@ -503,10 +503,10 @@ impl Writer<'_> {
             let topic = std::mem::take(&mut request.topic_data[0]);
             request.topic_data[0] = topic.with_name(name("")).with_topic_id(self.topic_id);
         }
-        let answer = retry_while_retriable!(self.leader.call(version, &request).await, |it: &ProduceResponse| {
+        let response = retry_while_retriable!(self.leader.call(version, &request).await, |it: &ProduceResponse| {
             it.responses[0].partition_responses[0].error_code
         });
-        answer.responses[0].partition_responses[0].error_code
+        response.responses[0].partition_responses[0].error_code
     }
 
     async fn commit_offset(&mut self, offset: i64) -> i16 {
@@ -519,11 +519,11 @@ impl Writer<'_> {
             .with_producer_id(self.producer.0.into())
             .with_producer_epoch(self.producer.1)
             .with_topics(vec![topic]);
-        let answer = retry_while_retriable!(
+        let response = retry_while_retriable!(
             self.aged.call(&mut self.of_group, &request).await,
             |it: &TxnOffsetCommitResponse| { it.topics[0].partitions[0].error_code }
         );
-        answer.topics[0].partitions[0].error_code
+        response.topics[0].partitions[0].error_code
     }
 
     async fn end(&mut self, commits: bool) -> EndTxnResponse {
@@ -543,10 +543,10 @@ impl Writer<'_> {
         // `require_stable`: the coordinator does not answer while a transaction that may change the offset is being
         // ended.
         let request = OffsetFetchRequest::default().with_groups(vec![asked]).with_require_stable(true);
-        let answer = retry_while_retriable!(self.of_group.call(8, &request).await, |it: &OffsetFetchResponse| {
+        let response = retry_while_retriable!(self.of_group.call(8, &request).await, |it: &OffsetFetchResponse| {
             it.groups[0].topics[0].partitions[0].error_code
         });
-        answer.groups[0].topics[0].partitions[0].committed_offset
+        response.groups[0].topics[0].partitions[0].committed_offset
     }
 }
 

@@ -53,7 +53,7 @@ fn cluster(command: &str, node: &str, data: &Path) -> (bool, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_dies_is_started_again_and_one_that_was_ended_on_purpose_only_by_command() {
     let _turn = one_at_a_time().await;
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("cluster");
     let mut up = Up::start(&data);
     // A row begins with the name that `cluster kill` takes.
@@ -66,9 +66,9 @@ async fn a_node_that_dies_is_started_again_and_one_that_was_ended_on_purpose_onl
     up.line_with("highwater cluster kill broker-2");
     up.line_with("Ctrl-C");
 
-    let refused = Up::command(&data).output().expect("the binary runs");
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(2) && said.contains("a cluster runs in"), "{said}");
+    let rejected = Up::command(&data).output().expect("the binary runs");
+    let said = String::from_utf8_lossy(&rejected.stderr);
+    assert!(rejected.status.code() == Some(2) && said.contains("a cluster runs in"), "{said}");
 
     kill_process(first, Signal::TERM).expect("it runs");
     let said = up.line_with("broker 1 ");

@@ -27,14 +27,14 @@ async fn ask(scene: &Scene, node: NodeId, what: &str) -> (String, String) {
         line.rsplit_once("port=")?.1.trim().parse::<u16>().ok()
     };
     wait_until("a line about the port of the metrics", || port().is_some()).await;
-    let answer = async {
+    let response = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port().expect("it is known"))).await?;
         stream.write_all(format!("{what} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").as_bytes()).await?;
         let mut text = String::new();
         stream.read_to_string(&mut text).await?;
         std::io::Result::Ok(text)
     };
-    let text = timeout(SOON, answer).await.expect("in time").expect("an answer");
+    let text = timeout(SOON, response).await.expect("in time").expect("a response");
     let (head, body) = text.split_once("\r\n\r\n").expect("a head");
     (head.to_owned(), body.to_owned())
 }
@@ -74,8 +74,9 @@ fn queries(value: &serde_json::Value, found: &mut Vec<String>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let own = CertificateFiles { certificate: folder.path().join("node.pem"), key: folder.path().join("node.key") };
+    let directory = tempfile::tempdir().expect("a directory");
+    let own =
+        CertificateFiles { certificate: directory.path().join("node.pem"), key: directory.path().join("node.key") };
     let (authority, _) = Authority::create("Test", 1).expect("an authority");
     let names = [NodeName::Broker(BrokerId::new(1))];
     authority.node_certificate(&names, &["localhost"], 1).expect("a certificate").write(&own).expect("new files");

@@ -8,7 +8,7 @@ use highwater_testkit::oracle::Expectations;
 use crate::common::{SOON, Scene, TOPIC, broker};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t15_with_too_few_in_sync_replicas_writes_are_refused_and_reads_go_on() {
+async fn with_too_few_in_sync_replicas_writes_are_rejected_and_reads_go_on() {
     let mut scene = Scene::new().await;
     let writers = scene.start_writers();
     scene.wait_acknowledged(300).await;
@@ -28,8 +28,8 @@ async fn t15_with_too_few_in_sync_replicas_writes_are_refused_and_reads_go_on() 
         .retry_backoff(retry_backoff)
         .retry_backoff_max(retry_backoff);
     let producer = scene.client.producer(config).expect("the settings are allowed");
-    let refused = producer.send(ProducerRecord::new(TOPIC).partition(0).value("refused")).await.expect("accepted");
-    let error = tokio::time::timeout(SOON, refused).await.expect("an answer").expect_err("too few are in sync");
+    let rejected = producer.send(ProducerRecord::new(TOPIC).partition(0).value("rejected")).await.expect("accepted");
+    let error = tokio::time::timeout(SOON, rejected).await.expect("a response").expect_err("too few are in sync");
     // At its delivery timeout, the producer reports the error that it was given.
     assert_eq!((error.code, error.outcome), (ErrorCode::NotEnoughReplicas, Outcome::NotApplied), "{error}");
     assert!(error.message.contains("min.insync.replicas"), "{error}");
@@ -37,7 +37,7 @@ async fn t15_with_too_few_in_sync_replicas_writes_are_refused_and_reads_go_on() 
     let mut consumer = scene.client.consumer(highwater_client::ConsumerConfig::default());
     let partition = scene.partition(0).id;
     consumer.assign([(TOPIC, partition, highwater_client::StartAt::Beginning)]).await.expect("the leader is there");
-    let read = consumer.poll(SOON).await.expect("reads go on");
+    let read = consumer.poll(SOON).await.expect("reads continue");
     assert!(!read.is_empty(), "what was committed can be read");
 
     for id in dead {

@@ -8,7 +8,7 @@ use highwater_types::TopicPartition;
 use crate::common::{PARTITIONS, Scene, TOPIC, broker, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t23_all_replicas_move_while_records_are_written_and_the_old_folders_vanish() {
+async fn all_replicas_move_while_records_are_written_and_the_old_directories_vanish() {
     let topic = |_| NewTopic::new(TOPIC, PARTITIONS, 2).config("min.insync.replicas", "2");
     // The cluster would move the replicas back.
     let config = |config| LocalClusterConfig { brokers: 4, ..config }.setting("controller.auto_balance", false);
@@ -20,9 +20,10 @@ async fn t23_all_replicas_move_while_records_are_written_and_the_old_folders_van
         scene.wait_acknowledged(300).await;
         move_to(&scene, to).await;
         for id in left {
-            wait_until(&format!("the removal of the folders of broker {id}"), || folders(&scene, id) == 0).await;
+            wait_until(&format!("the removal of the directories of broker {id}"), || directories(&scene, id) == 0)
+                .await;
         }
-        assert!(to.iter().all(|id| folders(&scene, *id) == PARTITIONS as usize));
+        assert!(to.iter().all(|id| directories(&scene, *id) == PARTITIONS as usize));
     }
     // A broker that was killed has its replicas again afterwards.
     scene.kill(broker(first[0]));
@@ -57,9 +58,9 @@ async fn move_to(scene: &Scene, to: [BrokerId; 2]) {
 }
 
 /// Returns the number of partitions of the topic that have a folder at a broker.
-fn folders(scene: &Scene, id: BrokerId) -> usize {
+fn directories(scene: &Scene, id: BrokerId) -> usize {
     let dir = scene.cluster.node(broker(id)).expect("the broker is there").data_dir();
     let topic = scene.client.metadata().topic(TOPIC).expect("the topic is there").id;
-    let folder = |index| dir.join(TopicPartition::new(topic, highwater_client::PartitionId::new(index)).to_string());
-    (0..PARTITIONS).filter(|index| folder(*index).exists()).count()
+    let directory = |index| dir.join(TopicPartition::new(topic, highwater_client::PartitionId::new(index)).to_string());
+    (0..PARTITIONS).filter(|index| directory(*index).exists()).count()
 }

@@ -22,7 +22,7 @@ impl Drop for Server {
 
 #[test]
 fn a_server_without_configuration_serves_all_clients_at_one_port_and_explains_errors() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let [at, controller] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port(&BTreeSet::new()).expect("a free port")));
     let server = Command::new(BINARY)
         .args(["server", "--broker-listen", &at, "--controller-listen", &controller])
@@ -45,14 +45,14 @@ fn a_server_without_configuration_serves_all_clients_at_one_port_and_explains_er
     let mut browser = TcpStream::connect(&at).expect("it listens");
     browser.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("it reads");
     let mut page = String::new();
-    browser.read_to_string(&mut page).expect("an answer, and the end");
+    browser.read_to_string(&mut page).expect("a response, and the end");
     assert!(page.contains("This is Highwater, broker 1") && page.contains("node.metrics_listen"), "{page}");
 
     // At the controller's port, it is told where the brokers are.
     let mut browser = TcpStream::connect(&controller).expect("it listens");
     browser.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("it reads");
     let mut page = String::new();
-    browser.read_to_string(&mut page).expect("an answer, and the end");
+    browser.read_to_string(&mut page).expect("a response, and the end");
     assert!(page.contains("controller 1") && page.contains(&at), "{page}");
 
     let said = fails(&at, "consume orders --partition 0 --from offset:99", "", 1);

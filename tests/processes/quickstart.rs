@@ -7,7 +7,7 @@ use crate::common::BINARY;
 
 #[test]
 fn the_quick_start_works_with_a_users_own_file() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("events.jsonl");
     let lines: String = (0..5000).map(|n| format!("{{\"user\":\"u{}\",\"n\":{n}}}\n", n % 97)).collect();
     std::fs::write(&file, lines).expect("the file can be written");
@@ -32,13 +32,13 @@ fn the_quick_start_works_with_a_users_own_file() {
         let addresses = said.lines().find_map(|line| line.trim().split_once(wanted)).expect(wanted).1;
         assert_eq!(addresses.split(',').filter(|it| it.starts_with("127.0.0.1:")).count(), count, "{addresses}");
     }
-    for wanted in ["5,000 records", "kill -9", "stood still for", "every acknowledged record came back", "leads now"] {
+    for wanted in ["5,000 records", "kill -9", "stalled for", "every acknowledged record came back", "leads now"] {
         assert!(said.contains(wanted), "{wanted:?} is missing in:\n{said}");
     }
 }
 
 #[test]
-fn the_quick_start_refuses_an_input_that_it_can_not_read() {
+fn the_quick_start_rejects_an_input_that_it_can_not_read() {
     let output = Command::new(BINARY).args(["quickstart", "--input", "/nowhere"]).output().expect("the binary runs");
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).starts_with("error: can't read /nowhere"));

@@ -82,7 +82,7 @@ async fn before_broker_4_joins(auto_balance: bool) -> Scene {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t23_a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
+async fn a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
     // No replica may move unless this test moves it.
     let mut scene = Scene::with(|config| four_brokers(config, false), |topic| topic).await;
     let at = scene.cluster.bootstrap();
@@ -169,7 +169,7 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
     scene.wait_partitions("no leaders", |all| all.iter().all(|it| it.leader.is_none())).await;
     scene.start(NodeId::broker(1));
     let is_back = || scene.client.metadata().broker(BrokerId::new(1)).is_some_and(|broker| !broker.fenced);
-    wait_until("broker 1 in service", is_back).await;
+    wait_until("broker 1 online", is_back).await;
     wait_until_all_brokers_know(&at);
     for (command, reason) in [("balance", "uneven numbers of replicas"), ("remove-broker 1", "is being removed")] {
         let running = RunningCommand::start(&at, &format!("cluster {command} --at-once 1"));

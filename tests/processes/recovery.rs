@@ -50,34 +50,34 @@ async fn kill_9_of_every_process_in_the_middle_of_a_load_loses_nothing_acknowled
 /// A flipped bit on one replica must not lose data (T43, NATS #7549). The damage is found when the batch is read, at
 /// the latest, and the batch is fetched from another replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t43_a_bit_flipped_on_the_disk_of_one_replica_is_healed_and_never_served() {
+async fn a_bit_flipped_on_the_disk_of_one_replica_is_healed_and_never_served() {
     let mut scene = Scene::new().await;
     let writers = scene.start_writers();
     scene.wait_acknowledged(1000).await;
     writers.stop().await;
     scene.wait_all_in_sync().await;
     // This broker is the preferred leader, so it can be made to lead and to serve what is on its disk.
-    let damaged = scene.partition(0).replicas[0];
-    scene.kill(broker(damaged));
+    let corrupt = scene.partition(0).replicas[0];
+    scene.kill(broker(corrupt));
     let topic = scene.client.metadata().topic(TOPIC).expect("the topic is there").id;
-    let data = scene.cluster.node(broker(damaged)).expect("it is there").data_dir();
+    let data = scene.cluster.node(broker(corrupt)).expect("it is there").data_dir();
     for partition in 0..PARTITIONS {
         flip_a_bit(&data.join(format!("{topic}-{partition}")));
     }
-    scene.start(broker(damaged));
+    scene.start(broker(corrupt));
     scene.wait_all_in_sync().await;
     let moved = scene.client.admin().elect_preferred_leaders(&[TOPIC]).await;
     moved.unwrap_or_else(|error| panic!("{error}"));
-    scene.wait_partitions("the preferred leader", |partitions| partitions[0].leader == Some(damaged)).await;
+    scene.wait_partitions("the preferred leader", |partitions| partitions[0].leader == Some(corrupt)).await;
     let report = scene.check(&Expectations::default()).await;
     assert!(report.read >= 1000, "{report}");
     let served = data.join(format!("{topic}-0"));
     wait_until("a sound log on that disk", || is_sound(&served)).await;
 }
 
-fn is_sound(folder: &Path) -> bool {
+fn is_sound(directory: &Path) -> bool {
     let mut sound = true;
-    for segment in dump::folder(&RealDisk::new(), folder).expect("the folder is there").segments {
+    for segment in dump::directory(&RealDisk::new(), directory).expect("the directory is there").segments {
         let read = dump::segment(&RealDisk::new(), &segment, |item| {
             sound &= matches!(item, DumpItem::Batch { crc_ok: true, .. });
             sound
@@ -88,8 +88,8 @@ fn is_sound(folder: &Path) -> bool {
 }
 
 /// Flips a bit in a batch near the middle of the folder's first segment.
-fn flip_a_bit(folder: &Path) {
-    let segment = dump::folder(&RealDisk::new(), folder).expect("the folder is there").segments.remove(0);
+fn flip_a_bit(directory: &Path) {
+    let segment = dump::directory(&RealDisk::new(), directory).expect("the directory is there").segments.remove(0);
     let mut batches = Vec::new();
     dump::segment(&RealDisk::new(), &segment, |item| {
         if let DumpItem::Batch { position, header, .. } = item {
@@ -102,5 +102,5 @@ fn flip_a_bit(folder: &Path) {
     let mut bytes = std::fs::read(&segment).expect("the segment can be read");
     bytes[position] ^= 0x10;
     std::fs::write(&segment, bytes).expect("the segment can be written");
-    assert!(!is_sound(folder));
+    assert!(!is_sound(directory));
 }

@@ -14,7 +14,7 @@ async fn restarting_every_broker_in_turn_loses_nothing_and_each_exits_with_0() {
     for stopped in scene.cluster.broker_ids() {
         scene.wait_acknowledged(200).await;
         scene.history.fault(format!("SIGTERM to broker {stopped}"));
-        let status = scene.cluster.stop(broker(stopped), Duration::from_secs(20)).await.expect("it ends in good order");
+        let status = scene.cluster.stop(broker(stopped), Duration::from_secs(20)).await.expect("it ends cleanly");
         assert_eq!(
             status.code(),
             Some(0),
@@ -40,7 +40,7 @@ async fn a_cluster_that_was_shut_down_whole_comes_back_with_everything() {
     // The order of nodes has brokers last. It is reversed here, so that brokers stop first.
     for node in &nodes {
         scene.history.fault(format!("SIGTERM to {node}"));
-        let status = scene.cluster.stop(*node, Duration::from_secs(30)).await.expect("it ends in good order");
+        let status = scene.cluster.stop(*node, Duration::from_secs(30)).await.expect("it ends cleanly");
         assert_eq!(status.code(), Some(0), "{node}: {}", scene.cluster.node(*node).unwrap().log_tail(20));
     }
     scene.cluster.start_all().expect("the binary starts");

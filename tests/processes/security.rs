@@ -50,7 +50,7 @@ pub struct Certificates {
 
 impl Certificates {
     pub fn new() -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let [nodes, clients] = ["nodes", "clients"].map(|name| {
             let (authority, issued) = Authority::create(name, DAYS).expect("an authority");
             issued.write(&files_in(&dir, name)).expect("new files");
@@ -105,12 +105,13 @@ impl Certificates {
             "certificate = {:?}\ncertificate_key = {:?}\ncluster_ca = {ca:?}\ncluster_tls = {cluster_tls:?}\n{more}",
             own.certificate, own.key
         );
-        std::fs::write(&path, format!("{others}\n[security]\n{security}")).expect("the folder is writable");
+        std::fs::write(&path, format!("{others}\n[security]\n{security}")).expect("the directory is writable");
     }
 
     /// Returns what no output may show: the lines of all private keys, and the password.
     fn secrets(&self) -> Vec<String> {
-        let files = std::fs::read_dir(&self.dir).expect("the folder is there").map(|file| file.expect("a file").path());
+        let files =
+            std::fs::read_dir(&self.dir).expect("the directory is there").map(|file| file.expect("a file").path());
         let keys = files.filter(|path| path.extension().is_some_and(|extension| extension == "key"));
         let keys: Vec<String> = keys.map(|path| std::fs::read_to_string(path).expect("text")).collect();
         let lines = keys.iter().flat_map(|key| key.lines()).filter(|line| line.len() > 20 && !line.starts_with('-'));
@@ -154,7 +155,7 @@ impl SecureCluster {
         let turn = one_at_a_time().await;
         let certificates = Certificates::new();
         let config = LocalClusterConfig { controllers: 1, brokers: 2, ..LocalClusterConfig::new(BINARY) };
-        let mut cluster = LocalCluster::prepare(config.setting("log.level", "\"trace\"")).expect("a new folder");
+        let mut cluster = LocalCluster::prepare(config.setting("log.level", "\"trace\"")).expect("a new directory");
         certificates.configure(&cluster, NodeId::controller(1), "require", "");
         let clients_ca = certificates.clients_ca();
         let ports_for_nodes = [(1, "SSL"), (2, "SASL_SSL")].map(|(id, protocol)| {
@@ -166,7 +167,7 @@ impl SecureCluster {
             let path = cluster.node(NodeId::broker(id)).expect("it is in the cluster").config_path();
             let text = std::fs::read_to_string(&path).expect("the cluster has written it");
             let listen = format!("[broker]\ninternal_listen = \"127.0.0.1:{port}\"");
-            std::fs::write(&path, text.replace("[broker]", &listen)).expect("the folder is writable");
+            std::fs::write(&path, text.replace("[broker]", &listen)).expect("the directory is writable");
             port
         });
         cluster.start_all().expect("the binary starts");
@@ -179,8 +180,8 @@ impl SecureCluster {
                 panic!("{error}{}", logs.collect::<String>());
             }
         };
-        let in_service = client.metadata_when(|image| image.brokers().filter(|broker| !broker.fenced).count() == 2);
-        timeout(SOON, in_service).await.expect("both brokers in service");
+        let online = client.metadata_when(|image| image.brokers().filter(|broker| !broker.fenced).count() == 2);
+        timeout(SOON, online).await.expect("both brokers online");
         let topic = NewTopic::with_assignments(TOPIC, vec![[1, 2].map(BrokerId::new).to_vec()]);
         let created = client.admin().create_topic(topic.config("min.insync.replicas", "2")).await;
         created.unwrap_or_else(|error| panic!("{error}"));
@@ -240,21 +241,21 @@ async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str
             ("Raft", vote.map(drop)),
         ]
     };
-    timeout(SOON, calls).await.expect("an answer, or the end of the connection")
+    timeout(SOON, calls).await.expect("a response, or the end of the connection")
 }
 
 /// Fails if one of the services answers on a port for nodes.
-pub async fn assert_refused(who: &str, net: &Arc<dyn Net>, port: u16) {
-    for (service, answer) in call_services_of_nodes(net, port).await {
-        let Err(status) = answer else { panic!("{service} serves a caller {who}") };
+pub async fn assert_rejected(who: &str, net: &Arc<dyn Net>, port: u16) {
+    for (service, response) in call_services_of_nodes(net, port).await {
+        let Err(status) = response else { panic!("{service} serves a caller {who}") };
         // A server that has let the caller in says so: it has no such service, or puts its error into the details.
         let is_outside = status.code() != Code::Unimplemented && status.details().is_empty();
-        assert!(is_outside, "{service} answers a caller {who}: {status}");
+        assert!(is_outside, "{service} responds to a caller {who}: {status}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_and_strangers_reach_no_service_of_nodes_on_any_port() {
+async fn clients_and_outsiders_reach_no_service_of_nodes_on_any_port() {
     let secure = SecureCluster::start().await;
     let certificates = &secure.certificates;
     secure.write(3).await;
@@ -271,8 +272,8 @@ async fn clients_and_strangers_reach_no_service_of_nodes_on_any_port() {
         (with_login, Some(SUPER_USER), Code::Unimplemented),
     ] {
         let net = certificates.net(user.map(|user| certificates.of_user(user)));
-        for (service, answer) in call_services_of_nodes(&net, port).await {
-            assert_eq!(answer.map_err(|status| status.code()), Err(expected), "{service}, for {user:?}");
+        for (service, response) in call_services_of_nodes(&net, port).await {
+            assert_eq!(response.map_err(|status| status.code()), Err(expected), "{service}, for {user:?}");
         }
     }
 
@@ -280,12 +281,12 @@ async fn clients_and_strangers_reach_no_service_of_nodes_on_any_port() {
     let others = Certificates::new();
     let plaintext: Arc<dyn Net> = Arc::new(TcpNet);
     for port in [secure.port(NodeId::controller(1)), secure.ports_for_nodes[0]] {
-        assert_refused("without TLS", &plaintext, port).await;
-        assert_refused("without a certificate", &certificates.net(None), port).await;
+        assert_rejected("without TLS", &plaintext, port).await;
+        assert_rejected("without a certificate", &certificates.net(None), port).await;
         let client = certificates.net(Some(certificates.of_user(SUPER_USER)));
-        assert_refused("with the certificate of a client", &client, port).await;
-        let stranger = certificates.net(Some(others.of_node(1)));
-        assert_refused("with the certificate of another cluster", &stranger, port).await;
+        assert_rejected("with the certificate of a client", &client, port).await;
+        let outsider = certificates.net(Some(others.of_node(1)));
+        assert_rejected("with the certificate of another cluster", &outsider, port).await;
     }
     assert_eq!(secure.describe().await, before);
     secure.check_logs();
@@ -306,8 +307,8 @@ async fn register(net: &Arc<dyn Net>, port: u16, broker_id: u32, host: &str) -> 
     let register = BrokerMessage { message: Some(FromBroker::Register(register)) };
     let mut controller = ControllerClient::new(channel(net, "127.0.0.1", port));
     let session = controller.broker_session(stream::iter([register]).chain(stream::pending())).await;
-    let mut answers = session.map_err(|status| error_from_status(&status).error_code())?.into_inner();
-    match answers.message().await.expect("an answer").and_then(|answer| answer.message) {
+    let mut responses = session.map_err(|status| error_from_status(&status).error_code())?.into_inner();
+    match responses.message().await.expect("a response").and_then(|response| response.message) {
         Some(ToBroker::Registered(registered)) => Ok(registered.broker_epoch),
         other => panic!("{other:?}"),
     }
@@ -331,8 +332,8 @@ async fn replicate(
         let requests = stream::iter([request]).chain(stream::pending());
         leader.replicate(requests).await?.into_inner().message().await
     };
-    let first = timeout(SOON, first).await.expect("an answer");
-    first.map(|answer| answer.expect("an answer")).map_err(|status| error_from_status(&status).error_code())
+    let first = timeout(SOON, first).await.expect("a response");
+    first.map(|response| response.expect("a response")).map_err(|status| error_from_status(&status).error_code())
 }
 
 /// Asks controller 1, in the name of the controller `from`, to vote for `candidate` in a term that is over.
@@ -341,8 +342,8 @@ async fn ask_for_vote(net: &Arc<dyn Net>, port: u16, from: u64, candidate: u64) 
     let message =
         serde_json::json!({ "from": from, "to": 1, "cluster": "", "body": { "vote": vote, "last_log_id": null } });
     let message = RaftMessage { payload: message.to_string().into(), ..RaftMessage::default() };
-    let answer = RaftClient::new(channel(net, "127.0.0.1", port)).vote(message).await;
-    answer.map(drop).map_err(|status| error_from_status(&status).error_code())
+    let response = RaftClient::new(channel(net, "127.0.0.1", port)).vote(message).await;
+    response.map(drop).map_err(|status| error_from_status(&status).error_code())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -370,18 +371,18 @@ async fn a_node_speaks_only_for_itself_and_only_in_a_broker_epoch_that_it_was_gi
 
     // Node 3 has a valid certificate, and joins the cluster only now.
     let node_3 = certificates.net(Some(certificates.of_node(3)));
-    let refused = ErrorCode::ClusterNotAuthorized;
-    assert_eq!(register(&node_3, controller, 2, "127.0.0.1").await, Err(refused));
-    assert_eq!(register(&node_3, controller, 3, "127.0.0.2").await, Err(refused), "the certificate lacks the host");
+    let rejected = ErrorCode::ClusterNotAuthorized;
+    assert_eq!(register(&node_3, controller, 2, "127.0.0.1").await, Err(rejected));
+    assert_eq!(register(&node_3, controller, 3, "127.0.0.2").await, Err(rejected), "the certificate lacks the host");
     let epoch = register(&node_3, controller, 3, "127.0.0.1").await.expect("node 3 may be broker 3");
-    assert_eq!(alter_partitions(&node_3, controller, 2, epoch).await, Err(refused));
+    assert_eq!(alter_partitions(&node_3, controller, 2, epoch).await, Err(rejected));
     assert_eq!(alter_partitions(&node_3, controller, 3, epoch).await, Ok(()));
-    assert_eq!(ask_for_vote(&node_3, controller, 2, 2).await, Err(refused));
-    assert_eq!(ask_for_vote(&node_3, controller, 3, 2).await, Err(refused));
+    assert_eq!(ask_for_vote(&node_3, controller, 2, 2).await, Err(rejected));
+    assert_eq!(ask_for_vote(&node_3, controller, 3, 2).await, Err(rejected));
     assert_eq!(ask_for_vote(&node_3, controller, 3, 3).await, Ok(()));
-    assert_eq!(replicate(&node_3, leader, fetch(2, epoch)).await.err(), Some(refused));
-    let answer = replicate(&node_3, leader, fetch(3, epoch)).await.expect("node 3 may fetch as broker 3");
-    assert!(answer.partitions[0].error.is_some(), "broker 3 has no replica of the partition: {answer:?}");
+    assert_eq!(replicate(&node_3, leader, fetch(2, epoch)).await.err(), Some(rejected));
+    let response = replicate(&node_3, leader, fetch(3, epoch)).await.expect("node 3 may fetch as broker 3");
+    assert!(response.partitions[0].error.is_some(), "broker 3 has no replica of the partition: {response:?}");
 
     // Not even broker 2 can acknowledge records in a broker epoch that no controller has given it. Its real stream goes
     // on meanwhile: a write needs both replicas.
@@ -419,13 +420,13 @@ fn plain_login(user: &str, password: &str) -> Vec<u8> {
 pub async fn log_in_by_kafka(net: &Arc<dyn Net>, port: u16, user: &str) -> bool {
     let mut connection = net.connect("127.0.0.1", port).await.expect("it listens");
     connection.write_all(&sasl_handshake(0)).await.expect("the broker reads");
-    let length = connection.read_i32().await.expect("an answer");
-    let mut answer = vec![0; usize::try_from(length).expect("a length")];
-    connection.read_exact(&mut answer).await.expect("a whole answer");
-    assert_eq!(answer[..6], [0, 0, 0, 7, 0, 0], "the correlation id, and no error");
+    let length = connection.read_i32().await.expect("a response");
+    let mut response = vec![0; usize::try_from(length).expect("a length")];
+    connection.read_exact(&mut response).await.expect("a whole response");
+    assert_eq!(response[..6], [0, 0, 0, 7, 0, 0], "the correlation id, and no error");
     connection.write_all(&plain_login(user, PASSWORD)).await.expect("the broker reads");
     // After a wrong password, the broker closes the connection.
-    timeout(SOON, connection.read_i32()).await.expect("an answer, or the end of the connection").is_ok()
+    timeout(SOON, connection.read_i32()).await.expect("a response, or the end of the connection").is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -473,7 +474,7 @@ async fn neither_logs_nor_commands_show_passwords_or_private_keys() {
     let own = certificates.of_user("carol");
     // A file that has the password where a key is expected.
     let no_key = certificates.dir.path().join("password");
-    std::fs::write(&no_key, PASSWORD).expect("the folder is writable");
+    std::fs::write(&no_key, PASSWORD).expect("the directory is writable");
     let config = secure.cluster.node(NodeId::broker(1)).expect("it is in the cluster").config_path();
     let show = |path: &Path| path.display().to_string();
     let (ca, certificate, no_key, config) = (show(&ca), show(&own.certificate), show(&no_key), show(&config));
@@ -503,14 +504,14 @@ async fn neither_logs_nor_commands_show_passwords_or_private_keys() {
 }
 
 #[test]
-fn a_node_that_strangers_could_reach_without_tls_does_not_start() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+fn a_node_that_outsiders_could_reach_without_tls_does_not_start() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let server = ["server", "--broker-listen", "0.0.0.0:9092", "--broker-advertised", "127.0.0.1:9092"];
     let output = Command::new(BINARY).args(server).current_dir(&dir).output().expect("the binary runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("highwater certificates") && said.contains("security.insecure"), "{said}");
-    assert_eq!(std::fs::read_dir(&dir).expect("the folder is there").count(), 0, "it has written files");
+    assert_eq!(std::fs::read_dir(&dir).expect("the directory is there").count(), 0, "it has written files");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use highwater_testkit::{LocalClusterConfig, NodeId};
 
 use crate::common::{PARTITIONS, SOON, Scene, TOPIC, broker};
 use crate::groups::all_read;
-use crate::security::{Certificates, SUPER_USER, assert_refused};
+use crate::security::{Certificates, SUPER_USER, assert_rejected};
 
 const GROUP: &str = "billing";
 /// The user of the producer and the consumer.
@@ -135,11 +135,11 @@ async fn a_running_cluster_gets_tls_users_and_acls_node_by_node_and_no_client_fa
     }
     let controller = rollout.scene.cluster.node(NodeId::controller(1)).expect("it is in the cluster").port();
     let plaintext: Arc<dyn Net> = Arc::new(TcpNet);
-    assert_refused("without TLS", &plaintext, controller).await;
+    assert_rejected("without TLS", &plaintext, controller).await;
 
     // Users. The application's new instance starts before the old one stops.
     let logged_in = Application::start(&rollout.scene, &rollout.create_user(USER).await, 2);
-    let without_rights = rollout.create_user("bob").await;
+    let without_permissions = rollout.create_user("bob").await;
     rollout.scene.client = rollout.create_user(SUPER_USER).await;
     anonymous.writers.stop().await;
     anonymous.member.stop().await;
@@ -156,11 +156,12 @@ async fn a_running_cluster_gets_tls_users_and_acls_node_by_node_and_no_client_fa
     rollout.scene.client.admin().delete_acls(&[of_everybody]).await.unwrap_or_else(|error| panic!("{error}"));
     rollout.restart_brokers("require", &closed).await;
 
-    let refused = without_rights.admin().describe_group("without-acls").await.expect_err("bob has no rights");
-    assert_eq!(refused.code, ErrorCode::GroupNotAuthorized, "{refused}");
+    let rejected =
+        without_permissions.admin().describe_group("without-acls").await.expect_err("bob has no permissions");
+    assert_eq!(rejected.code, ErrorCode::GroupNotAuthorized, "{rejected}");
     logged_in.writers.stop().await;
     all_read(&rollout.scene).await;
     logged_in.member.stop().await;
     let report = rollout.scene.check(&Expectations::default()).await;
-    assert_eq!((report.refused, report.unknown), (0, 0), "{report}");
+    assert_eq!((report.rejected, report.unknown), (0, 0), "{report}");
 }

@@ -27,18 +27,19 @@ fn request(values: std::ops::Range<u32>) -> v1::PublishRequest {
 }
 
 async fn publish(through: &mut RecordsClient<Channel>, values: std::ops::Range<u32>) {
-    let answer = timeout(SOON, through.publish(request(values.clone()))).await.expect("an answer").expect("stored");
-    assert_eq!(answer.into_inner().results.len(), values.len());
+    let response = timeout(SOON, through.publish(request(values.clone()))).await.expect("a response").expect("stored");
+    assert_eq!(response.into_inner().results.len(), values.len());
 }
 
 async fn read(through: &mut RecordsClient<Channel>) -> Vec<u32> {
     let isolation_level = v1::IsolationLevel::ReadCommitted.into();
     let request = v1::ReadRequest { topic: TOPIC.to_owned(), isolation_level, ..Default::default() };
-    let mut answers = through.read(request).await.expect("the topic is there").into_inner();
+    let mut responses = through.read(request).await.expect("the topic is there").into_inner();
     let mut values = Vec::new();
-    while let Some(answer) = timeout(SOON, answers.message()).await.expect("an answer").expect("it can be read") {
+    while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("it can be read") {
         let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec());
-        values.extend(answer.records.into_iter().map(|it| value(it).expect("text").parse::<u32>().expect("a number")));
+        values
+            .extend(response.records.into_iter().map(|it| value(it).expect("text").parse::<u32>().expect("a number")));
     }
     values
 }
@@ -60,8 +61,8 @@ async fn a_thin_client_of_another_broker_is_not_affected_when_the_leader_dies() 
     assert_eq!(read(&mut other).await, (0..100).collect::<Vec<_>>());
     let mut followed = 0;
     while followed < 100 {
-        let answer = timeout(SOON, following.message()).await.expect("an answer").expect("it goes on");
-        followed += answer.expect("it has no end").records.len();
+        let response = timeout(SOON, following.message()).await.expect("a response").expect("it goes on");
+        followed += response.expect("it has no end").records.len();
     }
 
     // A broker that shuts down tells its clients so. Another broker can still be used.
@@ -87,7 +88,7 @@ async fn a_request_is_stored_only_as_a_whole_or_the_thin_client_is_told() {
     let mut client = connect(&scene, scene.leader(0)).await;
     let mut mixed = request(0..3);
     mixed.records[1].value = Some(vec![0; 5000].into());
-    let status = timeout(SOON, client.publish(mixed)).await.expect("an answer").expect_err("one is too large");
+    let status = timeout(SOON, client.publish(mixed)).await.expect("a response").expect_err("one is too large");
     let error = error_from_status(&status);
     assert_eq!(error.error_code(), ErrorCode::RecordTooLarge, "{error:?}");
     assert!(error.outcome_unknown && error.message.contains("1 of 3"), "{error:?}");
@@ -118,8 +119,8 @@ async fn publish_numbered(
     sequence: u64,
     values: std::ops::Range<u32>,
 ) -> Result<Vec<v1::PublishResult>, v1::Error> {
-    let answer = timeout(SOON, through.publish(numbered(sequence, values))).await.expect("an answer");
-    answer.map(|answer| answer.into_inner().results).map_err(|status| error_from_status(&status))
+    let response = timeout(SOON, through.publish(numbered(sequence, values))).await.expect("a response");
+    response.map(|response| response.into_inner().results).map_err(|status| error_from_status(&status))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,11 +202,11 @@ async fn publish_all(ports: Vec<u16>, asked: Arc<AtomicUsize>, stored: Arc<Atomi
                 let turn = asked.load(Ordering::Relaxed);
                 let port = ports[turn % ports.len()];
                 if let Ok(mut through) = RecordsClient::connect(format!("http://127.0.0.1:{port}")).await {
-                    let answer = through.publish(numbered(sequence, start..start + records));
+                    let response = through.publish(numbered(sequence, start..start + records));
                     if std::mem::take(&mut give_up) {
-                        let _ = timeout(Duration::from_millis(sequence % 40), answer).await;
+                        let _ = timeout(Duration::from_millis(sequence % 40), response).await;
                     } else {
-                        match answer.await {
+                        match response.await {
                             Ok(_) => return,
                             Err(status) => {
                                 let error = error_from_status(&status);
@@ -223,7 +224,7 @@ async fn publish_all(ports: Vec<u16>, asked: Arc<AtomicUsize>, stored: Arc<Atomi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p3_each_request_is_stored_once_although_its_broker_dies_and_answers_are_lost() {
+async fn p3_each_request_is_stored_once_although_its_broker_dies_and_responses_are_lost() {
     const REQUESTS: u64 = 240;
     const RECORDS: u32 = 3;
     let mut scene = Scene::new().await;

@@ -35,8 +35,9 @@ pub struct Args {
     pub minutes: f64,
     /// Kinds of faults to draw from: all, none, or a list of crash, power, hang, disk, bits, network, clock, restart,
     /// membership, members, scaling. Scenarios run only when they are named, one after the other: left-behind, rejoin,
-    /// stale, shrink, cascade, offshoot, deposed, dark, amnesia, ballot, absent, rot, spoiled, emptied, unmounted,
-    /// restored, rolled-back, wiped, refounded, cleaned, ahead, exhausted, moved, relocated, cancelled, returned.
+    /// stale, shrink, cascade, stale-epoch-cache, deposed, power-loss-during-fsync, controllers-restart, double-vote,
+    /// absent, bit-rot, corrupt-segments, emptied, unmounted, restored, rolled-back, wiped, quorum-rebuild, cleaned,
+    /// ahead, exhausted, moved, relocated, cancelled, returned.
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,

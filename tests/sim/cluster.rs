@@ -16,7 +16,7 @@ use highwater_types::{BrokerId, ControllerId, HostPort};
 use crate::faults::Kind;
 use crate::node::{Node, Storage, Switch};
 use crate::workloads::mix::{Mix, Workload};
-use crate::workloads::rights;
+use crate::workloads::permissions;
 use crate::world::World;
 
 /// The controllers that a new cluster starts with. One more runs, and waits to be added.
@@ -138,7 +138,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         },
         ..plain.settings
     };
-    let security = if mix.contains(&Workload::Rights) { rights::security() } else { plain.security };
+    let security = if mix.contains(&Workload::Permissions) { permissions::security() } else { plain.security };
     let config = BrokerConfig { settings, security, ..plain };
     let world = world.clone();
     let switch = node.switch.clone();

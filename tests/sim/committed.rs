@@ -54,9 +54,8 @@ impl CommittedMetadata {
                 let roles = replica_roles(newest, topic, state);
                 if recorded.insert(partition, roles.clone()).as_ref() != Some(&roles) {
                     // The id tells apart topics that had the same name one after the other.
-                    let place =
-                        PartitionName::new(&format!("{} ({})", topic.name, topic.id), partition.partition.get());
-                    history.record_at(at, Event::Decided { place, roles: Box::new(roles) });
+                    let tp = PartitionName::new(&format!("{} ({})", topic.name, topic.id), partition.partition.get());
+                    history.record_at(at, Event::Decided { partition: tp, roles: Box::new(roles) });
                 }
             }
         }

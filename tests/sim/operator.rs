@@ -226,9 +226,9 @@ async fn report_leaders(client: Client, story: Story) {
         topics.retain(|topic| !topic.name.as_str().starts_with("__"));
         for topic in topics {
             for partition in topic.partitions {
-                let place = (topic.name.clone(), partition.id);
+                let tp = (topic.name.clone(), partition.id);
                 let leader = (partition.leader, partition.leader_epoch);
-                if leaders.insert(place, leader).is_some_and(|before| before != leader) {
+                if leaders.insert(tp, leader).is_some_and(|before| before != leader) {
                     let name = &topic.name;
                     let id = partition.id;
                     let epoch = partition.leader_epoch;

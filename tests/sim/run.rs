@@ -124,8 +124,8 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         if let Some(removed) = operator.take_removed() {
             injector.remove_controller(&mut sim, removed);
         }
-        for told in injector.advance(&mut sim) {
-            story.tell_at(sim.elapsed(), told);
+        for reported in injector.advance(&mut sim) {
+            story.tell_at(sim.elapsed(), reported);
         }
         for node in injector.take_power_losses() {
             history.record_at(sim.elapsed(), Event::PowerLost { node });
@@ -146,7 +146,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         }
     }
     story.tell_at(sim.elapsed(), "everything works again, and all records were read back");
-    let report = history.assert_keeps(&Expectations::default().recovers(RECOVERY, work.signs()));
+    let report = history.assert_keeps(&Expectations::default().recovers(RECOVERY, work.signals()));
     Outcome { history: history.to_json_lines(), report }
 }
 
@@ -183,6 +183,6 @@ fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress, history: &History) -> b
 fn give_up(history: &History, why: &str, also: &str) -> ! {
     let mut report = oracle::check(&history.events(), &Expectations::default());
     // Requests were cut off with the run, so missing answers are no violation.
-    report.violations.retain(|violation| violation.anomaly != Anomaly::Unanswered);
+    report.violations.retain(|violation| violation.anomaly != Anomaly::AwaitingResponse);
     panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
 }

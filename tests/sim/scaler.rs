@@ -28,7 +28,7 @@ const MOVES_MAX: usize = 20;
 
 /// The state that the administrator wants, and the facts that the metadata does not have.
 #[derive(Clone, Default)]
-struct Wishes {
+struct DesiredState {
     /// The brokers that belong to the cluster. All others are to be removed.
     staying: BTreeSet<BrokerId>,
     /// The brokers that are drained for maintenance.
@@ -43,7 +43,7 @@ struct Wishes {
     are_faults_over: bool,
 }
 
-impl Wishes {
+impl DesiredState {
     /// The registered brokers that are to be removed.
     fn leaving(&self, image: &ClusterImage) -> Vec<BrokerId> {
         image.brokers.keys().copied().filter(|id| !self.staying.contains(id)).collect()
@@ -79,7 +79,7 @@ impl Wishes {
 /// Adds, drains and removes brokers. Clones share their state.
 #[derive(Clone)]
 pub struct Scaler {
-    wishes: Rc<RefCell<Wishes>>,
+    wishes: Rc<RefCell<DesiredState>>,
     switches: BTreeMap<BrokerId, Switch>,
     metadata: CommittedMetadata,
     story: Story,
@@ -88,7 +88,8 @@ pub struct Scaler {
 impl Scaler {
     pub fn new(world: &World, nodes: &Nodes, story: &Story) -> Self {
         let staying = (1..=BROKERS).map(BrokerId::new).collect();
-        let wishes = Wishes { staying, trusts_auto_balance: balances_itself(world.seed()), ..Wishes::default() };
+        let wishes =
+            DesiredState { staying, trusts_auto_balance: balances_itself(world.seed()), ..DesiredState::default() };
         let switches =
             (1..=ALL_BROKERS).map(|id| (BrokerId::new(id), nodes[&broker_host(id)].switch.clone())).collect();
         Self { wishes: Rc::new(RefCell::new(wishes)), switches, metadata: world.metadata.clone(), story: story.clone() }
@@ -207,7 +208,7 @@ impl Scaler {
     async fn elect_without_lost_brokers(
         &self,
         admin: &Admin,
-        wishes: &Wishes,
+        wishes: &DesiredState,
         image: &ClusterImage,
     ) -> Result<(), AdminError> {
         for topic in image.topics.values().filter(|it| it.partitions.iter().any(|state| wishes.waits_in_vain(state))) {

@@ -23,13 +23,13 @@ TOLD_WITHIN_S = 5
 class Secured:
     """A server that needs TLS and a login, until the end of the `with` block. alice may write and read the topic `orders`."""
 
-    def __init__(self, binary, folder):
-        self.binary, self.folder = os.path.abspath(binary), Path(folder)
+    def __init__(self, binary, directory):
+        self.binary, self.directory = os.path.abspath(binary), Path(directory)
         for name in "own", "foreign":
             self.command("certificates", "--node", "1@localhost", "--user", "admin", "--user", "alice", "--dir", name)
         keys = [jwt.algorithms.ECAlgorithm.to_jwk(KEY.public_key(), as_dict=True)]
-        (self.folder / "keys.json").write_text(json.dumps({"keys": keys}))
-        (self.folder / "highwater.toml").write_text(f"""
+        (self.directory / "keys.json").write_text(json.dumps({"keys": keys}))
+        (self.directory / "highwater.toml").write_text(f"""
             [node]
             console_listen = "off"
             metrics_listen = "127.0.0.1:{METRICS_PORT}"
@@ -53,8 +53,8 @@ class Secured:
 
     def __enter__(self):
         command = [self.binary, "server", "--end-with-stdin", "--config", "highwater.toml"]
-        with open(self.folder / "node.log", "wb") as log:
-            self.process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=log, stderr=log)
+        with open(self.directory / "node.log", "wb") as log:
+            self.process = subprocess.Popen(command, cwd=self.directory, stdin=subprocess.PIPE, stdout=log, stderr=log)
         admin = ["--bootstrap", f"127.0.0.1:{PORT}", "--timeout", "30", "--tls-ca", "own/cluster-ca.pem"]
         admin += ["--tls-certificate", "own/user-admin.pem", "--tls-key", "own/user-admin.key"]
         self.command("topic", "create", "orders", "forbidden", *admin)
@@ -67,14 +67,14 @@ class Secured:
         self.process.wait(timeout=60)
 
     def command(self, *arguments, stdin=""):
-        subprocess.run([self.binary, *arguments], cwd=self.folder, input=stdin, text=True, stdout=subprocess.PIPE, check=True)
+        subprocess.run([self.binary, *arguments], cwd=self.directory, input=stdin, text=True, stdout=subprocess.PIPE, check=True)
 
     def channel(self, header=None, certificate=None, authority="own"):
         """`header` is the value of `authorization`. `certificate` and `authority` name the folders of these files."""
         files = [f"{authority}/cluster-ca.pem"] + ([f"{certificate}/user-alice.key", f"{certificate}/user-alice.pem"] if certificate else [])
-        credentials = grpc.ssl_channel_credentials(*((self.folder / it).read_bytes() for it in files))
+        credentials = grpc.ssl_channel_credentials(*((self.directory / it).read_bytes() for it in files))
         if header:
-            of_call = grpc.metadata_call_credentials(lambda _, answer: answer([("authorization", header)], None))
+            of_call = grpc.metadata_call_credentials(lambda _, response: response([("authorization", header)], None))
             credentials = grpc.composite_channel_credentials(credentials, of_call)
         return grpc.secure_channel(f"127.0.0.1:{PORT}", credentials)
 
@@ -101,13 +101,13 @@ def publish(channel, topic, value=b"", timeout=20):
     return records_pb2_grpc.RecordsStub(channel).Publish(request, timeout=timeout)
 
 
-def refusal(channel, topic, timeout=20):
+def rejection(channel, topic, timeout=20):
     """Returns the code and the message with which a call fails."""
     try:
-        answer = publish(channel, topic, timeout=timeout)
+        response = publish(channel, topic, timeout=timeout)
     except grpc.RpcError as failure:
         return failure.code(), failure.details()
-    raise AssertionError(f"the call was not refused: {answer}")
+    raise AssertionError(f"the call was not rejected: {response}")
 
 
 def check_right_logins(server):
@@ -118,27 +118,27 @@ def check_right_logins(server):
     for name, login in ways.items():
         with server.channel(**login) as channel:
             assert publish(channel, "orders", name).results[0].HasField("offset")
-            answers = records_pb2_grpc.RecordsStub(channel).Read(records_pb2.ReadRequest(topic="orders"), timeout=20)
-            assert [record.value for answer in answers for record in answer.records][-1] == name
-            code, message = refusal(channel, "forbidden")
+            responses = records_pb2_grpc.RecordsStub(channel).Read(records_pb2.ReadRequest(topic="orders"), timeout=20)
+            assert [record.value for response in responses for record in response.records][-1] == name
+            code, message = rejection(channel, "forbidden")
             assert code == grpc.StatusCode.PERMISSION_DENIED and "User:alice" in message, (name, code, message)
 
 
 def check_wrong_logins(server):
     """Each wrong login fails with its reason, and not with the deadline. The client does not connect again and again."""
-    refused, unavailable = grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.UNAVAILABLE
+    rejected, unavailable = grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.UNAVAILABLE
     for login, code, reason in (
-        ({"header": basic("alice", "wrong")}, refused, "the user or the password is wrong"),
-        ({"header": basic("nobody", PASSWORD)}, refused, "the user or the password is wrong"),
-        ({"header": "Negotiate abcd"}, refused, "the header authorization must be"),
-        ({"header": bearer(exp=int(time.time()) - 60)}, refused, "it has expired"),
-        ({}, refused, "this listener needs a login"),
+        ({"header": basic("alice", "wrong")}, rejected, "the user or the password is wrong"),
+        ({"header": basic("nobody", PASSWORD)}, rejected, "the user or the password is wrong"),
+        ({"header": "Negotiate abcd"}, rejected, "the header authorization must be"),
+        ({"header": bearer(exp=int(time.time()) - 60)}, rejected, "it has expired"),
+        ({}, rejected, "this listener needs a login"),
         # grpcio hides this reason from its caller. It writes the broker's TLS alert to standard error only.
         ({"certificate": "foreign"}, unavailable, ""),
         ({"certificate": "own", "authority": "foreign"}, unavailable, "CERTIFICATE_VERIFY_FAILED"),
     ):
         before = server.connections()
         with server.channel(**login) as channel:
-            found, message = refusal(channel, "orders", TOLD_WITHIN_S)
+            found, message = rejection(channel, "orders", TOLD_WITHIN_S)
         assert found == code and reason in message, (login, found, message)
         assert server.connections() - before <= 2, login

@@ -35,11 +35,11 @@ KNOWN_HASHES = {
 }
 
 
-def generate_stubs(folder):
+def generate_stubs(directory):
     files = sorted(str(path) for path in (PROTO / "highwater/v1").glob("*.proto"))
-    code = protoc.main(["protoc", f"-I{PROTO}", f"--python_out={folder}", f"--grpc_python_out={folder}", *files])
+    code = protoc.main(["protoc", f"-I{PROTO}", f"--python_out={directory}", f"--grpc_python_out={directory}", *files])
     assert code == 0, "protoc failed"
-    sys.path.insert(0, folder)
+    sys.path.insert(0, directory)
 
 
 class Cluster:
@@ -110,8 +110,8 @@ def check_by_reflection(address):
         request_serializer=lambda it: it.SerializeToString(),
         response_deserializer=message("PublishResponse").FromString,
     )
-    answer = call(request, timeout=20)
-    assert answer.results[0].HasField("offset"), answer
+    response = call(request, timeout=20)
+    assert response.results[0].HasField("offset"), response
     health = health_pb2_grpc.HealthStub(channel).Check(
         health_pb2.HealthCheckRequest(service="highwater.v1.Records"), timeout=20
     )
@@ -126,9 +126,9 @@ def check_publish(stubs):
     # A key must go to the same partition through every broker, whichever leads.
     for stub in stubs:
         for acks in (data_pb2.ACKS_UNSPECIFIED, data_pb2.ACKS_ALL, data_pb2.ACKS_LEADER):
-            answer = stub.Publish(records_pb2.PublishRequest(topic="keyed", records=records, acks=acks), timeout=20)
-            assert len(answer.results) == len(records)
-            for key, result in zip(keys, answer.results):
+            response = stub.Publish(records_pb2.PublishRequest(topic="keyed", records=records, acks=acks), timeout=20)
+            assert len(response.results) == len(records)
+            for key, result in zip(keys, response.results):
                 assert not result.HasField("error") and result.HasField("offset"), result
                 if key is not None:
                     assert result.partition == (KNOWN_HASHES[key] & 0x7FFFFFFF) % 6, (key, result)
@@ -153,7 +153,7 @@ def check_publish(stubs):
     assert len(full.results) == 100_000 and all(result.HasField("offset") for result in full.results)
 
 
-def check_refused_records(stub):
+def check_rejected_records(stub):
     """An invalid record fails alone. Other records of the same request are stored."""
     from highwater.v1 import common_pb2, records_pb2
 
@@ -163,12 +163,12 @@ def check_refused_records(stub):
             records = [records_pb2.PublishRecord(key=b"key", value=b"v"), records_pb2.PublishRecord(key=key, value=b"v")]
             yield records_pb2.PublishRequest(topic="compacted", records=records, correlation_id=number)
 
-    for answer in stub.PublishStream(requests(), timeout=30):
-        sound, other = answer.results
-        assert sound.HasField("offset"), answer
-        assert other.HasField("error") == (answer.correlation_id % 10 == 3), answer
+    for response in stub.PublishStream(requests(), timeout=30):
+        sound, other = response.results
+        assert sound.HasField("offset"), response
+        assert other.HasField("error") == (response.correlation_id % 10 == 3), response
         if other.HasField("error"):
-            assert other.error.code == common_pb2.ERROR_CODE_INVALID_RECORD and not other.error.retriable, answer
+            assert other.error.code == common_pb2.ERROR_CODE_INVALID_RECORD and not other.error.retriable, response
 
 
 def check_publish_stream(stub):
@@ -180,15 +180,15 @@ def check_publish_stream(stub):
             record = records_pb2.PublishRecord(key=b"one", value=str(number).encode())
             yield records_pb2.PublishRequest(topic=topic, records=[record], correlation_id=1000 + number)
 
-    answers = list(stub.PublishStream(requests(), timeout=30))
-    assert [answer.correlation_id for answer in answers] == list(range(1000, 1200))
-    failed = [answer for answer in answers if answer.HasField("error")]
-    assert [answer.correlation_id for answer in failed] == [1100], failed
+    responses = list(stub.PublishStream(requests(), timeout=30))
+    assert [response.correlation_id for response in responses] == list(range(1000, 1200))
+    failed = [response for response in responses if response.HasField("error")]
+    assert [response.correlation_id for response in failed] == [1100], failed
     assert failed[0].error.code == common_pb2.ERROR_CODE_UNKNOWN_TOPIC, failed
-    offsets = [answer.results[0].offset for answer in answers if not answer.HasField("error")]
+    offsets = [response.results[0].offset for response in responses if not response.HasField("error")]
     # All records go to one partition, in the order in which they were sent.
     assert offsets == sorted(set(offsets)), offsets
-    read = [record for answer in stub.Read(records_pb2.ReadRequest(topic="streamed"), timeout=20) for record in answer.records]
+    read = [record for response in stub.Read(records_pb2.ReadRequest(topic="streamed"), timeout=20) for record in response.records]
     assert [int(record.value) for record in read] == [number for number in range(200) if number != 100]
 
 
@@ -207,7 +207,7 @@ def check_publisher(stubs):
         assert all(result.HasField("offset") for result in first), first
         assert all(results == first for results in again), (first, again)
     old = stubs[0].Publish(request(2), timeout=30)
-    assert old.stored_before, old
+    assert old.is_duplicate, old
     old = old.results
     assert not any(result.HasField("offset") or result.HasField("error") for result in old), old
     gap = fails_with(
@@ -221,14 +221,14 @@ def check_publisher(stubs):
         grpc.StatusCode.INVALID_ARGUMENT,
         "ERROR_CODE_INVALID_REQUEST",
     )
-    answers = list(stubs[2].PublishStream((request(sequence) for sequence in (5, 6, 7)), timeout=30))
-    assert not any(answer.HasField("error") for answer in answers), answers
-    assert [answer.stored_before for answer in answers] == [True, False, False], answers
+    responses = list(stubs[2].PublishStream((request(sequence) for sequence in (5, 6, 7)), timeout=30))
+    assert not any(response.HasField("error") for response in responses), responses
+    assert [response.is_duplicate for response in responses] == [True, False, False], responses
     committed = records_pb2.ReadRequest(topic="numbered", isolation_level=data_pb2.ISOLATION_LEVEL_READ_COMMITTED)
     read, deadline = [], time.monotonic() + 20
     # Readers of committed records see a transaction a moment after the publisher's answer.
     while len(read) < 21 and time.monotonic() < deadline:
-        read = [record for answer in stubs[0].Read(committed, timeout=20) for record in answer.records]
+        read = [record for response in stubs[0].Read(committed, timeout=20) for record in response.records]
     assert [int(record.value) for record in read] == [sequence for sequence in range(1, 8) for _ in range(3)], read
 
 
@@ -238,8 +238,8 @@ def check_read(stubs):
     stub = stubs[0]
 
     def read(through=stub, **of):
-        answers = through.Read(records_pb2.ReadRequest(topic="read", **of), timeout=20)
-        return [record for answer in answers for record in answer.records]
+        responses = through.Read(records_pb2.ReadRequest(topic="read", **of), timeout=20)
+        return [record for response in responses for record in response.records]
 
     header = records_pb2.RecordHeader
     sent = [
@@ -291,7 +291,7 @@ class Member:
         from highwater.v1 import records_pb2
 
         self.requests = queue.Queue()
-        self.answers = queue.Queue()
+        self.responses = queue.Queue()
         self.owned = set()
         self.ask(
             join=records_pb2.SubscribeJoin(
@@ -308,46 +308,46 @@ class Member:
 
     def take(self):
         try:
-            for answer in self.call:
-                self.answers.put(answer)
-            self.answers.put(None)
+            for response in self.call:
+                self.responses.put(response)
+            self.responses.put(None)
         except grpc.RpcError as failure:
-            self.answers.put(failure)
+            self.responses.put(failure)
 
     def next(self):
         """Returns the next answer. Notes changes of the assignment, and releases revoked partitions."""
         from highwater.v1 import records_pb2
 
-        answer = self.answers.get(timeout=STATES_WITHIN_S)
-        if isinstance(answer, grpc.RpcError):
-            raise answer
-        if answer is not None and answer.WhichOneof("response") == "change":
-            partitions = {(it.topic, it.partition) for it in answer.change.partitions}
-            if answer.change.kind == records_pb2.ASSIGNMENT_CHANGE_KIND_ASSIGNED:
+        response = self.responses.get(timeout=STATES_WITHIN_S)
+        if isinstance(response, grpc.RpcError):
+            raise response
+        if response is not None and response.WhichOneof("response") == "change":
+            partitions = {(it.topic, it.partition) for it in response.change.partitions}
+            if response.change.kind == records_pb2.ASSIGNMENT_CHANGE_KIND_ASSIGNED:
                 self.owned |= partitions
             else:
                 self.owned -= partitions
-            if answer.change.awaits_release:
-                self.ask(release=records_pb2.SubscribeRelease(change_id=answer.change.change_id))
-        return answer
+            if response.change.awaits_release:
+                self.ask(release=records_pb2.SubscribeRelease(change_id=response.change.change_id))
+        return response
 
     def records(self, enough):
         """Reads until `enough(records)` holds. Returns the records, and the number of the last delivery."""
         found, last = [], 0
         while not enough(found):
-            answer = self.next()
-            if answer.HasField("delivery"):
-                found += answer.delivery.records
-                last = answer.delivery.delivery_id
+            response = self.next()
+            if response.HasField("delivery"):
+                found += response.delivery.records
+                last = response.delivery.delivery_id
         return found, last
 
     def commit(self, up_to_delivery):
         from highwater.v1 import records_pb2
 
         self.ask(commit=records_pb2.SubscribeCommit(commit_id=1, up_to_delivery=up_to_delivery))
-        while not (answer := self.next()).HasField("commit"):
+        while not (response := self.next()).HasField("commit"):
             pass
-        assert not answer.commit.HasField("error"), answer
+        assert not response.commit.HasField("error"), response
 
 
 def check_subscribe(stubs):
@@ -397,8 +397,8 @@ def check_subscribe(stubs):
 
 def main():
     started = time.monotonic()
-    with tempfile.TemporaryDirectory() as folder:
-        generate_stubs(folder)
+    with tempfile.TemporaryDirectory() as directory:
+        generate_stubs(directory)
         from highwater.v1 import records_pb2_grpc
 
         with Cluster(sys.argv[1]) as cluster:
@@ -410,7 +410,7 @@ def main():
             for name, check in (
                 ("by reflection and health", lambda: check_by_reflection(cluster.brokers[0])),
                 ("publish", lambda: check_publish(stubs)),
-                ("refused records", lambda: check_refused_records(stubs[0])),
+                ("rejected records", lambda: check_rejected_records(stubs[0])),
                 ("publish stream", lambda: check_publish_stream(stubs[1])),
                 ("publisher", lambda: check_publisher(stubs)),
                 ("read", lambda: check_read(stubs)),

@@ -13,12 +13,12 @@
 mod suggestion;
 #[cfg(test)]
 mod tests;
-mod topic_rights;
+mod topic_permissions;
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use highwater_findings::TroubleKind;
+use highwater_findings::ClientErrorKind;
 use highwater_metadata::{Access, ClusterImage, DEFAULT_LISTENER, TopicState};
 use highwater_security::{AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, ResourceType};
 use highwater_types::mutation::{self, Mutation};
@@ -28,13 +28,13 @@ use tokio::sync::watch;
 
 use self::suggestion::flag_of;
 use crate::audit::AuditLimiter;
-use crate::troubled_clients::TroubledClients;
+use crate::client_errors::RecentClientErrors;
 
 pub use self::suggestion::allowing_command;
-pub use self::topic_rights::TopicRights;
+pub use self::topic_permissions::TopicPermissions;
 
 /// The reason for which a caller is refused.
-struct Refusal {
+struct Rejection {
     reason: String,
     /// A command that helps, after what it does. `None`: there is none.
     remedy: Option<(&'static str, String)>,
@@ -91,7 +91,7 @@ pub struct AccessControl {
     /// Marked as changed whenever users or ACLs have changed. Sessions wait for this, and not for all metadata.
     changes: watch::Sender<()>,
     audit: AuditLimiter,
-    troubled_clients: TroubledClients,
+    client_errors: RecentClientErrors,
 }
 
 /// ACLs, prepared for quick decisions.
@@ -118,13 +118,13 @@ impl AccessControl {
             rules: RwLock::default(),
             changes: watch::Sender::new(()),
             audit: AuditLimiter::default(),
-            troubled_clients: TroubledClients::default(),
+            client_errors: RecentClientErrors::default(),
         }
     }
 
     /// Returns the clients whose logins failed, or that lacked a right.
-    pub(crate) fn troubled_clients(&self) -> &TroubledClients {
-        &self.troubled_clients
+    pub(crate) fn client_errors(&self) -> &RecentClientErrors {
+        &self.client_errors
     }
 
     /// Uses the ACLs of `images` from now on. `applied` is the metadata that the partitions have applied. Only the
@@ -274,15 +274,15 @@ impl AccessControl {
                 "only brokers use a {resource} whose name begins with {PUBLISHER_PREFIX:?}, for publishers of the \
                  service Records; choose another name than {name:?}"
             );
-            let refusal = Refusal { reason: message, remedy: None };
-            return Err(self.note_refusal(caller, operation, resource, name, &refusal));
+            let rejection = Rejection { reason: message, remedy: None };
+            return Err(self.note_rejection(caller, operation, resource, name, &rejection));
         }
         if !self.applies_to(caller) {
             return Ok(());
         }
         match self.with_newest(|index| index.allows(&caller.principal, caller.address, operation, resource, name)) {
             Some(true) => Ok(()),
-            Some(false) => Err(self.refuse(caller, operation, resource, name)),
+            Some(false) => Err(self.reject(caller, operation, resource, name)),
             None => Err(no_metadata()),
         }
     }
@@ -337,48 +337,48 @@ impl AccessControl {
     }
 
     /// Returns the error for a caller that lacks a right, with the reason.
-    fn refuse(&self, caller: &Caller, operation: Operation, resource: ResourceType, name: &str) -> RequestError {
+    fn reject(&self, caller: &Caller, operation: Operation, resource: ResourceType, name: &str) -> RequestError {
         let principal = &caller.principal;
         let denies = |index: &AclIndex| index.denies(principal, caller.address, operation, resource, name);
-        let refused = format!("{principal} may not {operation} {resource} {name:?}");
-        let refusal = match self.with_newest(denies) {
-            Some(true) => Refusal {
-                reason: format!("{refused}; an ACL denies it"),
+        let rejected = format!("{principal} may not {operation} {resource} {name:?}");
+        let rejection = match self.with_newest(denies) {
+            Some(true) => Rejection {
+                reason: format!("{rejected}; an ACL denies it"),
                 remedy: Some(("this lists it", format!("highwater acl list {}", flag_of(resource, name)))),
             },
             // An ACL for this principal would open the resource to everybody.
             _ if *principal == Principal::anonymous() => {
-                let why = "the client has not logged in, by a certificate, a password or a token";
-                Refusal { reason: format!("{refused}; {why}"), remedy: None }
+                let why = "the client has not authenticated, by a certificate, a password or a token";
+                Rejection { reason: format!("{rejected}; {why}"), remedy: None }
             }
             // A certificate or a token can have this name. The suggested ACL would be for all users.
             _ if *principal == Principal::everybody() => {
-                Refusal { reason: format!("{refused}; no ACL can name only this user"), remedy: None }
+                Rejection { reason: format!("{rejected}; no ACL can name only this user"), remedy: None }
             }
-            _ => Refusal {
-                reason: refused,
+            _ => Rejection {
+                reason: rejected,
                 remedy: Some(("an administrator can grant it", allowing_command(principal, operation, resource, name))),
             },
         };
-        self.note_refusal(caller, operation, resource, name, &refusal)
+        self.note_rejection(caller, operation, resource, name, &rejection)
     }
 
     /// Logs a refusal, and remembers it for reports. Returns the error for the caller.
-    fn note_refusal(
+    fn note_rejection(
         &self,
         caller: &Caller,
         operation: Operation,
         resource: ResourceType,
         name: &str,
-        refusal: &Refusal,
+        rejection: &Rejection,
     ) -> RequestError {
         let has_topic = |images: &watch::Receiver<Arc<ClusterImage>>| images.borrow().topic_by_name(name).is_some();
         let exists = resource == ResourceType::Topic && self.images.get().is_some_and(has_topic);
         self.audit.log_rejection(caller, &format!("{operation} {resource}"), name, exists);
         let Caller { principal, address, client_id, .. } = caller;
-        let Refusal { reason, remedy } = refusal;
+        let Rejection { reason, remedy } = rejection;
         let command = remedy.as_ref().map_or("", |(_, command)| command.as_str());
-        self.troubled_clients.note(TroubleKind::Denied, principal, *address, client_id, reason, command);
+        self.client_errors.note(ClientErrorKind::Denied, principal, *address, client_id, reason, command);
         let message = match remedy {
             Some((effect, command)) => format!("{reason}; {effect}: {command}"),
             None => reason.clone(),

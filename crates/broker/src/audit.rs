@@ -22,7 +22,7 @@ use self::limiter::{LineLimit, Subject};
 use crate::access::Caller;
 
 /// The most characters of a name that the line of a refusal shows. Whoever is refused can choose long names.
-const REFUSED_NAME_MAX: usize = 300;
+const REJECTED_NAME_MAX: usize = 300;
 /// The limit for rejected requests. The subjects are resources.
 const REJECTIONS: LineLimit = LineLimit { interval: Duration::from_secs(10), subjects_max: 256 };
 /// The limit for failed authentications. The subjects are client addresses.
@@ -58,7 +58,7 @@ impl AuditLimiter {
             let (caller, action, resource) = (caller.clone(), action.to_owned(), truncate(resource));
             move |held_back: u64| {
                 let Who { principal, address, listener } = Who::new(&caller);
-                let outcome = "refused";
+                let outcome = "denied";
                 tracing::warn!(target: "audit", principal, address, listener, resource, outcome, held_back, "{action}");
             }
         };
@@ -75,7 +75,7 @@ impl AuditLimiter {
             let (user, why) = (truncate(user), why.to_owned());
             move |held_back: u64| {
                 let address = address.map(|address| address.to_string());
-                tracing::warn!(target: "audit", user, address, held_back, "a login failed: {why}");
+                tracing::warn!(target: "audit", user, address, held_back, "authentication failed: {why}");
             }
         };
         let owner = if exists { Principal::user(user) } else { Principal::anonymous() };
@@ -97,7 +97,7 @@ impl AuditLimiter {
 
 /// Shortens a name that a client has chosen.
 fn truncate(name: &str) -> String {
-    name.chars().take(REFUSED_NAME_MAX).collect()
+    name.chars().take(REJECTED_NAME_MAX).collect()
 }
 
 /// A change that an administrator asks for, and has the right to. Writes its line once the outcome is known, or when the
@@ -167,7 +167,7 @@ impl<'a> AdminChange<'a> {
 impl Drop for AdminChange<'_> {
     fn drop(&mut self) {
         if !self.outcome_is_known {
-            self.log("unknown", Some("the client did not wait for the answer"));
+            self.log("unknown", Some("the client did not wait for the response"));
         }
     }
 }

@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_env::{Entropy, Env, Peer, WallClock};
-use highwater_findings::TroubleKind;
+use highwater_findings::ClientErrorKind;
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
 use highwater_settings::{SecurityProtocol, SecuritySettings};
-use highwater_transport::AddressTurns;
+use highwater_transport::PerAddressLimiter;
 use highwater_types::{ErrorCode, RequestError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -77,7 +77,7 @@ pub struct Authentication {
     clock: Arc<dyn WallClock>,
     entropy: Arc<dyn Entropy>,
     /// Limits the checks of passwords.
-    checks: AddressTurns,
+    checks: PerAddressLimiter,
     /// Random, so that the remembered hashes are of no use to anybody who reads this process's memory.
     salt: [u8; 16],
     remembered: Mutex<RememberedPasswords>,
@@ -107,7 +107,7 @@ impl Authentication {
             clock: Arc::clone(&env.clock),
             salt: env.entropy.next_u128().to_be_bytes(),
             entropy: Arc::clone(&env.entropy),
-            checks: AddressTurns::new(CHECKS_MAX),
+            checks: PerAddressLimiter::new(CHECKS_MAX),
             remembered: Mutex::default(),
         })
     }
@@ -186,7 +186,7 @@ impl Authentication {
             return Ok(verified);
         }
         let password = password.to_owned();
-        let turn = self.checks.wait_for_turn(address).await;
+        let turn = self.checks.acquire(address).await;
         // Another call of the same client may have had its password checked meanwhile.
         if self.remembers(&access, &hash) {
             return Ok(verified);
@@ -198,7 +198,7 @@ impl Authentication {
             credential.verify_password(mechanism, &password)
         });
         if !checked.await.unwrap_or(false) {
-            return Err(self.refuse(user, address, "the user does not exist, or the password is wrong").await);
+            return Err(self.reject(user, address, "the user does not exist, or the password is wrong").await);
         }
         self.remember(access, hash);
         Ok(verified)
@@ -262,20 +262,20 @@ impl Authentication {
         let ScramLogin { user, server, password } = login;
         match (server.verify(message), password) {
             (Ok(response), Some(password)) => Ok((response, self.password_session(&user, password))),
-            (Ok(_), None) => Err(self.refuse(&user, address, "the user does not exist").await),
-            (Err(error), _) => Err(self.refuse(&user, address, &error.to_string()).await),
+            (Ok(_), None) => Err(self.reject(&user, address, "the user does not exist").await),
+            (Err(error), _) => Err(self.reject(&user, address, &error.to_string()).await),
         }
     }
 
     /// Logs why a login from `address` failed. Returns the error for the client after a pause. The error is the same for
     /// all reasons.
-    pub async fn refuse(&self, user: &str, address: Option<IpAddr>, why: &str) -> RequestError {
+    pub async fn reject(&self, user: &str, address: Option<IpAddr>, why: &str) -> RequestError {
         self.fail(user, address, why, "the user or the password is wrong".to_owned()).await
     }
 
     /// Logs that a client at `address` has asked for a SASL mechanism that it can't use. Returns after the same pause
     /// as for a wrong password, because librdkafka tries again at once.
-    pub async fn refuse_mechanism(&self, mechanism: &str, address: Option<IpAddr>) {
+    pub async fn reject_mechanism(&self, mechanism: &str, address: Option<IpAddr>) {
         // Names of mechanisms have at most 20 characters (RFC 4422), but a hostile client can send longer ones.
         let mechanism: String = mechanism.chars().take(20).collect();
         let why = format!("the client can't use the SASL mechanism {mechanism:?} on this connection");
@@ -294,7 +294,7 @@ impl Authentication {
     /// Remembers a failed login for reports. Returns the error for the client. `user` is empty if it is not known.
     fn failed_login(&self, user: &str, address: Option<IpAddr>, message: String) -> RequestError {
         let principal = if user.is_empty() { Principal::anonymous() } else { Principal::user(user) };
-        self.access.troubled_clients().note(TroubleKind::LoginFailed, &principal, address, "", &message, "");
+        self.access.client_errors().note(ClientErrorKind::AuthenticationFailed, &principal, address, "", &message, "");
         RequestError::new(ErrorCode::AuthenticationFailed, message)
     }
 
@@ -437,11 +437,11 @@ mod tests {
         let [proxy, other] = [1, 2].map(|host| Some(IpAddr::from([10, 0, 0, host])));
         let is_logged =
             |user, exists, address| authentication.access.audit().log_failed_login(user, exists, address, "");
-        authentication.refuse("nobody", proxy, "the user does not exist").await;
+        authentication.reject("nobody", proxy, "the user does not exist").await;
         assert!(!is_logged("made-up", false, proxy));
         assert!(is_logged("made-up", false, other));
         assert!(is_logged("admin", true, proxy));
-        authentication.refuse("admin", other, "the password is wrong").await;
+        authentication.reject("admin", other, "the password is wrong").await;
         assert!(!is_logged("admin", true, other), "the failure before has counted for this user");
     }
 }

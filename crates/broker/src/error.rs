@@ -31,7 +31,7 @@ pub enum Fatal {
 
 impl Fatal {
     /// Returns whether a new process can continue with the same data dirs.
-    pub fn can_start_anew(&self) -> bool {
+    pub fn can_restart(&self) -> bool {
         matches!(self, Self::Cluster(LinkFatal::OtherMetadata(_)))
     }
 }

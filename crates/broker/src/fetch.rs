@@ -5,7 +5,7 @@
 //! offsets again. So the answer is true at the end of the wait, not only at its start (T25).
 //!
 //! Records in the cache are passed on without a copy. Records in files are read after the attempt, without any lock
-//! ([`RecordRequests::answer`]). An answer takes a share of `limits.unsent_bytes_max` until it is sent.
+//! ([`RecordRequests::respond`]). An answer takes a share of `limits.unsent_bytes_max` until it is sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use highwater_replica::partition::{
 };
 use highwater_security::Operation;
 use highwater_storage::{AbortedTransaction, ReadError, ReadPlan};
-use highwater_transport::{AnswerShare, ConnectionMemory, SMALL_ANSWER_BYTES};
+use highwater_transport::{ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -25,7 +25,7 @@ use crate::access::Caller;
 use crate::records::RecordRequests;
 
 /// The least that is reserved for an answer from files, because its first batch may be larger than the request allows.
-const FILE_ANSWER_BYTES_MIN: usize = 1 << 20;
+const FILE_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 /// A fetch request.
 #[derive(Debug, Clone)]
@@ -61,7 +61,7 @@ pub struct Attempt {
     pub found: Vec<(FetchFrom, Result<PartitionRead, PartitionError>)>,
     /// The request can be answered now. Otherwise the caller may wait for more records.
     pub is_enough: bool,
-    /// Some of the records are in files. [`RecordRequests::answer`] reads them.
+    /// Some of the records are in files. [`RecordRequests::respond`] reads them.
     pub needs_read: bool,
     /// The most bytes that are read from files, as far as batches fit into the limits of the request. Records in the
     /// cache do not count.
@@ -72,15 +72,15 @@ pub struct Attempt {
 
 /// The answer to a fetch request.
 #[derive(Debug)]
-pub struct FetchAnswer {
+pub struct FetchReply {
     pub partitions: Vec<FetchedPartition>,
     /// The memory of the records. The protocol keeps this, or a share of its own, until they are sent.
-    pub share: AnswerShare,
+    pub share: ResponseShare,
 }
 
 /// The permission to read the records of an attempt from files.
 #[derive(Default)]
-struct ReadTurn {
+struct ReadPermit {
     _permit: Option<OwnedSemaphorePermit>,
     trace: Option<FetchTrace>,
 }
@@ -121,14 +121,14 @@ impl RecordRequests {
         let mut bytes = 0;
         let mut bytes_left = request.max_bytes;
         let nearby = request.reader.as_ref().map(|reader| self.nearby_brokers(reader));
-        let mut rights = self.access.topics(&request.caller, Operation::Read);
+        let mut permissions = self.access.topics(&request.caller, Operation::Read);
         for from in request.partitions[first..].iter().chain(&request.partitions[..first]) {
             let nothing_yet = bytes == 0 && !attempt.needs_read;
             if bytes_left == 0 && !nothing_yet && !request.with_empty {
                 break;
             }
             let max_bytes = from.max_bytes.min(bytes_left);
-            let allowed = rights.check(from.partition.topic).map_err(PartitionError::NotAuthorized);
+            let allowed = permissions.check(from.partition.topic).map_err(PartitionError::NotAuthorized);
             let read = match allowed.and_then(|()| self.partitions.find(from.partition)) {
                 Ok(partition) => {
                     let bounds = ReadBounds { max_bytes, at_least_one: nothing_yet, nearby: nearby.as_ref() };
@@ -171,23 +171,23 @@ impl RecordRequests {
     /// for them. If `memory` has no room for the answer, makes a new attempt for a small one.
     ///
     /// The future holds a share of the read budget at times, so the caller must not stop polling it.
-    pub async fn answer(
+    pub async fn respond(
         &self,
         request: &FetchRequest,
         mut attempt: Attempt,
         memory: &Arc<ConnectionMemory>,
-    ) -> FetchAnswer {
+    ) -> FetchReply {
         loop {
             // The read budget comes first, so that attempts that wait for it hold no share of the budget for answers.
-            let turn = self.wait_for_read_turn(&attempt).await;
-            if let Some(share) = memory.try_reserve(attempt.answer_bytes_max()) {
+            let turn = self.acquire_read_permit(&attempt).await;
+            if let Some(share) = memory.try_reserve(attempt.response_bytes_max()) {
                 return self.read(attempt, turn, share).await;
             }
             drop((attempt, turn));
-            if let Some(share) = memory.wait_for_small_answer().await {
-                let max_bytes = request.max_bytes.min(SMALL_ANSWER_BYTES);
+            if let Some(share) = memory.wait_for_small_response().await {
+                let max_bytes = request.max_bytes.min(SMALL_RESPONSE_BYTES);
                 let attempt = self.fetch(&FetchRequest { max_bytes, ..request.clone() }, None);
-                let turn = self.wait_for_read_turn(&attempt).await;
+                let turn = self.acquire_read_permit(&attempt).await;
                 return self.read(attempt, turn, share).await;
             }
             attempt = self.fetch(request, None);
@@ -195,25 +195,25 @@ impl RecordRequests {
     }
 
     /// Waits until the read budget has room for the records of `attempt` that are in files.
-    async fn wait_for_read_turn(&self, attempt: &Attempt) -> ReadTurn {
+    async fn acquire_read_permit(&self, attempt: &Attempt) -> ReadPermit {
         if !attempt.needs_read {
-            return ReadTurn::default();
+            return ReadPermit::default();
         }
         let mut trace = self.tracer.as_ref().map(FetchTrace::begin);
         let permit = self.read_budget.acquire(attempt.file_bytes_max).await;
         if let Some(trace) = &mut trace {
             trace.leave_queue();
         }
-        ReadTurn { _permit: permit, trace }
+        ReadPermit { _permit: permit, trace }
     }
 
     /// Returns the answer of an attempt, after reading the records that are in files.
-    async fn read(&self, attempt: Attempt, turn: ReadTurn, share: AnswerShare) -> FetchAnswer {
+    async fn read(&self, attempt: Attempt, turn: ReadPermit, share: ResponseShare) -> FetchReply {
         if !attempt.needs_read {
-            return attempt.into_answer(share);
+            return attempt.into_response(share);
         }
-        let ReadTurn { _permit, mut trace } = turn;
-        let mut answer = Vec::with_capacity(attempt.found.len());
+        let ReadPermit { _permit, mut trace } = turn;
+        let mut response = Vec::with_capacity(attempt.found.len());
         let mut is_file_missing = false;
         for (from, read) in attempt.found {
             let is_in_file = read.as_ref().is_ok_and(|read| read.records.needs_io());
@@ -221,7 +221,7 @@ impl RecordRequests {
                 Ok(read) => self.read_partition(&from, read, &mut is_file_missing).await,
                 Err(error) => Err(error),
             };
-            answer.push(FetchedPartition { partition: from.partition, result });
+            response.push(FetchedPartition { partition: from.partition, result });
             if let (Some(trace), true) = (&mut trace, is_in_file) {
                 trace.end_read(from.partition);
             }
@@ -233,7 +233,7 @@ impl RecordRequests {
             // The consumer asks again as soon as it has this answer.
             tokio::time::sleep(MISSING_FILE_PAUSE).await;
         }
-        FetchAnswer::new(answer, share)
+        FetchReply::new(response, share)
     }
 
     /// Reads the records of one partition from its file, if that is where they are. Sets `is_file_missing` if the file
@@ -258,19 +258,19 @@ impl RecordRequests {
                 }
                 Ok(fetched(Vec::new()))
             }
-            Err(ReadError::Damaged(range)) => {
+            Err(ReadError::Corrupt(range)) => {
                 if let Ok(partition) = self.partitions.find(from.partition) {
-                    partition.note_damage(range);
+                    partition.note_corruption(range);
                 }
-                Err(PartitionError::Damaged(range))
+                Err(PartitionError::Corrupt(range))
             }
             Err(error) => Err(error.into()),
         }
     }
 }
 
-impl FetchAnswer {
-    fn new(partitions: Vec<FetchedPartition>, mut share: AnswerShare) -> Self {
+impl FetchReply {
+    fn new(partitions: Vec<FetchedPartition>, mut share: ResponseShare) -> Self {
         let fetched = partitions.iter().filter_map(|partition| partition.result.as_ref().ok());
         share.set_bytes(fetched.flat_map(|fetched| &fetched.records).map(Bytes::len).sum());
         Self { partitions, share }
@@ -279,22 +279,22 @@ impl FetchAnswer {
 
 impl Attempt {
     /// Returns the answer, if no records are in files and `memory` has room. Otherwise returns the attempt, for
-    /// [`RecordRequests::answer`].
-    pub fn try_into_answer(self, memory: &Arc<ConnectionMemory>) -> Result<FetchAnswer, Self> {
+    /// [`RecordRequests::respond`].
+    pub fn try_into_response(self, memory: &Arc<ConnectionMemory>) -> Result<FetchReply, Self> {
         let share = if self.needs_read { None } else { memory.try_reserve(self.cached_bytes) };
         match share {
-            Some(share) => Ok(self.into_answer(share)),
+            Some(share) => Ok(self.into_response(share)),
             None => Err(self),
         }
     }
 
     /// Returns the bytes to reserve for the answer.
-    fn answer_bytes_max(&self) -> usize {
-        self.cached_bytes + if self.needs_read { self.file_bytes_max.max(FILE_ANSWER_BYTES_MIN) } else { 0 }
+    fn response_bytes_max(&self) -> usize {
+        self.cached_bytes + if self.needs_read { self.file_bytes_max.max(FILE_RESPONSE_BYTES_MIN) } else { 0 }
     }
 
     /// Returns the answer of an attempt that found no records in files ([`needs_read`](Self::needs_read) is false).
-    fn into_answer(self, share: AnswerShare) -> FetchAnswer {
+    fn into_response(self, share: ResponseShare) -> FetchReply {
         let fetched = |read: PartitionRead| Fetched {
             high_watermark: read.high_watermark,
             last_stable: read.last_stable,
@@ -307,10 +307,10 @@ impl Attempt {
                 _ => Vec::new(),
             },
         };
-        let answer = |(from, read): (FetchFrom, Result<PartitionRead, PartitionError>)| FetchedPartition {
+        let response = |(from, read): (FetchFrom, Result<PartitionRead, PartitionError>)| FetchedPartition {
             partition: from.partition,
             result: read.map(fetched),
         };
-        FetchAnswer::new(self.found.into_iter().map(answer).collect(), share)
+        FetchReply::new(self.found.into_iter().map(response).collect(), share)
     }
 }

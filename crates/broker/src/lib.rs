@@ -15,6 +15,7 @@ pub mod access;
 mod api;
 mod audit;
 pub mod authentication;
+mod client_errors;
 mod config;
 pub mod controller_link;
 pub mod coordinator;
@@ -30,7 +31,6 @@ pub mod requests;
 mod scrape;
 mod tasks;
 mod transaction;
-mod troubled_clients;
 
 pub use api::BrokerApi;
 pub use audit::AdminChange;

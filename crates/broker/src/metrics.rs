@@ -34,7 +34,7 @@ pub struct BrokerMetrics {
     pub produce_took: Histogram,
     pub fetch_took: Histogram,
     pub produce_throttled: Counter,
-    refused: RefusalCounters,
+    rejected: RejectionCounters,
     pub commits: Counter,
     pub aborts: Counter,
     /// Adds the metrics of the server for Kafka's protocol. Unset until it runs.
@@ -42,15 +42,15 @@ pub struct BrokerMetrics {
 }
 
 /// Refused requests, by API and error code.
-struct RefusalCounters(Vec<Counter>);
+struct RejectionCounters(Vec<Counter>);
 
-impl Default for RefusalCounters {
+impl Default for RejectionCounters {
     fn default() -> Self {
         Self((0..Api::ALL.len() * ErrorCode::ALL.len()).map(|_| Counter::new()).collect())
     }
 }
 
-impl RefusalCounters {
+impl RejectionCounters {
     fn counter(&self, api: Api, code: ErrorCode) -> Option<&Counter> {
         let code = ErrorCode::ALL.iter().position(|one| *one == code)?;
         self.0.get(api as usize * ErrorCode::ALL.len() + code)
@@ -59,12 +59,12 @@ impl RefusalCounters {
 
 impl BrokerMetrics {
     /// Returns how many requests of `api` have failed with `code`.
-    pub(crate) fn count_refused(&self, api: Api, code: ErrorCode) -> u64 {
-        self.refused.counter(api, code).map_or(0, Counter::get)
+    pub(crate) fn count_rejected(&self, api: Api, code: ErrorCode) -> u64 {
+        self.rejected.counter(api, code).map_or(0, Counter::get)
     }
 
-    pub fn refused(&self, api: Api, code: ErrorCode) {
-        if let Some(counter) = self.refused.counter(api, code) {
+    pub fn rejected(&self, api: Api, code: ErrorCode) {
+        if let Some(counter) = self.rejected.counter(api, code) {
             counter.inc();
         }
     }

@@ -10,7 +10,7 @@ use highwater_env::Env;
 use highwater_replica::partition::Verifier;
 use highwater_replica::{FollowerContext, LastRun, ProducerLoad, ReplicaEvents, Replicas, start_following};
 use highwater_storage::Disk;
-use highwater_transport::Room;
+use highwater_transport::ConnectionLimiter;
 use highwater_types::TRANSACTIONS_TOPIC;
 use tokio_util::sync::CancellationToken;
 
@@ -43,7 +43,7 @@ pub struct BrokerParts {
     pub quotas: Arc<QuotaMeter>,
     pub metrics: Arc<BrokerMetrics>,
     /// The places for connections of all protocols.
-    pub connections: Arc<Room>,
+    pub connections: Arc<ConnectionLimiter>,
     pub fatal: FatalSignal,
     pub(crate) observer: Arc<Observer>,
 }
@@ -78,7 +78,7 @@ impl BrokerParts {
             partitions,
             replica_metrics: Arc::clone(&replicas.metrics),
             metrics: Arc::default(),
-            connections: Room::new(&config.limits),
+            connections: ConnectionLimiter::new(&config.limits),
             access: Arc::clone(&access),
             quotas: Arc::default(),
             uncreated_topics: Arc::default(),
@@ -103,7 +103,7 @@ impl BrokerParts {
         let (metrics, replica_metrics) = (Arc::clone(&self.metrics), Arc::clone(&self.replicas.metrics));
         let budget = self.records.produce_budget.clone();
         let producer_load = move || ProducerLoad {
-            answered: metrics.produce_took.count(),
+            responded: metrics.produce_took.count(),
             took_micros: metrics.produce_took.sum_micros(),
             latencies: metrics.produce_took.counts(),
             is_waiting: budget.used() > 0,

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::access::Caller;
 use crate::records::RecordRequests;
-pub use highwater_replica::partition::{Acks, InTransaction, PendingProduce, ProduceAnswer, ProduceResult, Produced};
+pub use highwater_replica::partition::{Acks, InTransaction, PendingProduce, ProduceReply, ProduceResult, Produced};
 
 /// The records of a produce request for one partition.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl Drop for ExpireOnDrop<'_> {
 }
 
 impl RecordRequests {
-    /// Validates the records of a request and appends them, partition by partition. The answer goes to `answers`. It
+    /// Validates the records of a request and appends them, partition by partition. The answer goes to `responses`. It
     /// may be there before this returns, or much later. The caller decides how long to wait: see
     /// [`PendingProduce::expire`].
     ///
@@ -72,7 +72,7 @@ impl RecordRequests {
         &self,
         request: ProduceRequest,
         permit: Option<OwnedSemaphorePermit>,
-        answers: &mpsc::UnboundedSender<ProduceAnswer>,
+        responses: &mpsc::UnboundedSender<ProduceReply>,
     ) -> Arc<PendingProduce> {
         let ProduceRequest { token, caller, arrived, acks, transaction, partitions } = request;
         let requested = partitions.iter().map(|to| to.partition);
@@ -80,17 +80,17 @@ impl RecordRequests {
             .tracer
             .as_ref()
             .map(|tracer| ProduceTrace::begin(tracer, &caller.principal, caller.address, arrived, requested.clone()));
-        let pending = PendingProduce::new(token, requested, permit, answers.clone(), trace);
+        let pending = PendingProduce::new(token, requested, permit, responses.clone(), trace);
         let expire_on_drop = ExpireOnDrop(&pending);
         let mut turn_bytes = BYTES_PER_TURN;
         let access = &self.access;
         let in_transaction = transaction.as_ref().map_or(Ok(()), |transaction| {
             access.check(&caller, Operation::Write, ResourceType::TransactionalId, transaction.id.as_str())
         });
-        let mut rights = access.topics(&caller, Operation::Write);
+        let mut permissions = access.topics(&caller, Operation::Write);
         for (slot, mut to) in (0..).zip(partitions) {
             pending.note_time(slot, |times, now| times.began = Some(now));
-            if let Err(error) = in_transaction.clone().and_then(|()| rights.check(to.partition.topic)) {
+            if let Err(error) = in_transaction.clone().and_then(|()| permissions.check(to.partition.topic)) {
                 pending.complete(slot, Err(PartitionError::NotAuthorized(error)));
                 continue;
             }
@@ -160,7 +160,7 @@ impl RecordRequests {
                     tokio::task::yield_now().await;
                     *turn_bytes = BYTES_PER_TURN;
                 }
-                Step::Large => large_permit = Some(self.large_batches.wait_for_turn(sender).await),
+                Step::Large => large_permit = Some(self.large_batches.acquire(sender).await),
             }
         }
     }

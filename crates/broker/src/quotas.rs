@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use highwater_findings::TroubleKind;
+use highwater_findings::ClientErrorKind;
 use highwater_metadata::ClientQuotas;
 use highwater_replica::Clock;
 use highwater_security::{
@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::access::Caller;
-use crate::troubled_clients::TroubledClients;
+use crate::client_errors::RecentClientErrors;
 
 /// The most buckets of a broker. Clients choose their client ids freely, so they could fill the memory otherwise.
 const BUCKETS_MAX: usize = 1 << 15;
@@ -59,7 +59,7 @@ pub struct QuotaMeter {
     /// The cluster has at least one quota. Otherwise requests check only this flag.
     has_quotas: AtomicBool,
     state: Mutex<MeterState>,
-    troubled_clients: TroubledClients,
+    client_errors: RecentClientErrors,
 }
 
 #[derive(Default)]
@@ -131,8 +131,8 @@ impl QuotaMeter {
     }
 
     /// Returns the clients that had to wait because of their quotas.
-    pub(crate) fn troubled_clients(&self) -> &TroubledClients {
-        &self.troubled_clients
+    pub(crate) fn client_errors(&self) -> &RecentClientErrors {
+        &self.client_errors
     }
 
     /// Counts a new connection from `address`. Returns false if the address opens connections faster than its quota
@@ -154,7 +154,7 @@ impl QuotaMeter {
 
     /// Remembers for reports that a client has used up its quota.
     fn note_delay(&self, key: QuotaKey, user: &Principal, address: Option<IpAddr>, client_id: &str) {
-        self.troubled_clients.note(TroubleKind::Throttled, user, address, client_id, &used_up(key), "");
+        self.client_errors.note(ClientErrorKind::Throttled, user, address, client_id, &used_up(key), "");
     }
 }
 
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(charge(&meter, "alice", "b", 500, seconds(0)), seconds(5));
         assert_eq!(charge(&meter, "bob", "a", 500, seconds(0)), Duration::ZERO);
         assert_eq!(charge(&meter, "alice", "c", 0, seconds(5)), Duration::ZERO);
-        let delayed = meter.troubled_clients().list(TimestampMs::new(0));
+        let delayed = meter.client_errors().list(TimestampMs::new(0));
         let delayed: Vec<_> = delayed.iter().map(|it| (&*it.principal, &*it.client_id, &*it.reason)).collect();
         assert_eq!(delayed, [("User:alice", "b", "the quota producer_byte_rate of this client is used up")]);
     }
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_requests_counts_in_percent_of_one_processor_and_the_wait_is_short() {
+    fn the_time_of_requests_counts_in_percent_of_one_cpu_and_the_wait_is_short() {
         let meter = meter(&[(&[("user", None)], QuotaKey::RequestPercentage, 50.0)]);
         let alice = meter.client(&user("alice"), "").unwrap();
         // The client was idle, and may use half of a processor for 10 s at once.
@@ -441,9 +441,9 @@ mod tests {
         let alice = meter.client(&user("alice"), "").unwrap();
         assert_eq!(alice.check_mutations(seconds(0)), Ok(()));
         alice.charge(key, 6, seconds(0));
-        let refused = alice.check_mutations(seconds(0)).unwrap_err();
-        assert_eq!(refused.code, ErrorCode::Throttled);
-        assert!(refused.message.contains("2000 ms"), "{}", refused.message);
+        let rejected = alice.check_mutations(seconds(0)).unwrap_err();
+        assert_eq!(rejected.code, ErrorCode::Throttled);
+        assert!(rejected.message.contains("2000 ms"), "{}", rejected.message);
         assert_eq!(alice.check_mutations(seconds(2)), Ok(()));
     }
 }

@@ -8,7 +8,7 @@ use highwater_replica::partition::{Partition, PartitionError};
 use highwater_replica::{Partitions, Tracer};
 use highwater_security::Operation;
 use highwater_settings::Limits;
-use highwater_transport::{AddressTurns, Budget};
+use highwater_transport::{Budget, PerAddressLimiter};
 use highwater_types::TopicPartition;
 
 use crate::access::{AccessControl, Caller};
@@ -26,7 +26,7 @@ pub struct RecordRequests {
     pub(crate) decompressed_bytes_max: usize,
     /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever
     /// clients send (T47). Each client address has at most one batch in the queue.
-    pub(crate) large_batches: AddressTurns,
+    pub(crate) large_batches: PerAddressLimiter,
     /// The number of fetch streams and Kafka connections so far.
     readers: AtomicU64,
 }
@@ -46,7 +46,7 @@ impl RecordRequests {
             tracer,
             read_budget,
             decompressed_bytes_max: limits.decompressed_bytes_max,
-            large_batches: AddressTurns::new(1),
+            large_batches: PerAddressLimiter::new(1),
             readers: AtomicU64::new(0),
         }
     }

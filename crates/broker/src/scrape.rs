@@ -122,9 +122,9 @@ impl BrokerScrape {
         for api in Api::ALL {
             for code in ErrorCode::ALL {
                 // Most combinations never occur, and are left out. One is always written, so that the metric exists.
-                let count = metrics.count_refused(api, *code);
+                let count = metrics.count_rejected(api, *code);
                 if count > 0 || *code == ErrorCode::NotEnoughReplicas {
-                    page.add(&f::REQUESTS_REFUSED, &[api.name(), code.name()], count);
+                    page.add(&f::REQUESTS_REJECTED, &[api.name(), code.name()], count);
                 }
             }
         }
@@ -135,7 +135,7 @@ impl BrokerScrape {
         let accepted = self.connections.accepted.get();
         page.add(&f::CONNECTIONS, &[], accepted.saturating_sub(closed));
         page.add(&f::CONNECTIONS_ACCEPTED, &[], accepted);
-        page.add(&f::CONNECTIONS_REFUSED, &[], self.connections.refused.get());
+        page.add(&f::CONNECTIONS_REJECTED, &[], self.connections.rejected.get());
         for reason in TooSlow::ALL {
             page.add(&f::CONNECTIONS_TOO_SLOW, &[reason.name()], self.connections.too_slow(reason).get());
         }

@@ -76,12 +76,12 @@ pub async fn plan_reset(
     partitions: &[PartitionId],
     to: ResetTo,
 ) -> Result<Vec<PlannedReset>, ResetError> {
-    let mut present = fetch_offsets(admin, group, topic).await?;
-    if let Some(missing) = partitions.iter().find(|id| !present.contains_key(id)) {
-        let count = present.len();
+    let mut current = fetch_offsets(admin, group, topic).await?;
+    if let Some(missing) = partitions.iter().find(|id| !current.contains_key(id)) {
+        let count = current.len();
         return Err(ResetError::NoPartition { topic: topic.to_owned(), partition: *missing, count });
     }
-    present.retain(|id, _| partitions.is_empty() || partitions.contains(id));
+    current.retain(|id, _| partitions.is_empty() || partitions.contains(id));
     let by_time: BTreeMap<PartitionId, Offset> = match to {
         ResetTo::At(StartAt::Timestamp(at)) => {
             let found = admin.list_offsets(topic, OffsetAt::Timestamp(at)).await?;
@@ -90,7 +90,7 @@ pub async fn plan_reset(
         _ => BTreeMap::new(),
     };
     let mut planned = Vec::new();
-    for (id, offsets) in &present {
+    for (id, offsets) in &current {
         let change = match to {
             ResetTo::By(count) => OffsetChange::By(count),
             ResetTo::At(StartAt::Beginning) => OffsetChange::To(offsets.range.start),

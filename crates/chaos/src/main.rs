@@ -11,7 +11,7 @@ use highwater_env::Env;
 use highwater_testkit::chaos::{
     self, ChaosError, ClusterUnderTest, FaultKind, Report, Round, RoundConfig, parse_kinds,
 };
-use highwater_testkit::{ClusterError, Folder, LocalCluster, LocalClusterConfig};
+use highwater_testkit::{ClusterError, Directory, LocalCluster, LocalClusterConfig};
 use tokio::sync::watch;
 
 /// Break a local cluster under load: kill, hang and restart its nodes, cut them off from each other, fill their disks,
@@ -194,7 +194,7 @@ impl Chaos {
 
     async fn prepare_subject(&mut self) -> Outcome<(ClusterUnderTest, Vec<String>)> {
         if let Some(dir) = &self.running {
-            let subject = ClusterUnderTest::in_folder(dir).await?;
+            let subject = ClusterUnderTest::in_directory(dir).await?;
             let kinds = &mut self.faults.0;
             let had = kinds.len();
             kinds.retain(|kind| !kind.is_of_network() && !kind.is_of_disk());
@@ -208,7 +208,7 @@ impl Chaos {
         let config = LocalClusterConfig {
             controllers: self.controllers,
             brokers: self.brokers,
-            folder: self.data_dir.clone().map_or(Folder::Temporary, Folder::At),
+            directory: self.data_dir.clone().map_or(Directory::Temporary, Directory::At),
             settings: self.set.clone(),
             ..LocalClusterConfig::new(self.find_binary()?)
         };

@@ -25,7 +25,7 @@ impl Drop for Runner {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let up = ["cluster", "up", "--controllers", "1", "--brokers", "2", "--port", "23092", "--data-dir"];
     let mut runner = Runner(
@@ -40,7 +40,7 @@ async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
             .expect("the binary starts"),
     );
     let deadline = Instant::now() + SOON;
-    while ClusterUnderTest::in_folder(&data).await.is_err() {
+    while ClusterUnderTest::in_directory(&data).await.is_err() {
         assert!(Instant::now() < deadline, "no cluster came up in {}", data.display());
         sleep(Duration::from_millis(50)).await;
     }
@@ -64,7 +64,7 @@ async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
 
 #[test]
 fn the_exit_code_is_3_without_a_cluster_and_2_for_an_unknown_kind_of_fault() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let chaos = |args: &[&str]| Command::new(BINARY).args(args).output().expect("the binary starts");
     let none = chaos(&["--running", dir.path().to_str().expect("text")]);
     let said = String::from_utf8_lossy(&none.stderr);

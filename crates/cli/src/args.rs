@@ -88,7 +88,7 @@ impl TlsArgs {
     pub fn advice(&self) -> &'static str {
         match self.is_used() {
             true => "; TLS is on because of a --tls flag, a HIGHWATER_TLS variable or the context",
-            false => "; if the node uses TLS, --tls-ca names the authority of its certificate",
+            false => "; if the node uses TLS, --tls-ca names the CA of its certificate",
         }
     }
 
@@ -175,17 +175,17 @@ impl ConnectArgs {
                 Failure::unreachable(format!("{error} (--bootstrap names them{})", TlsArgs::of(&cluster).advice()))
             }
             ConnectError::Tls { .. } if cluster.tls_ca.is_none() => Failure::unreachable(format!(
-                "{error} (without --tls-ca or HIGHWATER_TLS_CA, only the authorities of this system are trusted)"
+                "{error} (without --tls-ca or HIGHWATER_TLS_CA, only the CAs of this system are trusted)"
             )),
             ConnectError::Tls { .. } => Failure::unreachable(error),
             ConnectError::BadAddress { .. }
             | ConnectError::NoAddress
             | ConnectError::BadUser { .. }
             | ConnectError::NoToken { .. } => Failure::usage(error),
-            ConnectError::Refused { .. } if cluster.user.is_none() && cluster.token_file.is_none() => Failure::failed(
+            ConnectError::Rejected { .. } if cluster.user.is_none() && cluster.token_file.is_none() => Failure::failed(
                 format!("{error}. This program takes --user, --token-file, or --tls-certificate with --tls-key"),
             ),
-            ConnectError::Refused { .. } => match &cluster.user {
+            ConnectError::Rejected { .. } => match &cluster.user {
                 Some(user) => Failure::failed(format!("log in as {user:?}: {error}")),
                 None => Failure::failed(error),
             },
@@ -402,8 +402,8 @@ pub fn size_within(
 ) -> impl Fn(&str) -> Result<u32, String> + Clone + Send + Sync + 'static {
     move |text| {
         let size = parse_size(text)?;
-        let refused = || format!("must be from {} to {} bytes", bounds.start(), bounds.end());
-        if bounds.contains(&size) { Ok(size) } else { Err(refused()) }
+        let rejected = || format!("must be from {} to {} bytes", bounds.start(), bounds.end());
+        if bounds.contains(&size) { Ok(size) } else { Err(rejected()) }
     }
 }
 
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_that_is_not_there_is_answered_with_those_that_are() {
+    fn an_offset_that_is_not_there_gets_a_list_of_those_that_are() {
         let failure = |start, end| {
             let [position, start, end] = [500, start, end].map(Offset::new);
             let (topic, partition) = ("t".to_owned(), PartitionId::new(3));

@@ -24,7 +24,7 @@ const SHELL_VARIABLE: &str = "HIGHWATER_COMPLETE";
 const NAMES_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// If a shell has started this process for a completion, prints the answer and ends the process.
-pub fn answer_shell(command: fn() -> Command) {
+pub fn respond_to_shell(command: fn() -> Command) {
     CompleteEnv::with_factory(command).var(SHELL_VARIABLE).bin("highwater").complete();
 }
 

@@ -111,7 +111,9 @@ impl Contexts {
 
     pub fn save(&self) -> Outcome {
         let Some(path) = file_path() else {
-            return Err(Failure::failed("there is no folder for the contexts: HOME and XDG_CONFIG_HOME are not set"));
+            return Err(Failure::failed(
+                "there is no directory for the contexts: HOME and XDG_CONFIG_HOME are not set",
+            ));
         };
         // The file may be a link to one in another folder, which then is the one to replace.
         let path = path.canonicalize().unwrap_or(path);
@@ -146,15 +148,15 @@ impl Contexts {
 fn file_path() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let home = || std::env::home_dir().map(|home| home.join(".config"));
-    let folder = named.filter(|folder| folder.is_absolute()).or_else(home)?;
-    folder.is_absolute().then(|| folder.join("highwater").join("contexts.toml"))
+    let directory = named.filter(|directory| directory.is_absolute()).or_else(home)?;
+    directory.is_absolute().then(|| directory.join("highwater").join("contexts.toml"))
 }
 
 /// Replaces a file by one that only this user can read. A program that reads it at the same time gets either the old
 /// text or the new one.
 fn replace_private_file(path: &Path, text: &str) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    if let Some(directory) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     let new = path.with_extension("new");
     // An interrupted command may have left this file.
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_that_does_not_exist_is_answered_with_those_that_do() {
+    fn a_context_that_does_not_exist_gets_a_list_of_those_that_do() {
         let mut contexts = Contexts { current: None, contexts: [("prod".to_owned(), production())].into() };
         assert_eq!(contexts.find(None).unwrap(), Context::default());
         assert_eq!(contexts.find(Some("prod")).unwrap(), production());
@@ -240,8 +242,8 @@ mod tests {
 
     #[test]
     fn only_the_user_can_read_the_file_and_what_is_written_is_read_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("highwater/contexts.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("highwater/contexts.toml");
         let contexts = Contexts { current: text("prod"), contexts: [("prod".to_owned(), production())].into() };
         for _ in 0..2 {
             replace_private_file(&path, &toml::to_string(&contexts).unwrap()).unwrap();

@@ -105,7 +105,7 @@ impl Failure {
             E::NotEnoughReplicas | E::NotEnoughReplicasAfterAppend | E::LeaderNotAvailable => {
                 "; `highwater explain` says which brokers are missing"
             }
-            E::ControllerNotAvailable => "; `highwater cluster describe` shows which controllers answer",
+            E::ControllerNotAvailable => "; `highwater cluster describe` shows which controllers respond",
             _ => "",
         };
         let kind = match code {

@@ -21,7 +21,7 @@ use clap::{CommandFactory as _, Parser as _};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    completion::answer_shell(commands::Cli::command);
+    completion::respond_to_shell(commands::Cli::command);
     let cli = commands::Cli::parse();
     match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,

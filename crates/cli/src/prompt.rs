@@ -67,8 +67,8 @@ pub fn confirm(warning: &str) -> Outcome {
     }
     let terminal = Term::stderr();
     terminal.write_str(&format!("{warning} Go on? [y/N] "))?;
-    let answer = terminal.read_line()?;
-    match answer.trim().to_ascii_lowercase().as_str() {
+    let response = terminal.read_line()?;
+    match response.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::failed("not confirmed; nothing was changed")),
     }

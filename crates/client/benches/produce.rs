@@ -22,11 +22,11 @@ struct Acknowledger {
     port: u16,
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Metadata for Acknowledger {
-    type WatchMetadataStream = Answers<v1::MetadataUpdate>;
+    type WatchMetadataStream = Responses<v1::MetadataUpdate>;
 
     async fn get_metadata(&self, _: Request<v1::GetMetadataRequest>) -> Result<Response<v1::MetadataUpdate>, Status> {
         Err(Status::unimplemented("not measured"))
@@ -60,14 +60,14 @@ impl Metadata for Acknowledger {
 
 #[tonic::async_trait]
 impl Data for Acknowledger {
-    type ProduceStream = Answers<v1::ProduceResponse>;
-    type FetchStream = Answers<v1::FetchResponse>;
+    type ProduceStream = Responses<v1::ProduceResponse>;
+    type FetchStream = Responses<v1::FetchResponse>;
 
     async fn produce(
         &self,
         requests: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
-        let answers = requests.into_inner().map(|request| {
+        let responses = requests.into_inner().map(|request| {
             let request = request?;
             let result = |partition: v1::ProducePartition| v1::ProducePartitionResult {
                 topic_id: partition.topic_id,
@@ -78,7 +78,7 @@ impl Data for Acknowledger {
             let partitions = request.partitions.into_iter().map(result).collect();
             Ok(v1::ProduceResponse { request_id: request.request_id, partitions, error: None })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn fetch(&self, _: Request<Streaming<v1::FetchRequest>>) -> Result<Response<Self::FetchStream>, Status> {

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use highwater_env::{Backoff, TlsRefusal};
+use highwater_env::{Backoff, TlsRejection};
 use highwater_protocol::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::{BrokerId, ErrorCode, Outcome, PartitionId};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -23,7 +23,7 @@ pub(crate) const ATTEMPT_WAIT: Duration = Duration::from_secs(10);
 struct AttemptError {
     error: AdminError,
     /// TLS has refused the connection, and does so until somebody changes a certificate or a configuration.
-    is_tls_refusal: bool,
+    is_tls_rejection: bool,
 }
 
 /// Calls one broker after the other until one of them succeeds. Gives up after an error that is not retriable or that
@@ -45,16 +45,16 @@ where
     last.outcome = Outcome::NotApplied;
     let began = Instant::now();
     // The number of the last attempts, if TLS has refused all of them.
-    let mut tls_refusals = 0;
+    let mut tls_rejections = 0;
     loop {
         let brokers = callable_brokers(client);
         if !brokers.is_empty() {
             let broker = brokers[next_broker % brokers.len()];
             next_broker = next_broker.wrapping_add(1);
             if let Some(channel) = client.channel(broker) {
-                let AttemptError { error, is_tls_refusal } =
+                let AttemptError { error, is_tls_rejection } =
                     match try_broker(client, what, broker, deadline, send(channel)).await {
-                        Ok(answer) => return Ok(answer),
+                        Ok(response) => return Ok(response),
                         Err(failed) => failed,
                     };
                 if !error.code.is_retriable() || !may_retry(&error) {
@@ -66,8 +66,8 @@ where
                     last = error;
                 }
                 // Each broker has a certificate of its own, so the others are tried as well.
-                tls_refusals = if is_tls_refusal { tls_refusals + 1 } else { 0 };
-                if tls_refusals >= brokers.len() {
+                tls_rejections = if is_tls_rejection { tls_rejections + 1 } else { 0 };
+                if tls_rejections >= brokers.len() {
                     return Err(last);
                 }
             }
@@ -76,7 +76,7 @@ where
         if Instant::now() + pause >= deadline {
             return Err(last);
         }
-        client.refusal_log.record(began, &last);
+        client.rejection_log.record(began, &last);
         sleep(pause).await;
     }
 }
@@ -97,13 +97,13 @@ where
         let while_alive = move || callable_brokers(client).contains(&broker).then_some(broker);
         let send = &send;
         async move {
-            let answer = call_target(client, what, deadline, while_alive, send).await?;
-            Ok::<_, AdminError>(answer.map(|answer| (broker, answer)))
+            let response = call_target(client, what, deadline, while_alive, send).await?;
+            Ok::<_, AdminError>(response.map(|response| (broker, response)))
         }
     };
-    let answers = futures::future::try_join_all(callable_brokers(client).into_iter().map(one)).await;
-    let answers = answers.map_err(AdminError::without_effect)?;
-    Ok(answers.into_iter().flatten().collect())
+    let responses = futures::future::try_join_all(callable_brokers(client).into_iter().map(one)).await;
+    let responses = responses.map_err(AdminError::without_effect)?;
+    Ok(responses.into_iter().flatten().collect())
 }
 
 /// Calls the leader of a partition, and the next leader if leadership moves. Only for requests that can be repeated
@@ -146,16 +146,16 @@ where
     loop {
         let Some(broker) = target() else { return Ok(None) };
         let Some(channel) = client.channel(broker) else { return Ok(None) };
-        let AttemptError { error, is_tls_refusal } =
+        let AttemptError { error, is_tls_rejection } =
             match try_broker(client, what, broker, deadline, send(channel)).await {
-                Ok(answer) => return Ok(Some(answer)),
+                Ok(response) => return Ok(Some(response)),
                 Err(failed) => failed,
             };
         let pause = backoff.next(&*client.env.entropy);
-        if is_tls_refusal || !error.is_retriable() || Instant::now() + pause >= deadline {
+        if is_tls_rejection || !error.is_retriable() || Instant::now() + pause >= deadline {
             return Err(error);
         }
-        client.refusal_log.record(began, &error);
+        client.rejection_log.record(began, &error);
         sleep(pause).await;
     }
 }
@@ -180,14 +180,14 @@ async fn try_broker<T>(
     request: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, AttemptError> {
     match timeout_at(deadline.min(Instant::now() + ATTEMPT_WAIT), request).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => {
             Err(explain_connection_error(client, broker, AdminError::from_status(what, &status), &status))
         }
         Err(_) => {
-            let message = format!("broker {broker} did not answer in time");
+            let message = format!("broker {broker} did not respond in time");
             let error = AdminError::new(what, ErrorCode::RequestTimedOut, message);
-            Err(AttemptError { error, is_tls_refusal: false })
+            Err(AttemptError { error, is_tls_rejection: false })
         }
     }
 }
@@ -211,15 +211,15 @@ fn explain_connection_error(
     mut error: AdminError,
     status: &Status,
 ) -> AttemptError {
-    let mut is_tls_refusal = false;
+    let mut is_tls_rejection = false;
     let mut source = std::error::Error::source(status);
     while let Some(cause) = source {
         source = cause.source();
         let Some(io) = cause.downcast_ref::<io::Error>() else { continue };
-        if TlsRefusal::find(io).is_some() {
+        if TlsRejection::find(io).is_some() {
             // The message is that of TLS already, and names the broker's address.
             error.outcome = Outcome::NotApplied;
-            is_tls_refusal = true;
+            is_tls_rejection = true;
             continue;
         }
         let advice = match io.kind() {
@@ -233,5 +233,5 @@ fn explain_connection_error(
             error.message = format!("broker {broker} can't be reached at {}: {io}{advice}", known.address);
         }
     }
-    AttemptError { error, is_tls_refusal }
+    AttemptError { error, is_tls_rejection }
 }

@@ -18,7 +18,7 @@ use crate::connector::{BrokerChannel, Connector, Login, TokenSource};
 use crate::deadline::from_now;
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 use crate::missing_topics::MissingTopics;
-use crate::refusal_log::RefusalLog;
+use crate::rejection_log::RejectionLog;
 use crate::{
     Admin, ConnectError, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, InvalidSetting, Producer,
     ProducerConfig, TransactionError, TransactionalConfig, TransactionalProducer, bootstrap, metadata,
@@ -57,13 +57,13 @@ pub(crate) struct ClientInner {
     pub env: Env,
     pub request_timeout: Duration,
     pub topic_wait: Duration,
-    pub refusal_log: RefusalLog,
+    pub rejection_log: RejectionLog,
     missing_topics: MissingTopics,
     image: watch::Sender<Arc<ClusterMetadata>>,
     /// While no broker can be reached: the addresses that were tried, each with its error. `None` otherwise.
     unreachable: watch::Sender<Option<String>>,
     /// Why this client can't connect, if trying again does not help. `None` as long as it may.
-    refused: watch::Sender<Option<ConnectError>>,
+    rejected: watch::Sender<Option<ConnectError>>,
     stale: Arc<Notify>,
     connector: Connector,
     channels: Channels,
@@ -240,11 +240,11 @@ impl ClientBuilder {
             env: env.clone(),
             request_timeout: self.request_timeout,
             topic_wait: self.topic_wait,
-            refusal_log: RefusalLog::default(),
+            rejection_log: RejectionLog::default(),
             missing_topics: MissingTopics::default(),
             image,
             unreachable: watch::Sender::new(None),
-            refused: watch::Sender::new(None),
+            rejected: watch::Sender::new(None),
             stale: Arc::default(),
             connector: Connector { env, login },
             channels: Channels::default(),
@@ -261,13 +261,13 @@ impl ClientBuilder {
                     drop(known);
                     None
                 }
-                refusal = inner.wait_for_refusal() => Some(refusal),
+                rejection = inner.wait_for_rejection() => Some(rejection),
                 never = inner.warn_if_unreachable() => match never {},
             }
         };
         match timeout_at(from_now(self.connect_timeout), known).await {
             Ok(None) => Ok(Client { inner: Arc::new(inner) }),
-            Ok(Some(refusal)) => Err(refusal),
+            Ok(Some(rejection)) => Err(rejection),
             Err(_) => Err(ConnectError::Unreachable {
                 waited: self.connect_timeout,
                 tried: metadata::watch::describe_failures(&inner.bootstrap, &lock(&inner.failures)),
@@ -328,10 +328,11 @@ impl ClientInner {
     }
 
     /// Waits until a broker refuses this client's login, or TLS refuses the connections to all brokers.
-    async fn wait_for_refusal(&self) -> ConnectError {
-        let refused = self.refused.subscribe().wait_for(Option::is_some).await.ok().and_then(|refused| refused.clone());
-        match refused {
-            Some(refusal) => refusal,
+    async fn wait_for_rejection(&self) -> ConnectError {
+        let rejected =
+            self.rejected.subscribe().wait_for(Option::is_some).await.ok().and_then(|rejected| rejected.clone());
+        match rejected {
+            Some(rejection) => rejection,
             // Can't happen: `self` holds the sender.
             None => std::future::pending().await,
         }
@@ -379,7 +380,7 @@ impl ClientInner {
             self.bootstrap.clone(),
             self.image.clone(),
             self.unreachable.clone(),
-            self.refused.clone(),
+            self.rejected.clone(),
             Arc::clone(&self.failures),
             Arc::clone(&self.stale),
         );

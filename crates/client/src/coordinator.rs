@@ -51,13 +51,13 @@ impl Coordinator {
             let why = format!("the address of broker {broker}, which is the coordinator, is not known yet");
             return Err(AdminError::new(what, ErrorCode::CoordinatorNotAvailable, why));
         };
-        let answer = call_broker_once(&self.client, what, broker, deadline, send(coordinator_client(channel))).await;
-        if let Err(error) = &answer
+        let response = call_broker_once(&self.client, what, broker, deadline, send(coordinator_client(channel))).await;
+        if let Err(error) = &response
             && may_have_moved(error.code)
         {
             self.forget();
         }
-        answer
+        response
     }
 
     /// Calls the coordinator until it succeeds. Gives up after an error that is not retriable or that `may_retry`
@@ -82,7 +82,7 @@ impl Coordinator {
         let began = Instant::now();
         loop {
             let mut error = match self.call_once(what, deadline, &send).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             if error.outcome == Outcome::Unknown {
@@ -97,7 +97,7 @@ impl Coordinator {
             if !error.is_retriable() || !may_retry(&error) || Instant::now() + pause >= deadline {
                 return Err(error);
             }
-            self.client.refusal_log.record(began, &error);
+            self.client.rejection_log.record(began, &error);
             sleep(pause).await;
         }
     }

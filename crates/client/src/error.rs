@@ -22,7 +22,7 @@ pub enum ConnectError {
     #[error("no address of a broker was given; write one or more as host:port, separated by commas")]
     NoAddress,
     /// The user of this client has no name, or a name with a colon.
-    #[error("a user can't log in here as {user:?}: the name must not be empty, and must have no colon")]
+    #[error("a user can't authenticate here as {user:?}: the name must not be empty, and must have no colon")]
     BadUser {
         /// The name as it was given.
         user: String,
@@ -35,18 +35,18 @@ pub enum ConnectError {
     },
     /// A broker refused the login. Trying again does not help.
     #[error("{message}")]
-    Refused {
+    Rejected {
         /// The broker's message.
         message: String,
     },
     /// The client and the brokers do not accept each other's certificates or TLS versions. Trying again does not help.
-    #[error("TLS refuses the connection: {reason}")]
+    #[error("TLS rejects the connection: {reason}")]
     Tls {
         /// The reason for each broker that was tried.
         reason: String,
     },
     /// No broker answered within the [connect timeout](crate::ClientBuilder::connect_timeout).
-    #[error("no broker answered within {waited:?}; tried {tried}. Is the cluster running, and are these its brokers?")]
+    #[error("no broker responded within {waited:?}; tried {tried}. Is the cluster running, and are these its brokers?")]
     Unreachable {
         /// The time for which the client tried.
         waited: Duration,
@@ -209,7 +209,7 @@ pub enum ConsumeError {
     },
     /// A record batch is damaged. Damage that a checksum shows is reported once the broker has sent it several times in
     /// a row, because it may have happened on the way. All records before `position` were returned.
-    #[error("{topic}-{partition}: damaged record batch at or after offset {position}: {source}")]
+    #[error("{topic}-{partition}: corrupt record batch at or after offset {position}: {source}")]
     CorruptBatch {
         /// The topic that was read.
         topic: String,
@@ -222,7 +222,7 @@ pub enum ConsumeError {
     },
     /// The broker refused to serve the partition, and asking again will not help.
     #[error("{topic}-{partition}: {message} ({code})")]
-    Refused {
+    Rejected {
         /// The topic that was read.
         topic: String,
         /// The partition that was read.
@@ -291,7 +291,7 @@ impl ConsumeError {
             Self::LogTruncated { .. } => ErrorCode::LogTruncated,
             Self::NoOffset { .. } => ErrorCode::OffsetOutOfRange,
             Self::CorruptBatch { .. } => ErrorCode::CorruptBatch,
-            Self::Refused { code, .. } | Self::Group { code, .. } | Self::Unavailable { code, .. } => *code,
+            Self::Rejected { code, .. } | Self::Group { code, .. } | Self::Unavailable { code, .. } => *code,
         }
     }
 
@@ -343,7 +343,7 @@ impl CommitError {
 
     /// The task that commits was ended from outside, with its tokio runtime.
     pub(crate) fn ended_early(group: &str) -> Self {
-        let message = "the task that commits has ended before the coordinator answered".to_owned();
+        let message = "the task that commits has ended before the coordinator responded".to_owned();
         Self { group: group.to_owned(), code: ErrorCode::Internal, message, outcome: Outcome::Unknown }
     }
 
@@ -391,7 +391,7 @@ pub enum TransactionError {
     },
     /// The coordinator refused a request, and asking again will not help. Fatal.
     #[error("transactional id {transactional_id:?}: {message} ({code})")]
-    Refused {
+    Rejected {
         /// The producer's transactional id.
         transactional_id: String,
         /// The error code of the coordinator's answer.
@@ -428,7 +428,7 @@ impl TransactionError {
         } else if code.is_retriable() {
             Self::Unavailable { transactional_id, code, message }
         } else {
-            Self::Refused { transactional_id, code, message }
+            Self::Rejected { transactional_id, code, message }
         }
     }
 
@@ -438,13 +438,13 @@ impl TransactionError {
             Self::Setting(_) => ErrorCode::InvalidRequest,
             Self::Aborted { cause, .. } => cause.code,
             Self::Offsets { source, .. } => source.code,
-            Self::Fenced { code, .. } | Self::Refused { code, .. } | Self::Unavailable { code, .. } => *code,
+            Self::Fenced { code, .. } | Self::Rejected { code, .. } | Self::Unavailable { code, .. } => *code,
         }
     }
 
     /// Returns whether this producer can't be used any more. A new producer with the same transactional id can go on.
     pub fn is_fatal(&self) -> bool {
-        matches!(self, Self::Fenced { .. } | Self::Refused { .. } | Self::Setting(_))
+        matches!(self, Self::Fenced { .. } | Self::Rejected { .. } | Self::Setting(_))
     }
 }
 
@@ -489,7 +489,7 @@ impl AdminError {
 }
 
 /// Returns whether a broker has refused the user: the login has failed, or a right is missing. Trying again does not help.
-pub(crate) fn is_access_refusal(code: ErrorCode) -> bool {
+pub(crate) fn is_access_denial(code: ErrorCode) -> bool {
     use ErrorCode as E;
     matches!(
         code,

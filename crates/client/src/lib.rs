@@ -43,15 +43,15 @@ mod metadata;
 mod missing_topics;
 mod offsets;
 mod producer;
-mod refusal_log;
+mod rejection_log;
 mod setters;
 
 pub use admin::{
-    Activity, Admin, BrokerActivity, BrokerCheck, BrokerStanding, ClusterCheck, ClusterDescription, ClusterEvent,
+    Activity, Admin, BrokerActivity, BrokerCheck, BrokerStatus, ClusterCheck, ClusterDescription, ClusterEvent,
     ControllerCheck, ControllerDescription, DataDirCheck, DataDirContents, EventFilter, Explanation, Finding,
     GroupActivity, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription, MovePlan,
-    MovingPartition, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QuotaDescription, ReplicaMove,
-    ReplicaPlace, ReplicaProgress, Severity, Subject, TopicActivity, TopicAlteration, TopicConfigEntry,
+    MovingPartition, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QuotaDescription,
+    ReplicaLocation, ReplicaMove, ReplicaProgress, Severity, Subject, TopicActivity, TopicAlteration, TopicConfigEntry,
     TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;

@@ -58,6 +58,7 @@ async fn is_unknown_everywhere(client: &ClientInner, name: &str) -> bool {
             client.get_metadata(request).await
         }
     };
-    let answers = call_all_brokers(client, &format!("look for topic {name:?}"), send).await;
-    answers.is_ok_and(|answers| !answers.is_empty() && answers.iter().all(|(_, update)| update.topics.is_empty()))
+    let responses = call_all_brokers(client, &format!("look for topic {name:?}"), send).await;
+    responses
+        .is_ok_and(|responses| !responses.is_empty() && responses.iter().all(|(_, update)| update.topics.is_empty()))
 }

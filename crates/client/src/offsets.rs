@@ -38,7 +38,7 @@ pub(crate) struct OffsetLookup {
     pub at: OffsetAt,
 }
 
-type Answer = Result<TimestampedOffset, AdminError>;
+type Response = Result<TimestampedOffset, AdminError>;
 
 const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
 
@@ -47,21 +47,21 @@ pub(crate) async fn look_up_offsets(
     client: &Arc<ClientInner>,
     lookups: Vec<OffsetLookup>,
     isolation: IsolationLevel,
-) -> Vec<(OffsetLookup, Answer)> {
+) -> Vec<(OffsetLookup, Response)> {
     let deadline = from_now(client.request_timeout);
     let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
-    let mut answers: Vec<Option<Answer>> = vec![None; lookups.len()];
+    let mut responses: Vec<Option<Response>> = vec![None; lookups.len()];
     loop {
         let mut by_leader: BTreeMap<BrokerId, Vec<usize>> = BTreeMap::new();
         let image = client.image();
         for (index, lookup) in lookups.iter().enumerate() {
-            if !answers[index].as_ref().is_none_or(may_retry) {
+            if !responses[index].as_ref().is_none_or(may_retry) {
                 continue;
             }
             let topic = image.topic(lookup.topic.name.as_str()).filter(|topic| topic.id == lookup.topic.id);
             match topic.and_then(|topic| topic.partition(lookup.partition)) {
                 None => {
-                    answers[index] = Some(Err(lookup_error(
+                    responses[index] = Some(Err(lookup_error(
                         lookup,
                         ErrorCode::UnknownTopic,
                         "the partition does not exist any more",
@@ -70,7 +70,7 @@ pub(crate) async fn look_up_offsets(
                 Some(partition) => match partition.leader {
                     Some(leader) => by_leader.entry(leader).or_default().push(index),
                     None => {
-                        answers[index] = Some(Err(lookup_error(
+                        responses[index] = Some(Err(lookup_error(
                             lookup,
                             ErrorCode::LeaderNotAvailable,
                             "the partition has no leader now",
@@ -82,23 +82,23 @@ pub(crate) async fn look_up_offsets(
         let requests = by_leader
             .into_iter()
             .map(|(leader, indexes)| look_up_at_leader(client, leader, &lookups, indexes, isolation, deadline));
-        for (index, answer) in join_all(requests).await.into_iter().flatten() {
-            answers[index] = Some(answer);
+        for (index, response) in join_all(requests).await.into_iter().flatten() {
+            responses[index] = Some(response);
         }
-        let done = answers.iter().all(|answer| answer.as_ref().is_some_and(|answer| !may_retry(answer)));
+        let done = responses.iter().all(|response| response.as_ref().is_some_and(|response| !may_retry(response)));
         let pause = backoff.next(&*client.env.entropy);
         if done || Instant::now() + pause >= deadline {
             break;
         }
         sleep(pause).await;
     }
-    let unanswered = |lookup: &OffsetLookup| Err(lookup_error(lookup, ErrorCode::RequestTimedOut, "no answer in time"));
+    let pending = |lookup: &OffsetLookup| Err(lookup_error(lookup, ErrorCode::RequestTimedOut, "no response in time"));
     lookups
         .into_iter()
-        .zip(answers)
-        .map(|(lookup, answer)| {
-            let answer = answer.unwrap_or_else(|| unanswered(&lookup));
-            (lookup, answer)
+        .zip(responses)
+        .map(|(lookup, response)| {
+            let response = response.unwrap_or_else(|| pending(&lookup));
+            (lookup, response)
         })
         .collect()
 }
@@ -111,8 +111,8 @@ pub(crate) fn isolation_to_wire(isolation: IsolationLevel) -> i32 {
 }
 
 /// Returns whether asking again may give a better answer.
-fn may_retry(answer: &Answer) -> bool {
-    matches!(answer, Err(error) if error.is_retriable())
+fn may_retry(response: &Response) -> bool {
+    matches!(response, Err(error) if error.is_retriable())
 }
 
 fn lookup_error(lookup: &OffsetLookup, code: ErrorCode, message: &str) -> AdminError {
@@ -127,7 +127,7 @@ async fn look_up_at_leader(
     indexes: Vec<usize>,
     isolation: IsolationLevel,
     deadline: Instant,
-) -> Vec<(usize, Answer)> {
+) -> Vec<(usize, Response)> {
     let all = |code: ErrorCode, message: &str| {
         indexes.iter().map(|&index| (index, Err(lookup_error(&lookups[index], code, message)))).collect()
     };
@@ -153,20 +153,20 @@ async fn look_up_at_leader(
     let mut data = DataClient::new(channel);
     let until = deadline.min(Instant::now() + ATTEMPT_WAIT);
     let results = match timeout_at(until, data.list_offsets(request)).await {
-        Ok(Ok(answer)) => answer.into_inner().partitions,
+        Ok(Ok(response)) => response.into_inner().partitions,
         Ok(Err(status)) => {
             let error = error_from_status(&status);
             return all(error.error_code(), &error.message);
         }
-        Err(_) => return all(ErrorCode::RequestTimedOut, "the leader did not answer in time"),
+        Err(_) => return all(ErrorCode::RequestTimedOut, "the leader did not respond in time"),
     };
     let by_partition: BTreeMap<TopicPartition, v1::ListOffsetsPartitionResult> =
         results.into_iter().filter_map(|result| Some((result.topic_partition().ok()?, result))).collect();
-    let answer = |index: usize| {
+    let response = |index: usize| {
         let lookup = &lookups[index];
         let id = TopicPartition::new(lookup.topic.id, lookup.partition);
         let Some(result) = by_partition.get(&id) else {
-            return Err(lookup_error(lookup, ErrorCode::Internal, "the leader's answer does not have the partition"));
+            return Err(lookup_error(lookup, ErrorCode::Internal, "the leader's response does not have the partition"));
         };
         if let Some(error) = &result.error {
             client.apply_leader_hint(id, error);
@@ -181,5 +181,5 @@ async fn look_up_at_leader(
             leader_epoch: LeaderEpoch::new(result.leader_epoch),
         })
     };
-    indexes.iter().map(|&index| (index, answer(index))).collect()
+    indexes.iter().map(|&index| (index, response(index))).collect()
 }

@@ -90,14 +90,14 @@ pub struct PageContext {
 }
 
 /// The rights of a viewer to see parts of a cluster.
-pub trait ViewerRights {
+pub trait ViewerPermissions {
     /// Returns whether the viewer may see brokers, controllers, events and what is wrong.
     fn sees_cluster(&self) -> bool;
     fn sees_topic(&self, name: &str) -> bool;
     fn sees_group(&self, id: &str) -> bool;
 }
 
-impl ViewerRights for PageContext {
+impl ViewerPermissions for PageContext {
     fn sees_cluster(&self) -> bool {
         self.access().allows(&self.caller, Operation::Describe, ResourceType::Cluster, CLUSTER_NAME)
     }

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_others_could_point_to_this_machine_is_refused() {
+    fn a_name_that_others_could_point_to_this_machine_is_rejected() {
         for own in [HOST, "localhost:8092", "localhost", "[::1]:8092", "app.localhost:80", "LOCALHOST"] {
             assert_eq!(check_host(own), Ok(()), "{own}");
         }

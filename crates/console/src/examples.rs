@@ -67,7 +67,7 @@ pub fn busy() -> ClusterReport {
         end: Some(Offset::new(end)),
         last_commit: Some(NOW),
         member: Some(("billing-1".to_owned(), "10.0.3.17".to_owned())),
-        stands_still: false,
+        is_stalled: false,
     };
     ClusterReport {
         image: Arc::new(image),
@@ -88,7 +88,7 @@ pub fn busy() -> ClusterReport {
             members: 1,
             partitions: vec![read(0, 100, 200), read(1, 50, 100), read(2, 10, 10)],
             last_commit: Some(NOW),
-            closing_per_second: Some(5.0),
+            catch_up_rate: Some(5.0),
         }],
         ..empty()
     }

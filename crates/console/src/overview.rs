@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_findings::{BrokerReport, ClusterReport, Finding, GroupReport, GroupState, TopicActivity, TrafficSample};
-use highwater_metadata::{BrokerStanding, BrokerState, TopicState};
+use highwater_metadata::{BrokerState, BrokerStatus, TopicState};
 use highwater_types::{BrokerId, GroupId, HostPort, TimestampMs, TopicId, TopicName, is_internal_topic};
 
 /// The time that the chart of the traffic covers.
@@ -62,7 +62,7 @@ pub struct BrokerSummary {
     pub id: BrokerId,
     pub address: HostPort,
     pub rack: Option<String>,
-    pub standing: BrokerStanding,
+    pub status: BrokerStatus,
     /// The time for which the broker has had this standing.
     pub since: Option<Duration>,
     pub is_drained: bool,
@@ -78,7 +78,7 @@ pub struct BrokerReportSummary {
     pub free_bytes: u64,
     pub total_bytes: u64,
     /// A disk has failed, or has no space left.
-    pub has_disk_trouble: bool,
+    pub has_disk_problem: bool,
     /// 99 % of the fsyncs of the slowest disk took at most this time.
     pub fsync_p99: Option<Duration>,
     pub produce_p99: Option<Duration>,
@@ -110,7 +110,7 @@ pub enum Outlook {
     /// The lag grows by this number of records in a second.
     FallsBehind(f64),
     /// A member has committed nothing for some time, although there are records.
-    StandsStill,
+    Stalled,
     /// Records wait, and the group has no members.
     NobodyReads,
     Unknown,
@@ -216,7 +216,7 @@ fn summarize_brokers(report: &ClusterReport) -> Vec<BrokerSummary> {
         id: broker.id,
         address: broker.client_endpoint.clone(),
         rack: broker.rack.clone(),
-        standing: broker.standing(),
+        status: broker.status(),
         since: broker.changed_at.map(|at| age(report.now, at)),
         is_drained: broker.drained,
         leads: leads.get(&broker.id).copied().unwrap_or(0),
@@ -230,7 +230,7 @@ fn summarize_own(broker: &BrokerReport) -> BrokerReportSummary {
     BrokerReportSummary {
         free_bytes: broker.data_dirs.iter().map(|dir| dir.free_bytes).sum(),
         total_bytes: broker.data_dirs.iter().map(|dir| dir.total_bytes).sum(),
-        has_disk_trouble: broker.data_dirs.iter().any(|dir| dir.is_full || dir.error.is_some()),
+        has_disk_problem: broker.data_dirs.iter().any(|dir| dir.is_full || dir.error.is_some()),
         fsync_p99: broker.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max(),
         produce_p99: broker.produce_p99,
         connections: broker.connections,
@@ -275,13 +275,13 @@ fn forecast(group: &GroupReport, lag: Option<u64>, lag_time: Option<Duration>) -
     if group.members == 0 {
         return Outlook::NobodyReads;
     }
-    if group.partitions.iter().any(|partition| partition.stands_still) {
-        return Outlook::StandsStill;
+    if group.partitions.iter().any(|partition| partition.is_stalled) {
+        return Outlook::Stalled;
     }
     if lag_time.is_some_and(|time| time < USUAL_LAG) {
         return Outlook::KeepsUp;
     }
-    match group.closing_per_second {
+    match group.catch_up_rate {
         None => Outlook::Unknown,
         Some(closing) if closing > 0.0 => {
             Duration::try_from_secs_f64(lag as f64 / closing).map_or(Outlook::Unknown, Outlook::CatchesUp)
@@ -348,7 +348,7 @@ mod tests {
         assert!(sample_at(&[], 0).is_none());
     }
 
-    fn group(members: u32, closing_per_second: Option<f64>) -> GroupReport {
+    fn group(members: u32, catch_up_rate: Option<f64>) -> GroupReport {
         GroupReport {
             group: GroupId::new("g").unwrap(),
             coordinator: BrokerId::new(1),
@@ -356,7 +356,7 @@ mod tests {
             members,
             partitions: Vec::new(),
             last_commit: None,
-            closing_per_second,
+            catch_up_rate,
         }
     }
 

@@ -108,11 +108,11 @@ impl From<CrossSiteError> for Problem {
         let why = match error {
             CrossSiteError::OtherSite => "The request comes from a page of another site.".to_owned(),
             CrossSiteError::OtherName(name) => format!(
-                "Without a login, the console answers only to the name localhost and to IP addresses, and not to \
+                "Without a login, the console responds only to the name localhost and to IP addresses, and not to \
                  {name:?}. So no other site can read it through your browser."
             ),
         };
-        Self::new(StatusCode::FORBIDDEN, "The request is refused", why)
+        Self::new(StatusCode::FORBIDDEN, "The request is rejected", why)
     }
 }
 

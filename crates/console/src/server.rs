@@ -92,7 +92,7 @@ async fn serve_connection(console: Arc<Console>, io: BoxedIo) {
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let console = Arc::clone(&console);
         let peer = peer.clone();
-        async move { Ok::<_, Infallible>(console.answer(&peer, request.map(Body::new)).await) }
+        async move { Ok::<_, Infallible>(console.handle_request(&peer, request.map(Body::new)).await) }
     });
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT);
@@ -106,7 +106,7 @@ async fn serve_connection(console: Arc<Console>, io: BoxedIo) {
 }
 
 impl Console {
-    async fn answer(self: Arc<Self>, peer: &Peer, request: Request) -> Response {
+    async fn handle_request(self: Arc<Self>, peer: &Peer, request: Request) -> Response {
         let (parts, body) = request.into_parts();
         let (mut response, login) = match assets::respond(parts.uri.path()) {
             Some(asset) => (asset, LoginStatus::default()),
@@ -166,8 +166,8 @@ impl Console {
             () = ending.cancelled() => Problem::no_broker().into_response(),
             // A client can delay the body of its form.
             () = session.ended() => Problem::login_needed("Your login has ended. Log in again.").into_response(),
-            answered = timeout(REQUEST_TIME_MAX, page) => answered.unwrap_or_else(|_| {
-                Problem::later(format!("There was no answer within {REQUEST_TIME_MAX:?}.")).into_response()
+            responded = timeout(REQUEST_TIME_MAX, page) => responded.unwrap_or_else(|_| {
+                Problem::later(format!("There was no response within {REQUEST_TIME_MAX:?}.")).into_response()
             }),
         }
     }
@@ -209,11 +209,11 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(64 << 10);
         connections.send(BoxedIo::new(server)).unwrap();
         client.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        let read = tokio::time::timeout(Duration::from_secs(10), client.read_to_end(&mut answer)).await;
-        read.expect("the console answers, and closes the connection").unwrap();
+        let mut response = Vec::new();
+        let read = tokio::time::timeout(Duration::from_secs(10), client.read_to_end(&mut response)).await;
+        read.expect("the console responds, and closes the connection").unwrap();
         served.abort();
-        String::from_utf8(answer).unwrap()
+        String::from_utf8(response).unwrap()
     }
 
     fn get(path: &str, headers: &str) -> String {
@@ -222,18 +222,18 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_broker_there_is_a_page_that_says_so_and_it_has_all_headers() {
-        let answer = ask(&get("/", "")).await;
-        assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
-        assert!(answer.contains("starts or stops") && answer.contains("<!DOCTYPE html>"), "{answer}");
+        let response = ask(&get("/", "")).await;
+        assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+        assert!(response.contains("starts or stops") && response.contains("<!DOCTYPE html>"), "{response}");
         for (name, value) in HEADERS {
-            assert!(answer.contains(&format!("{name}: {value}")), "{name}: {answer}");
+            assert!(response.contains(&format!("{name}: {value}")), "{name}: {response}");
         }
     }
 
     #[tokio::test]
     async fn the_style_sheet_is_served_and_parts_of_other_sites_get_nothing() {
-        let answer = ask(&get("/assets/console.css?v=1", "")).await;
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("text/css"), "{answer}");
+        let response = ask(&get("/assets/console.css?v=1", "")).await;
+        assert!(response.starts_with("HTTP/1.1 200") && response.contains("text/css"), "{response}");
         let foreign = "sec-fetch-site: cross-site\r\nsec-fetch-mode: no-cors\r\n";
         assert!(ask(&get("/", foreign)).await.starts_with("HTTP/1.1 403"));
     }

@@ -4,8 +4,8 @@
 //! has made a call on it ([`NODE_AGENT`]). Until then, it belongs to a *stranger*.
 //!
 //! **Invariants**
-//! - Strangers have at most [`STRANGERS_MAX`] connections, and [`STRANGERS_PER_ADDRESS_MAX`] from one address. Nodes
-//!   have at most [`NODES_MAX`], which strangers can't take from them (T57).
+//! - Strangers have at most [`UNIDENTIFIED_MAX`] connections, and [`UNIDENTIFIED_PER_ADDRESS_MAX`] from one address.
+//!   Nodes have at most [`NODES_MAX`], which strangers can't take from them (T57).
 //! - A new connection is always accepted. If strangers have too many, the oldest of theirs is closed for it. So a node
 //!   has time for its first call, whatever strangers hold open.
 //! - A connection on which no call comes is closed after [`FIRST_CALL_TIMEOUT`].
@@ -33,21 +33,21 @@ use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 use tonic::{Request, Status};
 
-const STRANGERS_MAX: usize = 256;
-const STRANGERS_PER_ADDRESS_MAX: usize = 64;
+const UNIDENTIFIED_MAX: usize = 256;
+const UNIDENTIFIED_PER_ADDRESS_MAX: usize = 64;
 /// A broker has a few connections to each controller, and so has each other controller.
 const NODES_MAX: usize = 4096;
 /// Time for the first call, once a connection has shown that it speaks gRPC.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The places for all connections to a controller's port.
-pub(crate) struct Room {
-    strangers: Arc<SlotPool<()>>,
+pub(crate) struct ConnectionLimiter {
+    unidentified: Arc<SlotPool<()>>,
     nodes: Arc<Semaphore>,
 }
 
 /// The place of one connection. It is free again once all clones of the `Arc` are dropped.
-pub(crate) struct Place {
+pub(crate) struct AdmittedConnection {
     slot: Arc<ConnectionSlot<()>>,
     nodes: Arc<Semaphore>,
     /// Set once a node has made a call on the connection.
@@ -56,29 +56,37 @@ pub(crate) struct Place {
     had_call: AtomicBool,
 }
 
-impl Default for Room {
+impl Default for ConnectionLimiter {
     fn default() -> Self {
-        let strangers = SlotPool::new(STRANGERS_MAX, STRANGERS_PER_ADDRESS_MAX, |peer, held_back| {
+        let unidentified = SlotPool::new(UNIDENTIFIED_MAX, UNIDENTIFIED_PER_ADDRESS_MAX, |peer, held_back| {
             tracing::warn!(
                 ?peer,
                 held_back,
                 "closed a connection to this controller's port: too many are open on which no node has made a call"
             );
         });
-        Self { strangers, nodes: Arc::new(Semaphore::new(NODES_MAX)) }
+        Self { unidentified, nodes: Arc::new(Semaphore::new(NODES_MAX)) }
     }
 }
 
-impl Room {
+impl ConnectionLimiter {
     /// Gives a new connection from `address` a place.
-    pub(crate) fn admit(&self, address: Option<IpAddr>) -> (Arc<Place>, Eviction) {
-        let Ok((slot, eviction)) = self.strangers.admit(address, || Ok::<(), Infallible>(()), |_| false);
+    pub(crate) fn admit(&self, address: Option<IpAddr>) -> (Arc<AdmittedConnection>, Eviction) {
+        let Ok((slot, eviction)) = self.unidentified.admit(address, || Ok::<(), Infallible>(()), |_| false);
         let nodes = Arc::clone(&self.nodes);
-        (Arc::new(Place { slot, nodes, node_permit: OnceLock::new(), had_call: AtomicBool::new(false) }), eviction)
+        (
+            Arc::new(AdmittedConnection {
+                slot,
+                nodes,
+                node_permit: OnceLock::new(),
+                had_call: AtomicBool::new(false),
+            }),
+            eviction,
+        )
     }
 }
 
-impl Place {
+impl AdmittedConnection {
     /// Notes that a node has made a call on the connection. Returns false if nodes have all their places already.
     fn note_node(&self) -> bool {
         if self.node_permit.get().is_none() {
@@ -94,7 +102,7 @@ impl Place {
 /// Describes the connection on which a call arrived.
 #[derive(Clone)]
 pub(crate) struct ConnectionInfo {
-    place: Arc<Place>,
+    slot: Arc<AdmittedConnection>,
     peer: Peer,
 }
 
@@ -104,9 +112,9 @@ pub(crate) fn note_caller(mut request: Request<()>) -> Result<Request<()>, Statu
     let is_node = agent.is_some_and(|agent| agent.starts_with(NODE_AGENT));
     let connection = request.extensions().get::<ConnectionInfo>().cloned();
     if let Some(connection) = &connection {
-        connection.place.had_call.store(true, Ordering::Relaxed);
+        connection.slot.had_call.store(true, Ordering::Relaxed);
     }
-    if is_node && connection.as_ref().is_some_and(|connection| !connection.place.note_node()) {
+    if is_node && connection.as_ref().is_some_and(|connection| !connection.slot.note_node()) {
         let message = format!("nodes have {NODES_MAX} connections to this controller already; try again later");
         return Err(status_from_error(v1::Error::new(ErrorCode::Throttled, message)));
     }
@@ -117,34 +125,34 @@ pub(crate) fn note_caller(mut request: Request<()>) -> Result<Request<()>, Statu
 }
 
 /// A connection with its place.
-pub(crate) struct PlacedIo {
+pub(crate) struct LimitedIo {
     io: BoxedIo,
-    place: Arc<Place>,
+    slot: Arc<AdmittedConnection>,
     eviction: Eviction,
     /// The time limit for the first call. `None` once a call has come.
     first_call: Option<Pin<Box<Sleep>>>,
 }
 
-impl PlacedIo {
-    pub(crate) fn new(io: BoxedIo, place: Arc<Place>, eviction: Eviction) -> Self {
+impl LimitedIo {
+    pub(crate) fn new(io: BoxedIo, slot: Arc<AdmittedConnection>, eviction: Eviction) -> Self {
         let first_call = Some(Box::pin(tokio::time::sleep(FIRST_CALL_TIMEOUT)));
-        Self { io, place, eviction, first_call }
+        Self { io, slot, eviction, first_call }
     }
 }
 
-impl Connected for PlacedIo {
+impl Connected for LimitedIo {
     type ConnectInfo = ConnectionInfo;
     fn connect_info(&self) -> ConnectionInfo {
-        ConnectionInfo { place: Arc::clone(&self.place), peer: self.io.peer().clone() }
+        ConnectionInfo { slot: Arc::clone(&self.slot), peer: self.io.peer().clone() }
     }
 }
 
-impl AsyncRead for PlacedIo {
+impl AsyncRead for LimitedIo {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.eviction.poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if self.place.had_call.load(Ordering::Relaxed) {
+        if self.slot.had_call.load(Ordering::Relaxed) {
             self.first_call = None;
         }
         if self.first_call.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
@@ -154,7 +162,7 @@ impl AsyncRead for PlacedIo {
     }
 }
 
-highwater_env::forward_writes!(PlacedIo, io);
+highwater_env::forward_writes!(LimitedIo, io);
 
 #[cfg(test)]
 mod tests {
@@ -167,44 +175,44 @@ mod tests {
         Some(IpAddr::from(number.to_be_bytes()))
     }
 
-    fn is_evicted((_, eviction): &mut (Arc<Place>, Eviction)) -> bool {
+    fn is_evicted((_, eviction): &mut (Arc<AdmittedConnection>, Eviction)) -> bool {
         eviction.wait().now_or_never().is_some()
     }
 
     #[test]
-    fn trap_57_strangers_can_t_take_the_place_of_a_node_or_keep_one_from_connecting() {
-        let room = Room::default();
-        let mut node = room.admit(host(1));
+    fn unidentified_peers_can_t_take_the_slot_of_a_node_or_keep_one_from_connecting() {
+        let limiter = ConnectionLimiter::default();
+        let mut node = limiter.admit(host(1));
         assert!(node.0.note_node());
-        let _strangers: Vec<_> = (2..10_000).map(|number| room.admit(host(number))).collect();
-        assert_eq!(room.strangers.count_unauthenticated(), STRANGERS_MAX);
-        let mut second = room.admit(host(1));
-        let _more: Vec<_> = (2..STRANGERS_MAX as u32).map(|number| room.admit(host(number))).collect();
+        let _unidentified: Vec<_> = (2..10_000).map(|number| limiter.admit(host(number))).collect();
+        assert_eq!(limiter.unidentified.count_unauthenticated(), UNIDENTIFIED_MAX);
+        let mut second = limiter.admit(host(1));
+        let _more: Vec<_> = (2..UNIDENTIFIED_MAX as u32).map(|number| limiter.admit(host(number))).collect();
         assert!(!is_evicted(&mut second), "the node has time for its first call");
         assert!(second.0.note_node());
-        let _more: Vec<_> = (2..10_000).map(|number| room.admit(host(number))).collect();
+        let _more: Vec<_> = (2..10_000).map(|number| limiter.admit(host(number))).collect();
         assert!(!is_evicted(&mut node) && !is_evicted(&mut second));
-        assert_eq!(room.nodes.available_permits(), NODES_MAX - 2);
+        assert_eq!(limiter.nodes.available_permits(), NODES_MAX - 2);
     }
 
     #[test]
     fn an_address_that_opens_too_many_connections_loses_its_own_and_no_others() {
-        let room = Room::default();
-        let mut other = room.admit(host(1));
-        let mut first = room.admit(host(2));
-        let mut many: Vec<_> = (1..STRANGERS_PER_ADDRESS_MAX).map(|_| room.admit(host(2))).collect();
+        let limiter = ConnectionLimiter::default();
+        let mut other = limiter.admit(host(1));
+        let mut first = limiter.admit(host(2));
+        let mut many: Vec<_> = (1..UNIDENTIFIED_PER_ADDRESS_MAX).map(|_| limiter.admit(host(2))).collect();
         assert!(!is_evicted(&mut first));
-        many.push(room.admit(host(2)));
+        many.push(limiter.admit(host(2)));
         assert!(is_evicted(&mut first) && !is_evicted(&mut other) && !many.iter_mut().any(is_evicted));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_is_closed_if_no_call_comes_and_stays_once_one_has_come() {
-        let room = Room::default();
+        let limiter = ConnectionLimiter::default();
         let connect = || {
             let (client, server) = tokio::io::duplex(64);
-            let (place, eviction) = room.admit(host(1));
-            (client, PlacedIo::new(BoxedIo::new(server), place, eviction))
+            let (slot, eviction) = limiter.admit(host(1));
+            (client, LimitedIo::new(BoxedIo::new(server), slot, eviction))
         };
         let (_client, mut silent) = connect();
         assert_eq!(silent.read(&mut [0]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
@@ -217,11 +225,11 @@ mod tests {
 
     #[test]
     fn a_closed_connection_frees_its_place() {
-        let room = Room::default();
-        let node = room.admit(host(1));
+        let limiter = ConnectionLimiter::default();
+        let node = limiter.admit(host(1));
         assert!(node.0.note_node() && node.0.note_node());
-        let stranger = room.admit(host(1));
-        drop((node, stranger));
-        assert_eq!((room.nodes.available_permits(), room.strangers.count_unauthenticated()), (NODES_MAX, 0));
+        let outsider = limiter.admit(host(1));
+        drop((node, outsider));
+        assert_eq!((limiter.nodes.available_permits(), limiter.unidentified.count_unauthenticated()), (NODES_MAX, 0));
     }
 }

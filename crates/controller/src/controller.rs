@@ -21,6 +21,7 @@ use tonic::transport::Server;
 use crate::active::{ActiveLoop, Proposals, Role};
 use crate::config::ControllerConfig;
 use crate::connections::note_caller;
+use crate::eligibility::VoterEligibility;
 use crate::error::StartError;
 use crate::listening::grpc_connections;
 use crate::membership::{Membership, keep_addresses};
@@ -31,7 +32,6 @@ use crate::raft::service::RaftCalls;
 use crate::raft::{AppliedState, Raft};
 use crate::scrape::ControllerScrape;
 use crate::services::{AppliedVersions, Clocks, ControllerCalls, MetadataRedirect};
-use crate::standing::Standing;
 use crate::store::{MetaStore, SledStore};
 
 /// The most calls that the callers have cancelled and this process has not seen yet. See where it is used.
@@ -140,19 +140,19 @@ impl Controller {
         };
         let tasks = vec![
             tokio::spawn(node.elections().run()),
-            tokio::spawn(node.founder().found_cluster()),
-            tokio::spawn(remember_cluster(node.standing.clone(), node.applied.clone())),
-            tokio::spawn(node.standing.clone().wait_until_complete(node.raft.clone())),
+            tokio::spawn(node.bootstrapper().found_cluster()),
+            tokio::spawn(remember_cluster(node.eligibility.clone(), node.applied.clone())),
+            tokio::spawn(node.eligibility.clone().wait_until_complete(node.raft.clone())),
             tokio::spawn(keep_addresses(membership, Arc::clone(&node.peers))),
         ];
-        let RaftNode { raft, peers, applied, standing, .. } = node;
+        let RaftNode { raft, peers, applied, eligibility, .. } = node;
         Ok(ControllerHandle {
             id: me,
             port,
             raft,
             peers,
             applied,
-            standing,
+            eligibility,
             role: role_seen,
             stop,
             active: Some(tokio::spawn(active.run())),
@@ -163,12 +163,12 @@ impl Controller {
 }
 
 /// Stores the cluster's id as soon as it is known.
-async fn remember_cluster(standing: Standing, applied: AppliedState) {
+async fn remember_cluster(eligibility: VoterEligibility, applied: AppliedState) {
     let mut images = applied.watch();
     let Ok(image) = images.wait_for(|image| !image.cluster_id.is_empty()).await.map(|image| image.clone()) else {
         return;
     };
-    standing.note_cluster(&image.cluster_id).await;
+    eligibility.note_cluster(&image.cluster_id).await;
 }
 
 async fn serve(
@@ -219,7 +219,7 @@ pub struct ControllerHandle {
     raft: Raft,
     peers: Arc<Peers>,
     applied: AppliedState,
-    standing: Standing,
+    eligibility: VoterEligibility,
     role: watch::Receiver<Role>,
     stop: watch::Sender<bool>,
     active: Option<JoinHandle<()>>,
@@ -251,7 +251,7 @@ impl ControllerHandle {
 
     /// Returns whether this controller may lack committed metadata, and so does not vote.
     pub fn is_incomplete(&self) -> bool {
-        self.standing.is_incomplete()
+        self.eligibility.is_incomplete()
     }
 
     /// Returns the active controller, as far as this one knows.

@@ -11,17 +11,17 @@
 //! metadata has no effect.
 
 mod active;
+mod bootstrap;
 mod config;
 mod connections;
 mod controller;
+mod eligibility;
 mod error;
-mod founding;
 mod listening;
 mod membership;
 mod raft;
 mod scrape;
 mod services;
-mod standing;
 mod store;
 
 pub use config::ControllerConfig;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
-use highwater_env::{BoxedIo, ClientProtocol, FIRST_BYTES, Listener, LogLimiter, incoming, refuse_http1};
+use highwater_env::{BoxedIo, ClientProtocol, FIRST_BYTES, Listener, LogLimiter, incoming, reject_http1};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::connections::{PlacedIo, Room};
+use crate::connections::{ConnectionLimiter, LimitedIo};
 
 /// Time within which a new connection has to show its protocol, and within which a Kafka client is answered.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 /// Tells clients of other protocols where the brokers are.
 struct Guide<F> {
     directions: F,
-    room: Room,
+    limiter: ConnectionLimiter,
     warnings: LogLimiter,
 }
 
@@ -35,8 +35,8 @@ struct Guide<F> {
 pub(crate) fn grpc_connections(
     listener: Box<dyn Listener>,
     directions: impl Fn() -> String + Send + Sync + 'static,
-) -> impl Stream<Item = io::Result<PlacedIo>> + Send {
-    let guide = Arc::new(Guide { directions, room: Room::default(), warnings: LogLimiter::default() });
+) -> impl Stream<Item = io::Result<LimitedIo>> + Send {
+    let guide = Arc::new(Guide { directions, limiter: ConnectionLimiter::default(), warnings: LogLimiter::default() });
     let accepted = Box::pin(incoming(listener));
     // The connections whose first bytes have not come yet.
     let beginning = FuturesUnordered::new();
@@ -55,12 +55,12 @@ pub(crate) fn grpc_connections(
 
 impl<F: Fn() -> String> Guide<F> {
     /// Gives a connection a place. Returns it if it speaks gRPC.
-    async fn admit(self: Arc<Self>, connection: BoxedIo) -> Option<PlacedIo> {
-        let (place, mut eviction) = self.room.admit(connection.peer().address);
+    async fn admit(self: Arc<Self>, connection: BoxedIo) -> Option<LimitedIo> {
+        let (slot, mut eviction) = self.limiter.admit(connection.peer().address);
         tokio::select! {
             biased;
             () = eviction.wait() => None,
-            grpc = self.check_protocol(connection) => grpc.map(|io| PlacedIo::new(io, place, eviction)),
+            grpc = self.check_protocol(connection) => grpc.map(|io| LimitedIo::new(io, slot, eviction)),
         }
     }
 
@@ -71,7 +71,7 @@ impl<F: Fn() -> String> Guide<F> {
         match ClientProtocol::detect(first) {
             ClientProtocol::Http2 => return Some(put_back(connection, first)),
             ClientProtocol::Http1 => {
-                refuse_http1(connection, &format!("This is Highwater: {}", (self.directions)())).await;
+                reject_http1(connection, &format!("This is Highwater: {}", (self.directions)())).await;
             }
             ClientProtocol::Kafka => {
                 self.warn(
@@ -79,7 +79,7 @@ impl<F: Fn() -> String> Guide<F> {
                     "a client speaks Kafka's protocol, or an unknown one, to this controller's port",
                 );
                 // An error means that the client has gone, or has sent something else.
-                let _ = timeout(FIRST_BYTES_TIMEOUT, refuse_kafka(put_back(connection, first))).await;
+                let _ = timeout(FIRST_BYTES_TIMEOUT, reject_kafka(put_back(connection, first))).await;
             }
             ClientProtocol::Tls => {
                 self.warn(&connection, "a client speaks TLS to this controller's port, which has none")
@@ -103,7 +103,7 @@ fn put_back(connection: BoxedIo, first: [u8; FIRST_BYTES]) -> BoxedIo {
 }
 
 /// Answers the first request of a Kafka client with an error, if that request is ApiVersions.
-async fn refuse_kafka(mut connection: BoxedIo) -> io::Result<()> {
+async fn reject_kafka(mut connection: BoxedIo) -> io::Result<()> {
     let _length = connection.read_i32().await?;
     let api = connection.read_i16().await?;
     let version = connection.read_i16().await?;
@@ -113,14 +113,14 @@ async fn refuse_kafka(mut connection: BoxedIo) -> io::Result<()> {
     }
     // The correlation id, the error code, an empty list of APIs and, depending on the version, the throttle time and an
     // empty list of tagged fields.
-    let mut answer = [&correlation_id.to_be_bytes()[..], &MISMATCHED_ENDPOINT_TYPE.to_be_bytes()].concat();
-    answer.extend_from_slice(match version {
+    let mut response = [&correlation_id.to_be_bytes()[..], &MISMATCHED_ENDPOINT_TYPE.to_be_bytes()].concat();
+    response.extend_from_slice(match version {
         0 => &[0; 4],
         1 | 2 => &[0; 8],
         _ => &[1, 0, 0, 0, 0, 0],
     });
-    connection.write_i32(answer.len() as i32).await?;
-    connection.write_all(&answer).await?;
+    connection.write_i32(response.len() as i32).await?;
+    connection.write_all(&response).await?;
     connection.shutdown().await?;
     // If the connection were closed with unread bytes, the answer might be lost.
     tokio::io::copy(&mut connection, &mut tokio::io::sink()).await.map(drop)
@@ -133,22 +133,22 @@ mod tests {
     use super::*;
 
     /// Sends `request` to a controller's port, and returns the answer and the gRPC connections.
-    async fn ask(request: &[u8]) -> (Vec<u8>, Vec<PlacedIo>) {
+    async fn ask(request: &[u8]) -> (Vec<u8>, Vec<LimitedIo>) {
         let listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
         let mut client = TcpNet.connect("127.0.0.1", listener.port()).await.unwrap();
         client.write_all(request).await.unwrap();
         client.shutdown().await.unwrap();
         let mut connections = Box::pin(grpc_connections(listener, || "the brokers are at b:1".to_owned()));
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         let mut grpc = Vec::new();
         tokio::select! {
             biased;
             Some(connection) = connections.next() => grpc.push(connection.unwrap()),
-            read = timeout(Duration::from_secs(20), client.read_to_end(&mut answer)) => {
+            read = timeout(Duration::from_secs(20), client.read_to_end(&mut response)) => {
                 read.unwrap().unwrap();
             }
         }
-        (answer, grpc)
+        (response, grpc)
     }
 
     #[tokio::test]
@@ -158,11 +158,11 @@ mod tests {
         assert!(page.starts_with("HTTP/1.1 400 ") && page.ends_with("the brokers are at b:1\n"), "{page}");
         assert!(grpc.is_empty());
         // ApiVersions in version 0 with the correlation id 7, and without a client id.
-        let (answer, _) = ask(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 255, 255]).await;
-        assert_eq!(answer, [0, 0, 0, 10, 0, 0, 0, 7, 0, 114, 0, 0, 0, 0]);
+        let (response, _) = ask(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 255, 255]).await;
+        assert_eq!(response, [0, 0, 0, 10, 0, 0, 0, 7, 0, 114, 0, 0, 0, 0]);
         // The same in version 3, whose header and body end with tagged fields.
-        let (answer, _) = ask(&[0, 0, 0, 14, 0, 18, 0, 3, 0, 0, 0, 7, 255, 255, 0, 1, 1, 0]).await;
-        assert_eq!(answer, [0, 0, 0, 12, 0, 0, 0, 7, 0, 114, 1, 0, 0, 0, 0, 0]);
+        let (response, _) = ask(&[0, 0, 0, 14, 0, 18, 0, 3, 0, 0, 0, 7, 255, 255, 0, 1, 1, 0]).await;
+        assert_eq!(response, [0, 0, 0, 12, 0, 0, 0, 7, 0, 114, 1, 0, 0, 0, 0, 0]);
     }
 
     #[tokio::test(start_paused = true)]

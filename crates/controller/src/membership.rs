@@ -68,7 +68,7 @@ impl Membership {
             learner => {
                 if let Err(reason) = self.peers.probe(id, &node, PROBE_TIMEOUT).await {
                     let message = format!(
-                        "controller {id} does not answer at {endpoint} ({reason}); start it with controller.join = \
+                        "controller {id} does not respond at {endpoint} ({reason}); start it with controller.join = \
                          true, and add it then"
                     );
                     return Err(error(ErrorCode::InvalidRequest, message));
@@ -277,7 +277,7 @@ mod tests {
                 let was_known = known.remove(&controller.get());
                 let done = AppliedCommand { response: CommandResponse::Done, version: MetadataVersion::ZERO };
                 let unknown = error(ErrorCode::UnknownController, "");
-                proposal.answer(was_known.then_some(done).ok_or(unknown));
+                proposal.respond(was_known.then_some(done).ok_or(unknown));
             }
         });
         Membership::new(ControllerId::new(1), raft, peers, proposals)

@@ -35,13 +35,13 @@ async fn create(port: u16, name: &str) -> Result<(), v1::Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t45_a_power_failure_loses_no_acknowledged_command() {
+async fn a_power_failure_loses_no_acknowledged_command() {
     let store = Arc::new(MemStore::new(Duration::from_millis(2)));
-    let mut answered: Vec<String> = Vec::new();
+    let mut responded: Vec<String> = Vec::new();
     for round in 0..4 {
         let handle = start(&store).await;
         let image = handle.image();
-        for name in &answered {
+        for name in &responded {
             assert!(image.topic_by_name(name).is_some(), "{name} is lost after {round} power cuts");
         }
         // The broker can register only after its previous process was fenced.
@@ -62,19 +62,19 @@ async fn t45_a_power_failure_loses_no_acknowledged_command() {
         });
         // The power fails while topics are still being created.
         for _ in 0..10 + round * 5 {
-            answered.push(tokio::time::timeout(DEADLINE, told.recv()).await.expect("in time").unwrap());
+            responded.push(tokio::time::timeout(DEADLINE, told.recv()).await.expect("in time").unwrap());
         }
         store.crash(0);
         handle.abort().await;
         let _ = tokio::time::timeout(DEADLINE, writer).await.expect("the writer hears of the end");
         while let Ok(name) = told.try_recv() {
-            answered.push(name);
+            responded.push(name);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t44_a_controller_whose_disk_fails_stops_with_a_reason() {
+async fn a_controller_whose_disk_fails_stops_with_a_reason() {
     let store = Arc::new(MemStore::default());
     let handle = start(&store).await;
     let mut broker = FakeBroker::register(handle.port(), 1, 1).await.unwrap();
@@ -87,6 +87,6 @@ async fn t44_a_controller_whose_disk_fails_stops_with_a_reason() {
     let reason = tokio::time::timeout(DEADLINE, handle.failed()).await.expect("in time");
     assert!(reason.contains("simulated I/O error"), "{reason}");
     assert!(!handle.is_active());
-    let refused = eventually("a clear refusal", || async { create(handle.port(), "again").await.err() }).await;
-    assert_eq!(refused.code(), v1::ErrorCode::ControllerNotAvailable);
+    let rejected = eventually("a clear rejection", || async { create(handle.port(), "again").await.err() }).await;
+    assert_eq!(rejected.code(), v1::ErrorCode::ControllerNotAvailable);
 }

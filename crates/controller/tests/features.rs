@@ -19,26 +19,26 @@ use highwater_types::FeatureLevel;
 use serde_json::json;
 use tonic::{Request, Response, Status};
 
-type Answer = Result<Response<RaftMessage>, Status>;
+type RpcResult = Result<Response<RaftMessage>, Status>;
 
 /// A controller of an older build that waits to be added. It answers only the question which metadata it has.
 struct OlderController;
 
-macro_rules! answer_only_knowledge {
+macro_rules! serve_only_log_summary {
     ($($other:ident),*) => {
         #[tonic::async_trait]
         impl Raft for OlderController {
-            async fn knowledge(&self, _: Request<RaftMessage>) -> Answer {
+            async fn log_summary(&self, _: Request<RaftMessage>) -> RpcResult {
                 let payload = json!({ "last_log_id": null, "cluster_id": "" }).to_string().into();
                 Ok(Response::new(RaftMessage { payload, feature_level: 0 }))
             }
-            $(async fn $other(&self, _: Request<RaftMessage>) -> Answer {
+            $(async fn $other(&self, _: Request<RaftMessage>) -> RpcResult {
                 Err(Status::unimplemented(stringify!($other)))
             })*
         }
     };
 }
-answer_only_knowledge!(append_entries, vote, install_snapshot, pre_vote, hand_over, confirm_leadership);
+serve_only_log_summary!(append_entries, vote, install_snapshot, pre_vote, hand_over, confirm_leadership);
 
 /// Starts an [`OlderController`], and returns its address.
 async fn start_older_controller() -> v1::Endpoint {
@@ -61,25 +61,25 @@ async fn ask_for_votes(quorum: &Quorum, to: u64, level: FeatureLevel) -> Vec<v1:
         json!({ "from": 3, "to": to, "cluster": "", "body": { "term": 0, "vote": vote, "last_log_id": null } });
     let message = RaftMessage { payload: envelope.to_string().into(), feature_level: level.get() };
     let mut raft = RaftClient::new(highwater_env::channel(&Env::real().net, "127.0.0.1", quorum.ports[&to]));
-    let answers = [raft.pre_vote(message.clone()).await, raft.vote(message).await];
-    answers.iter().filter_map(|answer| answer.as_ref().err()).map(error_from_status).collect()
+    let responses = [raft.pre_vote(message.clone()).await, raft.vote(message).await];
+    responses.iter().filter_map(|response| response.as_ref().err()).map(error_from_status).collect()
 }
 
 /// Repeats `request` at controllers 1 and 2, until the active one refuses it for good with `reason`.
-async fn wait_for_refusal<T>(reason: &str, request: impl AsyncFn(u64) -> Result<T, v1::Error>) {
-    let refused = eventually(reason, || async {
+async fn wait_for_rejection<T>(reason: &str, request: impl AsyncFn(u64) -> Result<T, v1::Error>) {
+    let rejected = eventually(reason, || async {
         let errors = [request(1).await.err(), request(2).await.err()];
         errors.into_iter().flatten().find(|error| error.message.contains(reason))
     });
-    assert_eq!(refused.await.code(), v1::ErrorCode::InvalidRequest);
+    assert_eq!(rejected.await.code(), v1::ErrorCode::InvalidRequest);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_below_the_level_of_the_cluster_are_rejected() {
     let mut quorum = Quorum::start(3).await;
     let is_member = |it: &ControllerHandle| !it.is_incomplete() && it.image().controllers.len() == 3;
-    let is_founded = || async { quorum.running.values().all(is_member).then_some(()) };
-    eventually("three controllers that vote", is_founded).await;
+    let is_bootstrapped = || async { quorum.running.values().all(is_member).then_some(()) };
+    eventually("three controllers that vote", is_bootstrapped).await;
     quorum.kill(3).await;
 
     // Controller 3 comes back with an older build.
@@ -91,11 +91,11 @@ async fn nodes_below_the_level_of_the_cluster_are_rejected() {
 
     let older = v1::AddControllerRequest { controller_id: 4, endpoint: Some(start_older_controller().await) };
     let add = async |id| quorum.client(id).add_controller(older.clone()).await.map_err(|it| error_from_status(&it));
-    wait_for_refusal("controller 4 supports only level 0", add).await;
+    wait_for_rejection("controller 4 supports only level 0", add).await;
 
     let older = RegisterBroker { feature_level: 0, ..registration(1, 1) };
     let register = async |id| FakeBroker::register_as(quorum.ports[&id], older.clone(), ClusterImage::default()).await;
-    wait_for_refusal("broker 1 supports only level 0", register).await;
+    wait_for_rejection("broker 1 supports only level 0", register).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

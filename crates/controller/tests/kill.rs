@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use highwater_controller::{MetaKey, MetaOp, MetaStore, SledStore};
 
-const FOLDER: &str = "HIGHWATER_TEST_STORE";
+const DIRECTORY: &str = "HIGHWATER_TEST_STORE";
 const ROUNDS: u64 = 6;
 /// The number of acknowledged writes after which a round's process is killed. It goes on writing while they are
 /// read.
@@ -23,8 +23,8 @@ fn runtime() -> tokio::runtime::Runtime {
 /// This is the process that is killed, and no test of its own. It prints each write that was acknowledged.
 #[test]
 fn writer_process() {
-    let Ok(folder) = std::env::var(FOLDER) else { return };
-    let store = Arc::new(SledStore::open(folder.as_ref()).unwrap());
+    let Ok(directory) = std::env::var(DIRECTORY) else { return };
+    let store = Arc::new(SledStore::open(directory.as_ref()).unwrap());
     runtime().block_on(async {
         let first = store.load().await.unwrap().log.last_key_value().map_or(0, |(index, _)| index + 1);
         // Several writes are in progress at a time, so that there is always a group commit to interrupt.
@@ -52,13 +52,13 @@ fn writer_process() {
 }
 
 #[test]
-fn t45_kill_9_loses_no_acknowledged_write() {
-    let folder = tempfile::tempdir().unwrap();
+fn kill_9_loses_no_acknowledged_write() {
+    let directory = tempfile::tempdir().unwrap();
     let mut last_acknowledged = 0;
     for round in 0..ROUNDS {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "writer_process", "--nocapture"])
-            .env(FOLDER, folder.path())
+            .env(DIRECTORY, directory.path())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -79,7 +79,7 @@ fn t45_kill_9_loses_no_acknowledged_write() {
             last_acknowledged = acknowledged(line).unwrap_or(last_acknowledged);
         }
         let stored = runtime().block_on(async {
-            let store = SledStore::open(folder.path()).unwrap_or_else(|error| panic!("round {round}: {error}"));
+            let store = SledStore::open(directory.path()).unwrap_or_else(|error| panic!("round {round}: {error}"));
             store.load().await.unwrap()
         });
         let purged: u64 = stored.purged.map_or(0, |bytes| std::str::from_utf8(&bytes).unwrap().parse().unwrap());

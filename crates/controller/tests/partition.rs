@@ -92,7 +92,7 @@ async fn current_term(quorum: &Quorum) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t20_an_active_controller_that_is_cut_off_steps_aside_and_does_not_replace_its_successor() {
+async fn an_active_controller_that_is_cut_off_steps_aside_and_does_not_replace_its_successor() {
     let (quorum, nets) = start().await;
     let old = quorum.active().await;
     nets[old as usize - 1].0.store(true, Ordering::SeqCst);
@@ -113,7 +113,7 @@ async fn t20_an_active_controller_that_is_cut_off_steps_aside_and_does_not_repla
 
 /// Another controller may have decided otherwise meanwhile, and brokers act on refusals.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t20_an_active_controller_without_a_quorum_does_not_refuse_commands_by_old_metadata() {
+async fn an_active_controller_without_a_quorum_does_not_reject_commands_by_old_metadata() {
     let (quorum, nets) = start().await;
     let active = quorum.active().await;
     let delete = AdminCommand::DeleteTopic { name: "none".to_owned() };
@@ -125,7 +125,7 @@ async fn t20_an_active_controller_without_a_quorum_does_not_refuse_commands_by_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t20_a_standby_controller_that_was_cut_off_causes_no_election_when_it_returns() {
+async fn a_standby_controller_that_was_cut_off_causes_no_election_when_it_returns() {
     let (quorum, nets) = start().await;
     let active = quorum.active().await;
     let cut = (1..=3).find(|id| *id != active).unwrap();

@@ -48,7 +48,7 @@ async fn three_controllers_found_one_cluster_and_name_the_active_one() {
 
 /// Prints the time from the death of the active controller to the next decision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t28_after_the_active_controller_is_killed_the_next_one_has_all_metadata() {
+async fn after_the_active_controller_is_killed_the_next_one_has_all_metadata() {
     let mut quorum = Quorum::start(3).await;
     let _broker = LiveBroker::start(&quorum, 1).await;
     let mut times = Vec::new();
@@ -98,7 +98,7 @@ async fn a_stopping_controller_hands_the_active_role_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t20_commands_fail_without_a_quorum_and_succeed_once_there_is_one_again() {
+async fn commands_fail_without_a_quorum_and_succeed_once_there_is_one_again() {
     let mut quorum = Quorum::start(3).await;
     let broker = LiveBroker::start(&quorum, 1).await;
     let active = quorum.active().await;
@@ -214,16 +214,16 @@ async fn controllers_can_be_added_and_removed_while_the_cluster_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_controller_that_does_not_answer_is_not_added_and_the_refusal_says_so() {
+async fn a_controller_that_does_not_respond_is_not_added_and_the_rejection_says_so() {
     let quorum = Quorum::start(1).await;
     let active = quorum.active().await;
     // Controller 1 listens at its own port, and no process at port 1.
     for (port, reason) in [(1, "can't be reached"), (quorum.ports[&1], "this is controller 1")] {
         let endpoint = Some(v1::Endpoint { host: "localhost".to_owned(), port: port.into() });
         let add = v1::AddControllerRequest { controller_id: 9, endpoint };
-        let refused = error_from_status(&quorum.client(active).add_controller(add).await.unwrap_err());
-        assert_eq!(refused.code(), v1::ErrorCode::InvalidRequest, "{refused:?}");
-        assert!(refused.message.contains(reason), "{refused:?}");
+        let rejected = error_from_status(&quorum.client(active).add_controller(add).await.unwrap_err());
+        assert_eq!(rejected.code(), v1::ErrorCode::InvalidRequest, "{rejected:?}");
+        assert!(rejected.message.contains(reason), "{rejected:?}");
     }
     let described = quorum.client(active).describe_quorum(DescribeQuorumRequest {}).await.unwrap().into_inner();
     assert_eq!(described.controllers.len(), 1, "{described:?}");
@@ -232,20 +232,20 @@ async fn a_controller_that_does_not_answer_is_not_added_and_the_refusal_says_so(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_controller_that_can_t_start_says_why_in_one_line() {
     let mut quorum = Quorum::start(1).await;
-    let store = quorum.folders[&1].path().join("metadata");
+    let store = quorum.directories[&1].path().join("metadata");
     let locked = Controller::open_store(&quorum.config(1)).err().expect("locked");
     assert!(matches!(locked, StartError::Store(StoreError::Locked { .. })), "{locked}");
     assert!(locked.to_string().contains(&store.display().to_string()));
 
-    let folder = tempfile::tempdir().unwrap();
-    let config = quorum.config_with(1, |settings| settings.data_dir = folder.path().to_owned());
+    let directory = tempfile::tempdir().unwrap();
+    let config = quorum.config_with(1, |settings| settings.data_dir = directory.path().to_owned());
     let taken = Controller::start(config.clone(), Env::real(), Controller::open_store(&config).unwrap()).await;
     let taken = taken.err().expect("port in use");
     assert!(matches!(taken, StartError::PortInUse { .. }), "{taken}");
 
-    let stranger = quorum.config_with(1, |settings| settings.id = ControllerId::new(9));
-    assert!(stranger.settings.voters.0.len() == 1);
-    let error = Controller::start(stranger, Env::real(), common::open(folder.path()).await).await.err().unwrap();
+    let outsider = quorum.config_with(1, |settings| settings.id = ControllerId::new(9));
+    assert!(outsider.settings.voters.0.len() == 1);
+    let error = Controller::start(outsider, Env::real(), common::open(directory.path()).await).await.err().unwrap();
     assert!(matches!(error, StartError::Config(_)), "{error}");
 
     quorum.active().await;
@@ -253,7 +253,7 @@ async fn a_controller_that_can_t_start_says_why_in_one_line() {
     quorum.kill(1).await;
     let wrong = quorum.config_with(1, |settings| settings.cluster_id = Some("elsewhere".to_owned()));
     let error =
-        Controller::start(wrong, Env::real(), common::open(quorum.folders[&1].path()).await).await.err().unwrap();
+        Controller::start(wrong, Env::real(), common::open(quorum.directories[&1].path()).await).await.err().unwrap();
     assert!(matches!(&error, StartError::WrongCluster { found, .. } if *found == cluster), "{error}");
 
     let other = quorum.config_with(1, |settings| {
@@ -261,7 +261,7 @@ async fn a_controller_that_can_t_start_says_why_in_one_line() {
         settings.voters = Voters([(settings.id, settings.listen.clone())].into());
     });
     let error =
-        Controller::start(other, Env::real(), common::open(quorum.folders[&1].path()).await).await.err().unwrap();
+        Controller::start(other, Env::real(), common::open(quorum.directories[&1].path()).await).await.err().unwrap();
     assert!(matches!(error, StartError::WrongController { .. }), "{error}");
     for error in [locked.to_string(), taken.to_string(), error.to_string()] {
         assert!(!error.contains('\n'), "{error}");
@@ -269,7 +269,7 @@ async fn a_controller_that_can_t_start_says_why_in_one_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_commands_at_once_each_get_the_right_answer() {
+async fn many_commands_at_once_each_get_the_correct_response() {
     let quorum = Quorum::start(3).await;
     let _broker = LiveBroker::start(&quorum, 1).await;
     let active = quorum.active().await;
@@ -286,9 +286,9 @@ async fn many_commands_at_once_each_get_the_right_answer() {
     let mut created = 0;
     for result in futures::future::join_all(calls).await {
         match result {
-            Ok(answer) => {
-                let answer = CommandResponse::from_json(&answer.into_inner().response).unwrap();
-                assert!(matches!(answer, CommandResponse::Topic { .. }));
+            Ok(response) => {
+                let response = CommandResponse::from_json(&response.into_inner().response).unwrap();
+                assert!(matches!(response, CommandResponse::Topic { .. }));
                 created += 1;
             }
             Err(status) => {
@@ -316,7 +316,7 @@ async fn a_single_controller_is_active_at_once_after_a_restart() {
 
 /// Gives the controller a new, empty disk.
 fn replace_disk(quorum: &mut Quorum, id: u64) {
-    quorum.folders.insert(id, tempfile::tempdir().unwrap());
+    quorum.directories.insert(id, tempfile::tempdir().unwrap());
 }
 
 async fn assert_no_active_controller(quorum: &Quorum) {
@@ -325,7 +325,7 @@ async fn assert_no_active_controller(quorum: &Quorum) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t52_a_controller_with_an_empty_disk_gets_all_metadata_from_the_others() {
+async fn a_controller_with_an_empty_disk_gets_all_metadata_from_the_others() {
     let mut quorum = Quorum::start(3).await;
     let _broker = LiveBroker::start(&quorum, 1).await;
     quorum.execute_somewhere(&create_topic("kept", 1)).await;
@@ -342,7 +342,7 @@ async fn t52_a_controller_with_an_empty_disk_gets_all_metadata_from_the_others()
 
 /// The leader sends at most 64 entries at a time, and all of these are of its own term.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t52_a_controller_with_an_empty_disk_does_not_vote_before_the_last_batch() {
+async fn a_controller_with_an_empty_disk_does_not_vote_before_the_last_batch() {
     let mut quorum = Quorum::start(3).await;
     let _broker = LiveBroker::start(&quorum, 1).await;
     for number in 1..=200 {
@@ -363,7 +363,7 @@ async fn t52_a_controller_with_an_empty_disk_does_not_vote_before_the_last_batch
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t52_two_controllers_that_lost_their_disks_wait_for_the_third_and_for_an_operator() {
+async fn two_controllers_that_lost_their_disks_wait_for_the_third_and_for_an_operator() {
     let mut quorum = Quorum::start(3).await;
     let broker = LiveBroker::start(&quorum, 1).await;
     quorum.execute_somewhere(&create_topic("kept", 1)).await;
@@ -395,7 +395,7 @@ async fn t52_two_controllers_that_lost_their_disks_wait_for_the_third_and_for_an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t52_a_controller_that_lost_its_disk_does_not_help_to_elect_one_that_lacks_metadata() {
+async fn a_controller_that_lost_its_disk_does_not_help_to_elect_one_that_lacks_metadata() {
     let mut quorum = Quorum::start(3).await;
     let _broker = LiveBroker::start(&quorum, 1).await;
     quorum.settled().await;

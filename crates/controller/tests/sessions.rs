@@ -76,7 +76,7 @@ async fn a_broker_is_unfenced_once_it_has_caught_up_and_then_gets_every_change()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_is_answered_once_every_unfenced_broker_has_applied_it() {
+async fn a_command_gets_a_response_once_every_unfenced_broker_has_applied_it() {
     // The timeout is so long that no broker is fenced for silence, and no answer is sent because time is up.
     let long: fn(&mut ControllerConfig) = |config| config.settings.session_timeout_ms = 600_000;
     let quorum = Quorum::start_with(1, long, |_| Env::real()).await;
@@ -88,7 +88,7 @@ async fn a_command_is_answered_once_every_unfenced_broker_has_applied_it() {
     let _new = FakeBroker::register(quorum.ports[&1], 3, 3).await.unwrap();
 
     let command = create_topic("t", 1);
-    let mut answer = std::pin::pin!(quorum.execute(1, &command));
+    let mut response = std::pin::pin!(quorum.execute(1, &command));
     let knows = |image: &ClusterImage| image.topic_by_name("t").is_some();
     let read = async {
         while !knows(&slow.image) {
@@ -97,27 +97,27 @@ async fn a_command_is_answered_once_every_unfenced_broker_has_applied_it() {
     };
     tokio::select! {
         biased;
-        answer = &mut answer => panic!("answered although a broker has not said that it knows: {answer:?}"),
+        response = &mut response => panic!("responded although a broker has not said that it knows: {response:?}"),
         () = read => {}
     }
     // The second broker has received the metadata, but has not yet said that it has applied it.
-    let done = futures::future::FutureExt::now_or_never(answer.as_mut());
+    let done = futures::future::FutureExt::now_or_never(response.as_mut());
     assert!(done.is_none(), "{done:?}");
     slow.heartbeat(false).await;
-    answer.await.unwrap();
+    response.await.unwrap();
 
     // A broker that dies is not waited for either.
     let command = create_topic("u", 1);
-    let mut answer = std::pin::pin!(quorum.execute(1, &command));
+    let mut response = std::pin::pin!(quorum.execute(1, &command));
     let mut images = quorum.running[&1].watch_image();
     let decided = images.wait_for(|image| image.topic_by_name("u").is_some());
     tokio::select! {
         biased;
-        answer = &mut answer => panic!("answered although a broker has not said that it knows: {answer:?}"),
+        response = &mut response => panic!("responded although a broker has not said that it knows: {response:?}"),
         decided = decided => drop(decided.unwrap()),
     }
     drop(slow);
-    answer.await.unwrap();
+    response.await.unwrap();
     assert!(!quorum.running[&1].image().is_unfenced(BrokerId::new(2)), "that is why");
     drop(quick);
 }
@@ -185,11 +185,11 @@ async fn a_silent_broker_is_fenced_after_the_session_timeout_and_unfenced_after_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t18_a_new_process_of_a_broker_registers_only_after_the_old_one_is_fenced() {
+async fn a_new_process_of_a_broker_registers_only_after_the_old_one_is_fenced() {
     let (_quorum, port) = one_controller().await;
     let mut old = FakeBroker::register(port, 1, 1).await.unwrap();
     old.until_unfenced().await;
-    let error = FakeBroker::register(port, 1, 2).await.err().expect("refused");
+    let error = FakeBroker::register(port, 1, 2).await.err().expect("rejected");
     assert_eq!(error.code(), v1::ErrorCode::DuplicateBrokerRegistration, "{error:?}");
     assert!(error.retriable);
     let epoch = old.broker_epoch;
@@ -237,7 +237,7 @@ async fn a_new_active_controller_fences_only_brokers_that_do_not_connect_in_time
         history.push(image.is_unfenced(BrokerId::new(1)));
         !image.is_unfenced(BrokerId::new(2))
     });
-    tokio::time::timeout(DEADLINE, gone).await.expect("not for ever").unwrap();
+    tokio::time::timeout(DEADLINE, gone).await.expect("not forever").unwrap();
     println!("new active controller -> the broker that stayed away is fenced: {:?}", started.elapsed());
     assert!(history.iter().all(|unfenced| *unfenced), "a broker that came back was fenced");
     let took_over = EventKind::ControllerActive { controller: ControllerId::new(active) };
@@ -263,7 +263,7 @@ async fn a_broker_that_died_with_the_active_controller_is_fenced_before_its_sess
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t13_isr_proposals_are_answered_one_by_one() {
+async fn isr_proposals_get_responses_one_by_one() {
     let (quorum, port) = one_controller().await;
     let _brokers = [LiveBroker::start(&quorum, 1).await, LiveBroker::start(&quorum, 2).await];
     let CommandResponse::Topic { topic } = quorum.execute(1, &create_topic("t", 2)).await.unwrap() else { panic!() };
@@ -281,11 +281,11 @@ async fn t13_isr_proposals_are_answered_one_by_one() {
     let current = state.partition_epoch.get();
     let partitions = vec![propose(tp, current), propose(unknown, 0)];
     let request = AlterPartitionsRequest { broker_id: leader.get(), broker_epoch, partitions };
-    let answer = client_at(port).alter_partitions(request.clone()).await.unwrap().into_inner().partitions;
-    assert_eq!(answer.len(), 2);
-    assert_eq!((answer[0].error.clone(), answer[0].isr.clone()), (None, vec![leader.get()]));
-    assert_eq!(answer[0].partition_epoch, current + 1);
-    assert_eq!(answer[1].error.as_ref().unwrap().code(), v1::ErrorCode::UnknownTopicId);
+    let response = client_at(port).alter_partitions(request.clone()).await.unwrap().into_inner().partitions;
+    assert_eq!(response.len(), 2);
+    assert_eq!((response[0].error.clone(), response[0].isr.clone()), (None, vec![leader.get()]));
+    assert_eq!(response[0].partition_epoch, current + 1);
+    assert_eq!(response[1].error.as_ref().unwrap().code(), v1::ErrorCode::UnknownTopicId);
     let again = client_at(port).alter_partitions(request.clone()).await.unwrap().into_inner().partitions;
     assert_eq!(again[0].error.as_ref().unwrap().code(), v1::ErrorCode::InvalidUpdateVersion);
     let stale = AlterPartitionsRequest { broker_epoch: broker_epoch + 7, ..request };
@@ -332,15 +332,15 @@ async fn leadership_goes_back_to_the_preferred_leader() {
             recovered: false,
         }],
     };
-    let answer = client_at(port).alter_partitions(request).await.unwrap().into_inner().partitions;
-    assert_eq!(answer[0].error, None);
+    let response = client_at(port).alter_partitions(request).await.unwrap().into_inner().partitions;
+    assert_eq!(response[0].error, None);
     let mut images = quorum.running[&1].watch_image();
     let back = images.wait_for(|image| image.partition(tp).unwrap().leader == Some(BrokerId::new(1)));
     tokio::time::timeout(DEADLINE, back).await.expect("in time").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_messages_are_refused_with_a_reason_and_do_not_disturb_the_cluster() {
+async fn invalid_messages_are_rejected_with_a_reason_and_do_not_disturb_the_cluster() {
     let quorum = Quorum::start(3).await;
     let broker = LiveBroker::start(&quorum, 1).await;
     let active = quorum.active().await;
@@ -360,8 +360,8 @@ async fn invalid_messages_are_refused_with_a_reason_and_do_not_disturb_the_clust
         if bytes.is_empty() {
             half_open.push(io);
         } else {
-            let mut answer = Vec::new();
-            let _ = tokio::time::timeout(Duration::from_secs(10), io.read_to_end(&mut answer)).await.expect("closed");
+            let mut response = Vec::new();
+            let _ = tokio::time::timeout(Duration::from_secs(10), io.read_to_end(&mut response)).await.expect("closed");
         }
     }
 
@@ -434,7 +434,7 @@ async fn invalid_messages_are_refused_with_a_reason_and_do_not_disturb_the_clust
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_command_has_a_reason_and_changes_nothing() {
+async fn a_rejected_command_has_a_reason_and_changes_nothing() {
     let (quorum, _) = one_controller().await;
     let before = quorum.running[&1].image();
     let wrong = [

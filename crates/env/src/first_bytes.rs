@@ -11,7 +11,7 @@ use crate::Io;
 /// The number of bytes that show which protocol a connection speaks.
 pub const FIRST_BYTES: usize = 4;
 /// Time limit for the answer to an HTTP/1.1 client.
-const HTTP1_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const HTTP1_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The protocol that a new connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,15 +40,15 @@ impl ClientProtocol {
 }
 
 /// Answers an HTTP/1.1 request with an error and a line of text, and closes the connection.
-pub async fn refuse_http1(connection: impl Io, text: &str) {
+pub async fn reject_http1(connection: impl Io, text: &str) {
     // An error means that the client has gone, and nobody reads the answer.
-    let _ = timeout(HTTP1_ANSWER_TIMEOUT, send_refusal(connection, text)).await;
+    let _ = timeout(HTTP1_RESPONSE_TIMEOUT, send_rejection(connection, text)).await;
 }
 
-async fn send_refusal(mut connection: impl Io, text: &str) -> io::Result<()> {
+async fn send_rejection(mut connection: impl Io, text: &str) -> io::Result<()> {
     let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close";
-    let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{text}\n", text.len() + 1);
-    connection.write_all(answer.as_bytes()).await?;
+    let response = format!("{head}\r\ncontent-length: {}\r\n\r\n{text}\n", text.len() + 1);
+    connection.write_all(response.as_bytes()).await?;
     connection.shutdown().await?;
     // Reads the rest of the request. If a socket is closed with unread bytes, the connection is reset, and the answer
     // may be lost.

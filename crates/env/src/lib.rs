@@ -17,13 +17,13 @@ mod net;
 mod newest_connections;
 mod queued_listener;
 mod skew;
-mod tls_refusal;
+mod tls_rejection;
 
 pub use backoff::Backoff;
 pub use clock::{SystemClock, WallClock};
 pub use entropy::{Entropy, OsEntropy, SeededEntropy};
 pub use fair_slots::{FairSlots, Slot};
-pub use first_bytes::{ClientProtocol, FIRST_BYTES, refuse_http1};
+pub use first_bytes::{ClientProtocol, FIRST_BYTES, reject_http1};
 pub use log_limiter::{KeyedLogLimiter, LogLimiter};
 pub use net::{
     BoxedIo, CertificateNames, Io, Listener, ListenerRole, NODE_AGENT, Net, Peer, TcpNet, channel, foreign_channel,
@@ -32,7 +32,7 @@ pub use net::{
 pub use newest_connections::serve_newest;
 pub use queued_listener::QueuedListener;
 pub use skew::{CLOCK_SKEW_MAX, Skew, SkewWatch};
-pub use tls_refusal::{RefusalWatch, TlsRefusal};
+pub use tls_rejection::{RejectionWatch, TlsRejection};
 
 use std::sync::Arc;
 

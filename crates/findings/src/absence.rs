@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_metadata::BrokerStanding;
+use highwater_metadata::BrokerStatus;
 use highwater_types::BrokerId;
 
 use crate::scan::{PartitionOfTopic, Scan};
@@ -26,7 +26,7 @@ pub(crate) enum Absence {
     /// The copy may lack records since a crash.
     InDoubt,
     /// The metadata has the broker in service, but it does not answer.
-    NotAnswering,
+    Unresponsive,
     FallingBehind,
     CatchingUp,
     Starting,
@@ -41,10 +41,10 @@ impl Absence {
             Self::Down => ("is down", "are down"),
             Self::DiskOffline => ("can't use its disk", "can't use their disks"),
             Self::DiskFull => ("has a full disk", "have full disks"),
-            Self::Unusable => ("can't use its copy", "can't use their copies"),
-            Self::Lost => ("has lost its copy", "have lost their copies"),
+            Self::Unusable => ("can't use its replica", "can't use their replicas"),
+            Self::Lost => ("has lost its replica", "have lost their replicas"),
             Self::InDoubt => ("may have lost records in a crash", "may have lost records in a crash"),
-            Self::NotAnswering => ("does not answer", "do not answer"),
+            Self::Unresponsive => ("does not respond", "do not respond"),
             Self::FallingBehind => ("copies more slowly than producers write", "copy more slowly than producers write"),
             Self::CatchingUp => ("still copies what it has missed", "still copy what they have missed"),
             Self::Starting => ("is starting", "are starting"),
@@ -62,13 +62,13 @@ impl Scan<'_> {
 
     /// Returns why the replica on `broker` is not in sync.
     pub fn absence(&self, partition: &PartitionOfTopic<'_>, broker: BrokerId) -> Absence {
-        match self.report.image.broker(broker).map(|state| state.standing()) {
-            None | Some(BrokerStanding::Stopped | BrokerStanding::Unreachable) => return Absence::Down,
-            Some(BrokerStanding::Starting) => return Absence::Starting,
-            Some(BrokerStanding::ShuttingDown) => return Absence::ShuttingDown,
-            Some(BrokerStanding::InService) => {}
+        match self.report.image.broker(broker).map(|state| state.status()) {
+            None | Some(BrokerStatus::Stopped | BrokerStatus::Unreachable) => return Absence::Down,
+            Some(BrokerStatus::Starting) => return Absence::Starting,
+            Some(BrokerStatus::ShuttingDown) => return Absence::ShuttingDown,
+            Some(BrokerStatus::Online) => {}
         }
-        let Some(report) = self.report.brokers.get(&broker) else { return Absence::NotAnswering };
+        let Some(report) = self.report.brokers.get(&broker) else { return Absence::Unresponsive };
         if partition.state.is_unusable(broker) {
             return if report.data_dirs.iter().any(|dir| dir.error.is_some()) {
                 Absence::DiskOffline
@@ -79,7 +79,7 @@ impl Scan<'_> {
             };
         }
         let Some(lagging) = self.lagging.get(&(partition.id_with_topic(), broker)) else { return Absence::Unknown };
-        let is_closing = lagging.closing_per_second.is_none_or(|records| records > 0.0);
+        let is_closing = lagging.catch_up_rate.is_none_or(|records| records > 0.0);
         let had_time = lagging.behind_for.is_some_and(|time| time >= CLOSING_TIME_MAX);
         if had_time && !is_closing { Absence::FallingBehind } else { Absence::CatchingUp }
     }
@@ -131,7 +131,7 @@ impl Causes {
             Absence::Down => "Start them again.".to_owned(),
             Absence::DiskOffline => format!("Repair the disk of {who}, and start it again."),
             Absence::DiskFull => format!("Free some disk space on {who}."),
-            Absence::NotAnswering => format!("See whether {who} still runs, and look at its log."),
+            Absence::Unresponsive => format!("See whether {who} still runs, and look at its log."),
             Absence::CatchingUp | Absence::Starting | Absence::ShuttingDown => format!("Wait for {who}."),
             Absence::FallingBehind => format!("Look for what slows {who} down."),
             Absence::Unusable | Absence::Lost | Absence::InDoubt | Absence::Unknown => {

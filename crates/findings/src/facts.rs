@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_metadata::{BrokerStanding, BrokerState, FenceCause, TopicState};
+use highwater_metadata::{BrokerState, BrokerStatus, FenceCause, TopicState};
 use highwater_types::units::{format_bytes, format_duration, format_thousands};
 use highwater_types::words::printable;
 use highwater_types::{BrokerId, ControllerId, GroupId, PartitionId, TopicId, TopicName, utc};
@@ -34,7 +34,7 @@ pub fn facts(report: &ClusterReport, subject: &Subject) -> Vec<String> {
 
 fn cluster_facts(report: &ClusterReport) -> Vec<String> {
     let image = &report.image;
-    let in_service = image.brokers.values().filter(|broker| broker.is_active()).count();
+    let online = image.brokers.values().filter(|broker| broker.is_active()).count();
     let controller = match report.active_controller {
         Some(id) => format!("controller {id} is active"),
         None => "no controller is active".to_owned(),
@@ -43,9 +43,9 @@ fn cluster_facts(report: &ClusterReport) -> Vec<String> {
     report.brokers.values().flat_map(|broker| broker.topics.values()).for_each(|activity| all += activity);
     vec![
         format!(
-            "{in_service} of {} {} in service, and {controller}.",
+            "{online} of {} {} online, and {controller}.",
             count(image.brokers.len(), "broker"),
-            by_number(in_service, "is", "are")
+            by_number(online, "is", "are")
         ),
         match report.groups.len() {
             // There are none, or their coordinators do not answer.
@@ -66,8 +66,8 @@ fn controller_fact(report: &ClusterReport, id: ControllerId) -> String {
         (false, true) => "votes",
         (false, false) => "does not vote yet",
     };
-    let answers = if controller.is_unreachable { "does not answer" } else { "answers" };
-    format!("Controller {id} {role}, and {answers}.")
+    let responses = if controller.is_unreachable { "does not respond" } else { "responds" };
+    format!("Controller {id} {role}, and {responses}.")
 }
 
 fn partition_fact(report: &ClusterReport, name: &TopicName, id: PartitionId) -> String {
@@ -112,7 +112,7 @@ fn leaders_fact(topic: &TopicState) -> String {
 /// Says whether all replicas are in sync, and which brokers are the cause if not.
 fn in_sync_fact(report: &ClusterReport, topic: &TopicState) -> String {
     let scan = Scan::new(report);
-    let faulty = scan.unavailable.iter().chain(&scan.refusing).chain(&scan.under_replicated);
+    let faulty = scan.unavailable.iter().chain(&scan.rejecting).chain(&scan.under_replicated);
     let lacks_replica = |partition: &&PartitionOfTopic<'_>| partition.missing_replicas().next().is_some();
     let faulty: Vec<_> = faulty.filter(|partition| partition.topic.id == topic.id).filter(lacks_replica).collect();
     if faulty.is_empty() {
@@ -179,13 +179,13 @@ fn lag_fact(report: &ClusterReport, group: &GroupReport) -> String {
     let unknown = group.partitions.iter().filter(|partition| partition.lag().is_none()).count();
     let unknown = match unknown {
         0 => String::new(),
-        number => format!(" This leaves out {}, whose leaders do not answer.", count(number, "partition")),
+        number => format!(" This leaves out {}, whose leaders do not respond.", count(number, "partition")),
     };
     let trend = match group.trend() {
         _ if lag == 0 => return format!("It has read everything.{unknown}"),
         _ if group.keeps_up(report) => "keeps up: members commit only now and then".to_owned(),
         Trend::CatchesUp(time) => format!("catches up in about {}", format_duration(time)),
-        Trend::StaysBehind => "does not catch up at the present rate".to_owned(),
+        Trend::StaysBehind => "does not catch up at the current rate".to_owned(),
         Trend::Unknown => "it is not known yet whether it catches up".to_owned(),
     };
     format!("It is {} behind, and {trend}.{unknown}", count(lag, "record"))
@@ -199,28 +199,28 @@ fn broker_facts(report: &ClusterReport, id: BrokerId) -> Vec<String> {
         replicas += usize::from(state.replicas.contains(&id));
     }
     let mut facts = vec![
-        standing_fact(report, broker),
+        status_fact(report, broker),
         format!("It leads {}, and has {}.", count(led, "partition"), count(replicas, "replica")),
     ];
     if broker.drained {
         facts.push("It is drained, so it leads only partitions that no other broker can lead.".to_owned());
     }
     match report.brokers.get(&id) {
-        Some(answer) => facts.extend(answer_facts(answer)),
-        None => facts.push("It does not answer, so nothing is known of its disks and its traffic.".to_owned()),
+        Some(response) => facts.extend(response_facts(response)),
+        None => facts.push("It does not respond, so nothing is known of its disks and its traffic.".to_owned()),
     }
     facts
 }
 
 /// Says in which state a broker is, since when, and why.
-fn standing_fact(report: &ClusterReport, broker: &BrokerState) -> String {
+fn status_fact(report: &ClusterReport, broker: &BrokerState) -> String {
     let cause = fence_causes(report).get(&broker.id).copied();
-    let state = match broker.standing() {
-        BrokerStanding::InService => "is in service",
-        BrokerStanding::Starting => "is starting",
-        BrokerStanding::ShuttingDown => "is shutting down",
-        BrokerStanding::Stopped => "was stopped in good order",
-        BrokerStanding::Unreachable => match cause {
+    let state = match broker.status() {
+        BrokerStatus::Online => "is online",
+        BrokerStatus::Starting => "is starting",
+        BrokerStatus::ShuttingDown => "is shutting down",
+        BrokerStatus::Stopped => "was stopped cleanly",
+        BrokerStatus::Unreachable => match cause {
             Some(FenceCause::ConnectionClosed) => "is down: its connection to the controllers was closed",
             Some(FenceCause::Silent) => "is down: it sends nothing any more",
             _ => "is down: the controllers do not hear from it",
@@ -230,7 +230,7 @@ fn standing_fact(report: &ClusterReport, broker: &BrokerState) -> String {
 }
 
 /// Returns what a broker says about itself.
-fn answer_facts(answer: &BrokerReport) -> Vec<String> {
+fn response_facts(response: &BrokerReport) -> Vec<String> {
     let disk = |dir: &DataDirReport| match &dir.error {
         Some(error) => format!("It can't use its disk at {}: {}", dir.path, sentence(error)),
         None => {
@@ -238,19 +238,19 @@ fn answer_facts(answer: &BrokerReport) -> Vec<String> {
             format!("On its disk at {}, {free} of {total} is free.", dir.path)
         }
     };
-    let mut facts: Vec<String> = answer.data_dirs.iter().map(disk).collect();
-    if let Some(traffic) = answer.traffic.last() {
+    let mut facts: Vec<String> = response.data_dirs.iter().map(disk).collect();
+    if let Some(traffic) = response.traffic.last() {
         let [written, read] =
             [traffic.bytes_in_per_second, traffic.bytes_out_per_second].map(|it| format_bytes(it as u64));
         facts.push(format!("Producers write {written}/s to it, and consumers read {read}/s."));
     }
-    if let Some(time) = answer.produce_p99 {
+    if let Some(time) = response.produce_p99 {
         facts.push(format!(
-            "It answers 99 % of the produce requests within {} ms.",
+            "It responds to 99 % of the produce requests within {} ms.",
             format_thousands(time.as_millis() as u64)
         ));
     }
-    facts.push(format!("It has {} to clients.", count(answer.connections, "connection")));
+    facts.push(format!("It has {} to clients.", count(response.connections, "connection")));
     facts
 }
 

@@ -45,7 +45,7 @@ impl fmt::Display for Subject {
 /// A problem, with its cause, its effect on clients, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The kind of the finding, as in `writes_refused`. Metrics and scripts use this name, so it never changes.
+    /// The kind of the finding, as in `writes_rejected`. Metrics and scripts use this name, so it never changes.
     /// [`FINDING_KINDS`](crate::FINDING_KINDS) explains each kind.
     pub code: &'static str,
     pub severity: Severity,

@@ -42,17 +42,17 @@ macro_rules! finding_kinds {
 
 finding_kinds! {
     NO_QUORUM = Outage, "no_quorum",
-        "Too few controllers answer. No leader can be elected, and no topic can be changed.",
-        "Start controllers until most of them answer.";
+        "Too few controllers respond. No leader can be elected, and no topic can be changed.",
+        "Start controllers until most of them respond.";
     PARTITIONS_UNAVAILABLE = Outage, "partitions_unavailable",
         "Partitions can be neither written nor read. No broker that has all of their records can lead them.",
         "Start a broker that has the records.";
-    COPIES_LOST = Outage, "copies_lost",
-        "Partitions can be neither written nor read. Each copy that is left may lack records.",
+    REPLICAS_LOST = Outage, "replicas_lost",
+        "Partitions can be neither written nor read. Each replica that is left may lack records.",
         "Mount the disk that is missing. If there is none, go on without the records that are lost.";
-    WRITES_REFUSED = Outage, "writes_refused",
-        "Writes with `acks=all` are refused, because a partition has fewer in-sync replicas than \
-         `min.insync.replicas`, or because its leader has no usable disk. Reads go on.",
+    WRITES_REJECTED = Outage, "writes_rejected",
+        "Writes with `acks=all` are rejected, because a partition has fewer in-sync replicas than \
+         `min.insync.replicas`, or because its leader has no usable disk. Reads continue.",
         "Start the brokers whose replicas are missing, or repair their disks.";
     GROUPS_UNAVAILABLE = Outage, "groups_unavailable",
         "Consumer groups can't start, or can't commit. The topic that stores them can't be created or used.",
@@ -65,50 +65,50 @@ finding_kinds! {
          producer may keep it open.",
         "Abort the transaction.";
     NO_ACTIVE_CONTROLLER = Risk, "no_active_controller",
-        "No controller is active, although enough of them answer. Until one is, no leader can be elected.",
+        "No controller is active, although enough of them respond. Until one is, no leader can be elected.",
         "Wait some seconds. If that does not help, look at the logs of the controllers.";
     CERTIFICATE_REJECTED = Risk, "certificate_rejected",
         "A node is cut off from the cluster, because other nodes no longer accept its certificate: it is revoked, or \
          its CA was removed.",
         "Give the node a new certificate, or remove the node if it is meant to be locked out.";
     CONTROLLER_UNREACHABLE = Risk, "controller_unreachable",
-        "A controller does not answer. The others do its work.",
+        "A controller does not respond. The others do its work.",
         "Start it again, or replace it.";
     BROKER_DOWN = Risk, "broker_down",
         "A broker has probably died: its connection to the controllers was closed. Other brokers do its work.",
         "Start it again, or move its replicas to other brokers.";
     BROKER_SILENT = Risk, "broker_silent",
-        "A broker has fallen silent: its process, its machine or its network stands still. Other brokers do its work.",
+        "A broker has fallen silent: its process, its machine or its network is stalled. Other brokers do its work.",
         "Look at the machine and its network.";
     BROKER_STOPPED = Risk, "broker_stopped",
-        "A broker was stopped in good order. Other brokers do its work.",
-        "Start it again, or remove it for good.";
+        "A broker was stopped cleanly. Other brokers do its work.",
+        "Start it again, or remove it permanently.";
     BROKER_STARTING = Risk, "broker_starting",
-        "A broker has started, and is not in service yet. Other brokers do its work.",
+        "A broker has started, and is not online yet. Other brokers do its work.",
         "Wait. If it takes long, the broker's log says why.";
-    BROKER_NOT_ANSWERING = Risk, "broker_not_answering",
-        "The controllers have a broker in service, but it does not answer the other brokers. Clients may not reach it \
-         either.",
+    BROKER_UNRESPONSIVE = Risk, "broker_unresponsive",
+        "The controllers count a broker as online, but it does not respond to the other brokers. Clients may not reach \
+         it either.",
         "Look at the broker's log, and at the network between the brokers.";
     REPLICAS_BEHIND = Risk, "replicas_behind",
-        "A broker copies records that it has missed. Until then, its partitions have one copy less.",
+        "A broker copies records that it has missed. Until then, its partitions have one replica fewer.",
         "Wait. If the broker does not get closer, look for what slows it down.";
     REPLICAS_MISSING = Risk, "replicas_missing",
-        "A broker is in service, and its copies of some partitions do not count, for a reason that the cluster does \
-         not know.",
+        "A broker is online, and its replicas of some partitions do not count, for a reason that the cluster does not \
+         know.",
         "Look at the broker's log.";
-    BROKER_UNSTEADY = Risk, "broker_unsteady",
+    BROKER_FLAPPING = Risk, "broker_flapping",
         "A broker falls behind again and again.",
         "Compare its disk, its network and its load with those of the other brokers.";
     DISK_OFFLINE = Risk, "disk_offline",
         "A broker can't use one of its disks. Other brokers have the records.",
         "Repair or replace the disk, and start the broker again.";
     DISK_FULL = Risk, "disk_full",
-        "A disk is full, and its broker refuses writes there. Where enough other replicas are in sync, other \
-         brokers lead.",
+        "A disk is full, and its broker rejects writes there. Where enough other replicas are in sync, other brokers \
+         lead.",
         "Free some space: delete topics, or keep less of them.";
     DISK_FILLING = Risk, "disk_filling",
-        "A disk will be full within an hour at the present rate, or within a day if it is nearly full already.",
+        "A disk will be full within an hour at the current rate, or within a day if it is nearly full already.",
         "Free some space, or keep less of the largest topics.";
     ACCESS_CONTROL_MISSING = Risk, "access_control_missing",
         "A broker has no super users, although other brokers have some or the cluster has ACLs. Without ACLs, every \
@@ -121,8 +121,8 @@ finding_kinds! {
         "A broker tells clients an address that only its own machine can reach, and other brokers do not.",
         "Set `broker.advertised` to an address that clients can reach.";
     ADDRESS_UNREACHABLE = Risk, "address_unreachable",
-        "A broker is in service, and the machine on which `highwater explain` runs can't connect to its address. Only \
-         that command finds this, because it depends on the client's network.",
+        "A broker is online, and the machine on which `highwater explain` runs can't connect to its address. Only that \
+         command finds this, because it depends on the client's network.",
         "Correct `broker.advertised`, the name's entry in DNS, or the firewall.";
     CERTIFICATE_EXPIRING = Risk, "certificate_expiring",
         "A certificate of a node, or a CA that it trusts, has expired or expires within 14 days. A short-lived one is \
@@ -135,7 +135,7 @@ finding_kinds! {
     GROUP_FALLS_BEHIND = Risk, "group_falls_behind",
         "A consumer group reads more slowly than producers write. It will not catch up.",
         "Start more members, or make them faster.";
-    MEMBER_STANDS_STILL = Risk, "member_stands_still",
+    MEMBER_STALLED = Risk, "member_stalled",
         "A member of a consumer group is alive and commits nothing, although records wait for it.",
         "Look at the record that it does not get past, and at the member's log. Skip the record if it can't be \
          handled.";
@@ -144,12 +144,12 @@ finding_kinds! {
          (`broker.progress_time_max_ms`).",
         "Wait: the transaction ends by its producer or by its timeout.";
     LEARNER_UNREACHABLE = Risk, "learner_unreachable",
-        "A controller that does not vote does not answer. Nothing depends on it.",
+        "A controller that does not vote does not respond. Nothing depends on it.",
         "Start it again, or remove it.";
     REMOVED_BROKER_RUNS = Notice, "removed_broker_runs",
         "A broker was removed from the cluster, and has started again. It gets no replicas.",
         "Stop it and remove it again, or undrain it to keep it.";
-    RECORDS_GIVEN_UP = Notice, "records_given_up",
+    UNCLEAN_ELECTION = Notice, "unclean_election",
         "A replica that lacked records became the leader in the last 24 hours. Acknowledged records may be lost.",
         "Write the records again, if their producers still have them.";
     MOVE_STUCK = Notice, "move_stuck",
@@ -169,11 +169,11 @@ finding_kinds! {
         "Brokers differ in a setting that decides what clients may do. A client's permissions depend on the broker \
          that it asks.",
         "Give all brokers the same value, and restart those that change.";
-    CLIENT_REFUSED = Notice, "client_refused",
-        "A client lacks a right.",
-        "Grant the right, if the client should have it.";
-    LOGIN_FAILED = Notice, "login_failed",
-        "A client can't log in.",
+    CLIENT_DENIED = Notice, "client_denied",
+        "A client lacks a permission.",
+        "Grant the permission, if the client should have it.";
+    AUTHENTICATION_FAILED = Notice, "authentication_failed",
+        "A client can't authenticate.",
         "Correct the client's password, token or certificate.";
     CLIENT_THROTTLED = Notice, "client_throttled",
         "A client has used up its quota, and has to wait.",

@@ -42,7 +42,7 @@ impl GroupReport {
     }
 
     pub(crate) fn trend(&self) -> Trend {
-        let Some(closing) = self.closing_per_second else { return Trend::Unknown };
+        let Some(closing) = self.catch_up_rate else { return Trend::Unknown };
         match Duration::try_from_secs_f64(self.known_lag() as f64 / closing) {
             Ok(time) if closing > 0.0 && time <= CATCH_UP_MAX => Trend::CatchesUp(time),
             _ => Trend::StaysBehind,

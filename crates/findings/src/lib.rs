@@ -28,8 +28,8 @@ pub use facts::facts;
 pub use finding::{Finding, Severity, Subject};
 pub use kinds::{FINDING_KINDS, FindingKind};
 pub use report::{
-    BrokerReport, ClientTrouble, ClusterReport, ControllerReport, DataDirReport, GroupPartition, GroupReport,
-    GroupState, LaggingReplica, OpenTransaction, TopicActivity, TrafficSample, TroubleKind,
+    BrokerReport, ClientErrorKind, ClientErrorReport, ClusterReport, ControllerReport, DataDirReport, GroupPartition,
+    GroupReport, GroupState, LaggingReplica, OpenTransaction, TopicActivity, TrafficSample,
 };
 pub use report_json::JsonReport;
 pub use rules::unreachable_address;

@@ -70,7 +70,7 @@ pub struct BrokerReport {
     /// Clients whose requests the broker has refused or delayed in the last 10 minutes, those with the most such
     /// requests first.
     #[serde(deserialize_with = "known_entries")]
-    pub troubled_clients: Vec<ClientTrouble>,
+    pub client_errors: Vec<ClientErrorReport>,
     /// The traffic of the last 15 minutes, the oldest sample first. The samples are equally far apart.
     pub traffic: Vec<TrafficSample>,
     /// 99 % of the produce requests of the last minute were answered within this time. `None`: there were none.
@@ -135,7 +135,7 @@ pub struct LaggingReplica {
     pub broker: BrokerId,
     pub missing_records: u64,
     /// The number of records by which the gap shrinks in a second. Negative: it grows. `None`: not known yet.
-    pub closing_per_second: Option<f64>,
+    pub catch_up_rate: Option<f64>,
     /// The time for which the replica has lacked records. `None`: since this leader was elected.
     pub behind_for: Option<Duration>,
 }
@@ -158,8 +158,8 @@ pub struct OpenTransaction {
 
 /// A client whose requests a broker has refused or delayed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClientTrouble {
-    pub kind: TroubleKind,
+pub struct ClientErrorReport {
+    pub kind: ClientErrorKind,
     /// The user, as in `User:alice`. Empty: the client has not logged in.
     pub principal: String,
     /// The client's address, without the port.
@@ -177,9 +177,9 @@ pub struct ClientTrouble {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum TroubleKind {
+pub enum ClientErrorKind {
     /// The login failed.
-    LoginFailed,
+    AuthenticationFailed,
     /// An ACL is missing, or denies the request.
     Denied,
     /// The client is over a quota, and has to wait.
@@ -208,7 +208,7 @@ pub struct GroupReport {
     /// The time of the newest commit. `None`: nothing is committed.
     pub last_commit: Option<TimestampMs>,
     /// The number of records by which the whole lag shrinks in a second. Negative: it grows. `None`: not known yet.
-    pub closing_per_second: Option<f64>,
+    pub catch_up_rate: Option<f64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -235,5 +235,5 @@ pub struct GroupPartition {
     pub member: Option<(String, String)>,
     /// The member has committed nothing for `broker.progress_time_max_ms`, although a record has waited for that long. A
     /// member that waits for an open transaction does not count.
-    pub stands_still: bool,
+    pub is_stalled: bool,
 }

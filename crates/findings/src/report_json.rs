@@ -79,7 +79,7 @@ mod tests {
             partition: partition(),
             broker: BrokerId::new(2),
             missing_records: 10,
-            closing_per_second: Some(-1.5),
+            catch_up_rate: Some(-1.5),
             behind_for: Some(Duration::from_secs(3)),
         };
         let transaction = OpenTransaction {
@@ -90,8 +90,8 @@ mod tests {
             is_abandoned: true,
             held_records: 14,
         };
-        let client = ClientTrouble {
-            kind: TroubleKind::Throttled,
+        let client = ClientErrorReport {
+            kind: ClientErrorKind::Throttled,
             principal: "User:alice".to_owned(),
             address: "10.0.0.1".to_owned(),
             client_id: "billing".to_owned(),
@@ -106,7 +106,7 @@ mod tests {
             topics: BTreeMap::from([(TopicId::from_u128(7), activity)]),
             lagging: vec![follower],
             open_transactions: vec![transaction],
-            troubled_clients: vec![client],
+            client_errors: vec![client],
             traffic: vec![sample],
             produce_p99: Some(Duration::from_millis(5)),
             connections: 20,
@@ -139,7 +139,7 @@ mod tests {
     fn rates_that_are_not_finite_do_not_make_a_report_unreadable() {
         let (mut sent, mut expected) = (broker_report(), broker_report());
         (sent.traffic[0].bytes_in_per_second, expected.traffic[0].bytes_in_per_second) = (f64::INFINITY, 0.0);
-        (sent.lagging[0].closing_per_second, expected.lagging[0].closing_per_second) = (Some(f64::NAN), None);
+        (sent.lagging[0].catch_up_rate, expected.lagging[0].catch_up_rate) = (Some(f64::NAN), None);
         assert_eq!(BrokerReport::from_json(&sent.to_json()).unwrap(), expected);
     }
 
@@ -147,8 +147,8 @@ mod tests {
     fn fields_and_kinds_of_a_later_release_are_skipped() {
         let mut json = serde_json::to_value(broker_report()).unwrap();
         json["of_a_later_release"] = true.into();
-        json["troubled_clients"][0]["kind"] = "of_a_later_release".into();
-        let expected = BrokerReport { troubled_clients: Vec::new(), ..broker_report() };
+        json["client_errors"][0]["kind"] = "of_a_later_release".into();
+        let expected = BrokerReport { client_errors: Vec::new(), ..broker_report() };
         assert_eq!(BrokerReport::from_json(json.to_string().as_bytes()).unwrap(), expected);
         assert_eq!(serde_json::from_str::<GroupState>(r#""of_a_later_release""#).unwrap(), GroupState::Rebalancing);
     }
@@ -161,10 +161,10 @@ mod tests {
             end: Some(Offset::new(2)),
             last_commit: Some(TimestampMs::new(3)),
             member: Some(("billing".to_owned(), "/10.0.0.1".to_owned())),
-            stands_still: true,
+            is_stalled: true,
         };
         let unknown =
-            GroupPartition { next: None, end: None, last_commit: None, member: None, stands_still: false, ..known };
+            GroupPartition { next: None, end: None, last_commit: None, member: None, is_stalled: false, ..known };
         for state in [GroupState::Empty, GroupState::Rebalancing, GroupState::Stable] {
             let report = GroupReport {
                 group: GroupId::new("g").unwrap(),
@@ -173,7 +173,7 @@ mod tests {
                 members: 4,
                 partitions: vec![known.clone(), unknown.clone()],
                 last_commit: Some(TimestampMs::new(3)),
-                closing_per_second: Some(0.5),
+                catch_up_rate: Some(0.5),
             };
             let reports = vec![report];
             assert_eq!(Vec::<GroupReport>::from_json(&reports.to_json()).unwrap(), reports);

@@ -40,7 +40,7 @@ pub(crate) struct Scan<'a> {
     /// Partitions that clients can neither write nor read.
     pub unavailable: Vec<PartitionOfTopic<'a>>,
     /// Partitions that refuse writes with `acks=all`.
-    pub refusing: Vec<PartitionOfTopic<'a>>,
+    pub rejecting: Vec<PartitionOfTopic<'a>>,
     /// Partitions that lack an in-sync replica, without an effect on clients.
     pub under_replicated: Vec<PartitionOfTopic<'a>>,
     pub moving: Vec<PartitionOfTopic<'a>>,
@@ -53,7 +53,7 @@ impl<'a> Scan<'a> {
         let mut scan = Self {
             report,
             unavailable: Vec::new(),
-            refusing: Vec::new(),
+            rejecting: Vec::new(),
             under_replicated: Vec::new(),
             moving: Vec::new(),
             lagging: BTreeMap::new(),
@@ -67,7 +67,7 @@ impl<'a> Scan<'a> {
             }
         }
         let is_healthy = scan.unavailable.is_empty()
-            && scan.refusing.is_empty()
+            && scan.rejecting.is_empty()
             && scan.under_replicated.is_empty()
             && scan.moving.is_empty();
         if !is_healthy {
@@ -86,8 +86,8 @@ impl<'a> Scan<'a> {
             None => self.unavailable.push(partition),
             Some(leader) if state.is_unopened(leader) => self.unavailable.push(partition),
             // A broker that can't write leads only if no other replica can.
-            Some(leader) if state.is_unusable(leader) => self.refusing.push(partition),
-            Some(_) if is_under_replicated && state.isr.len() < min_insync() => self.refusing.push(partition),
+            Some(leader) if state.is_unusable(leader) => self.rejecting.push(partition),
+            Some(_) if is_under_replicated && state.isr.len() < min_insync() => self.rejecting.push(partition),
             Some(_) if is_under_replicated => self.under_replicated.push(partition),
             Some(_) => {}
         }

@@ -16,13 +16,13 @@ Each finding has a code, which never changes. Scripts can rely on it. This page 
 `crates/findings/src/kinds.rs`; do not edit it.
 
 - If clients notice a problem, the finding says what they notice, and names the cause. The cause has no finding of its own then. For
-  example, a dead broker is a part of `writes_refused`, and not also a `broker_down`.
+  example, a dead broker is a part of `writes_rejected`, and not also a `broker_down`.
 - A kind of problem has a few findings at most. The last one counts all other topics, groups or brokers with the same problem.
 - Times are in UTC. Estimates say \"about\".
 ";
 
 const SECTIONS: [(Severity, &str); 3] = [
-    (Severity::Outage, "## Outages: clients are refused, or records can't be read"),
+    (Severity::Outage, "## Outages: clients are rejected, or records can't be read"),
     (Severity::Risk, "## Risks: clients work, but one more fault or more time can change that"),
     (Severity::Notice, "## Notices: nothing is wrong for clients in general"),
 ];
@@ -46,6 +46,6 @@ fn the_documentation_has_all_findings_as_the_table_says() {
     let page = page();
     if std::fs::read_to_string(&path).unwrap_or_default() != page {
         std::fs::write(&path, page).unwrap();
-        panic!("docs/reference/findings.md was out of date. It is written anew: commit it, and run the test again.");
+        panic!("docs/reference/findings.md was out of date. It is rewritten: commit it, and run the test again.");
     }
 }

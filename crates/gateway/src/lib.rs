@@ -6,11 +6,11 @@
 //! records that wait in producers, and records that were read ahead for a slow reader.
 #![warn(missing_docs)]
 
-mod answers;
 mod error;
 mod publish;
 mod publisher;
 mod read;
+mod responses;
 mod server;
 mod service;
 mod state;

@@ -63,7 +63,7 @@ pub(crate) async fn accept(
 
 impl Accepted {
     /// Waits until the outcome of every record is known. Returns one result for each.
-    pub async fn answer(self, correlation_id: u64) -> v1::PublishResponse {
+    pub async fn respond(self, correlation_id: u64) -> v1::PublishResponse {
         let settle = |accepted: Result<Delivery, v1::Error>| async {
             match accepted {
                 Ok(delivery) => match delivery.await {
@@ -76,13 +76,13 @@ impl Accepted {
                 Err(error) => failed(error),
             }
         };
-        let (mut results, stored_before) = match self {
+        let (mut results, is_duplicate) = match self {
             Self::Sent(deliveries) => (join_all(deliveries.into_iter().map(settle)).await, false),
             Self::Stored(stored) => (stored.results, stored.before),
         };
         let error = failure(&results);
         bound_messages(&mut results, MESSAGES_BYTES_MAX);
-        v1::PublishResponse { correlation_id, results, error, stored_before }
+        v1::PublishResponse { correlation_id, results, error, is_duplicate }
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_about_many_failures_stays_small_and_complete() {
+    fn a_response_about_many_failures_stays_small_and_complete() {
         let mut results = vec![bad(ErrorCode::InvalidRecord); 5];
         bound_messages(&mut results, 7);
         let told =

@@ -153,7 +153,7 @@ pub(crate) async fn publish(
             (SessionOutcome::Outdated(outdated), _) => is_tried = matches!(outdated, Outdated::Fenced(_)),
             (published, session) => {
                 *kept = session;
-                return published.answer(&request);
+                return published.respond(&request);
             }
         }
     }
@@ -161,7 +161,7 @@ pub(crate) async fn publish(
     // group what is stored.
     let (published, session) = PublisherSession::open(state, &key).await?.publish(&key, request.clone()).await;
     *kept = session;
-    let mut stored = published.answer(&request)?;
+    let mut stored = published.respond(&request)?;
     // The records may have been stored by this call's own first attempt. Then they were not stored before the call.
     stored.before &= !is_tried;
     Ok(stored)
@@ -184,7 +184,7 @@ enum Outdated {
 }
 
 impl SessionOutcome {
-    fn answer(self, request: &v1::PublishRequest) -> Result<StoredRequest, v1::Error> {
+    fn respond(self, request: &v1::PublishRequest) -> Result<StoredRequest, v1::Error> {
         match self {
             Self::Stored(results) => Ok(StoredRequest { results, before: false }),
             Self::StoredBefore(positions) => {
@@ -399,11 +399,11 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_says_whether_a_request_was_stored_before() {
+    fn the_response_says_whether_a_request_was_stored_before() {
         let request = v1::PublishRequest { records: vec![v1::PublishRecord::default(); 2], ..Default::default() };
-        let now = SessionOutcome::Stored(vec![place(0, 1), place(0, 2)]).answer(&request).unwrap();
+        let now = SessionOutcome::Stored(vec![place(0, 1), place(0, 2)]).respond(&request).unwrap();
         assert!(!now.before);
-        let before = SessionOutcome::StoredBefore(None).answer(&request).unwrap();
+        let before = SessionOutcome::StoredBefore(None).respond(&request).unwrap();
         assert!(before.before);
         assert_eq!(before.results, [stored_at_unknown_position(), stored_at_unknown_position()]);
     }
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_can_not_be_stored_exactly_once_is_refused() {
+    fn a_request_that_can_not_be_stored_exactly_once_is_rejected() {
         let good = v1::PublishRequest { publisher_id: "shop-1".into(), sequence: 1, ..Default::default() };
         assert!(check_request(&good).is_ok());
         for bad in [

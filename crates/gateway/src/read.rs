@@ -68,13 +68,13 @@ impl Reading {
             left: if request.records_max == 0 { u64::MAX } else { request.records_max },
             response_bytes: limits.response_bytes,
         };
-        reading.refuse_starts_beyond_the_ends(client, &starts).await?;
+        reading.reject_starts_beyond_the_ends(client, &starts).await?;
         Ok(reading)
     }
 
     /// Refuses a start beyond the end of a partition. If the call follows the topic, the leader refuses it. Otherwise
     /// no request would be sent for such a partition, and the client would be given no records and no error.
-    async fn refuse_starts_beyond_the_ends(&self, client: &Client, starts: &StartPositions) -> Result<(), v1::Error> {
+    async fn reject_starts_beyond_the_ends(&self, client: &Client, starts: &StartPositions) -> Result<(), v1::Error> {
         for (id, end) in self.ends.iter().flatten() {
             if let StartAt::Offset(from) = starts.for_partition(*id)
                 && from > *end
@@ -107,15 +107,16 @@ impl Reading {
             self.thin_client.check_topic(Operation::Read, &self.topic)?;
             let records = self.select(polled);
             if !records.is_empty() {
-                return Ok(Some(split_into_answers(records, self.response_bytes)));
+                return Ok(Some(split_into_responses(records, self.response_bytes)));
             }
         }
     }
 
     /// Waits until the client's quota allows an answer, and charges the client for it. Fails if the client loses its
     /// right to read the topic meanwhile.
-    pub async fn wait_and_charge(&mut self, answer: &v1::ReadResponse) -> Result<(), v1::Error> {
-        while timeout(POLL_WAIT, self.thin_client.wait_and_charge(QuotaKey::ConsumerByteRate, answer)).await.is_err() {
+    pub async fn wait_and_charge(&mut self, response: &v1::ReadResponse) -> Result<(), v1::Error> {
+        while timeout(POLL_WAIT, self.thin_client.wait_and_charge(QuotaKey::ConsumerByteRate, response)).await.is_err()
+        {
             self.thin_client.check_topic(Operation::Read, &self.topic)?;
         }
         Ok(())
@@ -180,7 +181,7 @@ pub(crate) fn consumer_config(limits: &GatewayLimits) -> ConsumerConfig {
 }
 
 /// Splits records into answers of about `bytes_max` bytes.
-pub(crate) fn split_into_answers(records: Vec<v1::ReadRecord>, bytes_max: usize) -> Vec<v1::ReadResponse> {
+pub(crate) fn split_into_responses(records: Vec<v1::ReadRecord>, bytes_max: usize) -> Vec<v1::ReadResponse> {
     let mut out: Vec<v1::ReadResponse> = Vec::new();
     let mut bytes = usize::MAX;
     for record in records {
@@ -210,12 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_cut_by_bytes_and_a_large_record_goes_alone() {
+    fn responses_are_cut_by_bytes_and_a_large_record_goes_alone() {
         let records = vec![record(0, 100), record(1, 100), record(2, 5000), record(3, 100), record(4, 900)];
-        let offsets = |answer: &v1::ReadResponse| answer.records.iter().map(|it| it.offset).collect::<Vec<_>>();
-        let answers: Vec<_> = split_into_answers(records, 1000).iter().map(offsets).collect();
-        assert_eq!(answers, [vec![0, 1], vec![2], vec![3], vec![4]]);
-        assert!(split_into_answers(Vec::new(), 1000).is_empty());
+        let offsets = |response: &v1::ReadResponse| response.records.iter().map(|it| it.offset).collect::<Vec<_>>();
+        let responses: Vec<_> = split_into_responses(records, 1000).iter().map(offsets).collect();
+        assert_eq!(responses, [vec![0, 1], vec![2], vec![3], vec![4]]);
+        assert!(split_into_responses(Vec::new(), 1000).is_empty());
     }
 
     #[test]

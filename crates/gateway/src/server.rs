@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn t47_records_and_headers_are_counted_before_memory_is_allocated_for_them() {
+    fn records_and_headers_are_counted_before_memory_is_allocated_for_them() {
         let header = v1::RecordHeader { name: "h".to_owned(), value: Some("2".into()) };
         let record = v1::PublishRecord {
             key: Some("k".into()),

@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::answers::{Answers, answers};
 use crate::error::{ending, status};
 use crate::publish::{self, Accepted};
 use crate::read::Reading;
+use crate::responses::{Responses, responses};
 use crate::state::GatewayState;
 use crate::subscribe;
 use crate::thin_client::ThinClient;
@@ -35,7 +35,7 @@ impl Service {
     }
 }
 
-type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Records for Service {
@@ -50,39 +50,39 @@ impl Records for Service {
         }
         let correlation_id = request.correlation_id;
         let accepted = publish::accept(&self.state, &thin_client, request).await.map_err(status)?;
-        let answer = accepted.answer(correlation_id).await;
-        match answer.error {
+        let response = accepted.respond(correlation_id).await;
+        match response.error {
             Some(error) => Err(status(error)),
-            None => Ok(Response::new(answer)),
+            None => Ok(Response::new(response)),
         }
     }
 
-    type PublishStreamStream = AnswerStream<v1::PublishResponse>;
+    type PublishStreamStream = ResponseStream<v1::PublishResponse>;
 
     async fn publish_stream(
         &self,
         request: Request<Streaming<v1::PublishRequest>>,
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
         self.state.check_serving().map_err(status)?;
-        let (answers, out) = answers();
+        let (responses, out) = responses();
         let thin_client = self.state.thin_client(&request);
         if thin_client.may_write_any_topic() {
-            answers.hold(self.state.admit_stream(&thin_client).map_err(status)?);
+            responses.hold(self.state.admit_stream(&thin_client).map_err(status)?);
         }
         let (accepted, to_settle) = mpsc::channel(self.state.limits.stream_requests_max);
         let state = Arc::clone(&self.state);
-        tokio::spawn(accept_requests(state, thin_client, request.into_inner(), accepted, answers.clone()));
-        tokio::spawn(answer_requests(to_settle, answers));
+        tokio::spawn(accept_requests(state, thin_client, request.into_inner(), accepted, responses.clone()));
+        tokio::spawn(serve_requests(to_settle, responses));
         Ok(Response::new(Box::pin(out)))
     }
 
-    type ReadStream = AnswerStream<v1::ReadResponse>;
+    type ReadStream = ResponseStream<v1::ReadResponse>;
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let thin_client = self.state.thin_client(&request);
         thin_client.check_topic(Operation::Read, &request.get_ref().topic).map_err(status)?;
-        let (answers, out) = answers();
-        answers.hold(self.state.admit_stream(&thin_client).map_err(status)?);
+        let (responses, out) = responses();
+        responses.hold(self.state.admit_stream(&thin_client).map_err(status)?);
         let client = self.state.client().await.map_err(status)?;
         let reading = Reading::open(client, thin_client, request.into_inner(), &self.state.limits);
         let reading = reading.await.map_err(status)?;
@@ -91,25 +91,25 @@ impl Records for Service {
             let ended = tokio::select! {
                 biased;
                 () = state.ending.cancelled() => Err(ending()),
-                () = answers.client_gone() => return,
-                ended = send_records(reading, &answers) => ended,
+                () = responses.client_gone() => return,
+                ended = send_records(reading, &responses) => ended,
             };
-            answers.end(ended);
+            responses.end(ended);
         });
         Ok(Response::new(Box::pin(out)))
     }
 
-    type SubscribeStream = AnswerStream<v1::SubscribeResponse>;
+    type SubscribeStream = ResponseStream<v1::SubscribeResponse>;
 
     async fn subscribe(
         &self,
         request: Request<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         self.state.check_serving().map_err(status)?;
-        let (answers, out) = answers();
+        let (responses, out) = responses();
         let state = Arc::clone(&self.state);
         let thin_client = state.thin_client(&request);
-        tokio::spawn(Box::pin(subscribe::subscribe(state, thin_client, request.into_inner(), answers)));
+        tokio::spawn(Box::pin(subscribe::subscribe(state, thin_client, request.into_inner(), responses)));
         Ok(Response::new(Box::pin(out)))
     }
 }
@@ -129,7 +129,7 @@ async fn accept_requests(
     thin_client: ThinClient,
     mut requests: Streaming<v1::PublishRequest>,
     taken: mpsc::Sender<PublishStep>,
-    answers: Answers<v1::PublishResponse>,
+    responses: Responses<v1::PublishResponse>,
 ) {
     let timeout = Duration::from_millis(state.limits.unauthorized_stream_timeout_ms);
     let deadline = Instant::now() + timeout;
@@ -142,7 +142,7 @@ async fn accept_requests(
                 return;
             }
             () = taken.closed() => return,
-            () = async { sleep_until(deadline).await }, if !answers.has_slot() => {
+            () = async { sleep_until(deadline).await }, if !responses.has_slot() => {
                 let principal = &thin_client.identity().principal;
                 let message = format!("{principal} may write to no topic, and sent no authorized request within {timeout:?}");
                 state.log_rejection(&thin_client, &message);
@@ -153,7 +153,7 @@ async fn accept_requests(
         let step = match request {
             Ok(Some(request)) => PublishStep::Taken {
                 correlation_id: request.correlation_id,
-                accepted: accept_with_slot(&state, &thin_client, &answers, request).await,
+                accepted: accept_with_slot(&state, &thin_client, &responses, request).await,
             },
             Ok(None) => PublishStep::End(Ok(())),
             Err(status) => PublishStep::End(Err(status)),
@@ -169,12 +169,12 @@ async fn accept_requests(
 async fn accept_with_slot(
     state: &GatewayState,
     thin_client: &ThinClient,
-    answers: &Answers<v1::PublishResponse>,
+    responses: &Responses<v1::PublishResponse>,
     request: v1::PublishRequest,
 ) -> Result<Accepted, v1::Error> {
-    if !answers.has_slot() {
+    if !responses.has_slot() {
         publish::check(thin_client, &request)?;
-        answers.hold(state.admit_stream(thin_client)?);
+        responses.hold(state.admit_stream(thin_client)?);
     }
     publish::accept(state, thin_client, request).await
 }
@@ -192,26 +192,26 @@ async fn next_request(
 }
 
 /// Answers requests in their order.
-async fn answer_requests(mut taken: mpsc::Receiver<PublishStep>, answers: Answers<v1::PublishResponse>) {
+async fn serve_requests(mut taken: mpsc::Receiver<PublishStep>, responses: Responses<v1::PublishResponse>) {
     while let Some(step) = taken.recv().await {
-        let answer = match step {
+        let response = match step {
             PublishStep::Taken { correlation_id, accepted } => match accepted {
-                Ok(accepted) => accepted.answer(correlation_id).await,
+                Ok(accepted) => accepted.respond(correlation_id).await,
                 Err(error) => v1::PublishResponse { correlation_id, error: Some(error), ..Default::default() },
             },
-            PublishStep::End(ended) => return answers.end_with(ended),
+            PublishStep::End(ended) => return responses.end_with(ended),
         };
-        if answers.send(answer).await.is_err() {
+        if responses.send(response).await.is_err() {
             return;
         }
     }
 }
 
-async fn send_records(mut reading: Reading, answers: &Answers<v1::ReadResponse>) -> Result<(), v1::Error> {
+async fn send_records(mut reading: Reading, responses: &Responses<v1::ReadResponse>) -> Result<(), v1::Error> {
     while let Some(batch) = reading.next().await? {
-        for answer in batch {
-            reading.wait_and_charge(&answer).await?;
-            if answers.send(answer).await.is_err() {
+        for response in batch {
+            reading.wait_and_charge(&response).await?;
+            if responses.send(response).await.is_err() {
                 return Ok(());
             }
         }

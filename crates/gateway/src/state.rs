@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_beyond_the_limit_is_refused_until_another_one_ends() {
+    fn a_stream_beyond_the_limit_is_rejected_until_another_one_ends() {
         let state = state(&CancellationToken::new());
         let client = state.thin_client(&Request::new(()));
         let held = state.admit_stream(&client).unwrap();
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_shuts_down_refuses_calls_with_a_retriable_error() {
+    fn a_broker_that_shuts_down_rejects_calls_with_a_retriable_error() {
         let ending = CancellationToken::new();
         let state = state(&ending);
         let client = state.thin_client(&Request::new(()));

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_start_means_the_earliest_offset_and_an_invalid_one_is_refused() {
+    fn a_missing_start_means_the_earliest_offset_and_an_invalid_one_is_rejected() {
         let of = |at| parse_start(Some(&v1::ReadStart { at }));
         assert_eq!(parse_start(None), Ok(StartAt::Beginning));
         assert_eq!(of(None), Ok(StartAt::Beginning));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn unspecified_acks_mean_all_replicas_and_unknown_values_are_refused() {
+    fn unspecified_acks_mean_all_replicas_and_unknown_values_are_rejected() {
         assert_eq!(parse_acks(0), Ok(Acks::All));
         assert_eq!(parse_acks(v1::Acks::None.into()), Ok(Acks::None));
         assert!(parse_acks(4).is_err() && parse_isolation(2).is_err());

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_acl_that_two_filters_matched_is_answered_once() {
+    fn an_acl_that_two_filters_matched_gets_one_response() {
         let acl = |name: &str| Acl {
             resource_type: ResourceType::Topic,
             name: name.to_owned(),
@@ -88,8 +88,8 @@ mod tests {
             operation: Operation::Read,
             permission: Permission::Allow,
         };
-        let answer = deleted(vec![vec![acl("orders"), acl("clicks")], vec![], vec![acl("orders")]]);
-        let names: Vec<&str> = answer.deleted.iter().map(|acl| acl.name.as_str()).collect();
+        let response = deleted(vec![vec![acl("orders"), acl("clicks")], vec![], vec![acl("orders")]]);
+        let names: Vec<&str> = response.deleted.iter().map(|acl| acl.name.as_str()).collect();
         assert_eq!(names, ["clicks", "orders"]);
     }
 }

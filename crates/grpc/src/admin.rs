@@ -48,10 +48,10 @@ impl AdminService {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Encodes the result of a request.
-fn respond<T, M>(result: Result<T, RequestError>, encode: impl FnOnce(T) -> M) -> Answer<M> {
+fn respond<T, M>(result: Result<T, RequestError>, encode: impl FnOnce(T) -> M) -> RpcResult<M> {
     result.map(|value| Response::new(encode(value))).map_err(status_from_error)
 }
 
@@ -74,7 +74,7 @@ fn invalid_config(error: KafkaConfigError) -> Status {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
-    async fn create_topic(&self, request: Request<CreateTopicRequest>) -> Answer<CreateTopicResponse> {
+    async fn create_topic(&self, request: Request<CreateTopicRequest>) -> RpcResult<CreateTopicResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let topic = CreateTopic {
@@ -91,7 +91,7 @@ impl Admin for AdminService {
         })
     }
 
-    async fn delete_topic(&self, request: Request<DeleteTopicRequest>) -> Answer<DeleteTopicResponse> {
+    async fn delete_topic(&self, request: Request<DeleteTopicRequest>) -> RpcResult<DeleteTopicResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let topic = if request.topic_id.is_empty() {
@@ -103,7 +103,7 @@ impl Admin for AdminService {
         respond(deleted, |topic| DeleteTopicResponse { topic_id: topic_id_bytes(topic) })
     }
 
-    async fn alter_topic(&self, request: Request<AlterTopicRequest>) -> Answer<AlterTopicResponse> {
+    async fn alter_topic(&self, request: Request<AlterTopicRequest>) -> RpcResult<AlterTopicResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let change = AlterTopic {
@@ -121,7 +121,7 @@ impl Admin for AdminService {
         })
     }
 
-    async fn delete_records(&self, request: Request<DeleteRecordsRequest>) -> Answer<DeleteRecordsResponse> {
+    async fn delete_records(&self, request: Request<DeleteRecordsRequest>) -> RpcResult<DeleteRecordsResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let tp = request.topic_partition().map_err(|error| status_from_error(RequestError::from(error)))?;
@@ -141,7 +141,7 @@ impl Admin for AdminService {
     async fn describe_topic_configs(
         &self,
         request: Request<DescribeTopicConfigsRequest>,
-    ) -> Answer<DescribeTopicConfigsResponse> {
+    ) -> RpcResult<DescribeTopicConfigsResponse> {
         let topic = self.requests.topic(&caller_of(&request), &request.get_ref().name).await;
         respond(topic, |topic| {
             let configs = TOPIC_CONFIG_KEYS.iter().map(|info| {
@@ -160,7 +160,7 @@ impl Admin for AdminService {
     async fn describe_partitions(
         &self,
         request: Request<DescribePartitionsRequest>,
-    ) -> Answer<DescribePartitionsResponse> {
+    ) -> RpcResult<DescribePartitionsResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let topic = wire::topic_id(&request.topic_id).map_err(status_from_error)?;
@@ -171,15 +171,15 @@ impl Admin for AdminService {
         })
     }
 
-    async fn describe_cluster(&self, request: Request<DescribeClusterRequest>) -> Answer<DescribeClusterResponse> {
+    async fn describe_cluster(&self, request: Request<DescribeClusterRequest>) -> RpcResult<DescribeClusterResponse> {
         respond(self.describe(&caller_of(&request)).await, |described| described)
     }
 
-    async fn check_cluster(&self, request: Request<CheckClusterRequest>) -> Answer<CheckClusterResponse> {
+    async fn check_cluster(&self, request: Request<CheckClusterRequest>) -> RpcResult<CheckClusterResponse> {
         respond(self.check(&caller_of(&request)).await, |checked| checked)
     }
 
-    async fn elect_leaders(&self, request: Request<ElectLeadersRequest>) -> Answer<ElectLeadersResponse> {
+    async fn elect_leaders(&self, request: Request<ElectLeadersRequest>) -> RpcResult<ElectLeadersResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let election = if request.unclean { Election::Unclean } else { Election::Preferred };
@@ -194,7 +194,7 @@ impl Admin for AdminService {
     async fn reassign_partitions(
         &self,
         request: Request<ReassignPartitionsRequest>,
-    ) -> Answer<ReassignPartitionsResponse> {
+    ) -> RpcResult<ReassignPartitionsResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let planned = reassignment_wire::plan_bases(&request.partitions);
@@ -207,7 +207,7 @@ impl Admin for AdminService {
     async fn list_reassignments(
         &self,
         request: Request<ListReassignmentsRequest>,
-    ) -> Answer<ListReassignmentsResponse> {
+    ) -> RpcResult<ListReassignmentsResponse> {
         let moving = self.requests.reassignments(&caller_of(&request)).await;
         respond(moving, |moving| ListReassignmentsResponse {
             partitions: moving.into_iter().map(reassignment_wire::reassignment).collect(),
@@ -217,26 +217,32 @@ impl Admin for AdminService {
     async fn plan_reassignments(
         &self,
         request: Request<PlanReassignmentsRequest>,
-    ) -> Answer<PlanReassignmentsResponse> {
+    ) -> RpcResult<PlanReassignmentsResponse> {
         let caller = caller_of(&request);
         let leaving = request.into_inner().removed_brokers.into_iter().map(BrokerId::new).collect();
         let plan = self.requests.plan_reassignments(&caller, leaving).await;
         respond(plan, |plan| reassignment_wire::plan(&plan, &self.requests.link().image()))
     }
 
-    async fn set_broker_drained(&self, request: Request<SetBrokerDrainedRequest>) -> Answer<SetBrokerDrainedResponse> {
+    async fn set_broker_drained(
+        &self,
+        request: Request<SetBrokerDrainedRequest>,
+    ) -> RpcResult<SetBrokerDrainedResponse> {
         let SetBrokerDrainedRequest { broker_id, drained } = *request.get_ref();
         let done = self.requests.set_broker_drained(&caller_of(&request), BrokerId::new(broker_id), drained).await;
         respond(done, |()| SetBrokerDrainedResponse {})
     }
 
-    async fn unregister_broker(&self, request: Request<UnregisterBrokerRequest>) -> Answer<UnregisterBrokerResponse> {
+    async fn unregister_broker(
+        &self,
+        request: Request<UnregisterBrokerRequest>,
+    ) -> RpcResult<UnregisterBrokerResponse> {
         let broker = BrokerId::new(request.get_ref().broker_id);
         let removed = self.requests.unregister_broker(&caller_of(&request), broker).await;
         respond(removed, |()| UnregisterBrokerResponse {})
     }
 
-    async fn describe_log_dirs(&self, request: Request<DescribeLogDirsRequest>) -> Answer<DescribeLogDirsResponse> {
+    async fn describe_log_dirs(&self, request: Request<DescribeLogDirsRequest>) -> RpcResult<DescribeLogDirsResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let brokers = request.brokers.into_iter().map(BrokerId::new).collect();
@@ -246,7 +252,7 @@ impl Admin for AdminService {
         })
     }
 
-    async fn move_log(&self, request: Request<MoveLogRequest>) -> Answer<MoveLogResponse> {
+    async fn move_log(&self, request: Request<MoveLogRequest>) -> RpcResult<MoveLogResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let tp = request.topic_partition().map_err(|error| status_from_error(RequestError::from(error)))?;
@@ -257,14 +263,14 @@ impl Admin for AdminService {
     async fn set_data_dir_cordoned(
         &self,
         request: Request<SetDataDirCordonedRequest>,
-    ) -> Answer<SetDataDirCordonedResponse> {
+    ) -> RpcResult<SetDataDirCordonedResponse> {
         let caller = caller_of(&request);
         let SetDataDirCordonedRequest { broker_id, data_dir, cordoned } = request.into_inner();
         let done = self.requests.set_data_dir_cordoned(&caller, BrokerId::new(broker_id), &data_dir, cordoned).await;
         respond(done, |()| SetDataDirCordonedResponse {})
     }
 
-    async fn add_controller(&self, request: Request<AddControllerRequest>) -> Answer<AddControllerResponse> {
+    async fn add_controller(&self, request: Request<AddControllerRequest>) -> RpcResult<AddControllerResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let endpoint = request.endpoint.and_then(|endpoint| HostPort::try_from(endpoint).ok());
@@ -275,50 +281,53 @@ impl Admin for AdminService {
         respond(self.requests.add_controller(&caller, id, endpoint).await, |()| AddControllerResponse {})
     }
 
-    async fn remove_controller(&self, request: Request<RemoveControllerRequest>) -> Answer<RemoveControllerResponse> {
+    async fn remove_controller(
+        &self,
+        request: Request<RemoveControllerRequest>,
+    ) -> RpcResult<RemoveControllerResponse> {
         let id = ControllerId::new(request.get_ref().controller_id);
         let removed = self.requests.remove_controller(&caller_of(&request), id).await;
         respond(removed, |()| RemoveControllerResponse {})
     }
 
-    async fn describe_acls(&self, request: Request<DescribeAclsRequest>) -> Answer<DescribeAclsResponse> {
+    async fn describe_acls(&self, request: Request<DescribeAclsRequest>) -> RpcResult<DescribeAclsResponse> {
         let caller = caller_of(&request);
         let filter = access_wire::filter(request.into_inner().filter).map_err(status_from_error)?;
         let found = self.requests.describe_acls(&caller, &filter).await;
         respond(found, |acls| DescribeAclsResponse { acls: acls.iter().map(Acl::from).collect() })
     }
 
-    async fn create_acls(&self, request: Request<CreateAclsRequest>) -> Answer<CreateAclsResponse> {
+    async fn create_acls(&self, request: Request<CreateAclsRequest>) -> RpcResult<CreateAclsResponse> {
         let caller = caller_of(&request);
         let acls = access_wire::acls(request.into_inner().acls).map_err(status_from_error)?;
         respond(self.requests.create_acls(&caller, acls).await, |()| CreateAclsResponse {})
     }
 
-    async fn delete_acls(&self, request: Request<DeleteAclsRequest>) -> Answer<DeleteAclsResponse> {
+    async fn delete_acls(&self, request: Request<DeleteAclsRequest>) -> RpcResult<DeleteAclsResponse> {
         let caller = caller_of(&request);
         let filters = access_wire::filters(request.into_inner().filters).map_err(status_from_error)?;
         respond(self.requests.delete_acls(&caller, filters).await, access_wire::deleted)
     }
 
-    async fn describe_users(&self, request: Request<DescribeUsersRequest>) -> Answer<DescribeUsersResponse> {
+    async fn describe_users(&self, request: Request<DescribeUsersRequest>) -> RpcResult<DescribeUsersResponse> {
         let described = self.requests.describe_users(&caller_of(&request)).await;
         respond(described, |users| DescribeUsersResponse {
             users: users.into_iter().map(access_wire::user_info).collect(),
         })
     }
 
-    async fn alter_users(&self, request: Request<AlterUsersRequest>) -> Answer<AlterUsersResponse> {
+    async fn alter_users(&self, request: Request<AlterUsersRequest>) -> RpcResult<AlterUsersResponse> {
         let caller = caller_of(&request);
         let changes = access_wire::credential_changes(request.into_inner().changes).map_err(status_from_error)?;
         respond(self.requests.alter_credentials_unless_unchanged(&caller, changes).await, |()| AlterUsersResponse {})
     }
 
-    async fn describe_quotas(&self, request: Request<DescribeQuotasRequest>) -> Answer<DescribeQuotasResponse> {
+    async fn describe_quotas(&self, request: Request<DescribeQuotasRequest>) -> RpcResult<DescribeQuotasResponse> {
         let described = self.requests.describe_quotas(&caller_of(&request)).await;
         respond(described, |quotas| access_wire::quotas(&quotas))
     }
 
-    async fn alter_quotas(&self, request: Request<AlterQuotasRequest>) -> Answer<AlterQuotasResponse> {
+    async fn alter_quotas(&self, request: Request<AlterQuotasRequest>) -> RpcResult<AlterQuotasResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let changes = access_wire::quota_changes(request.changes).map_err(status_from_error)?;

@@ -3,7 +3,7 @@
 use highwater_broker::controller_link::voter;
 use highwater_broker::requests::Caller;
 use highwater_findings::{ClusterReport, ControllerReport, DataDirReport, Severity, find};
-use highwater_metadata::{BrokerStanding, BrokerState, ClusterImage};
+use highwater_metadata::{BrokerState, BrokerStatus, ClusterImage};
 use highwater_protocol::v1::{self, CheckClusterResponse, DescribeClusterResponse};
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{ErrorCode, RequestError, TimestampMs};
@@ -75,15 +75,15 @@ fn check_controller(report: &ControllerReport) -> v1::ControllerCheck {
 
 fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerState) -> v1::BrokerCheck {
     let age = |since: TimestampMs| u64::try_from(report.now.get() - since.get()).unwrap_or(0);
-    let standing = standing_in(report, broker);
+    let status = status_in(report, broker);
     // The metadata does not show since when a broker has not answered.
-    let is_known = standing == standing_to_wire(broker.standing());
+    let is_known = status == broker_status_to_wire(broker.status());
     let own = report.brokers.get(&broker.id);
     let describe = |dir: &DataDirReport| log_dir(dir, image.is_cordoned(broker.id, &dir.path));
     v1::BrokerCheck {
         broker_id: broker.id.get(),
-        standing: standing.into(),
-        standing_ms: broker.changed_at.filter(|_| is_known).map(age),
+        status: status.into(),
+        status_ms: broker.changed_at.filter(|_| is_known).map(age),
         dirs: own.iter().flat_map(|own| &own.data_dirs).map(describe).collect(),
         drained: broker.drained,
     }
@@ -91,21 +91,21 @@ fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerSta
 
 /// Returns the standing of a broker. One that does not answer counts as unreachable, although the metadata may still have
 /// it in service. That is so for a moment after its failure, and for as long as there is no quorum.
-pub(super) fn standing_in(report: &ClusterReport, broker: &BrokerState) -> v1::BrokerStanding {
-    match broker.standing() {
-        BrokerStanding::Stopped => v1::BrokerStanding::Stopped,
-        known if report.brokers.contains_key(&broker.id) => standing_to_wire(known),
-        _ => v1::BrokerStanding::Unreachable,
+pub(super) fn status_in(report: &ClusterReport, broker: &BrokerState) -> v1::BrokerStatus {
+    match broker.status() {
+        BrokerStatus::Stopped => v1::BrokerStatus::Stopped,
+        known if report.brokers.contains_key(&broker.id) => broker_status_to_wire(known),
+        _ => v1::BrokerStatus::Unreachable,
     }
 }
 
-const fn standing_to_wire(standing: BrokerStanding) -> v1::BrokerStanding {
-    match standing {
-        BrokerStanding::InService => v1::BrokerStanding::InService,
-        BrokerStanding::Starting => v1::BrokerStanding::Starting,
-        BrokerStanding::ShuttingDown => v1::BrokerStanding::ShuttingDown,
-        BrokerStanding::Stopped => v1::BrokerStanding::Stopped,
-        BrokerStanding::Unreachable => v1::BrokerStanding::Unreachable,
+const fn broker_status_to_wire(status: BrokerStatus) -> v1::BrokerStatus {
+    match status {
+        BrokerStatus::Online => v1::BrokerStatus::Online,
+        BrokerStatus::Starting => v1::BrokerStatus::Starting,
+        BrokerStatus::ShuttingDown => v1::BrokerStatus::ShuttingDown,
+        BrokerStatus::Stopped => v1::BrokerStatus::Stopped,
+        BrokerStatus::Unreachable => v1::BrokerStatus::Unreachable,
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_and_each_node_that_does_not_answer_are_among_the_problems() {
+    fn a_full_disk_and_each_node_that_does_not_respond_are_among_the_problems() {
         let mut report = healthy();
         assert_eq!(problems(&report), Vec::<String>::new());
         report.brokers.remove(&broker(2));
@@ -175,11 +175,11 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_does_not_answer_is_unreachable_whatever_the_metadata_says() {
+    fn a_broker_that_does_not_respond_is_unreachable_whatever_the_metadata_says() {
         let mut report = healthy();
         report.brokers.remove(&broker(2));
         let check = |id| check_broker(&report, &report.image, report.image.broker(broker(id)).unwrap());
-        assert_eq!((check(1).standing(), check(1).dirs.len()), (v1::BrokerStanding::InService, 1));
-        assert_eq!((check(2).standing(), check(2).dirs.len()), (v1::BrokerStanding::Unreachable, 0));
+        assert_eq!((check(1).status(), check(1).dirs.len()), (v1::BrokerStatus::Online, 1));
+        assert_eq!((check(2).status(), check(2).dirs.len()), (v1::BrokerStatus::Unreachable, 0));
     }
 }

@@ -24,10 +24,10 @@ pub struct CoordinatorService {
     requests: Arc<CoordinatorRequests>,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Encodes the result of a request.
-fn respond<T>(result: Result<T, RequestError>) -> Answer<T> {
+fn respond<T>(result: Result<T, RequestError>) -> RpcResult<T> {
     result.map(Response::new).map_err(status_from_error)
 }
 
@@ -128,13 +128,13 @@ impl CoordinatorService {
             client_host: request.client_host,
             viewer: None,
         };
-        let answer = self.requests.group_heartbeat(&caller, heartbeat).await?;
+        let response = self.requests.group_heartbeat(&caller, heartbeat).await?;
         Ok(GroupHeartbeatResponse {
-            member_id: answer.member.to_string(),
-            member_epoch: answer.epoch.get(),
-            heartbeat_interval_ms: u32::try_from(answer.heartbeat_interval.as_millis()).unwrap_or(u32::MAX),
-            session_timeout_ms: u32::try_from(answer.session_timeout.as_millis()).unwrap_or(u32::MAX),
-            assignment: answer.assignment.as_ref().map(wire::assignment),
+            member_id: response.member.to_string(),
+            member_epoch: response.epoch.get(),
+            heartbeat_interval_ms: u32::try_from(response.heartbeat_interval.as_millis()).unwrap_or(u32::MAX),
+            session_timeout_ms: u32::try_from(response.session_timeout.as_millis()).unwrap_or(u32::MAX),
+            assignment: response.assignment.as_ref().map(wire::assignment),
         })
     }
 
@@ -215,14 +215,14 @@ impl CoordinatorService {
 
 #[tonic::async_trait]
 impl Coordinator for CoordinatorService {
-    async fn find_coordinator(&self, request: Request<FindCoordinatorRequest>) -> Answer<FindCoordinatorResponse> {
+    async fn find_coordinator(&self, request: Request<FindCoordinatorRequest>) -> RpcResult<FindCoordinatorResponse> {
         respond(self.find(request).await.map(|found| FindCoordinatorResponse {
             broker_id: found.broker.get(),
             endpoint: Some(Endpoint::from(&found.endpoint)),
         }))
     }
 
-    async fn init_producer_id(&self, request: Request<InitProducerIdRequest>) -> Answer<InitProducerIdResponse> {
+    async fn init_producer_id(&self, request: Request<InitProducerIdRequest>) -> RpcResult<InitProducerIdResponse> {
         respond(self.init_producer(request).await.map(|producer| InitProducerIdResponse {
             producer_id: producer.id.get(),
             producer_epoch: producer.epoch.get().into(),
@@ -232,11 +232,11 @@ impl Coordinator for CoordinatorService {
     async fn add_partitions_to_transaction(
         &self,
         request: Request<AddPartitionsToTransactionRequest>,
-    ) -> Answer<AddPartitionsToTransactionResponse> {
+    ) -> RpcResult<AddPartitionsToTransactionResponse> {
         respond(self.add_partitions(request).await.map(|()| AddPartitionsToTransactionResponse {}))
     }
 
-    async fn end_transaction(&self, request: Request<EndTransactionRequest>) -> Answer<EndTransactionResponse> {
+    async fn end_transaction(&self, request: Request<EndTransactionRequest>) -> RpcResult<EndTransactionResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let end = || {
@@ -257,7 +257,10 @@ impl Coordinator for CoordinatorService {
         )
     }
 
-    async fn list_transactions(&self, request: Request<ListTransactionsRequest>) -> Answer<ListTransactionsResponse> {
+    async fn list_transactions(
+        &self,
+        request: Request<ListTransactionsRequest>,
+    ) -> RpcResult<ListTransactionsResponse> {
         let listed = self.requests.list_transactions(&caller_of(&request)).await;
         respond(listed.map(|transactions| ListTransactionsResponse {
             transactions: transactions.into_iter().map(wire::transaction).collect(),
@@ -267,7 +270,7 @@ impl Coordinator for CoordinatorService {
     async fn describe_transaction(
         &self,
         request: Request<DescribeTransactionRequest>,
-    ) -> Answer<DescribeTransactionResponse> {
+    ) -> RpcResult<DescribeTransactionResponse> {
         let id = names::transactional_id(&request.get_ref().transactional_id).map_err(status_from_error)?;
         let described = self.requests.describe_transaction(&caller_of(&request), id).await;
         respond(described.map(|transaction| DescribeTransactionResponse {
@@ -276,43 +279,46 @@ impl Coordinator for CoordinatorService {
         }))
     }
 
-    async fn group_heartbeat(&self, request: Request<GroupHeartbeatRequest>) -> Answer<GroupHeartbeatResponse> {
+    async fn group_heartbeat(&self, request: Request<GroupHeartbeatRequest>) -> RpcResult<GroupHeartbeatResponse> {
         respond(self.heartbeat(request).await)
     }
 
-    async fn commit_offsets(&self, request: Request<CommitOffsetsRequest>) -> Answer<CommitOffsetsResponse> {
+    async fn commit_offsets(&self, request: Request<CommitOffsetsRequest>) -> RpcResult<CommitOffsetsResponse> {
         respond(self.commit(request).await)
     }
 
     async fn commit_offsets_in_transaction(
         &self,
         request: Request<CommitOffsetsInTransactionRequest>,
-    ) -> Answer<CommitOffsetsInTransactionResponse> {
+    ) -> RpcResult<CommitOffsetsInTransactionResponse> {
         respond(self.commit_in_transaction(request).await)
     }
 
-    async fn fetch_offsets(&self, request: Request<FetchOffsetsRequest>) -> Answer<FetchOffsetsResponse> {
+    async fn fetch_offsets(&self, request: Request<FetchOffsetsRequest>) -> RpcResult<FetchOffsetsResponse> {
         respond(self.fetch(request).await)
     }
 
-    async fn delete_offsets(&self, request: Request<DeleteOffsetsRequest>) -> Answer<DeleteOffsetsResponse> {
+    async fn delete_offsets(&self, request: Request<DeleteOffsetsRequest>) -> RpcResult<DeleteOffsetsResponse> {
         respond(self.delete(request).await)
     }
 
-    async fn list_groups(&self, request: Request<ListGroupsRequest>) -> Answer<ListGroupsResponse> {
+    async fn list_groups(&self, request: Request<ListGroupsRequest>) -> RpcResult<ListGroupsResponse> {
         let listed = self.requests.list_groups(&caller_of(&request)).await;
         respond(listed.map(|groups| ListGroupsResponse { groups: groups.iter().map(wire::listed_group).collect() }))
     }
 
-    async fn describe_group(&self, request: Request<DescribeGroupRequest>) -> Answer<DescribeGroupResponse> {
+    async fn describe_group(&self, request: Request<DescribeGroupRequest>) -> RpcResult<DescribeGroupResponse> {
         respond(self.describe(request).await)
     }
 
-    async fn describe_group_lag(&self, request: Request<DescribeGroupLagRequest>) -> Answer<DescribeGroupLagResponse> {
+    async fn describe_group_lag(
+        &self,
+        request: Request<DescribeGroupLagRequest>,
+    ) -> RpcResult<DescribeGroupLagResponse> {
         respond(self.lag(request).await)
     }
 
-    async fn delete_group(&self, request: Request<DeleteGroupRequest>) -> Answer<DeleteGroupResponse> {
+    async fn delete_group(&self, request: Request<DeleteGroupRequest>) -> RpcResult<DeleteGroupResponse> {
         let group = names::any_group_id(&request.get_ref().group_id).map_err(status_from_error)?;
         respond(self.requests.delete_group(&caller_of(&request), &group).await.map(|()| DeleteGroupResponse {}))
     }
@@ -320,7 +326,7 @@ impl Coordinator for CoordinatorService {
     async fn describe_producers(
         &self,
         request: Request<DescribeProducersRequest>,
-    ) -> Answer<DescribeProducersResponse> {
+    ) -> RpcResult<DescribeProducersResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let tp = wire::partition(&request.topic_id, request.partition).map_err(status_from_error)?;
@@ -333,7 +339,7 @@ impl Coordinator for CoordinatorService {
     async fn abort_hanging_transaction(
         &self,
         request: Request<AbortHangingTransactionRequest>,
-    ) -> Answer<AbortHangingTransactionResponse> {
+    ) -> RpcResult<AbortHangingTransactionResponse> {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let tp = wire::partition(&request.topic_id, request.partition).map_err(status_from_error)?;

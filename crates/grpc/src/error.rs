@@ -16,7 +16,7 @@ pub(crate) fn to_wire(error: &PartitionError, image: &ClusterImage) -> v1::Error
 pub(crate) fn batch_fault(error: &PartitionError) -> Option<v1::BatchFault> {
     let PartitionError::Batch(error) = error else { return None };
     let records = match error {
-        BatchError::Refused { records, .. } => {
+        BatchError::Rejected { records, .. } => {
             let fault = |(index, problem): &(u32, _)| v1::RecordFault { index: *index, message: format!("{problem}") };
             records.named.iter().map(fault).collect()
         }

@@ -16,7 +16,7 @@ use futures::Stream;
 use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_broker::Api;
 use highwater_broker::access::Caller;
-use highwater_broker::fetch::{Attempt, FetchAnswer, FetchRequest, FetchedPartition, Reader};
+use highwater_broker::fetch::{Attempt, FetchReply, FetchRequest, FetchedPartition, Reader};
 use highwater_broker::requests::Deadlines;
 use highwater_protocol::vectored::VectoredMessage;
 use highwater_protocol::{Inbound, PartitionKey, topic_id_bytes, v1};
@@ -60,7 +60,7 @@ struct OpenFetch {
 }
 
 /// A task that reads from files or waits for memory, and returns the answer to a request.
-type Read = AbortOnDropHandle<(ReceivedRequest, FetchAnswer)>;
+type Read = AbortOnDropHandle<(ReceivedRequest, FetchReply)>;
 
 struct FetchSession {
     data: Arc<DataContext>,
@@ -86,7 +86,7 @@ struct FetchSession {
 
 enum Event {
     /// The records of an answer were read from files.
-    Read(Result<(ReceivedRequest, FetchAnswer), JoinError>),
+    Read(Result<(ReceivedRequest, FetchReply), JoinError>),
     /// The time of a waiting request is over.
     Expired(u64),
     /// There may be records for a waiting request.
@@ -132,14 +132,14 @@ impl FetchSession {
             if self.inbound.is_none() && self.open.is_empty() && self.reads.is_empty() {
                 return self.final_error.take().map(Err);
             }
-            let answer = match self.event().await {
-                Event::Read(Ok((received, answer))) => Some(self.encode_answer(received, answer)),
+            let response = match self.event().await {
+                Event::Read(Ok((received, response))) => Some(self.encode_response(received, response)),
                 Event::Read(Err(error)) => return Some(Err(Status::internal(format!("a read has failed: {error}")))),
                 Event::Expired(token) => match self.open.remove(&token) {
                     Some(open) if self.quota_pause.is_on() => Some(self.encode(open.received, Vec::new())),
                     Some(open) => {
                         let attempt = self.data.records.fetch(&open.request, None);
-                        self.answer(open.received, open.request, attempt)
+                        self.respond(open.received, open.request, attempt)
                     }
                     None => None,
                 },
@@ -157,8 +157,8 @@ impl FetchSession {
                 Event::QuotaPauseOver => None,
                 Event::Stopping => self.stop(),
             };
-            if let Some(answer) = answer {
-                return Some(Ok(answer));
+            if let Some(response) = response {
+                return Some(Ok(response));
             }
         }
     }
@@ -191,13 +191,13 @@ impl FetchSession {
         let request = match decode(token, &self.caller, request, &self.data, self.spread) {
             Ok(request) => request,
             Err(error) => {
-                self.data.metrics.refused(Api::Fetch, error.error_code());
-                return Some(refusal(received.request_id, error));
+                self.data.metrics.rejected(Api::Fetch, error.error_code());
+                return Some(rejection(received.request_id, error));
             }
         };
         let attempt = self.data.records.fetch(&request, None);
         if attempt.is_enough || request.max_wait.is_zero() {
-            return self.answer(received, request, attempt);
+            return self.respond(received, request, attempt);
         }
         let deadline = Instant::now() + request.max_wait;
         self.try_or_wait(received, request, deadline)
@@ -221,7 +221,7 @@ impl FetchSession {
         let waiter = FetchWaiter::new(request.token, self.ready_sender.clone());
         let attempt = self.data.records.fetch(&request, Some(&waiter));
         if attempt.is_enough {
-            return self.answer(received, request, attempt);
+            return self.respond(received, request, attempt);
         }
         let token = request.token;
         self.deadlines.add(deadline, token);
@@ -231,18 +231,18 @@ impl FetchSession {
 
     /// Returns the answer to a request. If that needs records from files or has to wait for memory, starts a task for
     /// it and returns `None`.
-    fn answer(
+    fn respond(
         &mut self,
         received: ReceivedRequest,
         request: FetchRequest,
         attempt: Attempt,
     ) -> Option<VectoredMessage> {
-        let attempt = match attempt.try_into_answer(&self.memory) {
-            Ok(answer) => return Some(self.encode_answer(received, answer)),
+        let attempt = match attempt.try_into_response(&self.memory) {
+            Ok(response) => return Some(self.encode_response(received, response)),
             Err(attempt) => attempt,
         };
         let (data, memory) = (Arc::clone(&self.data), Arc::clone(&self.memory));
-        let read = async move { (received, data.records.answer(&request, attempt, &memory).await) };
+        let read = async move { (received, data.records.respond(&request, attempt, &memory).await) };
         self.reads.push(AbortOnDropHandle::new(tokio::spawn(read)));
         None
     }
@@ -260,12 +260,12 @@ impl FetchSession {
     }
 
     /// Encodes an answer, which keeps its share of the memory until it is sent.
-    fn encode_answer(&mut self, received: ReceivedRequest, mut answer: FetchAnswer) -> VectoredMessage {
-        let has_partitions = !answer.partitions.is_empty();
-        let mut message = self.encode(received, answer.partitions);
+    fn encode_response(&mut self, received: ReceivedRequest, mut response: FetchReply) -> VectoredMessage {
+        let has_partitions = !response.partitions.is_empty();
+        let mut message = self.encode(received, response.partitions);
         if has_partitions {
-            answer.share.set_bytes(message.encoded_len());
-            message.keep_until_sent(answer.share);
+            response.share.set_bytes(message.encoded_len());
+            message.keep_until_sent(response.share);
         }
         message
     }
@@ -307,7 +307,7 @@ impl FetchSession {
                     message.field_with_payload(PARTITIONS_FIELD, &head, RECORDS_FIELD, &fetched.records);
                 }
                 Err(error) => {
-                    metrics.refused(Api::Fetch, error.code());
+                    metrics.rejected(Api::Fetch, error.code());
                     if let PartitionError::LogTruncated { diverging, .. } = &error {
                         head.diverging = Some(v1::EpochEndOffset {
                             leader_epoch: diverging.epoch.get(),
@@ -325,7 +325,7 @@ impl FetchSession {
 }
 
 /// Encodes the refusal of a whole request.
-fn refusal(request_id: u64, error: v1::Error) -> VectoredMessage {
+fn rejection(request_id: u64, error: v1::Error) -> VectoredMessage {
     VectoredMessage::encode(&v1::FetchResponse { request_id, partitions: Vec::new(), error: Some(error) })
 }
 
@@ -364,7 +364,7 @@ fn decode(
             last_fetched_epoch: LeaderEpoch::new(from.last_fetched_epoch),
             isolation,
             max_bytes: or_default(from.max_bytes, max_bytes).min(max_bytes),
-            not_elsewhere: from.not_elsewhere,
+            no_redirect: from.no_redirect,
         });
     }
     Ok(FetchRequest {

@@ -47,7 +47,7 @@ fn parse_report<T: JsonReport>(json: &[u8]) -> Result<T, RequestError> {
 }
 
 /// Waits for the answer of the broker at `endpoint`.
-async fn answer<T>(
+async fn reply<T>(
     endpoint: HostPort,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, RequestError> {
@@ -55,7 +55,7 @@ async fn answer<T>(
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(request_error(&status)),
         Err(_) => {
-            let message = format!("the broker at {endpoint} did not answer within {FORWARD_TIMEOUT:?}");
+            let message = format!("the broker at {endpoint} did not respond within {FORWARD_TIMEOUT:?}");
             Err(RequestError::new(ErrorCode::RequestTimedOut, message))
         }
     }
@@ -73,7 +73,7 @@ impl OtherBrokers for GrpcBrokers {
         let partitions = partitions.iter().map(|partition| partition.get()).collect();
         let request = forwarded(v1::DescribePartitionsRequest { topic_id: topic_id_bytes(topic), partitions });
         Box::pin(async move {
-            let described = answer(endpoint, client.describe_partitions(request)).await?;
+            let described = reply(endpoint, client.describe_partitions(request)).await?;
             Ok(described.partitions.into_iter().map(wire::described_partition_from_wire).collect())
         })
     }
@@ -92,7 +92,7 @@ impl OtherBrokers for GrpcBrokers {
             before_offset: before.map_or(-1, Offset::get),
         });
         Box::pin(async move {
-            let deleted = answer(endpoint, client.delete_records(request)).await?;
+            let deleted = reply(endpoint, client.delete_records(request)).await?;
             Ok(Offset::new(deleted.log_start_offset))
         })
     }
@@ -107,7 +107,7 @@ impl OtherBrokers for GrpcBrokers {
         let endpoint = broker.clone();
         let request = forwarded(v1::DescribeLogDirsRequest { brokers: vec![id.get()], without_replicas });
         Box::pin(async move {
-            let described = answer(endpoint, client.describe_log_dirs(request)).await?;
+            let described = reply(endpoint, client.describe_log_dirs(request)).await?;
             let Some(of_broker) = described.brokers.into_iter().next() else { return Ok(Vec::new()) };
             match of_broker.error {
                 Some(error) => Err(error.into()),
@@ -120,7 +120,7 @@ impl OtherBrokers for GrpcBrokers {
         let mut client = self.reports(broker);
         let endpoint = broker.clone();
         Box::pin(
-            async move { parse_report(&answer(endpoint, client.report_broker(ReportBrokerRequest {})).await?.report) },
+            async move { parse_report(&reply(endpoint, client.report_broker(ReportBrokerRequest {})).await?.report) },
         )
     }
 
@@ -128,7 +128,7 @@ impl OtherBrokers for GrpcBrokers {
         let mut client = self.reports(broker);
         let endpoint = broker.clone();
         Box::pin(
-            async move { parse_report(&answer(endpoint, client.report_groups(ReportGroupsRequest {})).await?.groups) },
+            async move { parse_report(&reply(endpoint, client.report_groups(ReportGroupsRequest {})).await?.groups) },
         )
     }
 
@@ -147,6 +147,6 @@ impl OtherBrokers for GrpcBrokers {
             partition: tp.partition.get(),
             data_dir: path.to_owned(),
         });
-        Box::pin(async move { answer(endpoint, client.move_log(request)).await.map(drop) })
+        Box::pin(async move { reply(endpoint, client.move_log(request)).await.map(drop) })
     }
 }

@@ -16,7 +16,7 @@ use highwater_types::words::find_similar;
 use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, RequestError, TimestampMs, TopicName};
 use tonic::{Request, Response, Status};
 
-use super::admin_check::standing_in;
+use super::admin_check::status_in;
 use super::caller::caller_of;
 
 /// The Insight service. The [module](self) describes it.
@@ -126,7 +126,7 @@ fn missing_group(report: &ClusterReport, id: &str) -> RequestError {
         Ok(found) if !report.brokers.contains_key(&found.broker) => {
             let broker = found.broker;
             let message =
-                format!("nothing is known of group {id:?}: its coordinator, broker {broker}, does not answer");
+                format!("nothing is known of group {id:?}: its coordinator, broker {broker}, does not respond");
             RequestError::new(ErrorCode::CoordinatorNotAvailable, message)
         }
         _ => {
@@ -161,7 +161,7 @@ fn broker_activity(report: &ClusterReport, broker: &BrokerState) -> BrokerActivi
     let traffic = own.traffic.last();
     BrokerActivity {
         broker_id: broker.id.get(),
-        standing: standing_in(report, broker).into(),
+        status: status_in(report, broker).into(),
         leads: count(report.image.led_by(broker.id)),
         replicas: count(report.image.partitions_of(broker.id).count()),
         bytes_in_per_second: traffic.map_or(0.0, |it| it.bytes_in_per_second),
@@ -199,7 +199,7 @@ fn group_activity(report: &ClusterReport, group: &GroupReport) -> GroupActivity 
         state: state.to_owned(),
         members: group.members,
         lag: group.lag(),
-        closing_per_second: if group.keeps_up(report) { Some(0.0) } else { group.closing_per_second },
+        catch_up_rate: if group.keeps_up(report) { Some(0.0) } else { group.catch_up_rate },
         last_commit_ms: group.last_commit.map(TimestampMs::get),
         topics: topics.map(|topic| topic.name.to_string()).collect(),
     }

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use highwater_broker::Api;
 use highwater_broker::access::Caller;
 use highwater_broker::produce::{Acks, InTransaction, ProduceRequest, ProduceResult, ProduceTo, Produced};
-use highwater_broker::requests::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
+use highwater_broker::requests::{CompletedProduceRequest, OpenProduceRequest, OpenProduceRequests};
 use highwater_protocol::vectored::VectoredMessage;
 use highwater_protocol::{Inbound, PartitionKey, topic_id_bytes, v1};
 use highwater_security::QuotaKey;
@@ -32,10 +32,10 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const OVERHEAD_BYTES: usize = 512;
 
 /// What the answer to a request depends on.
-struct AnswerContext {
+struct ResponseContext {
     request_id: u64,
     /// False with `acks=none`.
-    wants_answer: bool,
+    wants_response: bool,
 }
 
 /// A request that was read.
@@ -59,14 +59,14 @@ struct ProduceSession {
     throttled: Option<ThrottledRequest>,
     /// Nothing is read while the client has used up its quota.
     quota_pause: QuotaPause,
-    open: OpenProduceRequests<AnswerContext>,
+    open: OpenProduceRequests<ResponseContext>,
     /// The error that broke the stream. The stream ends with it once all open requests are answered.
     broken: Option<Status>,
 }
 
 enum Event {
     /// The request with this token is answered.
-    Answered(u64),
+    Completed(u64),
     /// The throttled request has its share of the budget.
     Permit(Option<OwnedSemaphorePermit>),
     Message(Result<Option<v1::ProduceRequest>, Status>),
@@ -86,8 +86,8 @@ pub(crate) fn produce(
     let session =
         ProduceSession { data, caller, inbound: Some(inbound), throttled: None, quota_pause, open, broken: None };
     futures::stream::unfold(session, |mut session| async move {
-        let answer = session.next_response().await?;
-        Some((answer.map(|response| VectoredMessage::encode(&response)), session))
+        let reply = session.next_response().await?;
+        Some((reply.map(|response| VectoredMessage::encode(&response)), session))
     })
 }
 
@@ -99,7 +99,7 @@ impl ProduceSession {
                 return self.broken.take().map(Err);
             }
             let response = match self.next_event().await {
-                Event::Answered(token) => self.on_answer(token),
+                Event::Completed(token) => self.on_response(token),
                 Event::Permit(permit) => match self.throttled.take() {
                     Some(throttled) => self.append(throttled.received, permit).await,
                     None => None,
@@ -136,7 +136,7 @@ impl ProduceSession {
         let inbound = self.inbound.as_mut().filter(|_| may_read);
         tokio::select! {
             biased;
-            token = self.open.wait_for_answer() => Event::Answered(token),
+            token = self.open.wait_for_response() => Event::Completed(token),
             () = self.data.stopping.cancelled(), if takes_requests => Event::Stopping,
             permit = async { match throttled {
                 Some(permit) => permit.await,
@@ -187,7 +187,7 @@ impl ProduceSession {
         let request = match decode(token, &self.caller, arrived, request, limits.partitions_per_request_max) {
             Ok(request) => request,
             Err(error) => {
-                self.data.metrics.refused(Api::Produce, error.error_code());
+                self.data.metrics.rejected(Api::Produce, error.error_code());
                 return Some(v1::ProduceResponse { request_id, partitions: Vec::new(), error: Some(error) });
             }
         };
@@ -195,8 +195,8 @@ impl ProduceSession {
             0 => TIMEOUT_DEFAULT,
             ms => Duration::from_millis(ms.min(limits.wait_ms_max).into()),
         };
-        let context = AnswerContext { request_id, wants_answer: request.acks != Acks::None };
-        let pending = self.data.records.produce(request, permit, self.open.answers()).await;
+        let context = ResponseContext { request_id, wants_response: request.acks != Acks::None };
+        let pending = self.data.records.produce(request, permit, self.open.responses()).await;
         // The timeout limits the wait for the in-sync replicas. So it begins after the append.
         let deadline = Instant::now() + timeout;
         self.open.add(OpenProduceRequest { pending, bytes, arrived, deadline, context });
@@ -204,10 +204,10 @@ impl ProduceSession {
     }
 
     /// Returns the response to an answered request, if the client wants one.
-    fn on_answer(&mut self, token: u64) -> Option<v1::ProduceResponse> {
-        let AnsweredProduceRequest { context, took, results } = self.open.remove_answered(token)?;
+    fn on_response(&mut self, token: u64) -> Option<v1::ProduceResponse> {
+        let CompletedProduceRequest { context, took, results } = self.open.remove_completed(token)?;
         self.data.metrics.produce_took.record(took);
-        context.wants_answer.then(|| {
+        context.wants_response.then(|| {
             let partitions = results.into_iter().map(|(tp, result)| self.encode_result(tp, result)).collect();
             v1::ProduceResponse { request_id: context.request_id, partitions, error: None }
         })
@@ -233,7 +233,7 @@ impl ProduceSession {
                 ..without_result
             },
             Err(error) => {
-                self.data.metrics.refused(Api::Produce, error.code());
+                self.data.metrics.rejected(Api::Produce, error.code());
                 let fault = batch_fault(&error);
                 let error = to_wire(&error, &self.data.partitions.image());
                 v1::ProducePartitionResult { error: Some(error), fault, ..without_result }

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn streams_that_would_fill_the_window_of_their_connection_by_waiting_are_refused() {
+    async fn streams_that_would_fill_the_window_of_their_connection_by_waiting_are_rejected() {
         let budgets = budgets(16);
         let _others = budgets.requests.acquire(16 * MIB).await;
         let connection = ConnectionMemory::new(Arc::clone(&budgets));
@@ -356,8 +356,8 @@ mod tests {
         for stream in &mut waiting {
             assert!(stream.send(8).await.unwrap() < 4);
         }
-        let refused = TestStream::begin(&connection, 8).send(8).await.unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+        let rejected = TestStream::begin(&connection, 8).send(8).await.unwrap_err();
+        assert_eq!(rejected.code(), tonic::Code::ResourceExhausted);
         drop(waiting);
         let counts = &connection.requests;
         assert_eq!((counts.bytes_without_budget.load(Relaxed), counts.streams_in_budget.load(Relaxed)), (0, 0));

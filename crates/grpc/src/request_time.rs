@@ -144,7 +144,7 @@ mod tests {
     }
 
     /// Calls `path`, and returns whether the answer comes at once. The client may use `percent` percent of a processor.
-    async fn is_answered_at_once(path: &str, percent: f64) -> bool {
+    async fn completes_at_once(path: &str, percent: f64) -> bool {
         let mut image = ClusterImage::default();
         let (entity, value) = (QuotaEntity::User(None), Some(QuotaValue::new(percent).unwrap()));
         image.replay(&Record::QuotaChanged(QuotaChange { entity, key: QuotaKey::RequestPercentage, value })).unwrap();
@@ -163,10 +163,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_has_used_up_its_time_gets_its_answer_later_but_not_that_of_a_health_check() {
+    async fn a_client_that_has_used_up_its_time_gets_its_response_later_but_not_that_of_a_health_check() {
         const LIST: &str = "/highwater.v1.Metadata/GetMetadata";
-        assert!(is_answered_at_once(LIST, 100.0).await);
-        assert!(!is_answered_at_once(LIST, 0.0).await);
-        assert!(is_answered_at_once("/grpc.health.v1.Health/Check", 0.0).await);
+        assert!(completes_at_once(LIST, 100.0).await);
+        assert!(!completes_at_once(LIST, 0.0).await);
+        assert!(completes_at_once("/grpc.health.v1.Health/Check", 0.0).await);
     }
 }

@@ -35,8 +35,8 @@ use crate::response_writer::ResponseWriter;
 const ADDING_OFFSETS_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The version of AddOffsetsToTxn that librdkafka sends. Other present clients send newer ones.
 const LIBRDKAFKA_ADD_OFFSETS_VERSION: i16 = 0;
-/// The time that a client has to read why its login failed: see [`Connection::wait_until_refusal_is_read`].
-const REFUSAL_READ_MAX: Duration = Duration::from_secs(1);
+/// The time that a client has to read why its login failed: see [`Connection::wait_until_rejection_is_read`].
+const REJECTION_READ_MAX: Duration = Duration::from_secs(1);
 /// The time for which requests in progress may go on after their session was revoked. An administrator who changes
 /// their own password gets the response in this time.
 const REVOKED_DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ enum ConnectionError {
     Write(io::Error),
     #[error("nothing was received or sent for {0:?}")]
     Silent(Duration),
-    #[error("the client has not logged in within limits.handshake_ms")]
+    #[error("the client has not authenticated within limits.handshake_ms")]
     SlowLogin,
     #[error("the password with which the client authenticated was changed or deleted")]
     Revoked,
@@ -72,13 +72,15 @@ impl ConnectionError {
             Self::Request(CloseConnection::UnknownApi { .. } | CloseConnection::UnknownVersion { .. }) => {
                 CloseReason::Unknown
             }
-            Self::Request(CloseConnection::Refused(_) | CloseConnection::QuotaExceeded(_)) => CloseReason::Refused,
+            Self::Request(CloseConnection::Rejected(_) | CloseConnection::QuotaExceeded(_)) => CloseReason::Rejected,
             Self::Request(
-                CloseConnection::NotLoggedIn { .. } | CloseConnection::LoginFailed | CloseConnection::LoginEnded { .. },
+                CloseConnection::NotLoggedIn { .. }
+                | CloseConnection::AuthenticationFailed
+                | CloseConnection::LoginEnded { .. },
             )
             | Self::SlowLogin
             | Self::Revoked => CloseReason::Login,
-            Self::Request(CloseConnection::Encode(_) | CloseConnection::NotReady) => CloseReason::NotAnswered,
+            Self::Request(CloseConnection::Encode(_) | CloseConnection::NotReady) => CloseReason::NoResponse,
             Self::Silent(_) | Self::SlowRequest => CloseReason::Silent,
         })
     }
@@ -100,7 +102,7 @@ impl ConnectionError {
             // Failed logins have a line of their own in the log. A client that can't log in again on the same connection
             // opens another one when its token ends.
             Self::Request(
-                CloseConnection::NotReady | CloseConnection::LoginFailed | CloseConnection::LoginEnded { .. },
+                CloseConnection::NotReady | CloseConnection::AuthenticationFailed | CloseConnection::LoginEnded { .. },
             ) => false,
             Self::Frame(_) | Self::Write(_) | Self::Silent(_) | Self::SlowLogin => false,
             Self::Request(_) => true,
@@ -249,8 +251,8 @@ impl Connection {
                 return Ok(());
             }
             if is_idle && self.client.login.has_failed() {
-                self.wait_until_refusal_is_read().await;
-                return Err(CloseConnection::LoginFailed.into());
+                self.wait_until_rejection_is_read().await;
+                return Err(CloseConnection::AuthenticationFailed.into());
             }
             self.update_silence_timer();
             match self.next_event(throttled_until).await {
@@ -290,11 +292,11 @@ impl Connection {
         self.client.login.expires_at().filter(|_| self.is_idle()).map(|expires_at| expires_at + handshake)
     }
 
-    /// Waits until a client whose login has failed disconnects or sends a request, for at most [`REFUSAL_READ_MAX`].
+    /// Waits until a client whose login has failed disconnects or sends a request, for at most [`REJECTION_READ_MAX`].
     ///
     /// kafka-python drops a response that it reads together with the end of the connection. It would then report
     /// "socket disconnected" for a wrong password.
-    async fn wait_until_refusal_is_read(&mut self) {
+    async fn wait_until_rejection_is_read(&mut self) {
         if self.next_request.is_some() {
             return;
         }
@@ -302,7 +304,7 @@ impl Connection {
             biased;
             _ = self.reader.next() => {}
             () = self.listener.api.stopping.cancelled() => {}
-            () = tokio::time::sleep(REFUSAL_READ_MAX) => {}
+            () = tokio::time::sleep(REJECTION_READ_MAX) => {}
         }
     }
 
@@ -430,10 +432,10 @@ impl Connection {
     /// connection is closed, because there is no place for an error.
     async fn continue_login(&mut self, frame: Frame) -> Result<(), CloseConnection> {
         let authentication = &self.listener.api.authentication;
-        let answer = self.client.login.advance(authentication, &frame.to_bytes()).await;
-        let answer = answer.map_err(|_| CloseConnection::LoginFailed)?;
-        let length = i32::try_from(answer.len()).unwrap_or(i32::MAX);
-        self.writer.push(vec![Bytes::copy_from_slice(&length.to_be_bytes()), answer.into()]);
+        let response = self.client.login.advance(authentication, &frame.to_bytes()).await;
+        let response = response.map_err(|_| CloseConnection::AuthenticationFailed)?;
+        let length = i32::try_from(response.len()).unwrap_or(i32::MAX);
+        self.writer.push(vec![Bytes::copy_from_slice(&length.to_be_bytes()), response.into()]);
         Ok(())
     }
 

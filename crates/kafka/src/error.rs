@@ -47,7 +47,7 @@ pub(crate) fn from_code(responder: Responder, code: ErrorCode) -> ResponseError 
             | E::RequestTimedOut
             | E::StorageOffline
             | E::DiskFull
-            | E::DamagedData,
+            | E::CorruptData,
         ) => K::CoordinatorNotAvailable,
         // The partition may have another leader by now. At NOT_LEADER_OR_FOLLOWER, librdkafka looks the leader up and
         // sends the batch again with the same sequence number, so the new leader recognises a duplicate. At
@@ -91,7 +91,7 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
         E::InvalidUpdateVersion => K::InvalidUpdateVersion,
         E::IneligibleReplica => K::IneligibleReplica,
         E::FetchSessionStale => K::FetchSessionIdNotFound,
-        E::StorageOffline | E::DiskFull | E::DamagedData => K::KafkaStorageError,
+        E::StorageOffline | E::DiskFull | E::CorruptData => K::KafkaStorageError,
         E::UnknownBroker => K::BrokerIdNotRegistered,
         E::UnknownController => K::UnknownControllerId,
         E::Conflict => K::ReassignmentInProgress,
@@ -163,7 +163,7 @@ pub(crate) fn from_partition_error(error: &PartitionError) -> ResponseError {
         PartitionError::Internal => ResponseError::InvalidTopicException,
         // The records have message format v0 or v1, which is older than record batches.
         PartitionError::Batch(BatchError::Magic { .. }) => ResponseError::InvalidRecord,
-        PartitionError::Batch(BatchError::Refused { records, .. }) if records.are_of_time() => {
+        PartitionError::Batch(BatchError::Rejected { records, .. }) if records.are_of_time() => {
             ResponseError::InvalidTimestamp
         }
         // The leader could not verify the transaction with its coordinator, so it has written nothing. Producers do not
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinator_that_can_not_work_answers_errors_of_coordinators() {
+    fn a_coordinator_that_can_not_work_returns_errors_of_coordinators() {
         use ResponseError as K;
         let of_coordinators = [
             K::CoordinatorNotAvailable,

@@ -337,7 +337,7 @@ mod tests {
         for reading in readings {
             // The clock is paused, so it advances only when no task can make progress.
             let length =
-                tokio::time::timeout(Duration::from_secs(1), reading).await.expect("no frame waits for ever").unwrap();
+                tokio::time::timeout(Duration::from_secs(1), reading).await.expect("no frame waits forever").unwrap();
             assert_eq!(length, whole.len() - LENGTH_BYTES - FIXED_HEADER_BYTES);
         }
         assert_eq!(budget.used(), 0, "the whole budget is given back");
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn trap_57_large_slow_requests_leave_memory_for_ordinary_ones() {
+    async fn large_slow_requests_leave_memory_for_ordinary_ones() {
         let budget = Budget::new(16 * BUDGET);
         let _slow = half_received(&budget, 3, 4 << 20).await;
         let (mut ours, theirs) = duplex(4 << 20);
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_47_the_buffer_grows_with_the_bytes_received_and_not_to_the_stated_length() {
+    fn the_buffer_grows_with_the_bytes_received_and_not_to_the_stated_length() {
         let stated = 100 << 20;
         assert_eq!(buffer_target(stated, 4, 0), 4 + STEP_BYTES_MIN);
         assert_eq!(buffer_target(stated, 1 << 20, 0), 2 << 20);

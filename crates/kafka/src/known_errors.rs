@@ -443,7 +443,7 @@ mod tests {
                     let original = from_code(responder, *code);
                     let error = to_known_error(*api, original);
                     let is_known = error == FALLBACK || NOT_AUTHORIZED.contains(&error) || errors.contains(&error);
-                    assert!(is_known, "{api:?} answers {error:?}");
+                    assert!(is_known, "{api:?} returns {error:?}");
                     let clients_retry = error.is_retriable() || PROTOCOL_STEPS.contains(&error);
                     assert!(
                         clients_retry || !original.is_retriable(),

@@ -300,7 +300,7 @@ mod tests {
     };
 
     #[test]
-    fn trap_47_a_request_with_fewer_elements_than_it_states_is_refused() {
+    fn a_request_with_fewer_elements_than_it_states_is_rejected() {
         assert_eq!(LAYOUT.check(0, &[0x7f, 0xff, 0xff, 0xff]), Err(LayoutError::Truncated));
         assert_eq!(LAYOUT.check(0, &[0xff, 0xff, 0xff, 0xfe]), Err(LayoutError::Length(-2)));
         assert_eq!(LAYOUT.check(2, &[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f]), Err(LayoutError::Truncated));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tagged_field_with_a_wrong_length_is_refused() {
+    fn a_tagged_field_with_a_wrong_length_is_rejected() {
         let with_tag = |tag: u8, stated: u8| {
             let mut bytes = vec![0, 0, 0, 9, 2, 1, 1, 1, tag, stated];
             bytes.extend([7; 16]);

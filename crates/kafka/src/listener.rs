@@ -47,7 +47,7 @@ impl KafkaListener {
     }
 
     /// Returns the address at which clients of this listener reach `broker`. Returns `None` if the broker is fenced.
-    pub(crate) fn endpoint_in_service<'a>(&self, image: &'a ClusterImage, broker: BrokerId) -> Option<&'a HostPort> {
+    pub(crate) fn online_endpoint<'a>(&self, image: &'a ClusterImage, broker: BrokerId) -> Option<&'a HostPort> {
         image.broker(broker).filter(|broker| !broker.fenced).and_then(|broker| self.endpoint_of(broker))
     }
 }

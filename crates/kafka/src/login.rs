@@ -80,7 +80,7 @@ enum State {
         sends_bare_tokens: bool,
     },
     /// The client's token was refused. The client has [`INVALID_TOKEN`], and gets the error after its next message.
-    TokenRefused {
+    TokenRejected {
         error: RequestError,
         sends_bare_tokens: bool,
     },
@@ -164,12 +164,12 @@ impl Login {
 
     /// Returns whether the next message of the client is a bare token, and no request.
     pub(crate) fn expects_bare_token(&self) -> bool {
-        use State::{Challenged, Chosen, TokenRefused};
+        use State::{Challenged, Chosen, TokenRejected};
         matches!(
             *self.state.lock(),
             Chosen { sends_bare_tokens: true, .. }
                 | Challenged { sends_bare_tokens: true, .. }
-                | TokenRefused { sends_bare_tokens: true, .. }
+                | TokenRejected { sends_bare_tokens: true, .. }
         )
     }
 
@@ -177,7 +177,7 @@ impl Login {
     pub(crate) fn choose(&self, name: &str, sends_bare_tokens: bool) -> bool {
         let mut state = self.state.lock();
         // A client whose token was refused has had its attempt.
-        let has_failed = matches!(*state, State::TokenRefused { .. });
+        let has_failed = matches!(*state, State::TokenRejected { .. });
         let mechanism = self.mechanisms.iter().find(|mechanism| mechanism.name() == name && !has_failed);
         let chosen = mechanism.map(|mechanism| State::Chosen { mechanism: *mechanism, sends_bare_tokens });
         let is_allowed = chosen.is_some();
@@ -198,7 +198,7 @@ impl Login {
             State::Chosen { mechanism: Mechanism::Plain, .. } => {
                 let Some((user, password)) = decode_plain(message) else {
                     let why = "the client's PLAIN message is malformed";
-                    return Err(authentication.refuse("", self.address, why).await);
+                    return Err(authentication.reject("", self.address, why).await);
                 };
                 let session = authentication.by_password(user, password, self.address).await?;
                 self.succeed(authentication, session).await?;
@@ -207,21 +207,21 @@ impl Login {
             State::Chosen { mechanism: Mechanism::OauthBearer, sends_bare_tokens } => {
                 let Some((act_as, token)) = decode_oauth_bearer(message) else {
                     let why = "the client's OAUTHBEARER message is malformed";
-                    return Err(authentication.refuse("", self.address, why).await);
+                    return Err(authentication.reject("", self.address, why).await);
                 };
                 let checked = match authentication.by_token(token, &act_as, self.address).await {
                     Ok(session) => self.succeed(authentication, session).await,
                     Err(error) => Err(error),
                 };
                 let Err(error) = checked else { return Ok(Vec::new()) };
-                *self.state.lock() = State::TokenRefused { error, sends_bare_tokens };
+                *self.state.lock() = State::TokenRejected { error, sends_bare_tokens };
                 Ok(INVALID_TOKEN.to_vec())
             }
-            State::TokenRefused { error, .. } => Err(error),
+            State::TokenRejected { error, .. } => Err(error),
             State::Chosen { mechanism: Mechanism::Scram(mechanism), sends_bare_tokens } => {
                 let first = match ScramClientFirst::parse(message) {
                     Ok(first) => first,
-                    Err(error) => return Err(authentication.refuse("", self.address, &error.to_string()).await),
+                    Err(error) => return Err(authentication.reject("", self.address, &error.to_string()).await),
                 };
                 let (challenge, scram) = authentication.begin_scram(mechanism, first)?;
                 *self.state.lock() = State::Challenged { scram: Box::new(scram), sends_bare_tokens };
@@ -244,7 +244,7 @@ impl Login {
         let principal = session.principal();
         if self.principal.get_or_init(|| principal.clone()) != principal {
             let why = "the connection belongs to another user; a client can't change its user";
-            return Err(authentication.refuse(principal.name(), self.address, why).await);
+            return Err(authentication.reject(principal.name(), self.address, why).await);
         }
         self.session.send_replace(Some(session));
         *self.state.lock() = State::Idle;

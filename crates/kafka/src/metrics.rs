@@ -19,26 +19,26 @@ pub(crate) enum CloseReason {
     /// A request was of an API or a version that is not served.
     Unknown,
     /// Records of a producer with `acks=0` were refused. Such a producer reads no response.
-    Refused,
+    Rejected,
     /// The client has sent nothing, has not read its responses, or has sent a request too slowly.
     Silent,
     /// This broker was unable to answer a request.
-    NotAnswered,
+    NoResponse,
     /// The client has failed to log in, or has not logged in at all.
     Login,
 }
 
 impl CloseReason {
     const ALL: [Self; 6] =
-        [Self::Malformed, Self::Unknown, Self::Refused, Self::Silent, Self::NotAnswered, Self::Login];
+        [Self::Malformed, Self::Unknown, Self::Rejected, Self::Silent, Self::NoResponse, Self::Login];
 
     const fn name(self) -> &'static str {
         match self {
             Self::Malformed => "malformed",
             Self::Unknown => "unknown",
-            Self::Refused => "refused",
+            Self::Rejected => "rejected",
             Self::Silent => "silent",
-            Self::NotAnswered => "not answered",
+            Self::NoResponse => "no response",
             Self::Login => "login",
         }
     }
@@ -131,7 +131,7 @@ mod tests {
         metrics.count_error(ApiKey::Fetch, error::NONE);
         metrics.count_error(ApiKey::Produce, ResponseError::NotLeaderOrFollower.code());
         metrics.count_error(ApiKey::Produce, ResponseError::NotLeaderOrFollower.code());
-        metrics.count_closed(CloseReason::NotAnswered);
+        metrics.count_closed(CloseReason::NoResponse);
         metrics.set_open_connections("EXTERNAL", 3);
         let mut page = Page::default();
         metrics.write_to(&mut page);
@@ -140,7 +140,7 @@ mod tests {
             "highwater_kafka_requests_total{api=\"Fetch\"} 2",
             "highwater_kafka_requests_total{api=\"Produce\"} 0",
             "highwater_kafka_errors_total{api=\"Produce\",error=\"NotLeaderOrFollower\"} 2",
-            "highwater_kafka_connections_closed_total{reason=\"not answered\"} 1",
+            "highwater_kafka_connections_closed_total{reason=\"no response\"} 1",
             "highwater_kafka_connections_closed_total{reason=\"silent\"} 0",
             "highwater_kafka_connections{listener=\"EXTERNAL\"} 3",
             "highwater_kafka_connections{listener=\"INTERNAL\"} 0",

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes};
-use highwater_transport::AnswerShare;
+use highwater_transport::ResponseShare;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ pub(crate) struct ResponseWriter<W> {
     first_written: usize,
     /// The bytes that all chunks have in memory.
     held_bytes: usize,
-    share: AnswerShare,
+    share: ResponseShare,
     /// True if written bytes may still be in a buffer of the connection. TLS buffers what a full socket does not
     /// accept.
     needs_flush: bool,
@@ -36,7 +36,7 @@ pub(crate) struct ResponseWriter<W> {
 }
 
 impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
-    pub(crate) fn new(io: W, share: AnswerShare) -> Self {
+    pub(crate) fn new(io: W, share: ResponseShare) -> Self {
         Self {
             io,
             chunks: VecDeque::new(),

@@ -57,7 +57,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     #[test]
-    fn trap_47_the_memory_for_a_request_is_in_proportion_to_its_size((key, version) in served_api(), body in body()) {
+    fn the_memory_for_a_request_is_in_proportion_to_its_size((key, version) in served_api(), body in body()) {
         let mut frame = header(key, version);
         frame.extend(body);
         let length = frame.len();
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn trap_47_the_memory_for_a_frame_is_in_proportion_to_the_bytes_received(
+    fn the_memory_for_a_frame_is_in_proportion_to_the_bytes_received(
         stated: u32,
         received in 0..100_000usize,
         size in 1..70_000usize,
@@ -160,7 +160,7 @@ proptest! {
 }
 
 #[test]
-fn trap_47_a_metadata_request_with_a_huge_topic_count_is_refused() {
+fn a_metadata_request_with_a_huge_topic_count_is_rejected() {
     let mut frame = header(3, 1);
     frame.extend(i32::MAX.to_be_bytes());
     assert!(!can_be_read(Bytes::from(frame.clone())));

@@ -154,14 +154,14 @@ fn to_line(message: &impl Serialize) -> io::Result<Vec<u8>> {
 fn handle_request(cluster: &mut LocalCluster, supervisor: &mut Supervisor, request: ControlRequest) -> ControlResponse {
     match request {
         ControlRequest::Describe => {
-            let nodes = cluster.nodes().map(|(id, _)| id.folder_name()).collect();
+            let nodes = cluster.nodes().map(|(id, _)| id.directory_name()).collect();
             let running = cluster.nodes().filter(|(_, node)| node.pid().is_some());
-            let running = running.map(|(id, _)| id.folder_name()).collect();
+            let running = running.map(|(id, _)| id.directory_name()).collect();
             ControlResponse { bootstrap: cluster.bootstrap(), nodes, running, ..ControlResponse::default() }
         }
         ControlRequest::Ended => {
             let ended =
-                supervisor.take_ended().into_iter().map(|(node, status)| (node.folder_name(), status.to_string()));
+                supervisor.take_ended().into_iter().map(|(node, status)| (node.directory_name(), status.to_string()));
             ControlResponse { ended: ended.collect(), ..ControlResponse::default() }
         }
         ControlRequest::Act { node, action } => {
@@ -221,11 +221,11 @@ impl RemoteCluster {
     }
     /// Returns whether the node had a process when this connection was made.
     pub fn was_running(&self, node: NodeId) -> bool {
-        self.running.contains(&node.folder_name())
+        self.running.contains(&node.directory_name())
     }
 
     pub async fn act(&mut self, node: NodeId, action: Action) -> Result<(), ClusterError> {
-        self.send_request(&ControlRequest::Act { node: node.folder_name(), action }).await.map(|_| ())
+        self.send_request(&ControlRequest::Act { node: node.directory_name(), action }).await.map(|_| ())
     }
 
     /// Returns the nodes that have ended since the last call, each with its exit status in words. Nodes that were
@@ -236,11 +236,11 @@ impl RemoteCluster {
     }
 
     async fn send_request(&mut self, request: &ControlRequest) -> Result<ControlResponse, ClusterError> {
-        let answer = self.exchange(request).await;
-        let answer = answer.map_err(|source| ClusterError::NotRunning { folder: self.dir.clone(), source })?;
-        match answer.error {
-            Some(message) => Err(ClusterError::Refused { folder: self.dir.clone(), message }),
-            None => Ok(answer),
+        let response = self.exchange(request).await;
+        let response = response.map_err(|source| ClusterError::NotRunning { directory: self.dir.clone(), source })?;
+        match response.error {
+            Some(message) => Err(ClusterError::Rejected { directory: self.dir.clone(), message }),
+            None => Ok(response),
         }
     }
 

@@ -36,7 +36,7 @@ impl ClusterLayout {
             None => Self::default(),
             Some(layout) => {
                 let other = |asked: String| ClusterError::OtherCluster {
-                    folder: dir.to_owned(),
+                    directory: dir.to_owned(),
                     controllers: layout.controllers.len(),
                     brokers: layout.brokers.len(),
                     asked,
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_in_its_old_folder_keeps_its_ports_and_may_grow_brokers() {
+    fn a_cluster_in_its_old_directory_keeps_its_ports_and_may_grow_brokers() {
         let dir = tempfile::tempdir().unwrap();
         let first = ClusterLayout::load_or_create(dir.path(), &config(3, 2)).unwrap();
         first.write(dir.path(), &config(3, 2)).unwrap();
@@ -293,8 +293,8 @@ mod tests {
         assert_eq!(again.brokers[&1], first.brokers[&1]);
         assert_eq!(again.brokers.len(), 3);
         for (controllers, brokers) in [(1, 3), (3, 1)] {
-            let refused = ClusterLayout::load_or_create(dir.path(), &config(controllers, brokers));
-            assert!(matches!(refused, Err(ClusterError::OtherCluster { .. })));
+            let rejected = ClusterLayout::load_or_create(dir.path(), &config(controllers, brokers));
+            assert!(matches!(rejected, Err(ClusterError::OtherCluster { .. })));
         }
     }
 
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_controller_added_later_is_told_to_join_and_not_named_as_a_founder() {
+    fn a_controller_added_later_is_told_to_join_and_not_named_as_an_initial_voter() {
         let dir = tempfile::tempdir().unwrap();
         let mut layout = ClusterLayout::load_or_create(dir.path(), &config(3, 1)).unwrap();
         assert_eq!(layout.add_controller(&config(3, 1)).unwrap(), NodeId::controller(4));

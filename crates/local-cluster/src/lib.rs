@@ -36,7 +36,7 @@ pub use supervisor::{NodeEvent, RESTART_PAUSE, Supervisor};
 
 /// The folder for the nodes' files.
 #[derive(Debug, Clone, Default)]
-pub enum Folder {
+pub enum Directory {
     /// A temporary folder, which is removed when the cluster is dropped.
     #[default]
     Temporary,
@@ -52,7 +52,7 @@ pub struct LocalClusterConfig {
     pub binary: PathBuf,
     pub controllers: u32,
     pub brokers: u32,
-    pub folder: Folder,
+    pub directory: Directory,
     /// The port that broker 1 prefers. Broker N prefers `first_port + N - 1`, and controller N `first_port + N + 99`. A
     /// port that is in use is replaced by any free one. `None`: any free ports.
     pub first_port: Option<u16>,
@@ -79,7 +79,7 @@ impl LocalClusterConfig {
             binary: binary.into(),
             controllers: 3,
             brokers: 3,
-            folder: Folder::Temporary,
+            directory: Directory::Temporary,
             first_port: None,
             console_port: None,
             settings: Vec::new(),
@@ -107,10 +107,10 @@ pub enum ClusterError {
     #[error("can't {what} {node}: {source}")]
     Process { node: NodeId, what: &'static str, source: io::Error },
     #[error(
-        "{folder} holds a cluster of {controllers} controllers and {brokers} brokers: {asked}",
-        folder = folder.display()
+        "{directory} holds a cluster of {controllers} controllers and {brokers} brokers: {asked}",
+        directory = directory.display()
     )]
-    OtherCluster { folder: PathBuf, controllers: usize, brokers: usize, asked: String },
+    OtherCluster { directory: PathBuf, controllers: usize, brokers: usize, asked: String },
     #[error("{node} ended by itself ({status}); its log says:\n{log}")]
     Ended { node: NodeId, status: ExitStatus, log: String },
     #[error("{what} did not happen within {deadline:?}{detail}")]
@@ -118,12 +118,12 @@ pub enum ClusterError {
     #[error("this cluster has no {0}")]
     NoSuchNode(NodeId),
     #[error(
-        "no cluster runs in {folder} ({source}); `highwater cluster up --data-dir {folder}` starts it",
-        folder = folder.display()
+        "no cluster runs in {directory} ({source}); `highwater cluster up --data-dir {directory}` starts it",
+        directory = directory.display()
     )]
-    NotRunning { folder: PathBuf, source: io::Error },
-    #[error("the cluster in {folder} refuses: {message}", folder = folder.display())]
-    Refused { folder: PathBuf, message: String },
+    NotRunning { directory: PathBuf, source: io::Error },
+    #[error("the cluster in {directory} rejects: {message}", directory = directory.display())]
+    Rejected { directory: PathBuf, message: String },
 }
 
 /// A running cluster. Dropping it kills every node at once and, in a temporary folder, removes their files.
@@ -164,11 +164,11 @@ impl LocalCluster {
             let path = path.to_owned();
             move |source| ClusterError::File { what, path, source }
         };
-        let (dir, temporary) = match &config.folder {
-            Folder::At(dir) => (dir.clone(), None),
-            Folder::Temporary => {
+        let (dir, temporary) = match &config.directory {
+            Directory::At(dir) => (dir.clone(), None),
+            Directory::Temporary => {
                 let temporary = tempfile::Builder::new().prefix("highwater-").tempdir();
-                let temporary = temporary.map_err(file("create a folder in", &std::env::temp_dir()))?;
+                let temporary = temporary.map_err(file("create a directory in", &std::env::temp_dir()))?;
                 (temporary.path().to_owned(), Some(temporary))
             }
         };

@@ -30,7 +30,7 @@ impl NodeId {
         matches!(self, Self::Broker(_))
     }
     /// Returns the name of the node's folder, such as `broker-1`.
-    pub fn folder_name(self) -> String {
+    pub fn directory_name(self) -> String {
         match self {
             Self::Controller(id) => format!("controller-{id}"),
             Self::Broker(id) => format!("broker-{id}"),
@@ -89,7 +89,7 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     pub(super) fn new(id: NodeId, port: u16, advertised: u16, cluster_dir: &Path) -> Self {
-        let dir = cluster_dir.join(id.folder_name());
+        let dir = cluster_dir.join(id.directory_name());
         Self { id, port, advertised, internal: None, dir, has_small_disk: false, child: None, log_start: 0 }
     }
 

@@ -63,9 +63,9 @@ impl LocalCluster {
             for (id, node) in self.nodes.iter().filter(|(id, node)| id.is_broker() && node.was_started()) {
                 let mut admin = AdminClient::new(highwater_env::channel(&net, "127.0.0.1", node.port));
                 match timeout(CALL_TIMEOUT, admin.describe_cluster(v1::DescribeClusterRequest {})).await {
-                    Ok(Ok(answer)) => return Ok(answer.into_inner()),
+                    Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) => detail = format!("; {id}: {}", status.message()),
-                    Err(_) => detail = format!("; {id} does not answer"),
+                    Err(_) => detail = format!("; {id} does not respond"),
                 }
             }
             if Instant::now() >= until {
@@ -104,15 +104,15 @@ fn broker_number(id: NodeId) -> Option<u32> {
 /// what is missing.
 async fn check_broker_ready(net: &Arc<dyn Net>, port: u16, brokers: &[u32]) -> Result<(), String> {
     let mut metadata = MetadataClient::new(highwater_env::channel(net, "127.0.0.1", port));
-    let answer = match timeout(CALL_TIMEOUT, metadata.get_metadata(v1::GetMetadataRequest { topics: Vec::new() })).await
-    {
-        Ok(Ok(answer)) => answer.into_inner(),
-        Ok(Err(status)) => return Err(status.message().to_owned()),
-        Err(_) => return Err("it does not answer".to_owned()),
-    };
-    let serving = |id: &u32| answer.brokers.iter().any(|broker| broker.broker_id == *id && !broker.fenced);
+    let response =
+        match timeout(CALL_TIMEOUT, metadata.get_metadata(v1::GetMetadataRequest { topics: Vec::new() })).await {
+            Ok(Ok(response)) => response.into_inner(),
+            Ok(Err(status)) => return Err(status.message().to_owned()),
+            Err(_) => return Err("it does not respond".to_owned()),
+        };
+    let serving = |id: &u32| response.brokers.iter().any(|broker| broker.broker_id == *id && !broker.fenced);
     match brokers.iter().find(|id| !serving(id)) {
         None => Ok(()),
-        Some(missing) => Err(format!("it does not see broker {missing} in service")),
+        Some(missing) => Err(format!("it does not see broker {missing} online")),
     }
 }

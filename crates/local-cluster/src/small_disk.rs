@@ -23,8 +23,8 @@ pub struct SmallDisk {
 impl SmallDisk {
     /// Returns whether this process may mount a file system.
     pub fn is_possible() -> bool {
-        let Ok(folder) = tempfile::tempdir() else { return false };
-        Self::mount(&folder.path().join("disk"), 1 << 20).is_ok()
+        let Ok(directory) = tempfile::tempdir() else { return false };
+        Self::mount(&directory.path().join("disk"), 1 << 20).is_ok()
     }
 
     /// Mounts a file system of `bytes` at `at`, and creates the folder `data` on it.
@@ -88,14 +88,14 @@ mod tests {
             println!("skipped: this process may not mount a file system");
             return None;
         }
-        let folder = tempfile::tempdir().unwrap();
-        let disk = SmallDisk::mount(&folder.path().join("disk"), bytes).unwrap();
-        Some((folder, disk))
+        let directory = tempfile::tempdir().unwrap();
+        let disk = SmallDisk::mount(&directory.path().join("disk"), bytes).unwrap();
+        Some((directory, disk))
     }
 
     #[test]
     fn a_small_disk_can_be_filled_and_freed() {
-        let Some((_folder, disk)) = mounted(1 << 20) else { return };
+        let Some((_directory, disk)) = mounted(1 << 20) else { return };
         let file = disk.data().join("file");
         disk.fill(0).unwrap();
         let full = std::fs::write(&file, [7; 8192]).unwrap_err();
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_small_disk_that_is_written_to_can_be_filled() {
-        let Some((_folder, disk)) = mounted(4 << 20) else { return };
+        let Some((_directory, disk)) = mounted(4 << 20) else { return };
         let file = disk.data().join("file");
         let is_over = AtomicBool::new(false);
         std::thread::scope(|threads| {

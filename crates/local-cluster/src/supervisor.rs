@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_shut_down_in_good_order_stays_off() {
+    fn a_node_that_has_shut_down_cleanly_stays_off() {
         let mut supervisor = Supervisor::default();
         let now = Instant::now();
         let event = supervisor.on_node_ended(NODE, ExitStatus::default(), now);

@@ -173,8 +173,8 @@ impl AutoBalancer {
     /// Notes which brokers take part. Drops the plan if there are other ones than before, or if one more has a disk that is
     /// too full.
     fn note_brokers(&mut self, image: &ClusterImage, disks: &ClusterDisks) {
-        let in_service = image.brokers.values().filter(|broker| broker.takes_load());
-        let brokers: BTreeSet<BrokerId> = in_service.map(|broker| broker.id).collect();
+        let online = image.brokers.values().filter(|broker| broker.takes_load());
+        let brokers: BTreeSet<BrokerId> = online.map(|broker| broker.id).collect();
         let too_full: BTreeSet<BrokerId> =
             brokers.iter().copied().filter(|broker| disks.are_too_full(*broker)).collect();
         if self.brokers != brokers {
@@ -265,7 +265,7 @@ impl AutoBalancer {
 fn moves_without_space(image: &ClusterImage, disks: &ClusterDisks) -> Vec<BalanceMove> {
     let lacks_space = |state: &PartitionState, broker: BrokerId| {
         // The broker may have several disks. It reports only the replicas on the full one.
-        !state.removing.contains(&broker) && state.is_unusable(broker) && disks.refuse_writes(broker)
+        !state.removing.contains(&broker) && state.is_unusable(broker) && disks.reject_writes(broker)
     };
     let going_back = |(partition, state): (TopicPartition, &PartitionState)| {
         let broker = state.adding.iter().copied().find(|broker| lacks_space(state, *broker))?;
@@ -282,7 +282,7 @@ fn moves_without_space(image: &ClusterImage, disks: &ClusterDisks) -> Vec<Balanc
 /// A replica that is not in sync because its disk is full is no obstacle: moving replicas away from there helps it.
 fn is_healthy(image: &ClusterImage, disks: &ClusterDisks, now: TimestampMs, settle_ms: u64) -> bool {
     let has_settled = |broker: &BrokerState| broker.changed_at.is_none_or(|since| !is_within(settle_ms, since, now));
-    let has_full_disk = |broker: &BrokerId| disks.refuse_writes(*broker);
+    let has_full_disk = |broker: &BrokerId| disks.reject_writes(*broker);
     let is_whole = |state: &PartitionState| {
         let excused =
             state.replicas.iter().filter(|broker| !state.isr.contains(broker) && has_full_disk(broker)).count();

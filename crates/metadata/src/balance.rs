@@ -177,8 +177,8 @@ pub(crate) fn plan_balance_within(
 
 /// Returns the brokers that can take replicas: those in service that are not drained, and have no disk that is too full.
 fn takers(image: &ClusterImage, disks: &ClusterDisks) -> impl Iterator<Item = BrokerId> {
-    let in_service = image.brokers.values().filter(|broker| broker.takes_load()).map(|broker| broker.id);
-    in_service.filter(|broker| !disks.are_too_full(*broker))
+    let online = image.brokers.values().filter(|broker| broker.takes_load()).map(|broker| broker.id);
+    online.filter(|broker| !disks.are_too_full(*broker))
 }
 
 /// The number of replicas of each broker.
@@ -356,8 +356,8 @@ impl<'a> Planner<'a> {
     /// other. When only broker 1 has it, it would be the only one in another rack, and would get a replica of every
     /// partition.
     fn next_for_racks(&mut self, takers: &[BrokerId]) -> Option<PlanStep> {
-        let in_service = self.image.brokers.values().filter(|broker| broker.takes_load());
-        let racks: Option<BTreeSet<&str>> = in_service.map(|broker| broker.rack.as_deref()).collect();
+        let online = self.image.brokers.values().filter(|broker| broker.takes_load());
+        let racks: Option<BTreeSet<&str>> = online.map(|broker| broker.rack.as_deref()).collect();
         if racks.is_none_or(|racks| racks.len() < 2) {
             return None;
         }
@@ -389,11 +389,9 @@ impl<'a> Planner<'a> {
     /// To move few bytes, this chooses the largest replica that is not larger than the excess on the disks. If all are
     /// larger, it chooses the smallest one.
     fn next_for_disks(&self, takers: &[BrokerId]) -> Option<PlanStep> {
-        let in_service = self.image.brokers.values().filter(|broker| broker.takes_load());
-        in_service
-            .map(|BrokerState { id, .. }| (*id, self.disks.excess(*id)))
-            .filter(|(_, excess)| *excess > 0)
-            .find_map(|(from, excess)| {
+        let online = self.image.brokers.values().filter(|broker| broker.takes_load());
+        online.map(|BrokerState { id, .. }| (*id, self.disks.excess(*id))).filter(|(_, excess)| *excess > 0).find_map(
+            |(from, excess)| {
                 let is_there = |index: &usize| {
                     let Placed { size, is_moving, replicas, .. } = &self.partitions[*index];
                     *size > 0 && !is_moving && replicas.contains(&from)
@@ -409,7 +407,8 @@ impl<'a> Planner<'a> {
                     let to = takers.iter().copied().filter(can_move).min_by_key(use_after)?;
                     Some(self.step(index, from, to, MoveReason::DiskSpace))
                 })
-            })
+            },
+        )
     }
 
     /// Chooses the next replica to move, from a broker with more replicas to one with fewer. Returns `None` if the replicas
@@ -482,8 +481,8 @@ impl<'a> Planner<'a> {
 
     /// Returns the brokers that should lead partitions. One with a full disk refuses writes, so it is none of them.
     fn possible_leaders(&self) -> BTreeSet<BrokerId> {
-        let in_service = self.image.brokers.values().filter(|broker| broker.takes_load()).map(|broker| broker.id);
-        in_service.filter(|broker| !self.disks.refuses_writes(*broker)).collect()
+        let online = self.image.brokers.values().filter(|broker| broker.takes_load()).map(|broker| broker.id);
+        online.filter(|broker| !self.disks.rejects_writes(*broker)).collect()
     }
 
     /// Returns the step that makes another replica the preferred leader. The others keep their order. Returns `None` if

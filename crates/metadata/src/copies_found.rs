@@ -73,7 +73,7 @@ impl DataDirsFound {
                 let is_gone = self.are_complete && lost.served_epoch == self.broker_served;
                 if is_gone && lost.served_epoch != BrokerEpoch::NONE { CopyVerdict::Lost } else { CopyVerdict::AsKnown }
             }
-            (None, CopyFound::Nothing) if !counts || mutation::is_on(Mutation::EmptyFolderIsComplete) => {
+            (None, CopyFound::Nothing) if !counts || mutation::is_on(Mutation::EmptyDirectoryIsComplete) => {
                 CopyVerdict::AsKnown
             }
             (None, CopyFound::Nothing) => CopyVerdict::Lost,
@@ -127,9 +127,9 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_counts_only_if_its_disk_was_there_when_the_broker_was_last_in_service() {
+    fn a_copy_counts_only_if_its_disk_was_there_when_the_broker_was_last_online() {
         assert_eq!(verdict(5, None, log(5, 2)), CopyVerdict::AsKnown);
-        assert_eq!(verdict(5, None, log(3, 2)), CopyVerdict::Lost, "an older copy of the folder");
+        assert_eq!(verdict(5, None, log(3, 2)), CopyVerdict::Lost, "an older copy of the directory");
         assert_eq!(verdict(5, None, CopyFound::Nothing), CopyVerdict::Lost, "its files were removed");
         let state = PartitionState::new(vec![ME, BrokerId::new(2)], vec![BrokerId::new(2)]);
         let found = DataDirsFound { broker_served: run(5), are_complete: true };
@@ -141,11 +141,11 @@ mod tests {
     fn a_lost_copy_returns_only_with_the_disk_that_had_it() {
         assert_eq!(verdict(6, Some(5), log(5, 2)), CopyVerdict::Returned);
         assert_eq!(verdict(6, Some(5), log(3, 2)), CopyVerdict::AsKnown, "a backup from before");
-        assert_eq!(verdict(6, Some(5), log(6, 6)), CopyVerdict::AsKnown, "the one that was begun anew");
+        assert_eq!(verdict(6, Some(5), log(6, 6)), CopyVerdict::AsKnown, "the one that was started from scratch");
         assert_eq!(
             verdict(5, Some(5), log(5, 6)),
             CopyVerdict::AsKnown,
-            "begun anew in a run that was never in service"
+            "started from scratch in a run that was never in use"
         );
         assert_eq!(verdict(6, Some(5), log(5, -1)), CopyVerdict::Returned, "created before runs were written down");
         let unknown = CopyFound::Log { data_dir_served: run(5), created_in: None };

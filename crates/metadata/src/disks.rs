@@ -123,7 +123,7 @@ impl BrokerDisks {
     }
 
     /// Returns whether the broker refuses writes on one of the disks.
-    pub(crate) fn refuse_writes(&self) -> bool {
+    pub(crate) fn reject_writes(&self) -> bool {
         self.data_dirs.iter().any(|dir| dir.is_full)
     }
 
@@ -164,15 +164,15 @@ impl ClusterDisks {
     /// Returns how full the fullest disk of the broker is.
     pub(crate) fn fill(&self, broker: BrokerId) -> DiskFill {
         match self.get(broker) {
-            Some(disks) if disks.refuse_writes() => DiskFill::Full,
+            Some(disks) if disks.reject_writes() => DiskFill::Full,
             Some(disks) if disks.is_too_full() => DiskFill::NearlyFull,
             _ => DiskFill::HasRoom,
         }
     }
 
     /// Returns whether the broker is known to refuse writes on one of its disks.
-    pub(crate) fn refuse_writes(&self, broker: BrokerId) -> bool {
-        self.get(broker).is_some_and(BrokerDisks::refuse_writes)
+    pub(crate) fn reject_writes(&self, broker: BrokerId) -> bool {
+        self.get(broker).is_some_and(BrokerDisks::reject_writes)
     }
 }
 

@@ -244,15 +244,15 @@ impl Replicas<'_> {
     /// 5. the present leader, if it is in sync, although its data is damaged or offline;
     /// 6. the first active member of the ELR, if the data of all its members is damaged: no better copy can return.
     fn elect_copy(&self, isr: Vec<BrokerId>) -> Option<(BrokerId, Vec<BrokerId>)> {
-        let present = self.old.leader.filter(|b| isr.contains(b));
+        let current = self.old.leader.filter(|b| isr.contains(b));
         let is_drained = |b: BrokerId| (self.rules.drained)(b) && !mutation::is_on(Mutation::DrainedBrokerLeads);
         let should_lead = |b: &BrokerId| self.is_usable(*b) && !is_drained(*b);
-        let in_sync = present
+        let in_sync = current
             .filter(should_lead)
             .or_else(|| isr.iter().copied().find(should_lead))
-            .or_else(|| present.filter(|b| self.is_usable(*b)))
+            .or_else(|| current.filter(|b| self.is_usable(*b)))
             .or_else(|| isr.iter().copied().find(|b| self.is_usable(*b)))
-            .or(present.filter(|b| !self.next.is_unusable(*b)));
+            .or(current.filter(|b| !self.next.is_unusable(*b)));
         if let Some(leader) = in_sync {
             return Some((leader, isr));
         }
@@ -260,7 +260,7 @@ impl Replicas<'_> {
         if let Some(leader) = eligible.iter().copied().find(|b| self.is_usable(*b)) {
             return Some((leader, vec![leader]));
         }
-        if let Some(leader) = present {
+        if let Some(leader) = current {
             return Some((leader, isr));
         }
         if !eligible.iter().all(|b| self.next.is_unusable(*b)) {
@@ -432,12 +432,12 @@ fn unclean_candidates(
     let mut candidates = replicas_where(offline, |b| {
         active(b) && !may_be_empty(b) && (policy != UncleanElection::None || had_every_record(b) || is_over)
     });
-    let is_undamaged = |b: &BrokerId| !offline.is_unusable(*b);
+    let is_intact = |b: &BrokerId| !offline.is_unusable(*b);
     let has_log = |b: &BrokerId| offline.lost_storage(*b).is_none() && !may_be_empty(*b);
-    let may_return = offline.replicas.iter().any(|b| is_undamaged(b) && has_log(b));
+    let may_return = offline.replicas.iter().any(|b| is_intact(b) && has_log(b));
     let must_wait = policy != UncleanElection::None && !offline.unclean_asked && may_return;
-    if must_wait || candidates.iter().any(is_undamaged) {
-        candidates.retain(is_undamaged);
+    if must_wait || candidates.iter().any(is_intact) {
+        candidates.retain(is_intact);
     }
     if policy == UncleanElection::Proactive {
         candidates.retain(|b| !offline.is_unopened(*b));

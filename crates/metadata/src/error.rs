@@ -20,7 +20,7 @@ pub enum CommandError {
     WrongCluster { broker: BrokerId, found: String, cluster: String },
     #[error(
         "broker {broker} uses version {known} of the metadata, and the controllers have another history since version \
-         {restored_at}: their metadata was restored from an older copy, so the broker has to start anew"
+         {restored_at}: their metadata was restored from an older copy, so the broker has to restart"
     )]
     OtherMetadata { broker: BrokerId, known: MetadataVersion, restored_at: MetadataVersion },
     #[error(
@@ -122,7 +122,7 @@ pub enum Ineligible {
     Restarted,
     #[error("the proposal does not state its broker epoch")]
     NoBrokerEpoch,
-    #[error("its data there is damaged or offline")]
+    #[error("its data there is corrupt or offline")]
     Unusable,
 }
 

@@ -31,7 +31,7 @@ pub struct Event {
 pub enum EventKind {
     /// A broker is in service. `away_ms`: the time for which it was not. `None`: the broker is new, or the time is not
     /// known.
-    BrokerInService {
+    BrokerUnfenced {
         broker: BrokerId,
         away_ms: Option<u64>,
     },

@@ -71,8 +71,8 @@ pub struct BrokerState {
 
 /// The state of a broker in one word, as far as the metadata tells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BrokerStanding {
-    InService,
+pub enum BrokerStatus {
+    Online,
     /// The broker has registered, and has not been in service in this run yet.
     Starting,
     /// The broker's leadership is moving away.
@@ -88,13 +88,13 @@ fn is_false(value: &bool) -> bool {
 }
 
 impl BrokerState {
-    pub fn standing(&self) -> BrokerStanding {
+    pub fn status(&self) -> BrokerStatus {
         match (self.fenced, self.shutting_down) {
-            (false, false) => BrokerStanding::InService,
-            (false, true) => BrokerStanding::ShuttingDown,
-            (true, true) => BrokerStanding::Stopped,
-            (true, false) if self.served_epoch == self.broker_epoch => BrokerStanding::Unreachable,
-            (true, false) => BrokerStanding::Starting,
+            (false, false) => BrokerStatus::Online,
+            (false, true) => BrokerStatus::ShuttingDown,
+            (true, true) => BrokerStatus::Stopped,
+            (true, false) if self.served_epoch == self.broker_epoch => BrokerStatus::Unreachable,
+            (true, false) => BrokerStatus::Starting,
         }
     }
 

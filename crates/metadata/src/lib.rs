@@ -72,7 +72,7 @@ pub use event::{EVENTS_MAX, Event, EventKind, EventPartitions, FenceCause, Fence
 pub use features::UnsupportedLevel;
 pub use history::{MetadataHistory, MetadataTerm};
 pub use image::{
-    BrokerEpochCounter, BrokerStanding, BrokerState, ClusterImage, ControllerState, DEFAULT_LISTENER, JsonError,
+    BrokerEpochCounter, BrokerState, BrokerStatus, ClusterImage, ControllerState, DEFAULT_LISTENER, JsonError,
     NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
 pub use local_log::LogExtent;

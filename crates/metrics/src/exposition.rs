@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_pages_are_refused() {
+    fn invalid_pages_are_rejected() {
         for bad in [
             "a 1\n",
             "# HELP a b\na 1\n",

@@ -57,26 +57,26 @@ families! {
     TOPIC_LOG_BYTES: Gauge "highwater_topic_log_bytes" ["topic"]
         "Size of the logs of this broker's replicas.";
     PRODUCE_SECONDS: Histogram "highwater_produce_request_seconds" []
-        "From a produce request's arrival to its answer.";
+        "From a produce request's arrival to its response.";
     FETCH_SECONDS: Histogram "highwater_fetch_request_seconds" []
-        "From a consumer's fetch request to its answer, with the time it asked to wait for records.";
-    REQUESTS_REFUSED: Counter "highwater_requests_refused_total" ["api", "reason"]
-        "Partitions of produce and fetch requests, or whole requests, that were answered with an error.";
+        "From a consumer's fetch request to its response, with the time it asked to wait for records.";
+    REQUESTS_REJECTED: Counter "highwater_requests_rejected_total" ["api", "reason"]
+        "Partitions of produce and fetch requests, or whole requests, that got an error.";
     PRODUCE_THROTTLED: Counter "highwater_produce_throttled_total" []
         "Produce requests that had to wait because limits.produce_bytes_max was reached.";
     PRODUCE_PENDING_BYTES: Gauge "highwater_produce_pending_bytes" []
-        "Produce requests received and not answered yet.";
+        "Produce requests received and still waiting for a response.";
     TRACES: Counter "highwater_traces_total" ["result"]
         "Traces of slow or sampled requests, if tracing.otlp_endpoint is set.";
     CONNECTIONS: Gauge "highwater_connections" [] "Open connections of clients and other nodes to the broker.";
     CONNECTIONS_ACCEPTED: Counter "highwater_connections_accepted_total" [] "Connections taken by the broker.";
-    CONNECTIONS_REFUSED: Counter "highwater_connections_refused_total" []
+    CONNECTIONS_REJECTED: Counter "highwater_connections_rejected_total" []
         "Connections closed at once because limits.connections_max or connections_per_address_max was reached.";
     CONNECTIONS_TOO_SLOW: Counter "highwater_connections_too_slow_total" ["reason"]
         "Connections that the broker closed because the peer was too slow: handshake, reading or sending.";
     KAFKA_REQUESTS: Counter "highwater_kafka_requests_total" ["api"] "Requests of Kafka clients, by API.";
     KAFKA_ERRORS: Counter "highwater_kafka_errors_total" ["api", "error"]
-        "Errors that Kafka clients were told of, by API: one for each part of an answer, as of a partition.";
+        "Errors that Kafka clients were told of, by API: one for each part of a response, as of a partition.";
     KAFKA_CONNECTIONS: Gauge "highwater_kafka_connections" ["listener"]
         "Open connections of Kafka clients; highwater_connections has them too.";
     KAFKA_CLOSED: Counter "highwater_kafka_connections_closed_total" ["reason"]
@@ -88,10 +88,10 @@ families! {
     UNDER_REPLICATED: Gauge "highwater_partitions_under_replicated" []
         "Partitions led here with fewer in-sync replicas than replicas.";
     UNDER_MIN_ISR: Gauge "highwater_partitions_under_min_isr" []
-        "Partitions led here with fewer in-sync replicas than min.insync.replicas: acks=all is refused.";
+        "Partitions led here with fewer in-sync replicas than min.insync.replicas: acks=all is rejected.";
     UNUSABLE: Gauge "highwater_partitions_unusable" []
-        "Replicas here that can't be served or lead: their disk failed, is full or does not answer, or their log is \
-         damaged.";
+        "Replicas here that can't be served or lead: their disk failed, is full or does not respond, or their log is \
+         corrupt.";
     ISR_SHRINKS: Counter "highwater_isr_shrinks_total" []
         "How often a partition led here lost in-sync replicas.";
     ISR_EXPANSIONS: Counter "highwater_isr_expansions_total" []
@@ -106,7 +106,7 @@ families! {
         "Bytes of record batches that this broker appended as follower.";
     REPLICA_BYTES_OUT: Counter "highwater_replica_bytes_out_total" []
         "Bytes of record batches that this broker sent to followers.";
-    COPY_RATE: Gauge "highwater_copy_rate_bytes_per_second" []
+    COPY_RATE: Gauge "highwater_replication_throttle_bytes_per_second" []
         "Rate at which this broker sends old records, at most, to all replicas that are not in sync.";
 
     // Disks.
@@ -114,9 +114,9 @@ families! {
     DISK_FREE_BYTES: Gauge "highwater_disk_free_bytes" ["dir"]
         "Free space of a data dir's disk, looked up every second.";
     DISK_FULL: Gauge "highwater_disk_full" ["dir"]
-        "1 while less than broker.disk_reserve_bytes is free: appends are refused.";
+        "1 while less than broker.disk_reserve_bytes is free: appends are rejected.";
     DISK_OFFLINE: Gauge "highwater_disk_offline" ["dir"]
-        "1 once an I/O error took the data dir offline, until the process starts anew.";
+        "1 once an I/O error took the data dir offline, until the process restarts.";
     COMPACTIONS: Counter "highwater_compactions_total" ["result"] "Passes of log compaction.";
     COMPACTION_READ_BYTES: Counter "highwater_compaction_read_bytes_total" [] "Log bytes that compaction replaced.";
     COMPACTION_WRITTEN_BYTES: Counter "highwater_compaction_written_bytes_total" []
@@ -147,7 +147,7 @@ families! {
 
     // The whole cluster, as one broker sees it.
     FINDINGS: Gauge "highwater_findings" ["code", "severity"]
-        "What is wrong with the cluster, by kind. Only the broker with the lowest id in service has this metric.";
+        "What is wrong with the cluster, by kind. Only the online broker with the lowest id has this metric.";
 
     // Controllers.
     CONTROLLER_ACTIVE: Gauge "highwater_controller_active" []
@@ -172,7 +172,7 @@ families! {
         "When a certificate of this node, or a CA that it trusts, expires, in seconds since 1970.";
     TLS_RELOAD_REJECTED: Gauge "highwater_tls_reload_rejected" []
         "1 while this node rejects its changed TLS files, and uses the previous ones.";
-    PROCESS_CPU: Counter "process_cpu_seconds_total" [] "Processor time, user and system.";
+    PROCESS_CPU: Counter "process_cpu_seconds_total" [] "CPU time, user and system.";
     PROCESS_MEMORY: Gauge "process_resident_memory_bytes" [] "Resident memory.";
     PROCESS_FDS: Gauge "process_open_fds" [] "Open file descriptors.";
 }

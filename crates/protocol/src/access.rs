@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acl_without_a_value_or_with_one_of_filters_is_refused() {
+    fn an_acl_without_a_value_or_with_one_of_filters_is_rejected() {
         let valid = v1::Acl {
             resource_type: 2,
             name: "orders".to_owned(),

@@ -213,7 +213,7 @@ fn grpc_code(code: ErrorCode) -> Code {
         | E::NotEnoughReplicasAfterAppend
         | E::ControllerNotAvailable
         | E::StorageOffline
-        | E::DamagedData
+        | E::CorruptData
         | E::BrokerShuttingDown
         | E::CoordinatorNotAvailable
         | E::CoordinatorLoadInProgress

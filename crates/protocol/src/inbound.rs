@@ -47,7 +47,7 @@ impl<T: Message + Default> Inbound<T> {
     /// Reads the responses of a server. Fails if the server answered with an error status instead of a stream.
     pub fn of_response(response: http::Response<Body>, message_bytes_max: usize) -> Result<Self, Status> {
         if response.status() != http::StatusCode::OK {
-            return Err(Status::unavailable(format!("the peer answers with HTTP status {}", response.status())));
+            return Err(Status::unavailable(format!("the peer responds with HTTP status {}", response.status())));
         }
         if let Some(status) = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok) {
             return Err(status);
@@ -307,7 +307,7 @@ mod tests {
 
     /// Each case has a valid message before the invalid bytes, which the stream must still hand out.
     #[tokio::test]
-    async fn t47_invalid_messages_end_the_stream() {
+    async fn invalid_messages_end_the_stream() {
         let good = on_the_wire(&[request(1, &[10])]);
         let claim = |flag: u8, len: u32| {
             let mut wire = BytesMut::from(good.as_ref());
@@ -346,8 +346,8 @@ mod tests {
         let mut trailers = http::HeaderMap::new();
         Status::aborted("why").add_header(&mut trailers).unwrap();
         let only_status = http::Response::builder().header("grpc-status", "5").body(Body::default()).unwrap();
-        let refused = Inbound::<ProduceRequest>::of_response(only_status, 100);
-        assert_eq!(refused.err().unwrap().code(), Code::NotFound);
+        let rejected = Inbound::<ProduceRequest>::of_response(only_status, 100);
+        assert_eq!(rejected.err().unwrap().code(), Code::NotFound);
         let elsewhere = http::Response::builder().status(503).body(Body::default()).unwrap();
         assert_eq!(Inbound::<ProduceRequest>::of_response(elsewhere, 100).err().unwrap().code(), Code::Unavailable);
         let wire = on_the_wire(&[request(1, &[10])]);

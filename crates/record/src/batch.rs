@@ -66,7 +66,7 @@ impl Batch {
 pub(crate) fn decompress_error(codec: Compression, limit: usize, error: DecompressError) -> BatchError {
     match error {
         DecompressError::TooLarge => BatchError::DecompressedTooLarge { at: 0, limit },
-        DecompressError::Damaged(reason) => BatchError::Decompress { at: 0, codec, reason },
+        DecompressError::Corrupt(reason) => BatchError::Decompress { at: 0, codec, reason },
     }
 }
 

@@ -117,12 +117,12 @@ impl BatchBuilder {
         H: IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
         H::IntoIter: Clone,
     {
-        let refused = |why| Err(BatchError::Builder { why });
+        let rejected = |why| Err(BatchError::Builder { why });
         let headers = headers.into_iter();
         let first = self.count == 0;
         let base = if first { timestamp.get() } else { self.base_timestamp };
         let Some(timestamp_delta) = timestamp.get().checked_sub(base) else {
-            return refused("its timestamp is too far from the first record's");
+            return rejected("its timestamp is too far from the first record's");
         };
         let offset_delta = i64::from(self.count);
         let mut header_count = 0i64;
@@ -135,10 +135,10 @@ impl BatchBuilder {
         length = length.saturating_add(varint::length(header_count));
         // The record's length field takes up to 5 bytes.
         if length > BATCH_LEN_MAX - 5 - self.buffer.len() {
-            return refused("the batch would be larger than 2 GiB");
+            return rejected("the batch would be larger than 2 GiB");
         }
         if self.count == i32::MAX {
-            return refused("the batch has 2^31 - 1 records");
+            return rejected("the batch has 2^31 - 1 records");
         }
 
         let out = &mut self.buffer;

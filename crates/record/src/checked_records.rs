@@ -6,7 +6,7 @@ use crate::header::BatchHeader;
 use crate::large_record::LargeRecordCheck;
 use crate::record::{RecordLayout, timestamp};
 use crate::varint::Cursor;
-use crate::{BatchError, ProduceLimits, RecordProblem, RefusedRecords};
+use crate::{BatchError, ProduceLimits, RecordProblem, RejectedRecords};
 
 /// The number of records of one batch that were checked so far, and the result.
 #[derive(Default)]
@@ -15,7 +15,7 @@ pub(crate) struct CheckedRecords {
     max_timestamp: Option<TimestampMs>,
     /// The records that break a rule of the topic. They are reported only after all records were checked,
     /// because a damaged record further on is the more important error.
-    refused: RefusedRecords,
+    rejected: RejectedRecords,
 }
 
 impl CheckedRecords {
@@ -74,7 +74,7 @@ impl CheckedRecords {
         let timestamp = match checked {
             Ok(timestamp) => timestamp,
             Err(problem) if problem.breaks_topic_rule() => {
-                self.refused.push(index, problem);
+                self.rejected.push(index, problem);
                 TimestampMs::NONE
             }
             Err(problem) => return Err(BatchError::Record { at: 0, index, problem }),
@@ -103,8 +103,8 @@ impl CheckedRecords {
         if extra > 0 {
             return Err(BatchError::Trailing { at: 0, extra });
         }
-        if !self.refused.named.is_empty() {
-            return Err(BatchError::Refused { at: 0, records: self.refused });
+        if !self.rejected.named.is_empty() {
+            return Err(BatchError::Rejected { at: 0, records: self.rejected });
         }
         Ok(self.max_timestamp.unwrap_or(TimestampMs::NONE))
     }

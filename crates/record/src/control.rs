@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_types_are_passed_over_and_short_ones_refused() {
+    fn unknown_types_are_passed_over_and_short_ones_rejected() {
         assert_eq!(EndTransactionMarker::parse(&record(&[0, 0, 0, 2], &[])), Ok(None));
         assert!(EndTransactionMarker::parse(&record(&[0, 0, 0], &[0; 6])).is_err());
         assert!(EndTransactionMarker::parse(&record(&[0, 0, 0, 1], &[0; 5])).is_err());

@@ -14,7 +14,7 @@ pub enum BatchError {
     Magic { at: usize, found: i8 },
     #[error("record batch at byte {at} states a length of {stated} after its first 12 bytes; at least 49 is needed")]
     Length { at: usize, stated: i32 },
-    #[error("record batch at byte {at} is damaged: it states CRC-32C {stated:#010x}, its bytes give {computed:#010x}")]
+    #[error("record batch at byte {at} is corrupt: it states CRC-32C {stated:#010x}, its bytes give {computed:#010x}")]
     Crc { at: usize, stated: u32, computed: u32 },
     #[error("record batch at byte {at} has {field} {found}, which is not valid: {why}")]
     Field { at: usize, field: &'static str, found: i64, why: &'static str },
@@ -23,7 +23,7 @@ pub enum BatchError {
     #[error("record batch at byte {at}, record {index}: {problem}")]
     Record { at: usize, index: u32, problem: RecordProblem },
     #[error("record batch at byte {at}, {records}")]
-    Refused { at: usize, records: RefusedRecords },
+    Rejected { at: usize, records: RejectedRecords },
     #[error("record batch at byte {at} has {extra} bytes after its last record")]
     Trailing { at: usize, extra: usize },
     #[error("record batch at byte {at} can't be decompressed as {codec}: {reason}")]
@@ -49,14 +49,14 @@ pub enum BatchError {
 /// The records for which a valid batch was refused, because they break a rule of the topic (KIP-467). The batch
 /// would be accepted without them. There is at least one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RefusedRecords {
+pub struct RejectedRecords {
     /// The indexes of the first refused records, with the reason for each.
     pub named: Vec<(u32, RecordProblem)>,
     /// The number of refused records that are not in `named`.
     pub more: u32,
 }
 
-impl RefusedRecords {
+impl RejectedRecords {
     /// The most records that are named. Otherwise the answer to a batch of many small records could be larger
     /// than the batch.
     pub const NAMED_MAX: usize = 1_000;
@@ -76,7 +76,7 @@ impl RefusedRecords {
     }
 }
 
-impl std::fmt::Display for RefusedRecords {
+impl std::fmt::Display for RejectedRecords {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Some((index, problem)) = self.named.first() else { return Ok(()) };
         write!(f, "record {index}: {problem}")?;
@@ -144,7 +144,7 @@ impl BatchError {
             Self::DecompressedTooLarge { .. } | Self::BatchTooLarge { .. } => ErrorCode::BatchTooLarge,
             Self::RecordTooLarge { .. } => ErrorCode::RecordTooLarge,
             Self::UnsupportedCompression { .. } => ErrorCode::UnsupportedCompression,
-            Self::Rule { .. } | Self::Refused { .. } | Self::Builder { .. } => ErrorCode::InvalidRecord,
+            Self::Rule { .. } | Self::Rejected { .. } | Self::Builder { .. } => ErrorCode::InvalidRecord,
             Self::Empty { .. } => ErrorCode::InvalidRequest,
             Self::Compress { .. } => ErrorCode::Internal,
         }
@@ -175,7 +175,7 @@ impl BatchError {
             | Self::Field { at, .. }
             | Self::Count { at, .. }
             | Self::Record { at, .. }
-            | Self::Refused { at, .. }
+            | Self::Rejected { at, .. }
             | Self::Trailing { at, .. }
             | Self::Decompress { at, .. }
             | Self::DecompressedTooLarge { at, .. }

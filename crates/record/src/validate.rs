@@ -363,7 +363,7 @@ mod tests {
         /// The bodies of the batches are damaged. Both ways must report an error, though not always the same
         /// one first.
         #[test]
-        fn validation_in_steps_refuses_the_same_batches_as_in_one_go(
+        fn validation_in_steps_rejects_the_same_batches_as_in_one_go(
             values in values(),
             hits in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..4),
             cut in 0usize..3,
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn t47_steps_are_short_and_large_batches_wait_for_permission() {
+    fn steps_are_short_and_large_batches_wait_for_permission() {
         let values = vec![vec![0; 40_000]; 9];
         for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
             let bytes = [batch(codec, &[b"small".to_vec()]), batch(codec, &values)].concat();

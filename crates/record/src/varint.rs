@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn t47_overlong_and_overflowing_numbers_are_refused() {
+    fn overlong_and_overflowing_numbers_are_rejected() {
         let varint = |bytes: &[u8]| Cursor::new(bytes, 0).varint();
         let varlong = |bytes: &[u8]| Cursor::new(bytes, 0).varlong();
         assert_eq!(varint(&[0xff, 0xff, 0xff, 0xff, 0x1f]), Err(RecordProblem::Varint));

@@ -17,7 +17,7 @@ fn history(entries: &[(i32, i64)]) -> EpochHistory {
 }
 
 #[test]
-fn t2_end_of_returns_the_largest_epoch_that_is_not_above_the_asked_one() {
+fn end_of_returns_the_largest_epoch_that_is_not_above_the_asked_one() {
     let history = history(&[(2, 10), (4, 30), (7, 50)]);
     let end_of = |asked| history.end_of(e(asked), o(99)).map(|(epoch, end)| (epoch.get(), end.get()));
     assert_eq!(end_of(1), None);
@@ -31,7 +31,7 @@ fn t2_end_of_returns_the_largest_epoch_that_is_not_above_the_asked_one() {
 }
 
 #[test]
-fn t3_truncating_the_log_removes_the_epochs_of_the_removed_records() {
+fn truncating_the_log_removes_the_epochs_of_the_removed_records() {
     let full = history(&[(2, 10), (4, 30), (7, 50)]);
     for (at, left) in [(60, 3), (51, 3), (50, 2), (31, 2), (30, 1), (11, 1), (10, 0), (0, 0)] {
         let mut cut = full.clone();
@@ -76,7 +76,7 @@ fn an_epoch_without_records_is_replaced() {
 }
 
 #[test]
-fn an_epoch_or_offset_that_does_not_grow_is_refused_and_changes_nothing() {
+fn an_epoch_or_offset_that_does_not_grow_is_rejected_and_changes_nothing() {
     let mut log = history(&[(2, 10), (4, 30)]);
     let before = log.clone();
     assert!(log.assign(e(3), o(40)).unwrap_err().to_string().contains("leader epoch 3"));

@@ -49,7 +49,7 @@ fn memory_max(input: usize) -> usize {
     4 * LIMITS.decompressed_bytes_max + 40 * input + (256 << 10)
 }
 
-fn with_right_crcs(mut bytes: Vec<u8>) -> Vec<u8> {
+fn with_correct_crcs(mut bytes: Vec<u8>) -> Vec<u8> {
     let mut start = 0;
     while bytes.len() >= start + HEADER_LEN {
         let length = i32::from_be_bytes([bytes[start + 8], bytes[start + 9], bytes[start + 10], bytes[start + 11]]);
@@ -77,12 +77,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn t47_decoders_survive_random_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn decoders_survive_random_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         check_memory(bytes);
     }
 
     #[test]
-    fn t47_decoders_survive_random_records_after_a_valid_header(
+    fn decoders_survive_random_records_after_a_valid_header(
         codec in 0u8..8,
         count in prop_oneof![0i32..20, any::<i32>()],
         delta in prop_oneof![0i32..20, any::<i32>()],
@@ -96,11 +96,11 @@ proptest! {
         bytes.extend_from_slice(&body);
         let length = (bytes.len() - LENGTH_PREFIX) as i32;
         bytes[8..12].copy_from_slice(&length.to_be_bytes());
-        check_memory(with_right_crcs(bytes));
+        check_memory(with_correct_crcs(bytes));
     }
 
     #[test]
-    fn t47_decoders_survive_damaged_batches(
+    fn decoders_survive_corrupt_batches(
         parts in proptest::collection::vec((compression(), records()), 1..3),
         hits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..10),
         cut in proptest::option::of(any::<prop::sample::Index>()),
@@ -114,12 +114,12 @@ proptest! {
         if let Some(cut) = cut {
             bytes.truncate(cut.index(bytes.len()));
         }
-        check_memory(if recount { with_right_crcs(bytes) } else { bytes });
+        check_memory(if recount { with_correct_crcs(bytes) } else { bytes });
     }
 }
 
 #[test]
-fn t47_decompression_bombs_take_no_more_memory_than_the_limit() {
+fn decompression_bombs_take_no_more_memory_than_the_limit() {
     for codec in Compression::ALL {
         let mut builder = BatchBuilder::new(codec, None);
         builder.append(highwater_types::TimestampMs::new(0), None, Some(&vec![0; 32 << 20]), &[]).unwrap();

@@ -102,7 +102,7 @@ proptest! {
 }
 
 #[test]
-fn an_empty_batch_can_t_be_built_and_distant_timestamps_are_refused() {
+fn an_empty_batch_can_t_be_built_and_distant_timestamps_are_rejected() {
     let mut builder = BatchBuilder::new(Compression::None, None);
     assert!(builder.is_empty());
     assert!(matches!(builder.clone().build(), Err(BatchError::Builder { .. })));

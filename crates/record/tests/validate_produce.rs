@@ -49,7 +49,7 @@ fn with_body(body: &[u8], count: i32) -> Vec<u8> {
 }
 
 #[track_caller]
-fn refused(bytes: Vec<u8>, code: ErrorCode, says: &str) -> BatchError {
+fn rejected(bytes: Vec<u8>, code: ErrorCode, says: &str) -> BatchError {
     let error = validate_produce(bytes.into(), &LIMITS).unwrap_err();
     assert_eq!(error.code(), code, "{error}");
     assert!(error.to_string().contains(says), "{error}");
@@ -57,44 +57,44 @@ fn refused(bytes: Vec<u8>, code: ErrorCode, says: &str) -> BatchError {
 }
 
 #[test]
-fn empty_and_cut_input_is_refused() {
-    refused(vec![], ErrorCode::InvalidRequest, "no record batch");
+fn empty_and_cut_input_is_rejected() {
+    rejected(vec![], ErrorCode::InvalidRequest, "no record batch");
     let good = batch(Compression::None, &[b"one", b"two"]);
     for cut in 1..good.len() {
-        refused(good[..cut].to_vec(), ErrorCode::CorruptBatch, "incomplete");
+        rejected(good[..cut].to_vec(), ErrorCode::CorruptBatch, "incomplete");
     }
 }
 
 #[test]
 fn header_faults_are_told_apart() {
     let good = || batch(Compression::None, &[b"one", b"two"]);
-    refused(patched(good(), 16, &[1]), ErrorCode::CorruptBatch, "magic 1");
-    refused(patched(good(), 8, &48i32.to_be_bytes()), ErrorCode::CorruptBatch, "length of 48");
-    refused(patched(good(), 8, &(-1i32).to_be_bytes()), ErrorCode::CorruptBatch, "length of -1");
-    refused(patched(good(), 21, &5i16.to_be_bytes()), ErrorCode::UnsupportedCompression, "codec 5");
-    refused(patched(good(), 0, &(-1i64).to_be_bytes()), ErrorCode::CorruptBatch, "base offset -1");
-    refused(patched(good(), 0, &i64::MAX.to_be_bytes()), ErrorCode::CorruptBatch, "overflow");
-    refused(patched(good(), 23, &(-1i32).to_be_bytes()), ErrorCode::CorruptBatch, "last offset delta -1");
-    refused(patched(good(), 57, &3i32.to_be_bytes()), ErrorCode::CorruptBatch, "record count 3");
-    refused(patched(good(), 57, &(-1i32).to_be_bytes()), ErrorCode::CorruptBatch, "record count -1");
-    refused(patched(good(), 57, &1i32.to_be_bytes()), ErrorCode::CorruptBatch, "states 2 records, but has 1");
+    rejected(patched(good(), 16, &[1]), ErrorCode::CorruptBatch, "magic 1");
+    rejected(patched(good(), 8, &48i32.to_be_bytes()), ErrorCode::CorruptBatch, "length of 48");
+    rejected(patched(good(), 8, &(-1i32).to_be_bytes()), ErrorCode::CorruptBatch, "length of -1");
+    rejected(patched(good(), 21, &5i16.to_be_bytes()), ErrorCode::UnsupportedCompression, "codec 5");
+    rejected(patched(good(), 0, &(-1i64).to_be_bytes()), ErrorCode::CorruptBatch, "base offset -1");
+    rejected(patched(good(), 0, &i64::MAX.to_be_bytes()), ErrorCode::CorruptBatch, "overflow");
+    rejected(patched(good(), 23, &(-1i32).to_be_bytes()), ErrorCode::CorruptBatch, "last offset delta -1");
+    rejected(patched(good(), 57, &3i32.to_be_bytes()), ErrorCode::CorruptBatch, "record count 3");
+    rejected(patched(good(), 57, &(-1i32).to_be_bytes()), ErrorCode::CorruptBatch, "record count -1");
+    rejected(patched(good(), 57, &1i32.to_be_bytes()), ErrorCode::CorruptBatch, "states 2 records, but has 1");
     let mut flipped = good();
     *flipped.last_mut().unwrap() ^= 0x10;
-    refused(flipped, ErrorCode::CorruptBatch, "CRC-32C");
+    rejected(flipped, ErrorCode::CorruptBatch, "CRC-32C");
 }
 
 #[test]
-fn what_only_the_broker_may_write_is_refused() {
+fn what_only_the_broker_may_write_is_rejected() {
     let good = || batch(Compression::None, &[b"one"]);
     let bits = |bits: i16| patched(good(), 21, &bits.to_be_bytes());
-    refused(bits(1 << 5), ErrorCode::InvalidRecord, "control");
-    refused(bits(1 << 3), ErrorCode::InvalidRecord, "append time");
-    refused(bits(1 << 6), ErrorCode::InvalidRecord, "no meaning");
-    refused(bits(i16::MIN), ErrorCode::InvalidRecord, "no meaning");
-    refused(bits(1 << 4), ErrorCode::InvalidRecord, "no producer id");
+    rejected(bits(1 << 5), ErrorCode::InvalidRecord, "control");
+    rejected(bits(1 << 3), ErrorCode::InvalidRecord, "append time");
+    rejected(bits(1 << 6), ErrorCode::InvalidRecord, "no meaning");
+    rejected(bits(i16::MIN), ErrorCode::InvalidRecord, "no meaning");
+    rejected(bits(1 << 4), ErrorCode::InvalidRecord, "no producer id");
     let marker = EndTransactionMarker { result: TransactionResult::Commit, coordinator_epoch: 0 };
     let marker = control_batch(marker, ProducerId::new(1), ProducerEpoch::FIRST, TimestampMs::new(0)).unwrap();
-    refused(marker.to_vec(), ErrorCode::InvalidRecord, "control");
+    rejected(marker.to_vec(), ErrorCode::InvalidRecord, "control");
 }
 
 #[test]
@@ -106,9 +106,9 @@ fn a_producer_id_needs_an_epoch_and_a_sequence() {
         builder.build().unwrap().to_vec()
     };
     assert!(validate_produce(with(1, 0, 0).into(), &LIMITS).is_ok());
-    refused(with(1, -1, 0), ErrorCode::InvalidRecord, "epoch or sequence");
-    refused(with(1, 0, -1), ErrorCode::InvalidRecord, "epoch or sequence");
-    refused(with(-2, 0, 0), ErrorCode::InvalidRecord, "negative");
+    rejected(with(1, -1, 0), ErrorCode::InvalidRecord, "epoch or sequence");
+    rejected(with(1, 0, -1), ErrorCode::InvalidRecord, "epoch or sequence");
+    rejected(with(-2, 0, 0), ErrorCode::InvalidRecord, "negative");
 }
 
 #[test]
@@ -116,30 +116,30 @@ fn each_size_limit_is_enforced() {
     let value = vec![b'x'; 49_900];
     for codec in Compression::ALL {
         assert!(validate_produce(batch(codec, &[&value]).into(), &LIMITS).is_ok());
-        let error = refused(batch(codec, &[b"", &[b'x'; 50_000]]), ErrorCode::RecordTooLarge, "record 1");
+        let error = rejected(batch(codec, &[b"", &[b'x'; 50_000]]), ErrorCode::RecordTooLarge, "record 1");
         assert!(matches!(error, BatchError::RecordTooLarge { limit: 50_000, .. }));
     }
-    let error = refused(batch(Compression::None, &[&value, &value, &value]), ErrorCode::BatchTooLarge, "100000");
+    let error = rejected(batch(Compression::None, &[&value, &value, &value]), ErrorCode::BatchTooLarge, "100000");
     assert!(matches!(error, BatchError::BatchTooLarge { size, .. } if size > 149_000));
     // The size limit is checked from the header alone, before all bytes are there.
-    refused(batch(Compression::None, &[&value, &value, &value])[..70].to_vec(), ErrorCode::BatchTooLarge, "100000");
+    rejected(batch(Compression::None, &[&value, &value, &value])[..70].to_vec(), ErrorCode::BatchTooLarge, "100000");
 }
 
 #[test]
-fn t47_decompressed_bytes_are_bounded_over_all_batches_of_a_call() {
+fn decompressed_bytes_are_bounded_over_all_batches_of_a_call() {
     let value = vec![0; 40_000];
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let one = batch(codec, &[&value]);
         assert!(validate_produce(one.repeat(4).into(), &LIMITS).is_ok());
-        let error = refused(one.repeat(5), ErrorCode::BatchTooLarge, "more than the 200000 bytes");
+        let error = rejected(one.repeat(5), ErrorCode::BatchTooLarge, "more than the 200000 bytes");
         assert_eq!(error, BatchError::DecompressedTooLarge { at: one.len() * 4, limit: 200_000 });
         let many: Vec<&[u8]> = vec![&value; 6];
-        refused(batch(codec, &many), ErrorCode::BatchTooLarge, "decompresses to more");
+        rejected(batch(codec, &many), ErrorCode::BatchTooLarge, "decompresses to more");
     }
 }
 
 #[test]
-fn t47_many_threads_can_validate_large_batches_at_a_time() {
+fn many_threads_can_validate_large_batches_at_a_time() {
     let large = ProduceLimits {
         batch_bytes_max: 1 << 20,
         record_bytes_max: 48 << 20,
@@ -164,7 +164,7 @@ fn t47_many_threads_can_validate_large_batches_at_a_time() {
 
 #[test]
 fn records_are_checked_to_the_last_byte() {
-    let corrupt = |body: &[u8], count, says| refused(with_body(body, count), ErrorCode::CorruptBatch, says);
+    let corrupt = |body: &[u8], count, says| rejected(with_body(body, count), ErrorCode::CorruptBatch, says);
     // A whole record: length 6, attributes, timestamp 0, offset 0, null key, null value, no headers.
     let good = [12, 0, 0, 0, 1, 1, 0];
     assert!(validate_produce(with_body(&good, 1).into(), &LIMITS).is_ok());
@@ -188,10 +188,10 @@ fn records_are_checked_to_the_last_byte() {
     // If the records are compressed, the batch's length does not limit their count.
     let two = batch(Compression::Zstd, &[b"one", b"two"]);
     let three = patched(patched(two, 23, &2i32.to_be_bytes()), 57, &3i32.to_be_bytes());
-    refused(three, ErrorCode::CorruptBatch, "states 3 records, but has 2");
+    rejected(three, ErrorCode::CorruptBatch, "states 3 records, but has 2");
     let million = batch(Compression::Gzip, &[b"one"]);
     let million = patched(patched(million, 23, &999_999i32.to_be_bytes()), 57, &1_000_000i32.to_be_bytes());
-    refused(million, ErrorCode::CorruptBatch, "states 1000000 records, but has 1");
+    rejected(million, ErrorCode::CorruptBatch, "states 1000000 records, but has 1");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn all_records_that_break_a_rule_are_listed_if_the_batch_is_otherwise_valid() {
         let bad = made(codec, &|n| n % 10 == 3, 50);
         let error = validate_produce([good.clone(), bad.clone()].concat().into(), &limits).unwrap_err();
         assert_eq!(error.code(), ErrorCode::InvalidRecord);
-        let BatchError::Refused { at, records } = &error else { panic!("{error:?}") };
+        let BatchError::Rejected { at, records } = &error else { panic!("{error:?}") };
         assert_eq!(*at, good.len());
         let expected: Vec<_> = [3, 13, 23, 33, 43].map(|index| (index, RecordProblem::NoKey)).into();
         assert_eq!((&records.named, records.more), (&expected, 0));
@@ -226,40 +226,40 @@ fn all_records_that_break_a_rule_are_listed_if_the_batch_is_otherwise_valid() {
     }
     // The number of refused records that are named is limited, so that the answer is not larger than the batch.
     let error = validate_produce(made(Compression::Zstd, &|_| true, 3_000), &limits).unwrap_err();
-    let BatchError::Refused { records, .. } = &error else { panic!("{error:?}") };
+    let BatchError::Rejected { records, .. } = &error else { panic!("{error:?}") };
     assert_eq!((records.named.len(), records.more), (1_000, 2_000));
     assert!(error.to_string().ends_with("; and 2999 more records that are not allowed"), "{error}");
 }
 
 #[test]
-fn damaged_compressed_records_are_refused() {
+fn corrupt_compressed_records_are_rejected() {
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let mut bytes = batch(codec, &[&[7; 1000], &[8; 1000]]);
         let cut = bytes.len() - 5;
         bytes.truncate(cut);
         let length = (cut - LENGTH_PREFIX) as i32;
         bytes[8..12].copy_from_slice(&length.to_be_bytes());
-        refused(with_crc(bytes), ErrorCode::CorruptBatch, codec.name());
+        rejected(with_crc(bytes), ErrorCode::CorruptBatch, codec.name());
     }
 }
 
 #[test]
-fn timestamps_out_of_range_are_refused_and_a_wrong_greatest_one_is_corrected() {
+fn timestamps_out_of_range_are_rejected_and_a_wrong_greatest_one_is_corrected() {
     let good = || batch(Compression::Lz4, &[b"one", b"two"]);
-    refused(patched(good(), 27, &i64::MAX.to_be_bytes()), ErrorCode::InvalidRecord, "timestamp is out of range");
+    rejected(patched(good(), 27, &i64::MAX.to_be_bytes()), ErrorCode::InvalidRecord, "timestamp is out of range");
 
     // Timestamps before 1970 are allowed. Only the topic's limits count.
     let of_1965 = patched(good(), 27, &(-150_000_000_000i64).to_be_bytes());
     let taken = validate_produce(of_1965.clone().into(), &LIMITS).unwrap().remove(0);
     assert_eq!(taken.header().max_timestamp, TimestampMs::new(-149_999_999_999));
-    for (timestamps, refused) in [((0, 2000), vec![0, 1]), ((i64::MIN, -150_000_000_000), vec![1])] {
+    for (timestamps, rejected) in [((0, 2000), vec![0, 1]), ((i64::MIN, -150_000_000_000), vec![1])] {
         let timestamps = (TimestampMs::new(timestamps.0), TimestampMs::new(timestamps.1));
         let limits = ProduceLimits { timestamps, ..LIMITS };
-        let Err(BatchError::Refused { records, .. }) = validate_produce(of_1965.clone().into(), &limits) else {
+        let Err(BatchError::Rejected { records, .. }) = validate_produce(of_1965.clone().into(), &limits) else {
             panic!("taken with {timestamps:?}")
         };
         assert!(records.named.iter().all(|(_, problem)| problem.is_about_timestamp()));
-        assert_eq!(records.named.iter().map(|(index, _)| *index).collect::<Vec<_>>(), refused);
+        assert_eq!(records.named.iter().map(|(index, _)| *index).collect::<Vec<_>>(), rejected);
         let without_time = patched(patched(batch(Compression::None, &[b"one"]), 27, &[255; 8]), 35, &[255; 8]);
         assert!(validate_produce(without_time.into(), &limits).is_ok(), "a record without a timestamp is taken");
     }
@@ -272,19 +272,19 @@ fn timestamps_out_of_range_are_refused_and_a_wrong_greatest_one_is_corrected() {
 }
 
 #[test]
-fn one_invalid_batch_refuses_all_and_its_position_is_reported() {
+fn one_invalid_batch_rejects_all_and_its_position_is_reported() {
     let good = batch(Compression::None, &[b"one"]);
     let mut bytes = good.repeat(3);
     bytes[good.len() * 2 - 1] ^= 1;
-    let error = refused(bytes, ErrorCode::CorruptBatch, &format!("at byte {}", good.len()));
+    let error = rejected(bytes, ErrorCode::CorruptBatch, &format!("at byte {}", good.len()));
     assert!(matches!(error, BatchError::Crc { .. }));
     assert_eq!(validate_produce(good.repeat(3).into(), &LIMITS).unwrap().len(), 3);
 }
 
 #[test]
-fn a_batch_emptied_by_compaction_can_be_read_but_is_refused_from_a_producer() {
+fn a_batch_emptied_by_compaction_can_be_read_but_is_rejected_from_a_producer() {
     let mut bytes = patched(with_body(&[], 1), 57, &0i32.to_be_bytes());
-    refused(bytes.clone(), ErrorCode::CorruptBatch, "states 1 records, but has 0");
+    rejected(bytes.clone(), ErrorCode::CorruptBatch, "states 1 records, but has 0");
     stamp(&mut bytes, Offset::new(5), LeaderEpoch::new(1));
     let batch = split(bytes.into()).unwrap().remove(0);
     assert_eq!(batch.header().next_offset(), Offset::new(6));

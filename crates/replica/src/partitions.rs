@@ -85,7 +85,7 @@ pub struct Partitions {
     /// Partitions whose missing files were restored, and which need their role (leader or follower) again.
     awaiting_assignment: Mutex<BTreeSet<TopicPartition>>,
     /// Work on the folders of partitions, such as deletions. It ends before the logs are closed.
-    folder_work: TaskTracker,
+    directory_work: TaskTracker,
     /// Partitions that were moved away, and whose folders are not deleted yet.
     being_deleted: Arc<Mutex<BTreeSet<TopicPartition>>>,
     /// Outdated logs that were renamed, and are deleted later.
@@ -138,13 +138,13 @@ impl Partitions {
             ..LogConfig::default()
         };
         let mut found: BTreeMap<TopicPartition, usize> = BTreeMap::new();
-        let mut second_folders = Vec::new();
+        let mut second_directories = Vec::new();
         let mut dirs: Vec<DirWithFlusher> = Vec::new();
         for (index, (data_dir, contents)) in opened.into_iter().enumerate() {
             for tp in contents.partitions {
                 match found.entry(tp) {
                     Entry::Vacant(entry) => _ = entry.insert(index),
-                    Entry::Occupied(_) => second_folders.push((tp, index)),
+                    Entry::Occupied(_) => second_directories.push((tp, index)),
                 }
             }
             dirs.push(DirWithFlusher {
@@ -159,12 +159,12 @@ impl Partitions {
             open_parallel_max: settings.recovery_parallel_max.max(1),
             map: RwLock::default(),
             image: watch::Sender::default(),
-            found_at_start: Mutex::new(Some(FoundAtStart { second_folders, ..FoundAtStart::default() })),
+            found_at_start: Mutex::new(Some(FoundAtStart { second_directories, ..FoundAtStart::default() })),
             copies: Mutex::default(),
             doubtful: Mutex::default(),
             to_reopen: Mutex::default(),
             awaiting_assignment: Mutex::default(),
-            folder_work: TaskTracker::new(),
+            directory_work: TaskTracker::new(),
             being_deleted: Arc::default(),
             replaced: Arc::default(),
             origins: Mutex::default(),
@@ -222,7 +222,7 @@ impl Partitions {
             (Err(error), _) => {
                 tracing::error!(
                     partition = %tp, %error,
-                    "the log of this partition can't be opened, so this replica is out of service"
+                    "the log of this partition can't be opened, so this replica is offline"
                 );
                 self.note_log_at_start(tp, None);
                 let mut origin = dir.data_dir.origin(tp);
@@ -325,7 +325,7 @@ impl Partitions {
         let changes = Changes::between(&before, image);
         let is_first = before.version == MetadataVersion::ZERO;
         if is_first {
-            self.begin_service(image).await;
+            self.begin_run(image).await;
         }
         let alive: AliveBrokers = Arc::new(image.active_brokers());
         let map = self.all();
@@ -422,17 +422,17 @@ impl Partitions {
                 // The only folder is that of an earlier copy, whose log may still be open. Its deletion goes on.
                 continue;
             }
-            self.folder_work.spawn(async move {
+            self.directory_work.spawn(async move {
                 // The log may be moving to another data dir, and then its folder is there.
                 let _files = partition.lock_files().await;
                 match partition.dir().delete_partition(tp).await {
                     Ok(()) => tracing::info!(
                         partition = %tp,
-                        "deleted the folder of a partition whose topic was deleted"
+                        "deleted the directory of a partition whose topic was deleted"
                     ),
                     Err(error) => tracing::error!(
                         partition = %tp, %error,
-                        "the folder of a partition whose topic was deleted could not be removed"
+                        "the directory of a partition whose topic was deleted could not be removed"
                     ),
                 }
             });

@@ -210,8 +210,8 @@ impl TestReplicas {
         transaction: Option<InTransaction>,
         batch: Bytes,
     ) -> impl Future<Output = ProduceResult> + use<> {
-        let (answers, mut answered) = mpsc::unbounded_channel();
-        let request = PendingProduce::new(0, [tp].into_iter(), None, answers, None);
+        let (responses, mut responded) = mpsc::unbounded_channel();
+        let request = PendingProduce::new(0, [tp].into_iter(), None, responses, None);
         let (batches, leader_epoch) = (highwater_record::split(batch).unwrap(), LeaderEpoch::NONE);
         self.partition(tp).append(ToAppend {
             batches,
@@ -222,7 +222,7 @@ impl TestReplicas {
             request,
             slot: 0,
         });
-        async move { soon(answered.recv()).await.unwrap().results.remove(0).1 }
+        async move { soon(responded.recv()).await.unwrap().results.remove(0).1 }
     }
 }
 

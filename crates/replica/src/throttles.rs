@@ -1,25 +1,25 @@
 //! The limits on the rate at which old records are copied, so that producers don't notice it.
 
 mod copy_rate;
-mod copy_turns;
 mod log_move;
+mod throttle;
 
 use highwater_metadata::{MoveThrottle, MoveThrottles};
 use highwater_settings::BrokerSettings;
 use highwater_types::BrokerId;
 
 pub use self::copy_rate::ProducerLoad;
-use self::copy_turns::CopyTurns;
 use self::log_move::LogMoveThrottle;
+use self::throttle::ReplicationThrottle;
 use crate::clock::Clock;
 
 /// All throttles of one broker.
 pub struct Throttles {
     me: BrokerId,
     /// Limits the rate at which replicas that are not in sync get old records.
-    pub copying: CopyTurns,
+    pub copying: ReplicationThrottle,
     /// Kafka's throttles: a limit for replicas that a move adds, in addition to that of `copying`.
-    pub(crate) replica_moves: CopyTurns,
+    pub(crate) replica_moves: ReplicationThrottle,
     /// A limit for logs that move between the data dirs, in addition to that of `copying`.
     pub(crate) log_moves: LogMoveThrottle,
 }
@@ -28,8 +28,8 @@ impl Throttles {
     pub(crate) fn new(settings: &BrokerSettings, clock: &Clock) -> Self {
         Self {
             me: settings.id,
-            copying: CopyTurns::new(clock.clone(), settings.move_bytes_per_second_max),
-            replica_moves: CopyTurns::unlimited(clock.clone()),
+            copying: ReplicationThrottle::new(clock.clone(), settings.move_bytes_per_second_max),
+            replica_moves: ReplicationThrottle::unlimited(clock.clone()),
             log_moves: LogMoveThrottle::new(clock.clone()),
         }
     }

@@ -33,7 +33,7 @@ impl AckOutcome {
             Self::Committed => None,
             Self::NotEnoughReplicas => Some(ErrorCode::NotEnoughReplicasAfterAppend),
             Self::TimedOut => Some(ErrorCode::RequestTimedOut),
-            Self::LeadershipLost if mutation::is_on(Mutation::RefusalWhenDeposed) => Some(ErrorCode::NotLeader),
+            Self::LeadershipLost if mutation::is_on(Mutation::RejectionWhenDeposed) => Some(ErrorCode::NotLeader),
             // `NotLeader` would tell the producer that nothing was written.
             Self::LeadershipLost => Some(ErrorCode::Unavailable),
         }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn t15_with_too_few_replicas_in_sync_at_completion_the_outcome_is_unknown() {
+    fn with_too_few_replicas_in_sync_at_completion_the_outcome_is_unknown() {
         let mut queue = queue();
         let done: Vec<_> = queue.complete(Offset::new(5), false).collect();
         assert_eq!(done, [("a", AckOutcome::NotEnoughReplicas)]);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn t25_the_loss_of_leadership_ends_every_wait() {
+    fn the_loss_of_leadership_ends_every_wait() {
         let mut queue = queue();
         assert_eq!(queue.fail_all(), ["a", "b", "c"]);
         assert!(queue.is_empty());

@@ -39,10 +39,10 @@ fn benches(c: &mut Criterion) {
     let acls = acls();
     let index = AclIndex::new(&acls, [Principal::user("admin")], false);
     let host = Some("10.0.0.1".parse().unwrap());
-    let mut ask = |what: &str, user: &str, operation, topic: &str, answer: bool| {
+    let mut ask = |what: &str, user: &str, operation, topic: &str, response: bool| {
         let principal = Principal::user(user);
         let ask = || index.allows(black_box(&principal), host, operation, ResourceType::Topic, black_box(topic));
-        assert_eq!(ask(), answer, "{what}");
+        assert_eq!(ask(), response, "{what}");
         c.bench_function(what, |b| b.iter(ask));
     };
     ask("allowed by name", "service-500", Operation::Write, "team-500.topic-3", true);

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acl_that_could_never_be_right_is_refused() {
+    fn an_acl_that_could_never_be_right_is_rejected() {
         let topic = acl(ResourceType::Topic, PatternType::Literal, "orders");
         assert_eq!(topic.check(), Ok(()));
         assert_eq!(Acl { name: String::new(), ..topic.clone() }.check(), Err(AclError::NoName));

@@ -54,12 +54,12 @@ struct Patterns {
 /// The rights that all ACLs of one pattern give and deny.
 #[derive(Debug, Default)]
 struct Entry {
-    every_host: Rights,
-    by_host: BTreeMap<IpAddr, Rights>,
+    every_host: Permissions,
+    by_host: BTreeMap<IpAddr, Permissions>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Rights {
+struct Permissions {
     allowed: Operations,
     denied: Operations,
 }
@@ -110,12 +110,13 @@ impl AclIndex {
         if own.is_some_and(|rules| rules.is_super_user) {
             return true;
         }
-        let rights = self.rights(own, host, resource_type, name);
-        if rights.denied.has_any(Operations::one(operation)) && !mutation::is_on(Mutation::DenyIgnored) {
+        let permissions = self.permissions(own, host, resource_type, name);
+        if permissions.denied.has_any(Operations::one(operation)) && !mutation::is_on(Mutation::DenyIgnored) {
             return false;
         }
         let is_covered = |all: &Rules| all.patterns(resource_type).is_some_and(|patterns| patterns.cover(name));
-        rights.allowed.has_any(Operations::implying(operation)) || self.all.as_ref().is_some_and(|all| !is_covered(all))
+        permissions.allowed.has_any(Operations::implying(operation))
+            || self.all.as_ref().is_some_and(|all| !is_covered(all))
     }
 
     /// Returns whether an ACL denies `operation` on the resource `name` to `principal`. While there is such an ACL, no
@@ -130,18 +131,24 @@ impl AclIndex {
     ) -> bool {
         let own = self.principals.get(principal);
         own.is_none_or(|rules| !rules.is_super_user)
-            && self.rights(own, host, resource_type, name).denied.has_any(Operations::one(operation))
+            && self.permissions(own, host, resource_type, name).denied.has_any(Operations::one(operation))
     }
 
     /// Returns what all ACLs say about the resource `name`, for a principal with the rules `own`.
-    fn rights(&self, own: Option<&Rules>, host: Option<IpAddr>, resource_type: ResourceType, name: &str) -> Rights {
-        let mut rights = Rights::default();
+    fn permissions(
+        &self,
+        own: Option<&Rules>,
+        host: Option<IpAddr>,
+        resource_type: ResourceType,
+        name: &str,
+    ) -> Permissions {
+        let mut permissions = Permissions::default();
         for rules in [Some(&self.everybody), own].into_iter().flatten() {
             if let Some(patterns) = rules.patterns(resource_type) {
-                patterns.add_rights(name, host, &mut rights);
+                patterns.add_permissions(name, host, &mut permissions);
             }
         }
-        rights
+        permissions
     }
 
     /// Returns whether `principal` may do `operation` with some resource of a type, which need not exist. Kafka asks
@@ -162,8 +169,8 @@ impl AclIndex {
             return true;
         }
         let asked = Operations::one(operation);
-        let allows = |entry: &Entry| entry.rights(host).allowed.has_any(asked);
-        let denies = |entry: &Entry| entry.rights(host).denied.has_any(asked);
+        let allows = |entry: &Entry| entry.permissions(host).allowed.has_any(asked);
+        let denies = |entry: &Entry| entry.permissions(host).denied.has_any(asked);
 
         let rules = self.principals.get(principal).into_iter().chain([&self.everybody]);
         let patterns: Vec<&Patterns> = rules.filter_map(|rules| rules.patterns(resource_type)).collect();
@@ -211,15 +218,15 @@ impl Patterns {
     }
 
     /// Adds what all patterns that cover a name say about it.
-    fn add_rights(&self, name: &str, host: Option<IpAddr>, rights: &mut Rights) {
+    fn add_permissions(&self, name: &str, host: Option<IpAddr>, permissions: &mut Permissions) {
         if let Some(entry) = &self.wildcard {
-            rights.add(entry.rights(host));
+            permissions.add(entry.permissions(host));
         }
         if let Some(entry) = self.literal.get(name) {
-            rights.add(entry.rights(host));
+            permissions.add(entry.permissions(host));
         }
         for entry in self.prefixes_of(name) {
-            rights.add(entry.rights(host));
+            permissions.add(entry.permissions(host));
         }
     }
 
@@ -237,29 +244,29 @@ impl Patterns {
 impl Entry {
     fn add(&mut self, acl: &Acl) {
         let operations = Operations::of_acl(acl.operation);
-        let rights = match acl.permission {
-            Permission::Allow => Rights { allowed: operations, ..Rights::default() },
-            Permission::Deny => Rights { denied: operations, ..Rights::default() },
+        let permissions = match acl.permission {
+            Permission::Allow => Permissions { allowed: operations, ..Permissions::default() },
+            Permission::Deny => Permissions { denied: operations, ..Permissions::default() },
         };
         if acl.host == WILDCARD {
-            self.every_host.add(rights);
+            self.every_host.add(permissions);
         } else if let Ok(host) = acl.host.parse::<IpAddr>() {
-            self.by_host.entry(host.to_canonical()).or_default().add(rights);
+            self.by_host.entry(host.to_canonical()).or_default().add(permissions);
         }
     }
 
-    fn rights(&self, host: Option<IpAddr>) -> Rights {
-        let mut rights = self.every_host;
+    fn permissions(&self, host: Option<IpAddr>) -> Permissions {
+        let mut permissions = self.every_host;
         if !self.by_host.is_empty()
             && let Some(of_host) = host.and_then(|host| self.by_host.get(&host.to_canonical()))
         {
-            rights.add(*of_host);
+            permissions.add(*of_host);
         }
-        rights
+        permissions
     }
 }
 
-impl Rights {
+impl Permissions {
     fn add(&mut self, other: Self) {
         self.allowed.0 |= other.allowed.0;
         self.denied.0 |= other.denied.0;

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_without_a_kind_is_refused() {
+    fn a_text_without_a_kind_is_rejected() {
         for text in ["", "alice", ":alice"] {
             assert_eq!(text.parse::<Principal>(), Err(PrincipalError(text.to_owned())));
         }

@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_make_no_sense_are_refused() {
+    fn values_that_make_no_sense_are_rejected() {
         for value in [-1.0, f64::NAN, f64::INFINITY] {
             assert!(QuotaValue::new(value).is_err());
         }

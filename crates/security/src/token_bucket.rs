@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_waits_is_refused_and_takes_nothing() {
+    fn a_request_that_waits_is_rejected_and_takes_nothing() {
         let mut bucket = TokenBucket::new(Duration::ZERO);
         assert_eq!(bucket.try_take(1.0, 15.0, Duration::ZERO), Ok(()));
         assert_eq!(bucket.try_take(1.0, 1.0, Duration::ZERO), Err(seconds(5)));

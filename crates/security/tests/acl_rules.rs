@@ -133,7 +133,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn the_index_answers_as_the_rules_say(
+    fn the_index_responds_as_the_rules_say(
         acls in proptest::collection::vec(acls(), 0..12),
         super_users in proptest::collection::vec(principals(), 0..2),
         allow_everyone_if_no_acl: bool,
@@ -144,11 +144,11 @@ proptest! {
         for question in questions {
             let Question { principal, host, operation, resource_type } = &question;
             for name in NAMES.iter().chain(&["abcx", "abe", "x", "hardcode"]) {
-                let answer = index.allows(principal, *host, *operation, *resource_type, name);
-                prop_assert_eq!(answer, model.allows(&question, name), "{:?} on {}", question, name);
+                let response = index.allows(principal, *host, *operation, *resource_type, name);
+                prop_assert_eq!(response, model.allows(&question, name), "{:?} on {}", question, name);
             }
-            let answer = index.allows_any(principal, *host, *operation, *resource_type);
-            prop_assert_eq!(answer, model.allows_any(&question), "{:?} on any", question);
+            let response = index.allows_any(principal, *host, *operation, *resource_type);
+            prop_assert_eq!(response, model.allows_any(&question), "{:?} on any", question);
         }
     }
 }
@@ -214,7 +214,7 @@ fn a_client_on_a_dual_stack_socket_matches_its_ipv4_address() {
 }
 
 #[test]
-fn the_right_to_write_to_some_topic_needs_one_that_is_not_denied_as_a_whole() {
+fn the_permission_to_write_to_some_topic_needs_one_that_is_not_denied_as_a_whole() {
     let any = |acls: &[&str], user| {
         index(acls, false).allows_any(&Principal::user(user), None, Operation::Write, ResourceType::Topic)
     };

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn t56_connections_and_partitions_together_leave_descriptors_for_the_rest() {
+    fn connections_and_partitions_together_leave_descriptors_for_the_rest() {
         let shares = |limit| DescriptorShares::compute(Some(limit), 4096);
         assert_eq!(shares(1024), DescriptorShares { connections_max: 277, partitions_max: Some(555) });
         assert_eq!(shares(20_000), DescriptorShares { connections_max: 4096, partitions_max: Some(14_526) });

@@ -62,9 +62,9 @@ impl KeySource {
                 text.map_err(|error| format!("can't read {}: {error}", path.display()))
             }
             Self::Url(url) => {
-                let answered = tokio::time::timeout(FETCH_TIMEOUT, url.fetch()).await;
-                let answered = answered.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
-                answered.map_err(|error| format!("can't fetch {}: {error}", url.url))
+                let responded = tokio::time::timeout(FETCH_TIMEOUT, url.fetch()).await;
+                let responded = responded.unwrap_or_else(|_| Err(format!("no response within {FETCH_TIMEOUT:?}")));
+                responded.map_err(|error| format!("can't fetch {}: {error}", url.url))
             }
         }
     }
@@ -111,7 +111,7 @@ impl KeyUrl {
             .header(ACCEPT, "application/json")
             .header(USER_AGENT, concat!("highwater/", env!("CARGO_PKG_VERSION")));
         let body = http_get(self.connect().await?, request, KEYS_BYTES_MAX).await.map_err(|error| error.to_string())?;
-        String::from_utf8(body).map_err(|_| "the answer is not UTF-8 text".to_owned())
+        String::from_utf8(body).map_err(|_| "the response is not UTF-8 text".to_owned())
     }
 }
 
@@ -121,8 +121,8 @@ pub mod test_server {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Answers each request with what `answer` returns: the status, and the text. Returns the address.
-    pub async fn serve(answer: impl Fn() -> (u16, String) + Send + 'static) -> String {
+    /// Answers each request with what `response` returns: the status, and the text. Returns the address.
+    pub async fn serve(response: impl Fn() -> (u16, String) + Send + 'static) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -133,7 +133,7 @@ pub mod test_server {
                     request.push(connection.read_u8().await.unwrap());
                 }
                 assert!(request.starts_with(b"GET /keys?v=1 HTTP/1.1\r\n"));
-                let (status, text) = answer();
+                let (status, text) = response();
                 let head = format!("HTTP/1.1 {status} Status\r\ncontent-length: {}\r\n\r\n", text.len());
                 // An error means that the client has read enough.
                 let _ = connection.write_all((head + &text).as_bytes()).await;
@@ -176,17 +176,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_without_keys_or_with_too_many_bytes_is_an_error() {
+    async fn a_response_without_keys_or_with_too_many_bytes_is_an_error() {
         assert_eq!(fetch(200, KEYS_BYTES_MAX).await, Ok(KEYS_BYTES_MAX));
         assert!(fetch(200, KEYS_BYTES_MAX + 1).await.is_err_and(|error| error.contains("more than")));
         assert!(fetch(302, 10).await.is_err_and(|error| error.contains("302")));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_does_not_answer_is_an_error() {
+    async fn a_server_that_does_not_respond_is_an_error() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let read = KeySource::parse(&url).unwrap().read().await;
-        assert!(read.is_err_and(|error| error.contains("no answer within 5s")));
+        assert!(read.is_err_and(|error| error.contains("no response within 5s")));
     }
 }

@@ -166,12 +166,12 @@ mod tests {
 
     #[test]
     fn a_name_with_line_breaks_does_not_make_a_line_of_its_own() {
-        assert_eq!(&*as_one_line(b"refused: a\r\nb\n"), b"refused: a\\r\\nb\n");
-        assert_eq!(&*as_one_line(b"refused: a\n"), b"refused: a\n");
+        assert_eq!(&*as_one_line(b"rejected: a\r\nb\n"), b"rejected: a\\r\\nb\n");
+        assert_eq!(&*as_one_line(b"rejected: a\n"), b"rejected: a\n");
     }
 
     #[test]
-    fn t56_a_log_that_nobody_reads_blocks_no_thread_and_reports_dropped_lines_later() {
+    fn a_log_that_nobody_reads_blocks_no_thread_and_reports_dropped_lines_later() {
         let (queue, waiting) = LogQueue::new();
         let read = Arc::new(Mutex::new(Vec::new()));
         let stalled = read.lock();

@@ -81,8 +81,8 @@ impl SharedText {
         let text = {
             let mut running = self.0.lock();
             // A finished text is there for as long as somebody has yet to take it. It is too old for a new request.
-            let present = running.as_ref().and_then(WeakShared::upgrade).filter(|text| text.peek().is_none());
-            present.unwrap_or_else(|| {
+            let current = running.as_ref().and_then(WeakShared::upgrade).filter(|text| text.peek().is_none());
+            current.unwrap_or_else(|| {
                 let text = collect.boxed().shared();
                 *running = text.downgrade();
                 text
@@ -100,7 +100,7 @@ pub async fn serve(listener: Box<dyn Listener>, scrapes: watch::Receiver<Scrape>
         let served = serve_connection(io, scrapes.clone(), Arc::clone(&text), token.clone());
         async move {
             if tokio::time::timeout(CONNECTION_TIME_MAX, served).await.is_err() {
-                debug!("closed a scraper's connection: it did not take its answer in time");
+                debug!("closed a scraper's connection: it did not take its response in time");
             }
         }
     })
@@ -195,15 +195,15 @@ mod tests {
             ("/healthz", "host: x", 200),
         ] {
             let mut client = connect(&connections, &format!("GET {path} HTTP/1.1\r\n{header}\r\n\r\n")).await;
-            let mut answer = String::new();
-            client.read_to_string(&mut answer).await.unwrap();
-            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}, {header}: {answer}");
-            assert_eq!(answer.contains("highwater_build_info"), (path, status) == ("/metrics", 200), "{answer}");
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{path}, {header}: {response}");
+            assert_eq!(response.contains("highwater_build_info"), (path, status) == ("/metrics", 200), "{response}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_hold_their_connections_do_not_keep_a_scraper_from_its_answer() {
+    async fn clients_that_hold_their_connections_do_not_keep_a_scraper_from_its_response() {
         let connections = start(None);
         const GET: &str = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n";
         let mut held = Vec::new();
@@ -213,10 +213,10 @@ mod tests {
             held.push(connect(&connections, GET).await);
         }
         let mut scraper = connect(&connections, GET).await;
-        let mut answer = String::new();
-        let read = tokio::time::timeout(Duration::from_secs(1), scraper.read_to_string(&mut answer)).await;
+        let mut response = String::new();
+        let read = tokio::time::timeout(Duration::from_secs(1), scraper.read_to_string(&mut response)).await;
         read.expect("others had to go").unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.contains("highwater_build_info"), "{answer}");
+        assert!(response.starts_with("HTTP/1.1 200 OK") && response.contains("highwater_build_info"), "{response}");
     }
 
     #[tokio::test]

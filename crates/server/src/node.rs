@@ -141,7 +141,7 @@ impl Node {
         tokio::select! {
             biased;
             Some(why) = broker => {
-                let failure = if why.can_start_anew() { NodeFailure::RestartBroker } else { NodeFailure::EndProcess };
+                let failure = if why.can_restart() { NodeFailure::RestartBroker } else { NodeFailure::EndProcess };
                 failure(why.to_string())
             }
             Some(why) = controller => NodeFailure::EndProcess(why),

@@ -54,7 +54,7 @@ fn log_configuration_file(file: Option<&Path>) {
     match file {
         Some(file) => info!(file = %file.display(), "read the configuration"),
         None if Path::new("highwater.toml").exists() => {
-            warn!("highwater.toml in this folder is not read; `--config highwater.toml` reads it");
+            warn!("highwater.toml in this directory is not read; `--config highwater.toml` reads it");
         }
         None => info!("no configuration file is given, so settings without a flag or a variable have their defaults"),
     }
@@ -107,7 +107,7 @@ async fn serve(config: Config, shares: DescriptorShares) -> Result<(), ServerErr
             }
         }
     }
-    info!(after_ms = millis(stopping), "ended in good order");
+    info!(after_ms = millis(stopping), "shut down cleanly");
     if let Some(metrics) = metrics {
         metrics.abort();
     }

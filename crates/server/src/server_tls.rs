@@ -188,9 +188,9 @@ async fn reload_changed_files(tls: Arc<TlsNet>) {
         let reloading = Arc::clone(&tls);
         let Ok(outcome) = tokio::task::spawn_blocking(move || reloading.reload()).await else { continue };
         match outcome {
-            ReloadOutcome::Unchanged | ReloadOutcome::Refused { repeated: true, .. } => {}
+            ReloadOutcome::Unchanged | ReloadOutcome::Rejected { repeated: true, .. } => {}
             ReloadOutcome::Replaced => info!("new connections use the changed certificate files"),
-            ReloadOutcome::Refused { error, .. } => {
+            ReloadOutcome::Rejected { error, .. } => {
                 error!(%error, "the changed certificate files can't be used; all of the old ones stay in use");
             }
         }

@@ -189,7 +189,7 @@ mod tests {
 
     /// A verifier, and the folder with its file.
     struct Verifier {
-        folder: TempDir,
+        directory: TempDir,
         keys: TokenKeys,
     }
 
@@ -205,11 +205,11 @@ mod tests {
 
     impl Verifier {
         async fn new(keys: &[Value]) -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            let file = folder.path().join("keys.json");
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join("keys.json");
             std::fs::write(&file, json!({"keys": keys}).to_string()).unwrap();
             let keys = open(file.to_str().unwrap()).await;
-            Self { folder, keys }
+            Self { directory, keys }
         }
 
         fn verify(&self, token: &str) -> Result<VerifiedToken, String> {
@@ -224,7 +224,7 @@ mod tests {
         }
 
         fn write(&self, text: &str) {
-            std::fs::write(self.folder.path().join("keys.json"), text).unwrap();
+            std::fs::write(self.directory.path().join("keys.json"), text).unwrap();
         }
     }
 
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_for_another_service_or_another_time_is_refused() {
+    async fn a_token_for_another_service_or_another_time_is_rejected() {
         let key = EcKey::new();
         let verifier = Verifier::new(&[key.jwk("1")]).await;
         let with = |claim: &str, value: Value| {
@@ -275,7 +275,7 @@ mod tests {
         assert_eq!(with("exp", json!(1_800_000_000.5)), alice(), "times may have a fraction");
         assert_eq!(with("exp", json!(NOW_S)), Err("it has expired".to_owned()));
         assert_eq!(with("nbf", json!(NOW_S + 40)), Err("it can't be used yet".to_owned()));
-        let refused = [
+        let rejected = [
             ("iss", json!("https://other.example.org")),
             ("iss", Value::Null),
             ("aud", json!("billing")),
@@ -288,7 +288,7 @@ mod tests {
             ("exp", json!("1900000000")),
             ("nbf", json!("soon")),
         ];
-        for (claim, value) in refused {
+        for (claim, value) in rejected {
             assert!(with(claim, value.clone()).is_err(), "{claim}: {value}");
         }
     }
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_without_a_signature_by_a_known_key_is_refused() {
+    async fn a_token_without_a_signature_by_a_known_key_is_rejected() {
         let (key, other) = (EcKey::new(), EcKey::new());
         let verifier = Verifier::new(&[key.jwk("1")]).await;
         let good = key.token("1", &claims());
@@ -373,18 +373,18 @@ mod tests {
             tokio::time::resume();
         };
         let (old, new) = (EcKey::new(), EcKey::new());
-        let answer = Arc::new(parking_lot::Mutex::new((200, json!({"keys": [old.jwk("1")]}).to_string())));
-        let served = Arc::clone(&answer);
+        let response = Arc::new(parking_lot::Mutex::new((200, json!({"keys": [old.jwk("1")]}).to_string())));
+        let served = Arc::clone(&response);
         let keys = open(&test_server::serve(move || served.lock().clone()).await).await;
         let verify = async |token: String| keys.verify(&token, NOW_S * 1000).await;
         assert_eq!(verify(old.token("1", &claims())).await, alice());
 
-        *answer.lock() = (200, json!({"keys": [old.jwk("1"), new.jwk("2")]}).to_string());
+        *response.lock() = (200, json!({"keys": [old.jwk("1"), new.jwk("2")]}).to_string());
         assert!(verify(new.token("2", &claims())).await.is_err(), "the keys were fetched a moment ago");
         wait().await;
         assert_eq!(verify(new.token("2", &claims())).await, alice());
 
-        *answer.lock() = (503, String::new());
+        *response.lock() = (503, String::new());
         wait().await;
         assert!(verify(new.token("3", &claims())).await.is_err());
         assert!(keys.last_reading.lock().await.failure.as_ref().is_some_and(|error| error.contains("503")));

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn voters_round_trip_and_refuse_a_controller_named_twice() {
+    fn voters_round_trip_and_reject_a_controller_named_twice() {
         let voters = Voters::from_text("1@a:9093, 2@b:9093").unwrap();
         assert_eq!(Voters::from_raw(&voters.to_raw()), Ok(voters));
         assert!(Voters::from_text("1@a:9093,1@b:9093").unwrap_err().contains("twice"));

@@ -82,8 +82,8 @@ impl Config {
     /// Returns whether this process is a whole cluster: one controller and one broker, without others.
     pub fn is_alone(&self) -> bool {
         let controller = &self.controller;
-        let founds = self.node.roles.controller() && controller.voters.0.is_empty() && !controller.join;
-        founds && self.node.roles.broker() && self.broker.controllers.is_empty()
+        let bootstraps = self.node.roles.controller() && controller.voters.0.is_empty() && !controller.join;
+        bootstraps && self.node.roles.broker() && self.broker.controllers.is_empty()
     }
 
     /// Returns the address on which the console listens. Port 0 stands for any free port. `None`: there is no console.

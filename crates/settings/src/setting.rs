@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_out_of_range_is_refused_with_the_range() {
+    fn a_value_out_of_range_is_rejected_with_the_range() {
         let idle = |value: u64| check_range("idle_ms", &value, 1_000..);
         assert_eq!(idle(1_000), Ok(()));
         assert_eq!(idle(999).unwrap_err(), "must be 1000 or more, not 999");
@@ -171,7 +171,7 @@ mod tests {
         );
         assert_eq!(setting.placeholder, "PATH,...");
         assert!(
-            setting.help.starts_with("The folders of its logs, each on a disk of its own: a disk that fails takes")
+            setting.help.starts_with("The directories of its logs, each on a disk of its own: a disk that fails takes")
         );
         let mut config = Config::default();
         setting.set(&mut config, &RawValue::Text("/a,/b".to_owned())).unwrap();

@@ -3,7 +3,7 @@
 //! An entry has a name, a type, a default, and sometimes the range of allowed values:
 //!
 //! ```text
-//! /// Logs of one data folder that are fsynced side by side.
+//! /// Maximum number of logs in one data directory that are fsynced concurrently.
 //! sync_parallel_max: usize = 8, allowed 1..;
 //! ```
 //!
@@ -39,7 +39,7 @@ settings! {
         /// controller, broker or both. Small clusters run both in each process; large ones keep controllers apart.
         roles: Roles = Roles([Role::Controller, Role::Broker].into());
 
-        /// Threads that run the server's tasks; 0: one for each processor.
+        /// Threads that run the server's tasks; 0: one per CPU.
         worker_threads: usize = 0, allowed ..=1024;
 
         /// The address for Prometheus (GET /metrics) and for health checks (GET /healthz). An address that other
@@ -50,13 +50,13 @@ settings! {
         metrics_tls: bool = false;
 
         /// A file with the token that GET /metrics needs, in the header `Authorization: Bearer TOKEN`. GET /healthz
-        /// needs none. `highwater certificates --metrics-token` makes such a file. It is read again when it changes.
+        /// needs none. `highwater certificates --metrics-token` creates such a file. It is read again when it changes.
         /// Empty: anybody who reaches metrics_listen can read the metrics.
         metrics_token_file: Option<PathBuf> = None;
 
-        /// The address of the web console. It is encrypted, and asks for logins, in the same way as broker.listen. auto:
-        /// port 8092 of this machine if the server is a whole cluster, and no console otherwise. off: no console. If a
-        /// port that only this machine can reach is in use, the console takes any free one.
+        /// The address of the web console. It is encrypted, and authenticates users, in the same way as broker.listen.
+        /// auto: port 8092 of this machine if the server is a whole cluster, and no console otherwise. off: no console.
+        /// If a port that only this machine can reach is in use, the console takes any free one.
         console_listen: ConsoleAddress = ConsoleAddress::Auto;
     }
 
@@ -87,41 +87,41 @@ settings! {
         /// newest metadata that is left. Changes that only the lost disks had are gone.
         rebuild_from_survivors: bool = false;
 
-        /// The folder of its vote, log and metadata. It must outlive the process, and be on a disk of its own if that
-        /// can be.
+        /// The directory for the controller's vote, log and metadata. It must be persistent, and should have its own
+        /// disk.
         data_dir: PathBuf = PathBuf::from("highwater-data/controller");
 
-        /// The identity of the cluster, checked at every meeting of two nodes. Empty: chosen by the first active
+        /// The cluster id, which is checked whenever two nodes connect. Empty: chosen by the first active
         /// controller.
         cluster_id: Option<String> = None;
 
-        /// The least time without a word from the active controller before another stands for election.
+        /// Minimum election timeout: how long a controller waits to hear from the active one before it starts an
+        /// election.
         election_timeout_min_ms: u64 = 150;
 
-        /// The most such time. The actual one is random, between controller.election_timeout_min_ms and this.
+        /// Maximum election timeout. The actual timeout is random, between controller.election_timeout_min_ms and this.
         // A leader that is silent for this time counts as dead. Each controller then waits for a random time, up to the
         // difference of the two settings, so that not all stand for election at once.
         election_timeout_max_ms: u64 = 300;
 
-        /// Interval at which the active controller tells the others that it is there; at most half of the least
-        /// election timeout.
+        /// Interval of the active controller's heartbeats; at most half of the minimum election timeout.
         heartbeat_ms: u64 = 50, allowed 1..;
 
-        /// A broker that has been silent for so long is fenced. (One whose connection closes is fenced after
+        /// A broker that sends no heartbeat for this long is fenced. (One whose connection closes is fenced after
         /// fence_grace_ms.)
         session_timeout_ms: u32 = 3_000, allowed 100..;
 
         /// Time in which a broker may come back after its connection closed, before it is fenced.
         fence_grace_ms: u32 = 100;
 
-        /// Partitions of a topic created without saying how many.
+        /// Default number of partitions of a new topic.
         default_partitions: u32 = 1, allowed 1..;
 
-        /// Replicas of a topic created without saying how many. 0: 3, or 1 on a server that is a cluster of its own.
+        /// Default replication factor of a new topic. 0: 3, or 1 on a server that is a cluster of its own.
         default_replication_factor: u32 = 0;
 
-        /// The most partitions of all topics together, without the internal ones. Replicas do not count. Beyond this
-        /// number, new topics and partitions are refused. Set the same number on all controllers.
+        /// Maximum number of partitions of all topics together, without the internal ones. Replicas do not count.
+        /// Beyond this number, new topics and partitions are refused. Set the same number on all controllers.
         cluster_partitions_max: u32 = 200_000, allowed 1..;
 
         /// Interval at which leadership moves back to the preferred (first) replicas that are in sync. Each broker gets
@@ -158,24 +158,25 @@ settings! {
         /// of internal_listen.
         internal_advertised: Option<HostPort> = None;
 
-        /// The rack or zone it stands in: replicas of a partition are spread over racks. Empty: not known.
+        /// The broker's rack or zone: replicas of a partition are spread over racks. Empty: not known.
         rack: Option<String> = None;
 
         /// Some controllers of the cluster; the others are learned from them. Empty: controller.voters, or the
         /// controller in this process.
         controllers: Vec<HostPort> = Vec::new();
 
-        /// The folders of its logs, each on a disk of its own: a disk that fails takes only its partitions along.
+        /// The directories for the broker's logs, one per disk: a disk failure affects only the partitions on that
+        /// disk.
         data_dirs: Vec<PathBuf> = vec![PathBuf::from("highwater-data/broker")];
 
-        /// A follower that has not caught up for so long leaves the in-sync replicas.
+        /// A follower that has not caught up for this long leaves the in-sync replicas.
         replica_lag_time_max_ms: u64 = 10_000, allowed 1..;
 
         /// Memory for the newest batches of all partitions, which followers and tailing consumers read without
         /// touching files.
         cache_bytes: usize = 64 << 20, allowed 1 << 20..;
 
-        /// Appends are refused while a data folder's disk has less than this free; reads and deletes go on.
+        /// Appends are refused while a data folder's disk has less than this free; reads and deletes continue.
         // T46 in docs/internals/traps.md.
         disk_reserve_bytes: u64 = 256 << 20;
 
@@ -183,15 +184,15 @@ settings! {
         /// again.
         sync_time_max_ms: u64 = 2_500, allowed 1..;
 
-        /// Logs of one data folder that are fsynced side by side.
+        /// Maximum number of logs in one data directory that are fsynced concurrently.
         sync_parallel_max: usize = 8, allowed 1..;
 
-        /// Logs of one data folder that are opened, and recovered after an unclean stop, side by side.
+        /// Maximum number of logs in one data directory that are opened, or recovered after a crash, concurrently.
         recovery_parallel_max: usize = 4, allowed 1..;
 
-        /// Most bytes a second that the broker sends to replicas which are not in sync, such as those of a new broker.
-        /// 0: as many as leave the producers' requests as fast as usual. With a bound below the rate at which producers
-        /// write, such replicas never catch up.
+        /// Replication throttle: maximum bytes per second that the broker sends to replicas which are not in sync, such
+        /// as those of a new broker. 0: adapts, so that produce latency stays as usual. With a limit below the rate at
+        /// which producers write, such replicas never catch up.
         move_bytes_per_second_max: u64 = 0;
 
         /// Interval at which high watermarks and recovery points are written to disk.
@@ -203,22 +204,23 @@ settings! {
         /// Interval at which compaction looks for logs that are dirty enough.
         compaction_interval_ms: u64 = 15_000, allowed 1..;
 
-        /// Most keys that one pass of compaction has in memory, at some 50 bytes each.
+        /// Maximum number of keys that one compaction pass holds in memory, at about 50 bytes each.
         compaction_keys_max: usize = 1 << 20, allowed 1..;
 
-        /// The longest time that a stop waits for leadership to move away.
+        /// Timeout of a controlled shutdown, which waits for leadership to move away.
         shutdown_timeout_ms: u64 = 10_000, allowed 1..;
 
-        /// Replicas of __consumer_offsets and __transaction_state, which are made at their first use, once there are
+        /// Replicas of __consumer_offsets and __transaction_state, which are created at their first use, once there are
         /// as many brokers. 0: 3, or 1 on a server that is a cluster of its own.
         // With fewer brokers, a client that connects early would fix the topics at too few replicas.
         internal_topics_replication_factor: u32 = 0;
 
         /// Partitions of __consumer_offsets, which groups and their offsets are spread over. Used when the topic is
-        /// made.
+        /// created.
         offsets_topic_partitions: u32 = 16, allowed 1..;
 
-        /// A member of a consumer group that sends no heartbeat for so long is gone, and others take its partitions.
+        /// A member of a consumer group that sends no heartbeat for this long is removed, and others take its
+        /// partitions.
         group_session_timeout_ms: u64 = 10_000, allowed 1..;
 
         /// Interval at which members of consumer groups send heartbeats.
@@ -228,22 +230,23 @@ settings! {
         /// come; 0: not at all.
         group_initial_rebalance_delay_ms: u64 = 3_000;
 
-        /// Most members of one consumer group.
+        /// Maximum number of members of one consumer group.
         group_members_max: usize = 10_000, allowed 1..;
 
         /// Time for which the offsets of a group without members are kept. Also how long the cluster remembers a
         /// publisher with an id, and so knows its repeated requests.
         offsets_retention_ms: u64 = 7 * 24 * 3600 * 1000, allowed 1..;
 
-        /// Partitions of __transaction_state, which transactional ids are spread over. Used when the topic is made.
+        /// Partitions of __transaction_state, which transactional ids are spread over. Used when the topic is created.
         transaction_topic_partitions: u32 = 16, allowed 1..;
 
         /// The longest timeout that a transactional producer can ask for; an open transaction holds up readers of
         /// committed records.
         transaction_timeout_max_ms: u32 = 15 * 60 * 1000, allowed 1..;
 
-        /// `highwater explain` reports consumers and transactions that do not get on for so long: a member of a consumer
-        /// group that commits nothing although records wait for it, and an open transaction that holds up readers.
+        /// `highwater explain` reports consumers and transactions that make no progress for this long: a member of a
+        /// consumer group that commits nothing although records wait for it, and an open transaction that holds up
+        /// readers.
         progress_time_max_ms: u64 = 60_000, allowed 1_000..;
 
         /// Time for which a transactional id that is not used is remembered.
@@ -262,7 +265,7 @@ settings! {
         advertised_listeners: Listeners = Listeners::default();
 
         /// Creates a topic that does not exist when a Kafka client asks about it, with the controller's default
-        /// numbers of partitions and replicas. A misspelt name makes a topic then.
+        /// numbers of partitions and replicas. A misspelt name then creates a topic.
         auto_create_topics: bool = false;
 
         /// The largest request of a Kafka client; a connection that announces a larger one is closed.
@@ -273,20 +276,20 @@ settings! {
         idle_ms: u64 = 10 * 60 * 1000, allowed 1_000..;
     }
 
-    /// Encryption, logins and access control.
+    /// Encryption, authentication and access control.
     [security] SecuritySettings {
         /// Allows this node to listen beyond this machine without TLS. Whoever reaches its ports can then read and change
         /// everything.
         insecure: bool = false;
 
-        /// The certificate of this node, in PEM, followed by those of the authorities that stand between it and the root.
-        /// `highwater certificates` makes one. Files that change are read again while the node runs. Empty: no TLS.
+        /// The certificate of this node, in PEM, followed by those of any intermediate CAs. `highwater certificates`
+        /// creates one. Files that change are read again while the node runs. Empty: no TLS.
         certificate: Option<PathBuf> = None;
 
         /// The private key of the certificate, in PEM. It must not be encrypted.
         certificate_key: Option<PathBuf> = None;
 
-        /// The authority whose certificates prove that somebody is a node of this cluster. It must sign nothing else.
+        /// The CA whose certificates prove that somebody is a node of this cluster. It must sign nothing else.
         cluster_ca: Option<PathBuf> = None;
 
         /// The way in which nodes connect to each other, if there is a cluster_ca. require: by TLS only. To move a running cluster
@@ -294,11 +297,11 @@ settings! {
         /// connect without TLS, and insecure has to stay true. off: without TLS.
         cluster_tls: ClusterTls = ClusterTls::Require;
 
-        /// The authority whose certificates prove who a client is. Empty: clients need no certificate.
+        /// The CA whose certificates prove who a client is. Empty: clients need no certificate.
         client_ca: Option<PathBuf> = None;
 
-        /// Lists of certificates that their authorities have revoked, in PEM: those of nodes, of clients, or both. Whoever
-        /// shows such a certificate is refused. Of several lists of one CA, the newest counts.
+        /// Certificate revocation lists (CRLs), in PEM: for nodes, for clients, or both. A peer with a revoked
+        /// certificate is rejected. Of several lists of one CA, the newest counts.
         revocation_lists: Option<PathBuf> = None;
 
         /// true: a client without a certificate of client_ca is refused.
@@ -330,23 +333,23 @@ settings! {
         allow_everyone_if_no_acl: bool = false;
 
         /// The way in which clients connect to each listener, by its name, as in DEFAULT:SASL_SSL,EXTERNAL:SSL. broker.listen has the
-        /// name DEFAULT. PLAINTEXT: without encryption or login. SSL: TLS. SASL_SSL: TLS, and a login with a password.
-        /// SASL_PLAINTEXT: a login without encryption. A listener that is not named: PLAINTEXT.
+        /// name DEFAULT. PLAINTEXT: without encryption or authentication. SSL: TLS. SASL_SSL: TLS and SASL
+        /// authentication. SASL_PLAINTEXT: SASL without encryption. A listener that is not named: PLAINTEXT.
         protocols: ListenerProtocols = ListenerProtocols::default();
 
-        /// The longest time for which a login with a password or a token lasts. After it, Kafka clients have to log in
-        /// again (KIP-368), and streams of gRPC clients end. 0: a login ends only when its token expires, or when its
-        /// password is changed or deleted.
+        /// Maximum lifetime of a session that is authenticated with a password or a token. After it, Kafka clients must
+        /// re-authenticate (KIP-368), and streams of gRPC clients end. 0: a session ends only when its token expires,
+        /// or when its password is changed or deleted.
         max_reauth_ms: u32 = 0;
 
-        /// Rules that make a user of the subject in a client's certificate, as in Kafka's
+        /// Rules that map the subject of a client's certificate to a user, as in Kafka's
         /// ssl.principal.mapping.rules. The first rule that matches applies. COMMON_NAME takes the common name, if the
         /// subject has exactly one. RULE:PATTERN/REPLACEMENT/ rewrites the subject. DEFAULT takes the whole subject.
         principal_rules: String = "COMMON_NAME,DEFAULT".to_owned();
 
         /// The public keys of the server that gives tokens to clients (OAuth 2, OpenID Connect), as a JSON Web Key Set: a
-        /// file, or an address that begins with https://. Clients can then log in with a signed JWT. Keys that change are
-        /// read again while the node runs. Empty: no logins with tokens.
+        /// file, or an address that begins with https://. Clients can then authenticate with a signed JWT. Keys that
+        /// change are read again while the node runs. Empty: no authentication with tokens.
         oauth_jwks: Option<String> = None;
 
         /// The issuers of the tokens, one or several, as in https://id.example.org. Tokens with another claim iss are
@@ -361,7 +364,7 @@ settings! {
         oauth_user_claim: String = "sub".to_owned();
     }
 
-    /// Bounds on what clients can make a broker hold.
+    /// Limits on the resources that clients can use on a broker.
     [limits] Limits {
         /// Connections at a time; further ones are closed at once. A sixteenth of them, and at least 16, is for other nodes.
         connections_max: usize = 4096, allowed 1..;
@@ -376,13 +379,13 @@ settings! {
         /// Streams and calls at a time on one connection.
         streams_per_connection_max: u32 = 256, allowed 1..;
 
-        /// Produce requests received and not yet answered, on one stream; beyond it the stream waits.
+        /// Bytes of produce requests in flight on one stream. Beyond it, the broker applies backpressure.
         produce_stream_bytes_max: usize = 32 << 20, allowed 1..;
 
         /// Bytes of all produce requests in progress. Large gRPC requests that are still arriving can take as many more.
         produce_bytes_max: usize = 256 << 20, allowed 1..;
 
-        /// Fetch requests open at a time on one stream; beyond it the stream waits.
+        /// Fetch requests in flight on one stream. Beyond it, the broker applies backpressure.
         fetch_stream_requests_max: usize = 64, allowed 1..;
 
         /// The largest fetch answer, whatever is asked for.
@@ -396,12 +399,12 @@ settings! {
 
         /// Consumer groups in one partition of __consumer_offsets, so a cluster can have this number times
         /// broker.offsets_topic_partitions. Groups without members count until they expire or are deleted. Beyond it,
-        /// new groups are refused, and existing ones go on working.
+        /// new groups are refused, and existing ones keep working.
         groups_per_coordinator_max: usize = 50_000, allowed 1..;
 
         /// Transactional ids in one partition of __transaction_state, so a cluster can have this number times
         /// broker.transaction_topic_partitions. Idle ids count until they expire. Beyond it, new ids are refused, and
-        /// existing ones go on working.
+        /// existing ones keep working.
         transactional_ids_per_coordinator_max: usize = 200_000, allowed 1..;
 
         /// The longest time that a request may ask to wait.
@@ -410,10 +413,10 @@ settings! {
         /// The most bytes to which the batches of one produce request may decompress when they are checked.
         decompressed_bytes_max: usize = 64 << 20, allowed 1..;
 
-        /// A peer that does not answer a ping for so long is gone.
+        /// A peer that does not respond to a ping within this time is disconnected.
         keepalive_ms: u64 = 10_000, allowed 1..;
 
-        /// Time within which a new connection has to send its first request and, where that is needed, to log in.
+        /// Time within which a new connection has to send its first request and, where that is needed, to authenticate.
         handshake_ms: u64 = 10_000, allowed 1..;
     }
 

@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_out_of_range_are_refused() {
+    fn numbers_out_of_range_are_rejected() {
         assert!(u32::from_raw(&RawValue::Number(-1)).is_err());
         assert!(u32::from_text("4294967296").is_err());
         assert!(u32::from_raw(&RawValue::Flag(true)).is_err());

@@ -43,6 +43,6 @@ fn the_documentation_has_all_settings_as_the_table_says() {
     let page = page();
     if std::fs::read_to_string(&path).unwrap_or_default() != page {
         std::fs::write(&path, page).unwrap();
-        panic!("docs/reference/settings.md was out of date. It is written anew: commit it, and run the test again.");
+        panic!("docs/reference/settings.md was out of date. It is rewritten: commit it, and run the test again.");
     }
 }

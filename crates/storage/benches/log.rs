@@ -47,8 +47,8 @@ fn appends(criterion: &mut Criterion) {
     for (records, bytes) in [(1, 1024), (16, 1024), (256, 1024), (1000, 100)] {
         let batches = batch(records, bytes);
         let size = batches[0].bytes().len();
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = open(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = open(directory.path());
         group.throughput(Throughput::Bytes(size as u64));
         group.bench_function(format!("{records}x{bytes}"), |bencher| {
             bencher.iter(|| {
@@ -71,8 +71,8 @@ fn appends(criterion: &mut Criterion) {
 
 fn reads(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("read 1 MiB");
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = open(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = open(directory.path());
     let batches = batch(16, 1024);
     while log.size_bytes() < 128 << 20 {
         append(&mut log, &batches);
@@ -110,8 +110,8 @@ fn reads(criterion: &mut Criterion) {
 fn producers(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("fetch at the end");
     for producers in [1_i64, 300_000] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = open(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = open(directory.path());
         for id in 1..=producers {
             let mut builder = BatchBuilder::new(Compression::None, None);
             builder.set_producer(ProducerId::new(id), ProducerEpoch::new(0), Sequence::new(0));
@@ -134,15 +134,15 @@ fn producers(criterion: &mut Criterion) {
 fn recovery(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("open");
     group.sample_size(10);
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = open(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = open(directory.path());
     let batches = batch(64, 1024);
     while log.size_bytes() < 64 << 20 {
         append(&mut log, &batches);
     }
     drop(log);
     group.throughput(Throughput::Bytes(64 << 20));
-    group.bench_function("unclean, 64 MiB to scan", |bencher| bencher.iter(|| black_box(open(folder.path()))));
+    group.bench_function("unclean, 64 MiB to scan", |bencher| bencher.iter(|| black_box(open(directory.path()))));
     group.finish();
 }
 

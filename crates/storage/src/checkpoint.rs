@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn if_the_newest_slot_is_damaged_the_other_one_counts() {
+    fn if_the_newest_slot_is_corrupt_the_other_one_counts() {
         let hardware = SimDisk::new(1);
         let disk = hardware.mount();
         let dir = Path::new("/");

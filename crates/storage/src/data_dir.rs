@@ -27,7 +27,7 @@ use crate::config::LogConfig;
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
 use crate::log::{Log, LogOpenOptions};
-use crate::log_folder::{self, LogOrigin};
+use crate::log_directory::{self, LogOrigin};
 use crate::recovery::RecoveryReport;
 use crate::slot_file::SlotFile;
 use crate::status::DirStatus;
@@ -35,7 +35,7 @@ use copies::{COPIED_SUFFIX, COPYING_SUFFIX};
 use service::Runs;
 
 pub use copies::finish_interrupted_copies;
-pub(crate) use copies::{AdoptError, remove_folder};
+pub(crate) use copies::{AdoptError, remove_directory};
 pub use service::ServiceRun;
 
 const LOCK_FILE: &str = "lock";
@@ -76,7 +76,7 @@ pub enum DataDirError {
     #[error("the data directory {path} {format}", path = path.display())]
     Format { path: PathBuf, format: UnsupportedFormat },
     #[error("{path} can't be read: {what}", path = path.display())]
-    Damaged { path: PathBuf, what: String },
+    Corrupt { path: PathBuf, what: String },
     #[error("the data dir {path} is offline: {why}", path = path.display())]
     Offline { path: PathBuf, why: Arc<str> },
 }
@@ -109,7 +109,7 @@ pub struct DataDir {
     id: Option<FileId>,
     runs: Mutex<(SlotFile, Runs)>,
     /// The broker epoch of the present run, once it is known.
-    present_run: OnceLock<BrokerEpoch>,
+    current_run: OnceLock<BrokerEpoch>,
     /// The directories that were set aside, in this run or an earlier one.
     set_aside: Mutex<BTreeSet<PathBuf>>,
     /// `None` once the lock was released.
@@ -175,7 +175,10 @@ impl DataDir {
                 tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
                 set_aside.insert(aside);
             } else {
-                tracing::warn!(path = %path.display(), folder = entry.name, "not a partition's folder; left alone");
+                tracing::warn!(
+                    path = %path.display(), directory = entry.name,
+                    "not a partition's directory; left alone"
+                );
             }
         }
         remove_unneeded(&*disk, path, &unneeded).map_err(io)?;
@@ -192,7 +195,7 @@ impl DataDir {
             was_clean: was_clean.is_some(),
             id,
             runs: Mutex::new((runs_file, runs)),
-            present_run: OnceLock::new(),
+            current_run: OnceLock::new(),
             set_aside: Mutex::new(set_aside),
             lock: Mutex::new(Some(lock)),
         };
@@ -239,8 +242,8 @@ impl DataDir {
 
     /// Returns the last run in which this data dir was in service. `served` is the last run in which the broker itself
     /// was in service.
-    pub fn last_in_service(&self, served: BrokerEpoch) -> ServiceRun {
-        self.runs.lock().1.last_in_service(served)
+    pub fn last_in_use(&self, served: BrokerEpoch) -> ServiceRun {
+        self.runs.lock().1.last_in_use(served)
     }
 
     /// Returns the last run of the broker that was written down in this data dir.
@@ -251,8 +254,8 @@ impl DataDir {
     /// Notes durably that the broker goes into service with this data dir. `served` is the last run in which the broker
     /// was in service before. Call this once, before the controllers hear that the broker is ready. It needs no disk
     /// space. Blocks.
-    pub fn begin_service(&self, run: ServiceRun, served: BrokerEpoch) -> Result<(), DataDirError> {
-        let _ = self.present_run.set(run.broker_epoch);
+    pub fn begin_run(&self, run: ServiceRun, served: BrokerEpoch) -> Result<(), DataDirError> {
+        let _ = self.current_run.set(run.broker_epoch);
         let mut runs = self.runs.lock();
         let next = runs.1.with_next_run(run, served);
         let io = |source| DataDirError::Io { path: self.path.join(RUNS_FILE), source };
@@ -302,7 +305,7 @@ impl DataDir {
         if self.id.is_some() && self.disk.file_id(&self.path)? != self.id {
             let path = self.path.display();
             self.status.take_offline(&format!(
-                "{path} is not the folder any more that was opened: it was removed or unmounted"
+                "{path} is not the directory any more that was opened: it was removed or unmounted"
             ));
         }
         Ok(())
@@ -337,7 +340,7 @@ impl DataDir {
     ) -> Result<(Log, RecoveryReport), OpenError> {
         let this = self.clone();
         let path = self.partition_path(partition);
-        let origin = self.present_run.get().map(|run| LogOrigin { run: *run, leader_epoch });
+        let origin = self.current_run.get().map(|run| LogOrigin { run: *run, leader_epoch });
         let options = LogOpenOptions { clean: self.was_clean, origin };
         let opened = disk::run_on(&*self.disk, move || this.open_log_with(partition, config, options, now)).await;
         opened.unwrap_or_else(|source| Err(OpenError::Io { path, source }))
@@ -366,7 +369,7 @@ impl DataDir {
 
     /// Returns when a partition's folder was created; `None`: not known.
     pub fn origin(&self, partition: TopicPartition) -> Option<LogOrigin> {
-        log_folder::origin(&*self.disk, &self.partition_path(partition), partition)
+        log_directory::origin(&*self.disk, &self.partition_path(partition), partition)
     }
 
     /// Renames a partition's folder, so that it is not found any more, and returns its new path. The partition's log
@@ -375,7 +378,7 @@ impl DataDir {
         let disk = self.disk.clone();
         let dir = self.path.clone();
         let path = self.partition_path(partition);
-        let done = disk::run_on(&*self.disk, move || set_folder_aside(&*disk, &dir, partition, &path));
+        let done = disk::run_on(&*self.disk, move || set_directory_aside(&*disk, &dir, partition, &path));
         let done = done.await.and_then(|done| done);
         let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
         self.set_aside.lock().insert(aside.clone());
@@ -427,11 +430,16 @@ fn create_dir_all_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 }
 
 /// Renames a folder of a partition, so that it is not found any more, and returns its new path. `dir` is the data dir.
-fn set_folder_aside(disk: &dyn Disk, dir: &Path, partition: TopicPartition, folder: &Path) -> io::Result<PathBuf> {
+fn set_directory_aside(
+    disk: &dyn Disk,
+    dir: &Path,
+    partition: TopicPartition,
+    directory: &Path,
+) -> io::Result<PathBuf> {
     let first = dir.join(format!("{partition}{ASIDE_SUFFIX}"));
     let later = (2..).map(|number| dir.join(format!("{partition}{ASIDE_SUFFIX}-{number}")));
     let aside = std::iter::once(first).chain(later).find(|aside| !disk.exists(aside)).unwrap_or_default();
-    disk.rename(folder, &aside)?;
+    disk.rename(directory, &aside)?;
     disk.sync_dir_blocking(dir)?;
     Ok(aside)
 }
@@ -441,11 +449,11 @@ fn set_folder_aside(disk: &dyn Disk, dir: &Path, partition: TopicPartition, fold
 /// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data dir. The next one finds
 /// `P.deleted`, and removes it. Without the sync, a power loss after that could bring `P` back, with any part of its
 /// files.
-fn remove_unneeded(disk: &dyn Disk, path: &Path, folders: &[PathBuf]) -> io::Result<()> {
-    if !folders.is_empty() {
+fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io::Result<()> {
+    if !directories.is_empty() {
         disk.sync_dir_blocking(path)?;
     }
-    folders.iter().try_for_each(|folder| disk.remove_dir_all(folder))
+    directories.iter().try_for_each(|directory| disk.remove_dir_all(directory))
 }
 
 /// Parses the name of a partition's folder, which is exactly `<topic id>-<partition>`.
@@ -458,8 +466,8 @@ fn parse_partition(name: &str) -> Option<TopicPartition> {
 fn read_json<T: for<'de> Deserialize<'de>>(disk: &dyn Disk, path: &Path) -> Result<Option<T>, DataDirError> {
     let bytes = disk::read_small_file(disk, path, SMALL_FILE_BYTES_MAX)
         .map_err(|source| DataDirError::Io { path: path.to_owned(), source })?;
-    let damaged = |error: serde_json::Error| DataDirError::Damaged { path: path.to_owned(), what: error.to_string() };
-    bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(damaged)).transpose()
+    let corrupt = |error: serde_json::Error| DataDirError::Corrupt { path: path.to_owned(), what: error.to_string() };
+    bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(corrupt)).transpose()
 }
 
 fn write_json(disk: &dyn Disk, path: &Path, value: &impl Serialize) -> Result<(), DataDirError> {

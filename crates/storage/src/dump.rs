@@ -14,7 +14,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::epoch_file::EpochFile;
 pub use crate::index::OffsetEntry;
 use crate::index::OffsetIndex;
-use crate::log_folder::{TOPIC_ID_FILE, segment_paths};
+use crate::log_directory::{TOPIC_ID_FILE, segment_paths};
 pub use crate::scan::Fault;
 use crate::scan::{Scanned, Scanner};
 use crate::time_index;
@@ -22,7 +22,7 @@ pub use crate::time_index::TimeEntry;
 
 /// The content of a partition's folder, without its batches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FolderDump {
+pub struct DirectoryDump {
     /// The partition that the folder belongs to: the first line of its `topic-id` file.
     pub partition: Option<String>,
     pub checkpoint: Option<Checkpoint>,
@@ -46,9 +46,9 @@ pub enum DumpItem {
 }
 
 /// Reads everything in a partition's folder, except the batches.
-pub fn folder(disk: &dyn Disk, dir: &Path) -> io::Result<FolderDump> {
+pub fn directory(disk: &dyn Disk, dir: &Path) -> io::Result<DirectoryDump> {
     let partition = crate::disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096)?;
-    Ok(FolderDump {
+    Ok(DirectoryDump {
         partition: partition.map(|bytes| String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().to_owned()),
         checkpoint: CheckpointFile::load(disk, dir)?,
         epochs: EpochFile::load(disk, dir)?.history.entries().to_vec(),

@@ -91,11 +91,11 @@ pub(crate) struct Replayed {
     pub(crate) records: usize,
     /// Records are damaged or missing, so the history must be rebuilt from the batches. A torn last record looks the
     /// same as one that was synced and is damaged now, so it counts too.
-    pub(crate) damaged: bool,
+    pub(crate) corrupt: bool,
 }
 
 fn replay(bytes: &[u8]) -> Replayed {
-    let mut replayed = Replayed { history: EpochHistory::new(), records: 0, damaged: false };
+    let mut replayed = Replayed { history: EpochHistory::new(), records: 0, corrupt: false };
     // The number of records that the file must have, because a record says that others follow it.
     let mut records_min = 0;
     for record in bytes.as_chunks::<RECORD_LEN>().0 {
@@ -107,7 +107,7 @@ fn replay(bytes: &[u8]) -> Replayed {
             records_min = replayed.records + following as usize;
         }
     }
-    replayed.damaged = replayed.records * RECORD_LEN < bytes.len() || replayed.records < records_min;
+    replayed.corrupt = replayed.records * RECORD_LEN < bytes.len() || replayed.records < records_min;
     replayed
 }
 
@@ -128,7 +128,7 @@ impl EpochFile {
         let replayed = replay(&bytes);
         let len = (replayed.records * RECORD_LEN) as u64;
         let this = Self { path, len, waiting: Vec::new() };
-        if replayed.records > RECORDS_MAX && !replayed.damaged {
+        if replayed.records > RECORDS_MAX && !replayed.corrupt {
             return Ok((this.rewrite(disk, &replayed.history)?, replayed));
         }
         disk.open(&this.path, OpenMode::Create)?;
@@ -144,7 +144,7 @@ impl EpochFile {
         match disk::replace_file(disk, &self.path, &bytes) {
             Ok(()) => Ok(Self { len: bytes.len() as u64, waiting: Vec::new(), ..self }),
             Err(error) if disk::is_disk_full(&error) => {
-                self.cut_after_damage(disk)?;
+                self.cut_after_corruption(disk)?;
                 let clear = EpochRecord::Clear { following: history.entries().len() as u32 };
                 Ok(Self { waiting: std::iter::once(clear).chain(records).collect(), ..self })
             }
@@ -154,7 +154,7 @@ impl EpochFile {
 
     /// Cuts off everything that follows the first damaged record. That record itself stays until the next one is
     /// written over it, so the file never looks whole.
-    fn cut_after_damage(&self, disk: &dyn Disk) -> io::Result<()> {
+    fn cut_after_corruption(&self, disk: &dyn Disk) -> io::Result<()> {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let end = self.len + RECORD_LEN as u64;
         if file.len()? > end {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn t3_replaying_the_file_gives_the_history_of_epochs_after_truncations() {
+    fn replaying_the_file_gives_the_history_of_epochs_after_truncations() {
         let disk = SimDisk::new(1).mount();
         let dir = Path::new("/");
         let (mut file, _) = EpochFile::open(&*disk, dir).unwrap();
@@ -252,47 +252,47 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_a_torn_or_damaged_record_stays_damaged_until_it_is_replaced() {
+    fn a_file_with_a_torn_or_corrupt_record_stays_corrupt_until_it_is_replaced() {
         let dir = Path::new("/");
-        for damaged in 0..3 {
+        for corrupt in 0..3 {
             let (hardware, file) = with_epochs(3);
             let disk = hardware.mount();
-            match damaged {
+            match corrupt {
                 0 => disk.open(file.path(), OpenMode::ReadWrite).unwrap().truncate(file.len - 1).unwrap(),
                 record => hardware.flip_bit(file.path(), record * RECORD_LEN as u64 + 10, 0).unwrap(),
             }
             for _ in 0..2 {
                 let (_, replayed) = EpochFile::open(&*disk, dir).unwrap();
-                assert!(replayed.damaged && replayed.records < 3, "{damaged}");
+                assert!(replayed.corrupt && replayed.records < 3, "{corrupt}");
             }
             let (file, _) = EpochFile::open(&*disk, dir).unwrap();
             let history = EpochHistory::from_entries([(LeaderEpoch::new(7), offset(0))]).unwrap();
             file.rewrite(&*disk, &history).unwrap();
             let (_, replayed) = EpochFile::open(&*disk, dir).unwrap();
-            assert_eq!((replayed.history, replayed.damaged), (history, false), "{damaged}");
+            assert_eq!((replayed.history, replayed.corrupt), (history, false), "{corrupt}");
         }
     }
 
     #[test]
-    fn t46_a_history_that_is_written_in_part_because_the_disk_is_full_counts_as_damaged() {
+    fn a_history_that_is_written_in_part_because_the_disk_is_full_counts_as_corrupt() {
         let dir = Path::new("/");
         let new = EpochHistory::from_entries((5..9).map(|epoch| (LeaderEpoch::new(epoch), offset(epoch.into()))));
         let new = new.unwrap();
-        for is_damaged in [false, true] {
+        for is_corrupt in [false, true] {
             let (hardware, file) = with_epochs(8);
             let disk = hardware.mount();
-            if is_damaged {
+            if is_corrupt {
                 hardware.flip_bit(file.path(), 10, 0).unwrap();
             }
             hardware.set_capacity(hardware.used_bytes());
             let (file, _) = EpochFile::open(&*disk, dir).unwrap();
             let mut file = file.rewrite(&*disk, &new).unwrap();
-            assert_eq!(EpochFile::load(&*disk, dir).unwrap().damaged, is_damaged, "nothing is written yet");
+            assert_eq!(EpochFile::load(&*disk, dir).unwrap().corrupt, is_corrupt, "nothing is written yet");
             for room in 1..=5 {
                 hardware.set_capacity(file.len + RECORD_LEN as u64);
                 let is_whole = file.write_waiting(&*disk).unwrap();
                 let replayed = EpochFile::load(&*disk, dir).unwrap();
-                assert_eq!((is_whole, replayed.damaged), (room == 5, room < 5), "{is_damaged} {room}");
+                assert_eq!((is_whole, replayed.corrupt), (room == 5, room < 5), "{is_corrupt} {room}");
             }
             assert_eq!(EpochFile::load(&*disk, dir).unwrap().history, new);
         }

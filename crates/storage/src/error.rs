@@ -10,12 +10,12 @@ use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
 /// Offsets `start..end` whose records are damaged or missing on this replica, although they were synced once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DamagedRange {
+pub struct CorruptRange {
     pub start: Offset,
     pub end: Offset,
 }
 
-impl DamagedRange {
+impl CorruptRange {
     pub fn contains(&self, offset: Offset) -> bool {
         self.start <= offset && offset < self.end
     }
@@ -24,7 +24,7 @@ impl DamagedRange {
     }
 }
 
-impl fmt::Display for DamagedRange {
+impl fmt::Display for CorruptRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "offsets {}..{}", self.start, self.end)
     }
@@ -36,15 +36,15 @@ pub enum OpenError {
     #[error("can't open the log {path}: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "the folder {path} belongs to partition {found}, not to {expected}: it was moved or renamed",
+        "the directory {path} belongs to partition {found}, not to {expected}: it was moved or renamed",
         path = path.display()
     )]
     WrongPartition { path: PathBuf, expected: TopicPartition, found: String },
     #[error(
-        "the file {path} is damaged ({what}); remove the partition's folder to fetch it anew from its leader",
+        "the file {path} is corrupt ({what}); remove the partition's directory to fetch it again from its leader",
         path = path.display()
     )]
-    Damaged { path: PathBuf, what: String },
+    Corrupt { path: PathBuf, what: String },
 }
 
 /// Why an append failed. None of its records is in the log.
@@ -52,7 +52,7 @@ pub enum OpenError {
 pub enum AppendError {
     #[error("there is nothing to append")]
     Empty,
-    #[error("no space left on the data dir: free some, or add retention; reads go on")]
+    #[error("no space left on the data dir: free some, or add retention; reads continue")]
     DiskFull,
     #[error("the data dir is offline: {0}")]
     Offline(Arc<str>),
@@ -87,8 +87,8 @@ impl AppendError {
 pub enum ReadError {
     #[error("offset {asked} is outside the log, which has {start} to {end}")]
     OffsetOutOfRange { asked: Offset, start: Offset, end: Offset },
-    #[error("{0} are damaged on this replica")]
-    Damaged(DamagedRange),
+    #[error("{0} are corrupt on this replica")]
+    Corrupt(CorruptRange),
     /// Retention, compaction or a truncation removed the file after the read was planned. Plan the read anew.
     #[error("the records were moved or deleted while they were read; read again")]
     Gone,
@@ -100,7 +100,7 @@ impl ReadError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            Self::Damaged(_) => ErrorCode::DamagedData,
+            Self::Corrupt(_) => ErrorCode::CorruptData,
             Self::Gone => ErrorCode::OffsetNotAvailable,
             Self::Io { .. } => ErrorCode::StorageOffline,
         }
@@ -120,8 +120,8 @@ pub enum LogError {
     DiskFull,
     #[error("changing the log failed: {0}")]
     Io(#[source] io::Error),
-    #[error("can't heal {0}: they are not known to be damaged")]
-    NotDamaged(DamagedRange),
+    #[error("can't heal {0}: they are not known to be corrupt")]
+    NotCorrupt(CorruptRange),
 }
 
 impl LogError {
@@ -131,7 +131,7 @@ impl LogError {
             Self::Offline(_) | Self::Io(_) => ErrorCode::StorageOffline,
             Self::Closed => ErrorCode::BrokerShuttingDown,
             Self::DiskFull => ErrorCode::DiskFull,
-            Self::NotDamaged(_) => ErrorCode::Internal,
+            Self::NotCorrupt(_) => ErrorCode::Internal,
         }
     }
 }
@@ -140,14 +140,14 @@ impl LogError {
 #[derive(Debug, thiserror::Error)]
 pub enum HealError {
     #[error("can't heal {range}: expected a batch that starts at offset {expected}, got one that starts at {found}")]
-    OffsetGap { range: DamagedRange, expected: Offset, found: Offset },
+    OffsetGap { range: CorruptRange, expected: Offset, found: Offset },
     /// The batches before the range are damaged too. Note the damage from `at` on, and heal all of it together.
-    #[error("can't heal {range} alone: the damage begins at offset {at}")]
-    BeginsEarlier { range: DamagedRange, at: Offset },
-    #[error("can't heal {range}: the batches go on to offset {end}, beyond the damage")]
-    TooFar { range: DamagedRange, end: Offset },
+    #[error("can't heal {range} alone: the corruption begins at offset {at}")]
+    BeginsEarlier { range: CorruptRange, at: Offset },
+    #[error("can't heal {range}: the batches go on to offset {end}, beyond the corruption")]
+    TooFar { range: CorruptRange, end: Offset },
     #[error("can't heal {0}: there are no batches for them")]
-    Nothing(DamagedRange),
+    Nothing(CorruptRange),
     #[error(
         "can't heal with the batch at offset {offset}: its leader epoch is {found}, but this log knows epoch {known}"
     )]

@@ -173,7 +173,7 @@ async fn sync_one(key: LogKey, target: Arc<dyn Flushable>, job: SyncJob, syncs: 
 }
 
 /// Places for syncs, and the logs that wait for one.
-struct SyncPlaces {
+struct SyncSlots {
     waiting: VecDeque<Arc<dyn Flushable>>,
     running: usize,
     running_max: usize,
@@ -187,18 +187,18 @@ struct RunningSync {
 }
 
 /// The places for syncs that somebody waits for, and those for all others.
-struct AllPlaces {
-    awaited: SyncPlaces,
-    others: SyncPlaces,
+struct AllSyncSlots {
+    awaited: SyncSlots,
+    others: SyncSlots,
 }
 
-impl AllPlaces {
+impl AllSyncSlots {
     fn new(parallel_max: usize) -> Self {
-        let places = |running_max| SyncPlaces { waiting: VecDeque::new(), running: 0, running_max };
-        Self { awaited: places(parallel_max), others: places(OTHERS_MAX) }
+        let slots = |running_max| SyncSlots { waiting: VecDeque::new(), running: 0, running_max };
+        Self { awaited: slots(parallel_max), others: slots(OTHERS_MAX) }
     }
 
-    fn of(&mut self, is_awaited: bool) -> &mut SyncPlaces {
+    fn of(&mut self, is_awaited: bool) -> &mut SyncSlots {
         if is_awaited { &mut self.awaited } else { &mut self.others }
     }
 
@@ -209,9 +209,9 @@ impl AllPlaces {
     /// Returns the next log for which there is a place, and whether somebody waits for it.
     fn next(&mut self) -> Option<(Arc<dyn Flushable>, bool)> {
         [true, false].into_iter().find_map(|is_awaited| {
-            let places = self.of(is_awaited);
-            let has_place = places.running < places.running_max;
-            has_place.then(|| places.waiting.pop_front())?.map(|target| (target, is_awaited))
+            let slots = self.of(is_awaited);
+            let has_slot = slots.running < slots.running_max;
+            has_slot.then(|| slots.waiting.pop_front())?.map(|target| (target, is_awaited))
         })
     }
 }
@@ -219,7 +219,7 @@ impl AllPlaces {
 async fn run_flusher(mut requests: mpsc::UnboundedReceiver<FlushRequest>, parallel_max: usize, syncs: SyncStats) {
     let mut running: FuturesUnordered<BoxFuture<'static, Finished>> = FuturesUnordered::new();
     let mut syncing: BTreeMap<LogKey, RunningSync> = BTreeMap::new();
-    let mut places = AllPlaces::new(parallel_max);
+    let mut slots = AllSyncSlots::new(parallel_max);
     let key_of = |target: &Arc<dyn Flushable>| Arc::as_ptr(target).cast::<()>().addr();
     let mut is_stopping = false;
     // A log waits at this point only while as many syncs are running as may run at a time. So if none is running,
@@ -231,9 +231,9 @@ async fn run_flusher(mut requests: mpsc::UnboundedReceiver<FlushRequest>, parall
                 let failed = result.is_err();
                 target.finish_sync(job, result);
                 if let Some(sync) = syncing.remove(&key) {
-                    places.of(sync.is_awaited).running -= 1;
+                    slots.of(sync.is_awaited).running -= 1;
                     if sync.again && !failed {
-                        places.add(target);
+                        slots.add(target);
                     }
                 }
             }
@@ -244,18 +244,18 @@ async fn run_flusher(mut requests: mpsc::UnboundedReceiver<FlushRequest>, parall
                     let Some(target) = entry.target.upgrade() else { continue };
                     match syncing.get_mut(&key_of(&target)) {
                         Some(sync) => sync.again = true,
-                        None => places.add(target),
+                        None => slots.add(target),
                     }
                 }
                 Some(FlushRequest::Stop) | None => is_stopping = true,
             },
         }
-        while let Some((target, is_awaited)) = places.next() {
+        while let Some((target, is_awaited)) = slots.next() {
             let key = key_of(&target);
             if let Some(sync) = syncing.get_mut(&key) {
                 sync.again = true;
             } else if let Some(job) = target.begin_sync() {
-                places.of(is_awaited).running += 1;
+                slots.of(is_awaited).running += 1;
                 syncing.insert(key, RunningSync { is_awaited, again: false });
                 running.push(sync_one(key, target, job, syncs.clone()).boxed());
             }

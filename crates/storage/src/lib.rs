@@ -36,7 +36,7 @@ mod error;
 mod flusher;
 mod index;
 mod log;
-mod log_folder;
+mod log_directory;
 mod producers;
 mod recovery;
 mod scan;
@@ -56,14 +56,14 @@ pub use disk::{
     DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode, RealDisk, is_disk_full,
     is_out_of_descriptors, is_shortage, read_small_file, replace_file, run_on, sim,
 };
-pub use error::{AppendError, DamagedRange, HealError, LogError, OpenError, ReadError};
+pub use error::{AppendError, CorruptRange, HealError, LogError, OpenError, ReadError};
 pub use flusher::{FlushHandle, Flushable, Flusher};
 pub use log::{
     Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, HealJob, Healed, Log,
     LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RestoredFiles, SyncJob, TimestampFound,
     TimestampSearch,
 };
-pub use log_folder::LogOrigin;
+pub use log_directory::LogOrigin;
 pub use producers::{
     AbortedTransaction, BATCHES_KEPT, DuplicateOf, OngoingTransaction, ProducerDescription, ProducerStateError,
     ProducerStates, SequenceCheck,

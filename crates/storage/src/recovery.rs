@@ -33,10 +33,10 @@ use crate::compaction;
 use crate::config::LogConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, is_disk_full};
 use crate::epoch_file::EpochFile;
-use crate::error::{DamagedRange, OpenError};
+use crate::error::{CorruptRange, OpenError};
 use crate::index;
 use crate::log::{LogOpenOptions, RecoveredLog, remove_files};
-use crate::log_folder::{FolderOwner, LogOrigin, claim_folder, segment_base_offsets};
+use crate::log_directory::{DirectoryOwner, LogOrigin, claim_directory, segment_base_offsets};
 use crate::scan::{Fault, Scanned, Scanner, for_each_header};
 use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment};
 use crate::time_index;
@@ -61,16 +61,16 @@ pub struct RecoveryReport {
     /// Sound batches followed the cut. Either unsynced writes reached the disk out of order, or synced data is damaged.
     pub good_after_cut: bool,
     /// The damaged ranges below the recovery point.
-    pub damage: Vec<DamagedRange>,
+    pub corruption: Vec<CorruptRange>,
 }
 
 impl RecoveryReport {
     /// Writes a warning to the process's log if some of the partition's log was cut or is damaged.
     fn log(&self, partition: TopicPartition) {
-        if self.cut_bytes > 0 || !self.damage.is_empty() {
+        if self.cut_bytes > 0 || !self.corruption.is_empty() {
             tracing::warn!(
                 %partition,
-                damage = ?self.damage,
+                corruption = ?self.corruption,
                 cut = self.cut_bytes,
                 because = ?self.cut_because,
                 good_after = self.good_after_cut,
@@ -116,7 +116,7 @@ pub(crate) fn recover(
         move |source| OpenError::Io { path, source }
     };
     disk.create_dir_all(dir).map_err(at(dir))?;
-    let origin = claim_folder(disk, dir, FolderOwner { partition, origin: options.origin })?;
+    let origin = claim_directory(disk, dir, DirectoryOwner { partition, origin: options.origin })?;
     let (checkpoint_file, found) = CheckpointFile::open(disk, dir).map_err(at(dir))?;
     let (mut epoch_file, replayed) = EpochFile::open(disk, dir).map_err(at(dir))?;
     compaction::recover_interrupted_swaps(disk, dir).map_err(at(dir))?;
@@ -141,7 +141,7 @@ pub(crate) fn recover(
     recovery.report.origin = origin;
     recovery.report.recovery_point = checkpoint.recovery_point;
 
-    let must_rebuild_epochs = replayed.damaged || recovery.lacks_synced_epochs();
+    let must_rebuild_epochs = replayed.corrupt || recovery.lacks_synced_epochs();
     let clean =
         if options.clean && !must_rebuild_epochs { recovery.open_clean(&bases).map_err(at(dir))? } else { None };
     let (sealed, active) = match clean {
@@ -172,7 +172,7 @@ pub(crate) fn recover(
         epochs: recovery.epochs,
         epoch_file,
         checkpoint: recovery.checkpoint_file,
-        damage: recovery.report.damage.clone(),
+        corruption: recovery.report.corruption.clone(),
         doubt: recovery.checkpoint.doubt,
         unsynced_indexes: recovery.unsynced_indexes,
     };
@@ -270,7 +270,7 @@ impl Recovery<'_> {
             segments.push(scanned);
         }
         let end = segments.last().map_or(start, |scanned| scanned.end);
-        if end < recovery_point && !mutation::is_on(Mutation::DamageCutSilently) {
+        if end < recovery_point && !mutation::is_on(Mutation::CorruptionTruncatedSilently) {
             self.add_missing_range(&mut segments, end, recovery_point)?;
             segments.push(self.empty_segment(recovery_point)?);
         }
@@ -293,7 +293,7 @@ impl Recovery<'_> {
         if let Some(last) = segments.last_mut() {
             last.end = to;
         }
-        self.note_damage(from, to);
+        self.note_corruption(from, to);
         Ok(())
     }
 
@@ -303,10 +303,10 @@ impl Recovery<'_> {
         Ok(ScannedSegment { segment, index: Indexer::default(), end: base, len: 0 })
     }
 
-    fn note_damage(&mut self, from: Offset, to: Offset) {
+    fn note_corruption(&mut self, from: Offset, to: Offset) {
         let start = from.max(self.checkpoint.start_offset);
         if start < to {
-            self.report.damage.push(DamagedRange { start, end: to });
+            self.report.corruption.push(CorruptRange { start, end: to });
         }
     }
 
@@ -354,7 +354,8 @@ impl Recovery<'_> {
                 }
                 Scanned::End => break,
                 Scanned::Bad(fault)
-                    if scanner.expected_offset() < recovery_point && !mutation::is_on(Mutation::DamageCutSilently) =>
+                    if scanner.expected_offset() < recovery_point
+                        && !mutation::is_on(Mutation::CorruptionTruncatedSilently) =>
                 {
                     let from = scanner.expected_offset();
                     match scanner.find_next_good_batch(synced_end.unwrap_or(recovery_point))? {
@@ -364,9 +365,9 @@ impl Recovery<'_> {
                                 %fault,
                                 %from,
                                 to = %offset,
-                                "found damage below the recovery point"
+                                "found corruption below the recovery point"
                             );
-                            self.note_damage(from, offset);
+                            self.note_corruption(from, offset);
                             scanner.seek(position, offset);
                         }
                         // No sound batch follows below the recovery point. The caller notes the missing offsets as
@@ -413,7 +414,7 @@ impl Recovery<'_> {
     fn prepare_cut(&mut self, end: Offset, good_after: bool) -> io::Result<()> {
         self.report.good_after_cut |= good_after;
         let is_news = self.checkpoint.doubt.is_none_or(|known| end < known);
-        if !good_after || !is_news || mutation::is_on(Mutation::DamageCutSilently) {
+        if !good_after || !is_news || mutation::is_on(Mutation::CorruptionTruncatedSilently) {
             return Ok(());
         }
         self.checkpoint = Checkpoint { doubt: Some(end), closed_at: None, ..self.checkpoint };

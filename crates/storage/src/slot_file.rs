@@ -39,7 +39,7 @@ impl SlotFile {
                 file.write_at(position, &[IoSlice::new(&[0; SLOT_BYTES])])?;
             }
             file.sync_blocking()?;
-            path.parent().map_or(Ok(()), |folder| disk.sync_dir_blocking(folder))?;
+            path.parent().map_or(Ok(()), |directory| disk.sync_dir_blocking(directory))?;
         }
         let mut newest: Option<(u64, Vec<u8>)> = None;
         for position in SLOT_POSITIONS {

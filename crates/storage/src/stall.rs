@@ -25,7 +25,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StallChange {
     /// The disk has stalled: a sync has been running for so long.
-    Began { unanswered_for: Duration },
+    Began { pending_for: Duration },
     /// The stall is over: syncs are quick again.
     Ended { lasted: Duration },
 }
@@ -63,17 +63,16 @@ impl StallWatch {
             self.slow_at = now;
         }
         self.looked_at = now;
-        let unanswered_for =
-            oldest.map_or(Duration::ZERO, |began| now.saturating_duration_since(began.max(self.woke_at)));
-        if unanswered_for >= self.bound / 2 {
+        let pending_for = oldest.map_or(Duration::ZERO, |began| now.saturating_duration_since(began.max(self.woke_at)));
+        if pending_for >= self.bound / 2 {
             self.slow_at = now;
         }
         match self.stalled_since {
-            None if unanswered_for >= self.bound => {
+            None if pending_for >= self.bound => {
                 let is_again = self.ended_at.is_some_and(|at| now.saturating_duration_since(at) < FORGOTTEN_AFTER);
                 self.calm = if is_again { (self.calm * 2).min(CALM_MAX.max(self.bound)) } else { self.bound };
                 self.stalled_since = Some(now);
-                Some(StallChange::Began { unanswered_for })
+                Some(StallChange::Began { pending_for })
             }
             Some(since) if now.saturating_duration_since(self.slow_at) >= self.calm => {
                 self.stalled_since = None;
@@ -110,11 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn trap_58_a_sync_without_an_answer_stalls_the_disk_until_syncs_are_quick_again() {
+    fn a_sync_without_a_response_stalls_the_disk_until_syncs_are_quick_again() {
         let start = Instant::now();
         let mut watch = StallWatch::new(BOUND, start);
         let found = looks(&mut watch, start, (300, 30_000), |at| (at < 9_000).then_some(0));
-        let began = StallChange::Began { unanswered_for: ms(2_400) };
+        let began = StallChange::Began { pending_for: ms(2_400) };
         // The sync was last seen to be slow at 8.7 s.
         assert_eq!(found, [(2_400, began), (11_100, StallChange::Ended { lasted: ms(8_700) })]);
     }

@@ -11,7 +11,7 @@ use futures::executor::block_on;
 use highwater_record::{Batch, BatchBuilder, Compression, split};
 use highwater_storage::sim::{Crash, SimDisk};
 use highwater_storage::{
-    CompactionConfig, CompactionLimits, CopyEnd, DamagedRange, DataDir, DataDirError, Log, LogConfig, LogCopy,
+    CompactionConfig, CompactionLimits, CopyEnd, CorruptRange, DataDir, DataDirError, Log, LogConfig, LogCopy,
     OpenedDataDir, ReadPlan, ServiceRun, finish_interrupted_copies,
 };
 use highwater_types::{
@@ -67,7 +67,7 @@ fn start(hardware: &SimDisk, run: i64) -> (Vec<Arc<DataDir>>, Option<usize>) {
         let leftovers: Vec<_> = names.filter(|entry| entry.name != partition().to_string()).collect();
         assert_eq!(leftovers, [], "in {}", dir.path().display());
         let service = ServiceRun { broker_epoch: BrokerEpoch::new(run), data_dirs: 2 };
-        dir.begin_service(service, BrokerEpoch::new(run - 1)).unwrap();
+        dir.begin_run(service, BrokerEpoch::new(run - 1)).unwrap();
     }
     (opened.into_iter().map(|(dir, _)| dir).collect(), with_partition.first().copied())
 }
@@ -190,7 +190,7 @@ impl World {
         let (dirs, place) = start(&self.hardware, run);
         (self.dirs, self.place) = (dirs, place.unwrap());
         self.log = open_log(&self.dirs[self.place]);
-        assert_eq!(self.log.damage(), None);
+        assert_eq!(self.log.corruption(), None);
         let end = self.log.end_offset().get() as usize;
         assert!(end >= self.durable, "durable to {}, found to {end}", self.durable);
         let batches = read_all(&self.log);
@@ -296,7 +296,7 @@ fn a_copy_that_was_in_use_is_not_replaced_when_the_other_data_dir_is_back() {
     // The broker starts without /b.
     let (dir, _) = DataDir::open(world.hardware.mount(), Path::new("/a"), BrokerId::new(1), 1000).unwrap();
     let service = ServiceRun { broker_epoch: BrokerEpoch::new(2), data_dirs: 1 };
-    dir.begin_service(service, BrokerEpoch::new(1)).unwrap();
+    dir.begin_run(service, BrokerEpoch::new(1)).unwrap();
     world.hardware.crash(Crash::Process);
 
     let open = |path: &str| DataDir::open(world.hardware.mount(), Path::new(path), BrokerId::new(1), 1000).unwrap();
@@ -311,13 +311,13 @@ fn a_copy_that_was_in_use_is_not_replaced_when_the_other_data_dir_is_back() {
 #[test]
 fn an_older_copy_beside_the_log_is_set_aside() {
     let hardware = SimDisk::new(1);
-    let folder = |suffix: &str| format!("/b/{}{suffix}", partition());
+    let directory = |suffix: &str| format!("/b/{}{suffix}", partition());
     for suffix in ["", ".copied"] {
-        hardware.mount().create_dir_all(Path::new(&folder(suffix))).unwrap();
+        hardware.mount().create_dir_all(Path::new(&directory(suffix))).unwrap();
     }
     let opened = open_dirs(&hardware).unwrap();
     assert_eq!(opened[1].1.partitions, [partition()]);
-    let exists = |suffix| hardware.mount().exists(Path::new(&folder(suffix)));
+    let exists = |suffix| hardware.mount().exists(Path::new(&directory(suffix)));
     assert!(exists("") && exists(".aside") && !exists(".copied"));
 }
 
@@ -355,7 +355,7 @@ fn a_log_that_can_t_move_stays_in_use_and_loses_nothing() {
 
 /// On a full disk, a new leader epoch may wait to be written, and then nothing can be synced.
 #[test]
-fn t46_a_log_that_can_t_be_closed_on_a_full_disk_does_not_take_its_data_dir_offline() {
+fn a_log_that_can_t_be_closed_on_a_full_disk_does_not_take_its_data_dir_offline() {
     let (mut world, copy) = nearly_copied();
     world.append().unwrap();
     world.hardware.set_capacity(world.hardware.used_bytes());
@@ -372,8 +372,8 @@ fn t46_a_log_that_can_t_be_closed_on_a_full_disk_does_not_take_its_data_dir_offl
 #[test]
 fn a_log_whose_files_were_removed_keeps_the_open_ones_from_which_they_are_restored() {
     let (mut world, copy) = nearly_copied();
-    let folder = world.dirs[0].partition_path(partition());
-    world.hardware.empty_folders(|dir| dir == folder);
+    let directory = world.dirs[0].partition_path(partition());
+    world.hardware.empty_directories(|dir| dir == directory);
     assert!(world.finish(copy).is_err());
     let end = world.log.end_offset();
     let lost = world.log.restore_files().unwrap().lost;
@@ -404,11 +404,11 @@ fn a_segment_that_is_healed_after_it_was_copied_is_copied_again() {
     (0..15).for_each(|_| world.append().unwrap());
     world.sync().unwrap();
     let good = read_all(&world.log);
-    let folder = world.dirs[0].partition_path(partition());
-    world.hardware.flip_bit(&folder.join(format!("{:020}.log", 0)), 100, 0).unwrap();
+    let directory = world.dirs[0].partition_path(partition());
+    world.hardware.flip_bit(&directory.join(format!("{:020}.log", 0)), 100, 0).unwrap();
     let mut copy = world.copy_in_use().unwrap();
-    let first = DamagedRange { start: Offset::ZERO, end: good[0].header().next_offset() };
-    world.log.note_damage(first);
+    let first = CorruptRange { start: Offset::ZERO, end: good[0].header().next_offset() };
+    world.log.note_corruption(first);
     let healed = block_on(world.log.begin_heal(first).unwrap().run(good[..1].to_vec())).unwrap();
     assert!(world.log.finish_heal(healed));
     world.copy_piece(&mut copy, 5000).unwrap();
@@ -417,7 +417,7 @@ fn a_segment_that_is_healed_after_it_was_copied_is_copied_again() {
 }
 
 #[test]
-fn a_copy_can_t_be_finished_while_much_of_the_log_was_written_anew() {
+fn a_copy_can_t_be_finished_while_much_of_the_log_was_rewritten() {
     let (mut world, mut copy) = nearly_copied();
     let progress = copy.update(&world.log.copy_source());
     assert!(progress.can_be_finished, "{progress:?}");

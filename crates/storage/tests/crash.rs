@@ -219,7 +219,7 @@ impl World {
         let (log, report) = open(&self.hardware, &self.config, clean);
         self.log = log;
         assert_eq!(report.clean, clean);
-        assert_eq!(report.damage, [], "nothing was damaged");
+        assert_eq!(report.corruption, [], "nothing was corrupted");
         assert!(self.end() >= self.model.durable, "durable to {}, found to {}", self.model.durable, self.end());
         if crash == Crash::Process {
             assert_eq!(self.end(), end_before, "the page cache lives on");
@@ -277,7 +277,7 @@ impl World {
             assert_eq!(self.model.now.get(&base), Some(batch.bytes()), "at {base}");
         }
         assert_eq!(self.log.durable_offset().get(), self.model.durable);
-        assert_eq!(self.log.damage(), None);
+        assert_eq!(self.log.corruption(), None);
     }
 }
 
@@ -309,7 +309,7 @@ proptest! {
     }
 
     #[test]
-    fn t43_flipped_bits_in_committed_records_are_never_served_and_always_healed(
+    fn flipped_bits_in_committed_records_are_never_served_and_always_healed(
         batches in prop::collection::vec((1..5usize, 0..200usize), 1..30),
         flips in prop::collection::vec((any::<u16>(), any::<u32>(), 0..8u8), 1..4),
         crash in any::<bool>(),
@@ -353,21 +353,21 @@ fn flip_and_heal(batches: &[(usize, usize)], flips: &[(u16, u32, u8)], crash: bo
         while at < world.end() {
             match world.read(at) {
                 Ok(read) => {
-                    assert!(read.iter().all(|batch| good.contains(batch)), "damage was served");
+                    assert!(read.iter().all(|batch| good.contains(batch)), "corruption was served");
                     at = read.last().unwrap().header().next_offset().get();
                 }
-                Err(ReadError::Damaged(range)) => {
-                    world.log.note_damage(range);
+                Err(ReadError::Corrupt(range)) => {
+                    world.log.note_corruption(range);
                     at = range.end.get();
                 }
                 Err(error) => panic!("{error}"),
             }
         }
-        if world.log.damage().is_none() {
+        if world.log.corruption().is_none() {
             break;
         }
-        assert!(round <= flips.len(), "healed, and still damaged: {:?}", world.log.damaged_ranges());
-        while let Some(range) = world.log.damage() {
+        assert!(round <= flips.len(), "healed, and still corrupt: {:?}", world.log.corrupt_ranges());
+        while let Some(range) = world.log.corruption() {
             let job = world.log.begin_heal(range).unwrap();
             let wanted = job.range();
             let within =

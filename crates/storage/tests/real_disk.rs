@@ -56,8 +56,8 @@ async fn read_all(log: &Log) -> Vec<Batch> {
 async fn a_log_with_one_record_takes_little_space_and_its_file_says_when_it_was_written() {
     use std::os::unix::fs::MetadataExt;
 
-    let folder = tempfile::tempdir().unwrap();
-    let (dir, _) = open_dir(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let (dir, _) = open_dir(directory.path());
     let (mut log, _) = dir.open_log(partition(0), LogConfig::default(), NOW).await.unwrap();
     append(&mut log, 5);
     let path = log.dir().join(format!("{:020}.log", 0));
@@ -76,8 +76,8 @@ async fn a_log_with_one_record_takes_little_space_and_its_file_says_when_it_was_
 
 #[tokio::test]
 async fn appended_batches_can_be_read_after_syncs_and_restarts() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a/b");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a/b");
     let config = LogConfig { segment_bytes: 100_000, index_interval_bytes: 4096, ..LogConfig::default() };
     let (dir, opened) = open_dir(&path);
     assert!(opened.created);
@@ -105,7 +105,7 @@ async fn appended_batches_can_be_read_after_syncs_and_restarts() {
     let (dir, opened) = open_dir(&path);
     assert_eq!(opened.was_clean, None);
     let (mut log, report) = dir.open_log(partition(0), config, NOW).await.unwrap();
-    assert!(!report.clean && report.damage.is_empty() && report.cut_bytes == 0, "{report:?}");
+    assert!(!report.clean && report.corruption.is_empty() && report.cut_bytes == 0, "{report:?}");
     assert_eq!(log.end_offset(), Offset::new(201));
     log.advance_start(Offset::new(150)).unwrap();
     let job = log.begin_sync().unwrap();
@@ -119,8 +119,8 @@ async fn appended_batches_can_be_read_after_syncs_and_restarts() {
 
 #[tokio::test]
 async fn recovery_cuts_a_torn_tail_that_the_dump_shows() {
-    let folder = tempfile::tempdir().unwrap();
-    let (dir, _) = open_dir(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let (dir, _) = open_dir(directory.path());
     let (mut log, _) = dir.open_log(partition(0), LogConfig::default(), NOW).await.unwrap();
     for _ in 0..10 {
         append(&mut log, 1000);
@@ -139,27 +139,27 @@ async fn recovery_cuts_a_torn_tail_that_the_dump_shows() {
     assert_eq!(items.len(), 10);
     assert!(matches!(items[9], dump::DumpItem::Bad { fault: highwater_storage::Fault::Cut, .. }), "{:?}", items[9]);
 
-    let (dir, _) = open_dir(folder.path());
+    let (dir, _) = open_dir(directory.path());
     let (log, report) = dir.open_log(partition(0), LogConfig::default(), NOW).await.unwrap();
     assert_eq!((log.end_offset(), report.cut_bytes), (Offset::new(9), bytes.len() as u64 / 10 - 5));
-    let folder_dump = dump::folder(&disk, log.dir()).unwrap();
-    assert_eq!(folder_dump.segments, [path]);
-    assert_eq!(folder_dump.partition, Some(partition(0).to_string()));
+    let directory_dump = dump::directory(&disk, log.dir()).unwrap();
+    assert_eq!(directory_dump.segments, [path]);
+    assert_eq!(directory_dump.partition, Some(partition(0).to_string()));
 }
 
 #[test]
 fn a_second_process_can_not_open_the_data_dir() {
-    let folder = tempfile::tempdir().unwrap();
-    let _first = open_dir(folder.path());
-    let second = DataDir::open(Arc::new(RealDisk::new()), folder.path(), BrokerId::new(1), 0);
+    let directory = tempfile::tempdir().unwrap();
+    let _first = open_dir(directory.path());
+    let second = DataDir::open(Arc::new(RealDisk::new()), directory.path(), BrokerId::new(1), 0);
     assert!(matches!(second, Err(DataDirError::Locked { .. })));
 }
 
 #[test]
 fn truncating_a_file_gives_back_reserved_space() {
     use std::os::unix::fs::MetadataExt;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("f");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("f");
     let file = RealDisk::new().open(&path, OpenMode::Create).unwrap();
     file.write_at(0, &[std::io::IoSlice::new(b"abc"), std::io::IoSlice::new(b""), std::io::IoSlice::new(b"def")])
         .unwrap();
@@ -173,8 +173,8 @@ fn truncating_a_file_gives_back_reserved_space() {
 
 #[test]
 fn a_write_can_have_more_buffers_than_one_system_call_takes() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = RealDisk::new().open(&folder.path().join("f"), OpenMode::Create).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let file = RealDisk::new().open(&directory.path().join("f"), OpenMode::Create).unwrap();
     let pieces: Vec<Vec<u8>> = (0..3000_u32).map(|index| index.to_be_bytes().to_vec()).collect();
     let slices: Vec<_> = pieces.iter().map(|piece| std::io::IoSlice::new(piece)).collect();
     file.write_at(10, &slices).unwrap();
@@ -199,8 +199,8 @@ impl Flushable for Owner {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_appends_to_several_logs_become_durable_by_group_commit() {
-    let folder = tempfile::tempdir().unwrap();
-    let (dir, _) = open_dir(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let (dir, _) = open_dir(directory.path());
     let flusher = Flusher::spawn(8);
     let mut owners = Vec::new();
     for index in 0..4 {
@@ -233,7 +233,7 @@ async fn concurrent_appends_to_several_logs_become_durable_by_group_commit() {
 
 /// Temporary folders are on a local file system, where a lock identifies a file.
 #[test]
-fn t18_the_lock_of_a_copied_folder_has_another_identity() {
+fn the_lock_of_a_copied_directory_has_another_identity() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::new();
     let identity = |name: &str| disk.lock(&dir.path().join(name)).unwrap().identity();

@@ -12,4 +12,4 @@ pub mod workloads;
 pub use highwater_local_cluster as local_cluster;
 pub use highwater_storage::sim;
 pub use history::{Event, History, RecordId};
-pub use local_cluster::{ClusterError, Folder, LocalCluster, LocalClusterConfig, NodeId, proxy};
+pub use local_cluster::{ClusterError, Directory, LocalCluster, LocalClusterConfig, NodeId, proxy};

@@ -221,8 +221,8 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     /// Runs a server that answers each byte with the next one, and a client that asks once and then waits for the end
-    /// of the connection. `after_answer` is called once the client has its answer.
-    fn simulate(after_answer: impl FnOnce(&Connections)) {
+    /// of the connection. `after_response` is called once the client has its answer.
+    fn simulate(after_response: impl FnOnce(&Connections)) {
         let connections = Connections::default();
         let mut sim = turmoil::Builder::new().build();
         let (server, client) = (connections.net_for("server"), connections.net_for("client"));
@@ -255,7 +255,7 @@ mod tests {
         while !*was_asked.borrow() {
             sim.step().unwrap();
         }
-        after_answer(&connections);
+        after_response(&connections);
         // The server's host fails with the same error.
         let ended =
             (0..1000).find_map(|_| sim.step().map(|done| done.then_some(Ok(()))).unwrap_or_else(|e| Some(Err(e))));

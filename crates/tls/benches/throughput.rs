@@ -29,8 +29,9 @@ const FRAME_HEAD: [u8; 9] = [0; 9];
 const RECORD_BYTES: usize = 16 << 10;
 
 /// Returns a network in which this node can connect to itself.
-fn node(folder: &Path, mode: ClusterTlsMode) -> TlsNet {
-    let files = |name| CertificateFiles { certificate: folder.join(name), key: folder.join(format!("{name}.key")) };
+fn node(directory: &Path, mode: ClusterTlsMode) -> TlsNet {
+    let files =
+        |name| CertificateFiles { certificate: directory.join(name), key: directory.join(format!("{name}.key")) };
     let (ca, own) = (files("ca"), files("node"));
     let (authority, issued) = Authority::create("Benchmark", 1).unwrap();
     issued.write(&ca).unwrap();
@@ -62,8 +63,8 @@ async fn connect(net: &TlsNet) -> (BoxedIo, BoxedIo) {
 fn bench_connections(c: &mut Criterion) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (name, mode) in [("plaintext", ClusterTlsMode::Off), ("tls", ClusterTlsMode::Require)] {
-        let folder = tempfile::tempdir().unwrap();
-        let net = node(folder.path(), mode);
+        let directory = tempfile::tempdir().unwrap();
+        let net = node(directory.path(), mode);
         let mut group = c.benchmark_group(name);
         let (mut sender, mut receiver) = runtime.block_on(connect(&net));
         let batch = vec![7; BATCH_BYTES];

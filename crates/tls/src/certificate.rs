@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_certificate_is_parsed_without_a_panic() {
+    fn a_corrupt_certificate_is_parsed_without_a_panic() {
         let (authority, _) = Authority::create("authority", 1).unwrap();
         let issued = authority.client_certificate("alice", 1).unwrap();
         let der = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
@@ -201,10 +201,10 @@ mod tests {
         for at in 0..der.len() {
             assert_eq!(subject(&der[..at]), None, "the first {at} bytes are no certificate");
             for flipped in [0x01, 0x02, 0x20, 0x80, 0xff] {
-                let mut damaged = der.to_vec();
-                damaged[at] ^= flipped;
+                let mut corrupt = der.to_vec();
+                corrupt[at] ^= flipped;
                 // Some of these are valid, with another name.
-                let _ = subject(&damaged);
+                let _ = subject(&corrupt);
             }
         }
     }

@@ -48,14 +48,14 @@ pub enum IssueError {
     NotPem,
     #[error("a certificate can't be valid for {0} days")]
     Days(u32),
-    #[error("can't make the certificate: {0}")]
+    #[error("can't create the certificate: {0}")]
     Encoding(#[from] rcgen::Error),
 }
 
 /// Why a certificate was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    #[error("{0} exists already, and is not overwritten; move it away, or make the new files in another folder")]
+    #[error("{0} exists already, and is not overwritten; move it away, or create the new files in another directory")]
     Exists(PathBuf),
     #[error("can't write {path}: {source}")]
     Io { path: PathBuf, source: io::Error },

@@ -88,7 +88,7 @@ pub(crate) fn client_verifier(
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(cas), provider());
     let verifier = verifier.with_crls(revoked.lists.clone()).allow_unknown_revocation_status();
     let verifier = if required { verifier } else { verifier.allow_unauthenticated() };
-    verifier.build().map_err(|error| revoked.refused(&error))
+    verifier.build().map_err(|error| revoked.rejected(&error))
 }
 
 /// Returns the configuration of a listener that speaks these protocols. It prefers the first.
@@ -123,7 +123,7 @@ pub(crate) fn server_verifier(
 ) -> Result<Arc<WebPkiServerVerifier>, TlsFileError> {
     let verifier = WebPkiServerVerifier::builder_with_provider(cas, provider());
     let verifier = verifier.with_crls(revoked.lists.clone()).allow_unknown_revocation_status().build();
-    verifier.map_err(|error| revoked.refused(&error))
+    verifier.map_err(|error| revoked.rejected(&error))
 }
 
 pub(crate) fn client_config(

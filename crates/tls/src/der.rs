@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_are_read_one_after_the_other_and_malformed_ones_are_refused() {
+    fn elements_are_read_one_after_the_other_and_malformed_ones_are_rejected() {
         let long = [&[0x04, 0x81, 0x80][..], &[7; 128]].concat();
         let bytes = [&[0x02, 0x01, 0x05][..], &long].concat();
         let mut der = Der(&bytes);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::IpAddr;
 
-use highwater_env::TlsRefusal;
+use highwater_env::TlsRejection;
 use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error};
 use time::OffsetDateTime;
@@ -27,7 +27,7 @@ impl fmt::Display for OtherSide {
 }
 
 impl OtherSide {
-    /// Replaces an error of rustls by one whose text a user understands. The new error has a [`TlsRefusal`] if trying
+    /// Replaces an error of rustls by one whose text a user understands. The new error has a [`TlsRejection`] if trying
     /// again does not help. Returns other errors unchanged.
     pub fn explain(&self, error: io::Error) -> io::Error {
         let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else { return error };
@@ -41,8 +41,8 @@ impl OtherSide {
             Error::NoApplicationProtocol => format!("{self} speaks neither HTTP/2 nor HTTP/1.1, according to its ALPN"),
             other => format!("the TLS connection with {self} failed: {other}"),
         };
-        if is_refusal(cause) {
-            return io::Error::new(error.kind(), TlsRefusal(text));
+        if is_rejection(cause) {
+            return io::Error::new(error.kind(), TlsRejection(text));
         }
         io::Error::new(error.kind(), text)
     }
@@ -71,12 +71,12 @@ impl OtherSide {
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::CertificateUnknown
             | AlertDescription::DecryptError
-            | AlertDescription::AccessDenied => format!("{self} refuses {own}: {alert:?}"),
+            | AlertDescription::AccessDenied => format!("{self} rejects {own}: {alert:?}"),
             AlertDescription::ProtocolVersion => format!("{self} supports neither TLS 1.2 nor TLS 1.3"),
             // Some servers answer so if a client has no certificate.
             AlertDescription::HandshakeFailure => {
                 format!(
-                    "{self} refuses the TLS handshake; it may ask for a certificate, or support no common cipher suite"
+                    "{self} rejects the TLS handshake; it may ask for a certificate, or support no common cipher suite"
                 )
             }
             other => format!("{self} ended the TLS connection: {other:?}"),
@@ -86,7 +86,7 @@ impl OtherSide {
 
 /// Returns whether the connection failed because of a certificate or a configuration. It then fails again until somebody
 /// changes them.
-fn is_refusal(error: &Error) -> bool {
+fn is_rejection(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(_)
         | Error::NoCertificatesPresented

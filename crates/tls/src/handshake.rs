@@ -38,7 +38,7 @@ pub(crate) struct Acceptor {
     pub allows_plaintext: bool,
     /// True if the peer's certificate has to name a node. The CA of the nodes may also sign certificates of users.
     pub is_for_nodes: bool,
-    pub refusals: Arc<LogLimiter>,
+    pub rejections: Arc<LogLimiter>,
     /// `None`: no handshake is delayed. Nodes back off by themselves, and a delay could cost an election.
     pub failed_addresses: Option<Arc<FailedAddresses>>,
 }
@@ -59,20 +59,20 @@ impl Acceptor {
             // The client has connected only to see whether this port is open.
             None => return Ok(OpenConnection::Plaintext(wire)),
             Some(_) if self.allows_plaintext => return Ok(OpenConnection::Plaintext(wire.into_plaintext())),
-            Some(_) => return Err(self.refuse(wire, format!("{client} does not speak TLS, and this port does")).await),
+            Some(_) => return Err(self.reject(wire, format!("{client} does not speak TLS, and this port does")).await),
         }
         let handshake = TlsAcceptor::from(tls).accept_with(wire, |tls| tls.set_buffer_limit(Some(WRITE_BYTES)));
         let stream = match handshake.into_fallible().await {
             Ok(stream) => stream,
             Err((error, wire)) => {
                 let error = client.explain_handshake(error).to_string();
-                return Err(self.refuse(wire, error).await);
+                return Err(self.reject(wire, error).await);
             }
         };
         if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
             let Some(names) = Certificate::parse(certificate).and_then(|certificate| certificate.names()) else {
                 let error = format!("the names in the certificate of {client} are malformed");
-                return Err(self.refuse(stream.into_inner().0, error).await);
+                return Err(self.reject(stream.into_inner().0, error).await);
             };
             if self.is_for_nodes && names.nodes().next().is_none() {
                 let error = format!(
@@ -80,7 +80,7 @@ impl Acceptor {
                      URI such as highwater://broker/1",
                     names.subject
                 );
-                return Err(self.refuse(stream.into_inner().0, error).await);
+                return Err(self.reject(stream.into_inner().0, error).await);
             }
             peer.set_certificate(names);
         }
@@ -89,11 +89,11 @@ impl Acceptor {
 
     /// Closes a connection for the reason `why`, and returns it as an error. Writes it to the log, because those who
     /// accept connections expect that some of them fail, and say nothing.
-    async fn refuse(&self, mut wire: Wire, why: String) -> io::Error {
+    async fn reject(&self, mut wire: Wire, why: String) -> io::Error {
         if let (Some(failed), Some(address)) = (&self.failed_addresses, wire.peer_address()) {
             failed.note_failure(address, Instant::now());
         }
-        if let Some(held_back) = self.refusals.admit() {
+        if let Some(held_back) = self.rejections.admit() {
             tracing::warn!(listener = %self.listener, held_back, "closed a new connection: {why}");
         }
         // If a socket is closed with unread bytes, the connection is reset, and the client may never see the alert.
@@ -137,7 +137,7 @@ pub(crate) async fn connect(
     let set_limit = |tls: &mut ClientConnection| tls.set_buffer_limit(Some(WRITE_BYTES));
     let handshake = TlsConnector::from(tls).connect_with(name, Wire::new(io), set_limit);
     let Ok(finished) = timeout(HANDSHAKE_TIMEOUT, handshake.into_fallible()).await else {
-        let text = format!("{server} accepted a connection, but did not answer when TLS began");
+        let text = format!("{server} accepted a connection, but did not respond when TLS began");
         return Err(ConnectError::Other(io::Error::new(io::ErrorKind::TimedOut, text)));
     };
     match finished {

@@ -134,7 +134,7 @@ impl Net for TlsNet {
             listener: id.name().into(),
             allows_plaintext: mode != ClusterTlsMode::Require,
             is_for_nodes,
-            refusals: Arc::new(LogLimiter::default()),
+            rejections: Arc::new(LogLimiter::default()),
             failed_addresses: matches!(role, ListenerRole::Clients(_)).then(Arc::default),
         };
         Ok(Box::new(TlsListener { listener, id, credentials: Arc::clone(credentials), acceptor }))

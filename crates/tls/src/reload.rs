@@ -18,7 +18,7 @@ pub enum ReloadOutcome {
     /// New connections use the new files. Open ones are closed if the new files reject the certificate of their peer.
     Replaced,
     /// One of the new files can't be used. New connections use the previous contents of all files.
-    Refused {
+    Rejected {
         error: TlsFileError,
         /// The previous call has returned the same error for the same files, so it needs no new line in the log.
         repeated: bool,
@@ -94,6 +94,6 @@ impl<S: Source> Credentials<S> {
             Err(error) => (error, None),
         };
         last.rejected = Some((error.to_string(), contents));
-        ReloadOutcome::Refused { error, repeated: last.rejected == previous }
+        ReloadOutcome::Rejected { error, repeated: last.rejected == previous }
     }
 }

@@ -64,7 +64,7 @@ impl RevocationLists {
     }
 
     /// Returns the error for lists that rustls does not accept.
-    pub fn refused(&self, error: &VerifierBuilderError) -> TlsFileError {
+    pub fn rejected(&self, error: &VerifierBuilderError) -> TlsFileError {
         TlsFileError::BadRevocationList { path: self.path.clone(), problem: error.to_string() }
     }
 }

@@ -32,7 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
-pub use self::memory::{AnswerShare, ClientBudgets, ConnectionMemory, SMALL_ANSWER_BYTES};
+pub use self::memory::{ClientBudgets, ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
 use self::watchdog::Watchdog;
 use crate::metrics::{ConnectionMetrics, TooSlow};
 use crate::slots::{ConnectionSlot, Eviction, SlotPool};
@@ -45,7 +45,7 @@ const NODES_SHARE: usize = 16;
 const NODES_MIN: usize = 16;
 
 /// The places for the connections of all listeners.
-pub struct Room {
+pub struct ConnectionLimiter {
     clients: Arc<Semaphore>,
     nodes: Arc<Semaphore>,
     client_slots: Arc<SlotPool<ConnectionPermit>>,
@@ -53,7 +53,7 @@ pub struct Room {
     per_address_max: usize,
     /// The number of open client connections from each address.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
-    refusals: LogLimiter,
+    rejections: LogLimiter,
     /// The time within which a new connection must begin to send.
     handshake: Duration,
     pub budgets: Arc<ClientBudgets>,
@@ -62,7 +62,7 @@ pub struct Room {
 
 /// Why a new connection is closed at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum Rejection {
     #[error("this broker has as many connections as limits.connections_max allows")]
     Full,
     #[error("its address has as many connections as limits.connections_per_address_max allows")]
@@ -72,7 +72,7 @@ pub(crate) enum Refusal {
 }
 
 /// The place of one connection. Dropping it frees the place.
-struct Place {
+struct AdmittedConnection {
     slot: Arc<ConnectionSlot<ConnectionPermit>>,
     eviction: Eviction,
 }
@@ -81,10 +81,10 @@ struct Place {
 struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
     /// The client address whose number of connections goes down when this is dropped.
-    address: Option<(Arc<Room>, IpAddr)>,
+    address: Option<(Arc<ConnectionLimiter>, IpAddr)>,
 }
 
-impl Room {
+impl ConnectionLimiter {
     pub fn new(limits: &Limits) -> Arc<Self> {
         let all = limits.connections_max;
         let nodes = (all / NODES_SHARE).max(NODES_MIN).min(all / 2);
@@ -99,7 +99,7 @@ impl Room {
             node_slots: SlotPool::new(nodes, usize::MAX, |peer, held_back| log_eviction("nodes", peer, held_back)),
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
-            refusals: LogLimiter::default(),
+            rejections: LogLimiter::default(),
             handshake: Duration::from_millis(limits.handshake_ms),
             budgets: ClientBudgets::new(limits),
             metrics: Arc::default(),
@@ -113,17 +113,17 @@ impl Room {
 
     /// Gives a new connection to `listener` a place. Nodes have the reserved places, and those that clients leave free.
     /// Fails if there is none.
-    fn admit(self: &Arc<Self>, peer: Option<IpAddr>, listener: &str) -> Result<Place, Refusal> {
-        let is_full = |why: &Refusal| *why == Refusal::Full;
+    fn admit(self: &Arc<Self>, peer: Option<IpAddr>, listener: &str) -> Result<AdmittedConnection, Rejection> {
+        let is_full = |why: &Rejection| *why == Rejection::Full;
         let (slot, eviction) = if listener == NODES_LISTENER {
             self.node_slots.admit(peer, || self.acquire_for_node(peer), is_full)?
         } else {
             self.client_slots.admit(peer, || self.acquire_for_client(peer), is_full)?
         };
-        Ok(Place { slot, eviction })
+        Ok(AdmittedConnection { slot, eviction })
     }
 
-    fn acquire_for_node(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Refusal> {
+    fn acquire_for_node(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Rejection> {
         match Arc::clone(&self.nodes).try_acquire_owned() {
             Ok(permit) => Ok(ConnectionPermit { _permit: permit, address: None }),
             // Other brokers open more connections the more thin clients they have. These must not keep followers out.
@@ -131,13 +131,13 @@ impl Room {
         }
     }
 
-    fn acquire_for_client(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Refusal> {
-        let permit = Arc::clone(&self.clients).try_acquire_owned().map_err(|_| Refusal::Full)?;
+    fn acquire_for_client(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Rejection> {
+        let permit = Arc::clone(&self.clients).try_acquire_owned().map_err(|_| Rejection::Full)?;
         if let Some(address) = address {
             let mut addresses = self.addresses.lock();
             let open = addresses.entry(address).or_default();
             if *open >= self.per_address_max {
-                return Err(Refusal::Address);
+                return Err(Rejection::Address);
             }
             *open += 1;
         }
@@ -157,8 +157,8 @@ fn log_eviction(port_for: &str, peer: Option<IpAddr>, held_back: u64) {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let Some((room, address)) = &self.address else { return };
-        let mut addresses = room.addresses.lock();
+        let Some((limiter, address)) = &self.address else { return };
+        let mut addresses = limiter.addresses.lock();
         if let Some(open) = addresses.get_mut(address) {
             *open -= 1;
             if *open == 0 {
@@ -176,7 +176,7 @@ pub struct ConnectionInfo {
     /// The client or node at the other end.
     pub peer: Peer,
     /// The connection's place. It is gone if the connection is closed.
-    place: Weak<ConnectionSlot<ConnectionPermit>>,
+    slot: Weak<ConnectionSlot<ConnectionPermit>>,
     pub memory: Arc<ConnectionMemory>,
     has_caller: Arc<AtomicBool>,
 }
@@ -185,8 +185,8 @@ impl ConnectionInfo {
     /// Notes that a node, or a client that has logged in, has made a call. The connection may then stay open.
     pub fn note_caller(&self) {
         self.has_caller.store(true, Ordering::Relaxed);
-        if let Some(place) = self.place.upgrade() {
-            place.mark_authenticated();
+        if let Some(slot) = self.slot.upgrade() {
+            slot.mark_authenticated();
         }
     }
 
@@ -200,7 +200,7 @@ impl ConnectionInfo {
         Self {
             listener: listener.into(),
             peer: Peer::at(IpAddr::from([127, 0, 0, 1])),
-            place: Weak::new(),
+            slot: Weak::new(),
             memory: ConnectionMemory::unlimited(),
             has_caller: Arc::default(),
         }
@@ -211,11 +211,16 @@ impl ConnectionInfo {
 pub type RateCheck = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
 /// Gives a new connection to `listener` a place. Fails if there is none, or if its address opens too many connections.
-fn admit(room: &Arc<Room>, is_in_rate: &RateCheck, peer: Option<IpAddr>, listener: &str) -> Result<Place, Refusal> {
+fn admit(
+    limiter: &Arc<ConnectionLimiter>,
+    is_in_rate: &RateCheck,
+    peer: Option<IpAddr>,
+    listener: &str,
+) -> Result<AdmittedConnection, Rejection> {
     if listener != NODES_LISTENER && peer.is_some_and(|address| !is_in_rate(address)) {
-        return Err(Refusal::Rate);
+        return Err(Rejection::Rate);
     }
-    room.admit(peer, listener)
+    limiter.admit(peer, listener)
 }
 
 /// Returns the connections of the listener `name` that got a place. Closes all others at once. Each connection must
@@ -224,28 +229,28 @@ pub(crate) fn guard_connections(
     listener: Box<dyn Listener>,
     name: &str,
     needs_login: bool,
-    room: Arc<Room>,
+    limiter: Arc<ConnectionLimiter>,
     is_in_rate: RateCheck,
 ) -> impl Stream<Item = io::Result<GuardedIo>> + Send + use<> {
     let name: Arc<str> = name.into();
-    let (handshake, metrics) = (room.handshake, Arc::clone(&room.metrics));
+    let (handshake, metrics) = (limiter.handshake, Arc::clone(&limiter.metrics));
     incoming(listener).filter_map(move |accepted| {
         let guarded = match accepted {
             Err(error) => Some(Err(error)),
-            Ok(io) => match admit(&room, &is_in_rate, io.peer().address, &name) {
-                Ok(place) => {
+            Ok(io) => match admit(&limiter, &is_in_rate, io.peer().address, &name) {
+                Ok(slot) => {
                     let watchdog = if &*name == NODES_LISTENER {
                         Watchdog::new(ConnectionMemory::unlimited(), Some(handshake))
                     } else {
-                        let memory = ConnectionMemory::new(Arc::clone(&room.budgets));
+                        let memory = ConnectionMemory::new(Arc::clone(&limiter.budgets));
                         Watchdog::new(memory, needs_login.then_some(handshake))
                     };
-                    Some(Ok(GuardedIo::new(io, &name, handshake, place, watchdog, Arc::clone(&metrics))))
+                    Some(Ok(GuardedIo::new(io, &name, handshake, slot, watchdog, Arc::clone(&metrics))))
                 }
                 Err(why) => {
-                    metrics.refused.inc();
-                    if let Some(held_back) = room.refusals.admit() {
-                        tracing::warn!(%why, peer = ?io.peer().address, held_back, "refused a connection");
+                    metrics.rejected.inc();
+                    if let Some(held_back) = limiter.rejections.admit() {
+                        tracing::warn!(%why, peer = ?io.peer().address, held_back, "rejected a connection");
                     }
                     None
                 }
@@ -266,7 +271,7 @@ pub struct GuardedIo {
     /// Bytes that [`peek`](Self::peek) has read, and that the next read returns.
     peeked: Vec<u8>,
     listener: Arc<str>,
-    place: Place,
+    slot: AdmittedConnection,
     metrics: Arc<ConnectionMetrics>,
 }
 
@@ -281,7 +286,7 @@ impl GuardedIo {
         io: BoxedIo,
         listener: &Arc<str>,
         time: Duration,
-        place: Place,
+        slot: AdmittedConnection,
         watchdog: Watchdog,
         metrics: Arc<ConnectionMetrics>,
     ) -> Self {
@@ -294,7 +299,7 @@ impl GuardedIo {
             is_aborted: false,
             peeked: Vec::new(),
             listener: Arc::clone(listener),
-            place,
+            slot,
             metrics,
         }
     }
@@ -331,7 +336,7 @@ impl GuardedIo {
         ConnectionInfo {
             listener: Arc::clone(&self.listener),
             peer: self.peer().clone(),
-            place: Arc::downgrade(&self.place.slot),
+            slot: Arc::downgrade(&self.slot.slot),
             memory: Arc::clone(self.memory()),
             has_caller: Arc::clone(&self.watchdog.has_caller),
         }
@@ -349,13 +354,13 @@ impl GuardedIo {
 
     /// Fails if the connection has to close. Otherwise arranges for the task to be woken for the next check.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if !self.is_aborted && self.place.eviction.poll(cx).is_ready() {
+        if !self.is_aborted && self.slot.eviction.poll(cx).is_ready() {
             self.abort_as_too_slow(TooSlow::Handshake);
         }
         if !self.is_aborted
-            && let Some(offence) = self.watchdog.poll_offence(cx, self.io.peer().address)
+            && let Some(timeout_reason) = self.watchdog.poll_timeout_reason(cx, self.io.peer().address)
         {
-            self.abort_as_too_slow(offence.reason());
+            self.abort_as_too_slow(timeout_reason.reason());
         }
         if self.is_aborted { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }

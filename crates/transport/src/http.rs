@@ -18,9 +18,9 @@ pub enum HttpError {
     /// The connection has failed, or the server does not speak HTTP.
     #[error(transparent)]
     Connection(#[from] hyper::Error),
-    #[error("the server answers with the status {0}")]
+    #[error("the server responds with the status {0}")]
     Status(StatusCode),
-    #[error("the answer has more than {0} bytes")]
+    #[error("the response has more than {0} bytes")]
     TooLarge(usize),
 }
 

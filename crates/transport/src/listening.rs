@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
-use highwater_env::{ClientProtocol, Listener, LogLimiter, refuse_http1};
+use highwater_env::{ClientProtocol, Listener, LogLimiter, reject_http1};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::connections::{GuardedIo, RateCheck, Room, guard_connections};
+use crate::connections::{ConnectionLimiter, GuardedIo, RateCheck, guard_connections};
 
 /// Number of connections that may wait for the server of their protocol.
 const WAITING_MAX: usize = 64;
@@ -25,7 +25,7 @@ const KAFKA_HANDSHAKE_BYTES: usize = 12;
 
 /// Accepts connections, and passes each to the server of its protocol.
 pub struct ConnectionRouter {
-    room: Arc<Room>,
+    limiter: Arc<ConnectionLimiter>,
     is_in_rate: RateCheck,
     /// The text for HTTP/1.1 clients, which says what this port is.
     description: String,
@@ -45,14 +45,14 @@ pub struct GrpcConnections {
 impl ConnectionRouter {
     /// Makes a router. Also returns the connections for the gRPC servers. Cancelling `stop` ends accepting.
     pub fn new(
-        room: Arc<Room>,
+        limiter: Arc<ConnectionLimiter>,
         is_in_rate: RateCheck,
         description: String,
         stop: CancellationToken,
     ) -> (Arc<Self>, GrpcConnections) {
         let (clients, client_connections) = mpsc::channel(WAITING_MAX);
         let (nodes, node_connections) = mpsc::channel(WAITING_MAX);
-        let router = Self { room, is_in_rate, description, stop, clients, nodes, warnings: LogLimiter::default() };
+        let router = Self { limiter, is_in_rate, description, stop, clients, nodes, warnings: LogLimiter::default() };
         (Arc::new(router), GrpcConnections { clients: client_connections, nodes: node_connections })
     }
 
@@ -66,7 +66,7 @@ impl ConnectionRouter {
     ) -> mpsc::Receiver<GuardedIo> {
         let (kafka, connections) = mpsc::channel(WAITING_MAX);
         let accepted =
-            guard_connections(listener, name, needs_login, Arc::clone(&self.room), Arc::clone(&self.is_in_rate));
+            guard_connections(listener, name, needs_login, Arc::clone(&self.limiter), Arc::clone(&self.is_in_rate));
         let this = Arc::clone(self);
         tokio::spawn(async move { this.route_all(accepted, kafka).await });
         connections
@@ -105,7 +105,7 @@ impl ConnectionRouter {
                 connection.expect(KAFKA_HANDSHAKE_BYTES);
                 let _ = kafka.send(connection).await;
             }
-            ClientProtocol::Http1 => refuse_http1(connection, &self.description).await,
+            ClientProtocol::Http1 => reject_http1(connection, &self.description).await,
             ClientProtocol::Tls => self.warn(&connection, "a client speaks TLS to a listener without it"),
         }
     }

@@ -30,7 +30,7 @@ impl TooSlow {
 pub struct ConnectionMetrics {
     pub accepted: Counter,
     pub closed: Counter,
-    pub refused: Counter,
+    pub rejected: Counter,
     too_slow: [Counter; TooSlow::ALL.len()],
 }
 

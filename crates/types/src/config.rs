@@ -162,9 +162,9 @@ topic_config_keys! {
         "when a replica counts a record: once it is on its disk (sync), or in its page cache (replicated)";
     "min.insync.replicas", "2", "a whole number from 1 to 32",
         "replicas that must be in sync for writes with acks=all; never more than the topic has";
-    "retention.ms", "604800000", "-1 (for ever) or a whole number of milliseconds",
+    "retention.ms", "604800000", "-1 (forever) or a whole number of milliseconds",
         "a segment is deleted once its newest record has this age";
-    "retention.bytes", "-1", "-1 (no bound) or a whole number of bytes",
+    "retention.bytes", "-1", "-1 (no limit) or a whole number of bytes",
         "the oldest segments are deleted while a partition is larger than this";
     "cleanup.policy", "delete", "delete, compact or compact,delete",
         "delete: segments are deleted by age and size; compact: the newest record of each key stays";
@@ -172,7 +172,7 @@ topic_config_keys! {
         "time for which a compacted topic keeps tombstones, so that consumers see them";
     "min.compaction.lag.ms", "0", "a whole number of milliseconds",
         "age from which records can be compacted";
-    "max.compaction.lag.ms", "-1", "-1 (no bound) or a whole number of milliseconds from 1",
+    "max.compaction.lag.ms", "-1", "-1 (no limit) or a whole number of milliseconds from 1",
         "age from which records are compacted, whatever min.cleanable.dirty.ratio says";
     "min.cleanable.dirty.ratio", "0.5", "a number from 0 to 1",
         "a log is compacted once this share of it is new since the last compaction";
@@ -186,10 +186,10 @@ topic_config_keys! {
         "distance in the log between two entries of the index";
     "message.timestamp.type", "CreateTime", "CreateTime or LogAppendTime",
         "CreateTime: records have the producer's time; LogAppendTime: the leader's";
-    "message.timestamp.before.max.ms", "-1", "-1 (no bound) or a whole number of milliseconds",
-        "records that are older than this are refused; not with LogAppendTime";
-    "message.timestamp.after.max.ms", "3600000", "-1 (no bound) or a whole number of milliseconds",
-        "records from further in the future are refused; not with LogAppendTime";
+    "message.timestamp.before.max.ms", "-1", "-1 (no limit) or a whole number of milliseconds",
+        "records that are older than this are rejected; not with LogAppendTime";
+    "message.timestamp.after.max.ms", "3600000", "-1 (no limit) or a whole number of milliseconds",
+        "records from further in the future are rejected; not with LogAppendTime";
     "unclean.leader.election", "none", "none, balanced or proactive",
         "whether a replica that may lack committed records can lead if no other can: never (none), once the others had \
          time to return (balanced), at once (proactive)";
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_unknown_keys_and_bad_values_by_name() {
+    fn rejects_unknown_keys_and_bad_values_by_name() {
         assert!(one("retention", "1").unwrap_err().to_string().contains("retention.ms"));
         for info in TOPIC_CONFIG_KEYS {
             let error = one(info.key, "nonsense").unwrap_err().to_string();
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn t15_min_insync_is_bounded_by_the_replication_factor() {
+    fn min_insync_is_bounded_by_the_replication_factor() {
         let config = one("min.insync.replicas", "3").unwrap();
         assert_eq!(config.min_insync_effective(2), 2);
         assert_eq!(config.min_insync_effective(5), 3);

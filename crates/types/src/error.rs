@@ -114,7 +114,7 @@ error_codes! {
     /// The disk of the partition's data dir is full. The broker refuses writes and goes on to serve reads.
     DiskFull = 33, true, NotApplied;
     /// The requested records are damaged on this replica. It fetches them again from another replica.
-    DamagedData = 34, true, NotApplied;
+    CorruptData = 34, true, NotApplied;
     BrokerShuttingDown = 35, true, NotApplied;
     UnknownBroker = 36, false, NotApplied;
     UnknownController = 37, false, NotApplied;

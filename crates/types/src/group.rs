@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_and_too_long_ids_are_refused() {
+    fn empty_and_too_long_ids_are_rejected() {
         assert_eq!(MemberId::new(""), Err(TextIdError::Empty { what: "member id" }));
         assert_eq!(GroupId::for_members(""), Err(TextIdError::Empty { what: "group id" }));
         assert!(GroupId::new("").is_ok());

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_folder_name_is_id_and_index() {
+    fn partition_directory_name_is_id_and_index() {
         let tp = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(7));
         assert_eq!(tp.to_string(), "00000000000000000000000000000001-7");
     }

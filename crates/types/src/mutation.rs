@@ -73,9 +73,9 @@ mutations! {
     OldReplicaGoesTooEarly = "old-replica-goes-too-early", "T23", "P1 P2",
         "the new replicas of a partition count as in sync at once, so the old ones go before they were copied";
     RemovedReplicaInIsr = "removed-replica-in-isr", "T23", "P1 P2 L M",
-        "the old replicas stay in the ISR after a move, and one of them leads on, although it deletes its copy";
+        "the old replicas stay in the ISR after a move, and one of them leads on, although it deletes its log";
     CancelledMoveKeepsLeader = "cancelled-move-keeps-leader", "T23", "P1 P2 L M",
-        "a new replica leads on after its move was cancelled, although it deletes its copy";
+        "a new replica leads on after its move was cancelled, although it deletes its log";
     CancelledMoveLosesCopies = "cancelled-move-loses-copies", "T23", "P1 P2 M",
         "a move can be cancelled although only the new replicas have all committed records";
     OldCopyGoesOn = "old-copy-goes-on", "T23", "P1 P2",
@@ -90,11 +90,11 @@ mutations! {
         "a broker that is down can be removed from the cluster although partitions still have replicas on it";
     LastSegmentNotCopied = "last-segment-not-copied", "T23", "P1 P2 P6 L",
         "a log goes on in another data dir of its broker although its last segment was not copied there";
-    FolderNotSynced = "folder-not-synced", "T24", "P1 P2",
-        "the folder is not synced after a file in it was created or renamed";
+    DirectoryNotSynced = "directory-not-synced", "T24", "P1 P2",
+        "the directory is not synced after a file in it was created or renamed";
     SuccessWhenDeposed = "success-when-deposed", "T25", "P1 P6",
         "producers that wait when a leader is replaced are told at once that their records are committed";
-    RefusalWhenDeposed = "refusal-when-deposed", "T15", "P6",
+    RejectionWhenDeposed = "rejection-when-deposed", "T15", "P6",
         "producers that wait when a leader is replaced are told at once that their records were not written";
     ReadAboveHighWatermark = "read-above-high-watermark", "T26", "P2",
         "consumers are given records that are not committed";
@@ -103,7 +103,7 @@ mutations! {
     DuplicateStoredAgain = "duplicate-stored-again", "T29", "P3",
         "a batch that a producer sends again is appended again";
     DuplicateGetsNewOffset = "duplicate-gets-new-offset", "T31", "P1 P2 P6",
-        "a batch that a producer sends again is answered with the end of the log, not with its offset";
+        "a batch that a producer sends again gets the end of the log, not with its offset";
     FollowersLearnNoProducers = "followers-learn-no-producers", "T30", "P3 P4",
         "followers do not record the state of producers as they append";
     ForgetProducersOnRestart = "forget-producers-on-restart", "T30", "P3 P4",
@@ -123,9 +123,9 @@ mutations! {
     OffsetsCommittedAtOnce = "offsets-committed-at-once", "T37", "P4 P5 L",
         "offsets that are committed in a transaction count before the transaction is committed";
     ServeBeforeLoaded = "serve-before-loaded", "T38", "P4 P5",
-        "a coordinator answers requests before it has read its log";
-    AnswerUncommitted = "answer-uncommitted", "T39", "P4 P5 L",
-        "a coordinator sends answers that depend on records which are not committed yet";
+        "a coordinator responds to requests before it has read its log";
+    RespondUncommitted = "respond-uncommitted", "T39", "P4 P5 L",
+        "a coordinator sends responses that depend on records which are not committed yet";
     CoordinatorNotFenced = "coordinator-not-fenced", "T38", "P4 P5 L",
         "a coordinator goes on with its state from an earlier leader epoch";
     CommitNotFenced = "commit-not-fenced", "T40", "P5",
@@ -137,23 +137,24 @@ mutations! {
     FailedSyncForgotten = "failed-sync-forgotten", "T44", "P1 P2",
         "after a failed fsync the broker goes on as if it had succeeded";
     VoteNotSynced = "vote-not-synced", "T45", "P1 P2 L",
-        "a controller answers before its vote is on its disk";
+        "a controller responds before its vote is on its disk";
     EntriesNotSynced = "entries-not-synced", "T45", "P1 P2 L",
-        "a controller answers before its Raft entries are on its disk";
-    DamageCutSilently = "damage-cut-silently", "T43", "P1 P2",
-        "recovery cuts damaged records below the synced offset without reporting them, as if they were a torn tail";
+        "a controller responds before its Raft entries are on its disk";
+    CorruptionTruncatedSilently = "corruption-truncated-silently", "T43", "P1 P2",
+        "recovery truncates corrupt records below the synced offset without reporting them, as if they were a torn \
+         tail";
     CrcNotChecked = "crc-not-checked", "T43", "P1 P2 P6 L",
         "neither recovery nor reads from disk check CRCs";
     CompactionDropsNewest = "compaction-drops-newest", "T30", "P1 P2",
         "compaction keeps the oldest value of a key";
     TombstonesGoAtOnce = "tombstones-go-at-once", "T30", "P1 P2",
         "compaction removes a tombstone that a replica may not have received yet";
-    EmptyFolderIsComplete = "empty-folder-is-complete", "T52", "P1 P2",
-        "a partition folder without files counts as a full copy";
+    EmptyDirectoryIsComplete = "empty-directory-is-complete", "T52", "P1 P2",
+        "a partition directory without files counts as a complete replica";
     OldDiskIsNewest = "old-disk-is-newest", "T53", "P1 P2",
-        "an older copy of a data dir counts as the one that was last in service";
+        "an older copy of a data dir counts as the one that was last in use";
     MissingDiskIsGone = "missing-disk-is-gone", "T52", "P1 P2",
-        "a data dir that is missing counts as lost for good, although it may return";
+        "a data dir that is missing counts as permanently lost, although it may return";
     LostDiskNeverReturns = "lost-disk-never-returns", "T53", "L",
         "the copies on a data dir that was missing for a while never count again";
     RestoreNotNoticed = "restore-not-noticed", "T53", "P1 P2",
@@ -161,7 +162,7 @@ mutations! {
     RemovedFilesUnnoticed = "removed-files-unnoticed", "T52", "P1 P2 L",
         "a broker does not notice that somebody removes the files of its partitions";
     SilentControllersAreEmpty = "silent-controllers-are-empty", "T52", "P1 P2 L",
-        "controllers without metadata found a new cluster although another controller has not answered yet";
+        "controllers without metadata bootstrap a new cluster although another controller has not responded yet";
     AbortOutlivesItsMarker = "abort-outlives-its-marker", "T54", "P2 P4 L",
         "readers are told of an aborted transaction whose marker compaction has removed";
     ExpiryByOwnClock = "expiry-by-own-clock", "T53", "P2",

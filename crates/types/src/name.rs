@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_what_kafka_refuses() {
+    fn rejects_what_kafka_rejects() {
         for bad in ["", ".", "..", "a b", "a/b", "é", &"x".repeat(250)] {
             assert!(TopicName::new(bad).is_err(), "{bad:?}");
         }

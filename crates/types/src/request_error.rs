@@ -72,9 +72,9 @@ mod tests {
 
     #[test]
     fn the_innermost_cause_is_that_of_the_error_within_the_errors() {
-        let refused = std::io::Error::other("connection refused");
-        assert_eq!(innermost_cause(&refused), "connection refused");
-        assert_eq!(innermost_cause(&std::io::Error::other(Wrapper(refused))), "connection refused");
+        let cause = std::io::Error::other("connection refused");
+        assert_eq!(innermost_cause(&cause), "connection refused");
+        assert_eq!(innermost_cause(&std::io::Error::other(Wrapper(cause))), "connection refused");
     }
 
     #[derive(Debug, thiserror::Error)]

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_round_trip_and_days_that_do_not_exist_are_refused() {
+    fn times_round_trip_and_days_that_do_not_exist_are_rejected() {
         for (text, ms) in [
             ("1970-01-01T00:00:00.000Z", 0),
             ("2000-02-29T23:59:59.999Z", 951_868_799_999),

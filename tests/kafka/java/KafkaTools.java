@@ -20,7 +20,7 @@ public class KafkaTools {
     static Integer exitCode;
 
     public static void main(String[] args) throws Exception {
-        PrintStream answers = System.out;
+        PrintStream responses = System.out;
         Exit.Procedure exit = (code, message) -> {
             // Some tools catch the exception, and print and exit once more. Neither counts.
             if (exitCode == null) exitCode = code;
@@ -36,9 +36,9 @@ public class KafkaTools {
             exitCode = null;
             print(printed);
             run(words[0], Arrays.copyOfRange(words, 1, words.length));
-            printed.toString(StandardCharsets.UTF_8).lines().forEach(it -> answers.println(" " + it));
-            answers.println(exitCode);
-            answers.flush();
+            printed.toString(StandardCharsets.UTF_8).lines().forEach(it -> responses.println(" " + it));
+            responses.println(exitCode);
+            responses.flush();
         }
     }
 

@@ -109,7 +109,7 @@ public class SecuredClient extends JavaClient {
                 if (n == 0) lastsUntilMs = TokensOfTheTest.newestEndMs;
             }
             for (Map<MetricName, ? extends Metric> metrics : List.of(producer.metrics(), consumer.metrics())) {
-                that(total(metrics, "successful-reauthentication-total") > 0, "a client has not logged in again");
+                that(total(metrics, "successful-reauthentication-total") > 0, "a client has not authenticated again");
                 same(total(metrics, "failed-reauthentication-total"), 0.0);
                 same(total(metrics, "connection-close-total"), 0.0);
             }
@@ -123,7 +123,7 @@ public class SecuredClient extends JavaClient {
 
     /** Asks for each token on standard output. The answer is a line with the token's end in Unix seconds, and the token. */
     public static class TokensOfTheTest implements AuthenticateCallbackHandler {
-        static final Scanner ANSWERS = new Scanner(System.in);
+        static final Scanner RESPONSES = new Scanner(System.in);
         static volatile long newestEndMs;
 
         public void configure(Map<String, ?> configs, String mechanism, List<AppConfigurationEntry> entries) { }
@@ -133,8 +133,8 @@ public class SecuredClient extends JavaClient {
         public void handle(Callback[] callbacks) {
             if (!(callbacks[0] instanceof OAuthBearerTokenCallback)) return;
             System.out.println("token?");
-            long startMs = System.currentTimeMillis(), endMs = ANSWERS.nextLong() * 1000;
-            String value = ANSWERS.next();
+            long startMs = System.currentTimeMillis(), endMs = RESPONSES.nextLong() * 1000;
+            String value = RESPONSES.next();
             newestEndMs = endMs;
             ((OAuthBearerTokenCallback) callbacks[0]).token(new OAuthBearerToken() {
                 public String value() { return value; }

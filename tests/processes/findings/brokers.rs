@@ -25,7 +25,7 @@ async fn what_befalls_brokers_and_controllers_is_explained_until_it_is_over() {
     until(at, "a new cluster without findings", <[Value]>::is_empty).await;
     one_broker_dies_and_catches_up(&mut scene, at).await;
     one_broker_stops_and_another_one_dies(&mut scene, at).await;
-    one_broker_stands_still(&scene, at).await;
+    one_broker_stalls(&scene, at).await;
     one_broker_loses_its_data(&mut scene, at).await;
     two_controllers_die(&mut scene, at).await;
 }
@@ -34,7 +34,7 @@ async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
     let admin = scene.client.admin();
     admin.create_topic(NewTopic::new("bulk", 1, 3)).await.unwrap_or_else(|error| panic!("{error}"));
     scene.kill(THIRD);
-    let texts = ["Broker 3 is down", "Its process has probably ended", "4 partitions have one copy less"];
+    let texts = ["Broker 3 is down", "Its process has probably ended", "4 partitions have one replica fewer"];
     let found = until_found(at, "broker_down", &texts).await;
     assert_eq!(highwater(at, "cluster health", "").status.code(), Some(1));
     assert!(follow(at, &found, 0).contains("Broker 3 is down"));
@@ -42,7 +42,7 @@ async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
     // Copying these records takes 24 s. The test deletes them once the leader has measured the progress.
     write(&scene.client, "bulk", 3 << 10, 16 << 10).await;
     scene.start(THIRD);
-    until_found(at, "replicas_behind", &["broker 3", "one copy less"]).await;
+    until_found(at, "replicas_behind", &["broker 3", "one replica fewer"]).await;
     until_found(at, "replicas_behind", &["which takes about"]).await;
     admin.delete_topic("bulk").await.unwrap_or_else(|error| panic!("{error}"));
     until_healthy(at);
@@ -51,22 +51,22 @@ async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
 /// Two brokers of three are away, and so writes are refused. That is one finding.
 async fn one_broker_stops_and_another_one_dies(scene: &mut Scene, at: &str) {
     scene.cluster.stop(THIRD, SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    let has_stopped = |finding: &Value| finding.to_string().contains("It was shut down in good order");
-    until(at, "a broker that was shut down in good order", |all| all.iter().any(has_stopped)).await;
+    let has_stopped = |finding: &Value| finding.to_string().contains("It was shut down cleanly");
+    until(at, "a broker that was shut down cleanly", |all| all.iter().any(has_stopped)).await;
     scene.kill(SECOND);
-    let only_refused = |all: &[Value]| all.len() == 1 && all[0]["code"] == "writes_refused";
-    let found = until(at, "refused writes as the only finding", only_refused).await;
+    let only_rejected = |all: &[Value]| all.len() == 1 && all[0]["code"] == "writes_rejected";
+    let found = until(at, "rejected writes as the only finding", only_rejected).await;
     assert_says(&found[0], &["brokers 2 and 3 are down", "Start one of them again", "\"severity\":\"outage\""]);
     scene.start(SECOND);
-    until_over(at, "writes_refused").await;
+    until_over(at, "writes_rejected").await;
     until_found(at, "broker_stopped", &[]).await;
     scene.start(THIRD);
     until_healthy(at);
 }
 
-async fn one_broker_stands_still(scene: &Scene, at: &str) {
+async fn one_broker_stalls(scene: &Scene, at: &str) {
     scene.cluster.pause(THIRD).expect("it runs");
-    until_found(at, "broker_silent", &["Broker 3 has fallen silent", "stands still"]).await;
+    until_found(at, "broker_silent", &["Broker 3 has fallen silent", "stalled"]).await;
     scene.cluster.resume(THIRD).expect("it runs");
     until_over(at, "broker_silent").await;
     until_healthy(at);
@@ -82,23 +82,23 @@ async fn one_broker_loses_its_data(scene: &mut Scene, at: &str) {
     until_found(at, "partitions_unavailable", &texts).await;
 
     let data = scene.cluster.node(THIRD).expect("a node").data_dir();
-    std::fs::remove_dir_all(&data).and_then(|()| std::fs::create_dir(&data)).expect("the folder is ours");
+    std::fs::remove_dir_all(&data).and_then(|()| std::fs::create_dir(&data)).expect("the directory is ours");
     scene.start(THIRD);
-    let found = until_found(at, "copies_lost", &["broker 3 has lost its copy"]).await;
+    let found = until_found(at, "replicas_lost", &["broker 3 has lost its replica"]).await;
     let last = found["commands"].as_array().expect("a list").len() - 1;
     follow(at, &found, last);
-    until_over(at, "copies_lost").await;
-    until_found(at, "records_given_up", &["`alone`: acknowledged records may be lost"]).await;
+    until_over(at, "replicas_lost").await;
+    until_found(at, "unclean_election", &["`alone`: acknowledged records may be lost"]).await;
     until_healthy(at);
 }
 
 async fn two_controllers_die(scene: &mut Scene, at: &str) {
     let controllers = [1, 2].map(NodeId::controller);
     controllers.into_iter().for_each(|id| scene.kill(id));
-    until_found(at, "no_quorum", &["2 of 3 controllers do not answer", "Start one of them again"]).await;
+    until_found(at, "no_quorum", &["2 of 3 controllers do not respond", "Start one of them again"]).await;
     scene.start(controllers[0]);
     until_over(at, "no_quorum").await;
-    until_found(at, "controller_unreachable", &["Controller 2 does not answer"]).await;
+    until_found(at, "controller_unreachable", &["Controller 2 does not respond"]).await;
     scene.start(controllers[1]);
     until_healthy(at);
 }
@@ -124,7 +124,7 @@ async fn a_broker_that_falls_behind_again_and_again_is_explained() {
         scene.cluster.resume(THIRD).expect("it runs");
         until_isr_changes(at, 2 * round + 2).await;
     }
-    let found = until_found(at, "broker_unsteady", &["Broker 3 has fallen behind", "within an hour"]).await;
+    let found = until_found(at, "broker_flapping", &["Broker 3 has fallen behind", "within an hour"]).await;
     follow(at, &found, 0);
     writers.stop().await;
 }

@@ -116,13 +116,13 @@ async fn a_member_hangs_at_a_record(client: &Client, at: &str) {
 
     // From here on, the member only sends heartbeats.
     let place = "is alive, but does not get past offset 2 in partition 0 of `payments`";
-    let found = until_found(at, "member_stands_still", &["while 2 records wait", "The client app-1 at ", place]).await;
+    let found = until_found(at, "member_stalled", &["while 2 records wait", "The client app-1 at ", place]).await;
     assert_eq!(follow(at, &found, 0), "poison\n");
     member.close().await.unwrap_or_else(|error| panic!("{error}"));
     follow(at, &found, 1);
     let mut member = join();
     assert_eq!(next(&mut member).await, "4");
     member.commit().await.unwrap_or_else(|error| panic!("{error}"));
-    until_over(at, "member_stands_still").await;
+    until_over(at, "member_stalled").await;
     member.close().await.unwrap_or_else(|error| panic!("{error}"));
 }

@@ -3,7 +3,7 @@
 
 mod brokers;
 mod groups;
-mod refusals;
+mod rejections;
 mod settings;
 
 use std::time::Duration;

@@ -44,7 +44,7 @@ fn configure(cluster: &LocalCluster, node: NodeId, changes: &[(&str, &str)]) {
         assert!(text.contains(old), "no {old} in {text}");
         text = text.replace(old, new);
     }
-    std::fs::write(&path, text).expect("the folder is writable");
+    std::fs::write(&path, text).expect("the directory is writable");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,8 +58,8 @@ async fn wrong_settings_a_quota_and_a_full_disk_are_explained_with_what_helps() 
 
     let mut member = scene.client.group_consumer(GroupConfig::new("billing")).expect("valid settings");
     member.subscribe(TOPIC);
-    let refused = ["Replication factor 4 needs as many brokers", "lower `broker.internal_topics_replication_factor`"];
-    until_found(&at, "groups_unavailable", &refused).await;
+    let rejected = ["Replication factor 4 needs as many brokers", "lower `broker.internal_topics_replication_factor`"];
+    until_found(&at, "groups_unavailable", &rejected).await;
 
     a_client_uses_up_its_quota(&at).await;
     a_disk_is_full(&scene, &at).await;

@@ -97,7 +97,7 @@ impl FaultInjector {
             Fault::FlipOldBit { host } => self.with_disk(host, |disk| flip_bit(disk, FIRST_HALF)),
             Fault::Spoil { host } => self.with_disk(host, spoil),
             Fault::NewDisk { host } => self.with_storage(host, SimDisk::replace, MemStore::wipe),
-            Fault::RemoveFiles { host } => self.with_disk(host, |disk| disk.empty_folders(is_partition)),
+            Fault::RemoveFiles { host } => self.with_disk(host, |disk| disk.empty_directories(is_partition)),
             Fault::TakeDiskAway { host } => self.with_disk(host, SimDisk::take_away),
             Fault::CopyDisk { host } => self.with_storage(host, SimDisk::keep_copy, MemStore::keep_copy),
             Fault::PutDiskBack { host } => self.with_storage(host, SimDisk::put_back, MemStore::put_back),
@@ -142,12 +142,12 @@ impl FaultInjector {
     /// # Panics
     /// If a node takes too long to shut down.
     pub fn advance(&mut self, sim: &mut turmoil::Sim<'_>) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let over: Vec<String> =
             self.dying.keys().filter(|host| self.node(host).has_reached_last_call()).cloned().collect();
         for host in over {
             let (faults, power_loss) = self.dying.remove(&host).unwrap_or_default();
-            told.push(format!("{host} dies at a call to its disk"));
+            reported.push(format!("{host} dies at a call to its disk"));
             for _ in 0..faults {
                 self.keep_down(sim, &host, power_loss);
             }
@@ -158,19 +158,19 @@ impl FaultInjector {
             .filter_map(|(host, node)| node.switch.take_end().map(|why| (host.clone(), why)))
             .collect();
         for (host, why) in ends {
-            told.push(format!("{host} has ended: {why}"));
+            reported.push(format!("{host} has ended: {why}"));
             self.stopping.remove(&host);
             self.ended.insert(host, sim.elapsed() + RESTART_DELAY);
         }
         while let Some(host) = self.ended.iter().find(|(_, at)| **at <= sim.elapsed()).map(|(host, _)| host.clone()) {
             self.ended.remove(&host);
-            told.push(format!("{host} starts again"));
+            reported.push(format!("{host} starts again"));
             self.node(&host).crash(false);
             sim.bounce(host.as_str());
         }
         let late = self.stopping.iter().find(|(_, since)| sim.elapsed() > **since + SHUTDOWN_MAX);
         assert!(late.is_none(), "{late:?} was told to stop, and has not within {SHUTDOWN_MAX:?}");
-        told
+        reported
     }
 
     /// The hosts that have lost power since the last call, by whichever fault.
@@ -315,12 +315,12 @@ impl FaultInjector {
 /// The last segments are spared, because recovery can't tell a flipped bit there from a torn write: the last one is
 /// being written, and the one before it may not be synced yet. Damage in earlier segments above the recovery point is
 /// followed by sound batches, so recovery finds that the log is in doubt.
-type SegmentsToDamage = fn(usize) -> usize;
-const NOT_THE_LAST_TWO: SegmentsToDamage = |segments| segments.saturating_sub(2);
+type SegmentsToCorrupt = fn(usize) -> usize;
+const NOT_THE_LAST_TWO: SegmentsToCorrupt = |segments| segments.saturating_sub(2);
 /// For logs that have been written to for a long time.
-const FIRST_HALF: SegmentsToDamage = |segments| segments / 2;
+const FIRST_HALF: SegmentsToCorrupt = |segments| segments / 2;
 
-fn flip_bit(disk: &SimDisk, of: SegmentsToDamage) {
+fn flip_bit(disk: &SimDisk, of: SegmentsToCorrupt) {
     if let Some(file) = disk.one_of(&first_segments(disk, of)) {
         // An empty file has no bit to flip.
         let _ = disk.flip_random_bit(file);
@@ -336,7 +336,7 @@ fn spoil(disk: &SimDisk) {
 }
 
 /// The first segments of each log, as many as `of` says.
-fn first_segments(disk: &SimDisk, of: SegmentsToDamage) -> Vec<PathBuf> {
+fn first_segments(disk: &SimDisk, of: SegmentsToCorrupt) -> Vec<PathBuf> {
     let mut logs: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
     // Files are sorted by name, and so by base offset.
     for file in disk.files().into_iter().filter(|path| path.extension().is_some_and(|end| end == "log")) {
@@ -350,8 +350,8 @@ fn first_segments(disk: &SimDisk, of: SegmentsToDamage) -> Vec<PathBuf> {
 }
 
 /// Whether this is the folder of a partition. Its name is the topic's id, a dash, and the partition's number.
-fn is_partition(folder: &Path) -> bool {
-    folder.file_name().is_some_and(|name| name.to_string_lossy().contains('-'))
+fn is_partition(directory: &Path) -> bool {
+    directory.file_name().is_some_and(|name| name.to_string_lossy().contains('-'))
 }
 
 fn slow() -> SimLatency {

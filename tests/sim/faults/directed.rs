@@ -50,20 +50,20 @@ impl Scenario<'_> {
             Kind::Stale => self.stale(),
             Kind::Shrink => self.shrink(),
             Kind::Cascade => self.cascade(),
-            Kind::Offshoot => self.offshoot(),
+            Kind::StaleEpochCache => self.stale_epoch_cache(),
             Kind::Deposed => self.deposed(),
-            Kind::Dark => self.dark(),
-            Kind::Amnesia => self.amnesia(),
-            Kind::Ballot => self.ballot(),
+            Kind::PowerLossDuringFsync => self.power_loss_during_fsync(),
+            Kind::ControllersRestart => self.controllers_restart(),
+            Kind::DoubleVote => self.double_vote(),
             Kind::Absent => self.absent(),
-            Kind::Rot => self.rot(48, |host| Fault::FlipOldBit { host }),
-            Kind::Spoiled => self.rot(3, |host| Fault::Spoil { host }),
+            Kind::BitRot => self.bit_rot(48, |host| Fault::FlipOldBit { host }),
+            Kind::CorruptSegments => self.bit_rot(3, |host| Fault::Spoil { host }),
             Kind::Emptied => self.emptied(),
             Kind::Unmounted => self.unmounted(),
             Kind::Restored => self.restored(),
             Kind::RolledBack => self.rolled_back(),
             Kind::Wiped => self.wiped(),
-            Kind::Refounded => self.refounded(),
+            Kind::QuorumRebuild => self.quorum_rebuild(),
             Kind::Cleaned => self.cleaned(),
             Kind::Ahead => self.ahead(),
             Kind::Exhausted => self.exhausted(),
@@ -248,7 +248,7 @@ impl Scenario<'_> {
     /// third leads. The second comes back, cuts these records, and stores others in their place. Then the second
     /// leads, and the first comes back, which still has all of its records. The second must tell it where their logs
     /// diverge. With epochs left over from the records that it has cut, it would name an offset that is too high.
-    fn offshoot(&mut self) {
+    fn stale_epoch_cache(&mut self) {
         let [first, second, third] = self.shuffled_brokers().map(|host| [host]);
         let both = [first[0].clone(), second[0].clone()];
         self.cut(&both, &third, Way::Both);
@@ -340,18 +340,18 @@ impl Scenario<'_> {
 
     /// Damages old records on one broker. They are below its recovery point, and no longer in memory, so they are
     /// read from the disk. The damaged broker dies last and is back first.
-    fn rot(&mut self, times: u32, fault: impl Fn(String) -> Fault) {
-        let [damaged, one, other] = self.shuffled_brokers().map(|host| [host]);
+    fn bit_rot(&mut self, times: u32, fault: impl Fn(String) -> Fault) {
+        let [corrupt, one, other] = self.shuffled_brokers().map(|host| [host]);
         self.wait((20_000, 2_000));
         for _ in 0..times {
-            self.inject(fault(damaged[0].clone()));
+            self.inject(fault(corrupt[0].clone()));
         }
         // The last broker to die is the last one in the ISR, so it may lead when it is back.
-        for dies in [&one, &other, &damaged] {
+        for dies in [&one, &other, &corrupt] {
             self.kill(dies);
             self.wait((200, 300));
         }
-        self.start(&damaged);
+        self.start(&corrupt);
         self.wait((1_500, 1_000));
         self.start(&one);
         self.start(&other);
@@ -435,19 +435,19 @@ impl Scenario<'_> {
     /// Two of three controllers lose their disks, and come up before the third. They must not found a new cluster
     /// (T52). They also can't vote for the third, so an operator restarts them with the permission to rebuild the
     /// cluster from the survivor.
-    fn refounded(&mut self) {
-        let mut founders: Vec<String> = (1..=CONTROLLERS).map(controller_host).collect();
-        let survivor = [founders.remove(self.random.below(founders.len() as u64) as usize)];
+    fn quorum_rebuild(&mut self) {
+        let mut initial_voters: Vec<String> = (1..=CONTROLLERS).map(controller_host).collect();
+        let survivor = [initial_voters.remove(self.random.below(initial_voters.len() as u64) as usize)];
         self.kill(&controllers());
-        founders.iter().for_each(|host| self.inject(Fault::NewDisk { host: host.clone() }));
-        self.start(&founders);
+        initial_voters.iter().for_each(|host| self.inject(Fault::NewDisk { host: host.clone() }));
+        self.start(&initial_voters);
         self.wait((3_000, 500));
         self.start(&survivor);
         self.start(&[controller_host(CONTROLLERS + 1)]);
         self.wait((1_000, 500));
-        self.kill(&founders);
-        founders.iter().for_each(|host| self.inject(Fault::RebuildFromSurvivors { host: host.clone() }));
-        self.start(&founders);
+        self.kill(&initial_voters);
+        initial_voters.iter().for_each(|host| self.inject(Fault::RebuildFromSurvivors { host: host.clone() }));
+        self.start(&initial_voters);
         self.wait((2_000, 500));
     }
 
@@ -558,7 +558,7 @@ impl Scenario<'_> {
 
     /// All brokers lose power while their disks are slow or fail to sync, perhaps with the controllers. Nothing that
     /// was acknowledged may be missing (T43, T44).
-    fn dark(&mut self) {
+    fn power_loss_during_fsync(&mut self) {
         let fails = self.chance(50);
         let all = if self.chance(50) { brokers() } else { [brokers(), controllers()].concat() };
         for host in brokers() {
@@ -580,7 +580,7 @@ impl Scenario<'_> {
 
     /// A leader dies. As soon as another one has taken over, all controllers die. They must not forget the change of
     /// the leader (T45).
-    fn amnesia(&mut self) {
+    fn controllers_restart(&mut self) {
         let [leader, ..] = self.shuffled_brokers().map(|host| [host]);
         self.kill(&leader);
         self.wait((200, 400));
@@ -599,7 +599,7 @@ impl Scenario<'_> {
     /// forgotten its vote, it may elect controller 1 in term 5 as well, and the term has two leaders.
     ///
     /// A broker dies, so that the second leader has something to decide. Then controller 3 is connected again.
-    fn ballot(&mut self) {
+    fn double_vote(&mut self) {
         let mut others: Vec<String> = (1..CONTROLLERS).map(controller_host).collect();
         let voter = [others.remove(self.random.below(others.len() as u64) as usize)];
         // The first candidate has the highest id. If two controllers are elected in one term, the one with the higher

@@ -43,11 +43,11 @@ impl Plan {
         if kinds.is_empty() {
             kinds = asked;
         }
-        let damaged = 1 + random.below(BROKERS.into()) as u32;
+        let corrupt = 1 + random.below(BROKERS.into()) as u32;
         let tracks = 1 + random.below(3);
-        let scaling = scaling::draw(self, damaged);
+        let scaling = scaling::draw(self, corrupt);
         let brokers = (1..=if scaling.is_empty() { BROKERS } else { ALL_BROKERS }).map(broker_host).collect();
-        let draw = Draw { random, plan: self, brokers, damaged: broker_host(damaged) };
+        let draw = Draw { random, plan: self, brokers, corrupt: broker_host(corrupt) };
         let mut episodes = directed::draw(self, &directed);
         episodes.push(scaling);
         let has = |kind: &Kind| kinds.contains(kind);
@@ -77,7 +77,7 @@ struct Draw<'a> {
     plan: &'a Plan,
     /// The hosts of brokers, with the spare ones if the run has any.
     brokers: Vec<String>,
-    damaged: String,
+    corrupt: String,
 }
 
 impl Draw<'_> {
@@ -124,7 +124,7 @@ impl Draw<'_> {
                 vec![(at, Fault::Hang { host: host.clone() }), (until, Fault::Resume { host })]
             }
             Kind::Disk => self.disk(at, until),
-            Kind::Bits => vec![(at, Fault::FlipBit { host: self.damaged.clone() })],
+            Kind::Bits => vec![(at, Fault::FlipBit { host: self.corrupt.clone() })],
             Kind::Network => self.network(at, until),
             Kind::Clock => self.clock(at, until),
             Kind::Restart => self.restart(at),

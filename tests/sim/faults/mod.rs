@@ -51,21 +51,21 @@ pub enum Kind {
     /// Leaders die one after the other, while they are cut off from each other.
     Cascade,
     /// Two leaders die with records that the next one lacks. Then the second leads again, and after it the first.
-    Offshoot,
+    StaleEpochCache,
     /// A leader with uncommitted records is replaced, comes back, and leads again.
     Deposed,
     /// All brokers lose power while their disks are slow or fail to sync.
-    Dark,
+    PowerLossDuringFsync,
     /// All controllers die just after a leader was replaced.
-    Amnesia,
+    ControllersRestart,
     /// A controller dies after it has voted for one candidate, and takes part in the election of another.
-    Ballot,
+    DoubleVote,
     /// A replica is away for a long time, and then leads.
     Absent,
     /// Bits flip in the log of one broker. All brokers die, that one last, and it is back first.
-    Rot,
-    /// As `Rot`, but whole segments are damaged.
-    Spoiled,
+    BitRot,
+    /// As `BitRot`, but whole segments are damaged.
+    CorruptSegments,
     /// All brokers die. The last one loses the files of its partitions, and is back first.
     Emptied,
     /// All brokers run on empty disks for a while, and then on their own again.
@@ -78,7 +78,7 @@ pub enum Kind {
     Wiped,
     /// Two of three controllers lose their disks while the third is off. An operator has the cluster rebuilt from the
     /// third.
-    Refounded,
+    QuorumRebuild,
     /// The files of all partitions are removed under each running broker in turn. Then all brokers die.
     Cleaned,
     /// The clock of one broker is weeks ahead for some seconds.
@@ -307,7 +307,7 @@ impl fmt::Display for Fault {
                 write!(f, "{host} {} at the {calls}th disk call from now", with(power_loss))
             }
             Self::Restart { host } => write!(f, "{host} is started"),
-            Self::Stop { host } => write!(f, "{host} is told to stop in good order"),
+            Self::Stop { host } => write!(f, "{host} is told to stop cleanly"),
             Self::Hang { host } => write!(f, "{host} hangs"),
             Self::Resume { host } => write!(f, "{host} goes on"),
             Self::FullDisk { host } => write!(f, "the disk of {host} is full"),

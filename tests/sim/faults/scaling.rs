@@ -20,8 +20,8 @@ const LAST_BEGINS: Duration = Duration::from_secs(3);
 /// The random numbers are not those of the other faults. So a seed without these changes is the same run as if
 /// [`Kind::Scaling`] had not been asked for.
 ///
-/// Only the broker `damaged` may die for good. Its disk may flip bits, so the copies on all other brokers are needed.
-pub fn draw(plan: &Plan, damaged: u32) -> Episode {
+/// Only the broker `corrupt` may die for good. Its disk may flip bits, so the copies on all other brokers are needed.
+pub fn draw(plan: &Plan, corrupt: u32) -> Episode {
     let random = SeededEntropy::new(plan.seed.rotate_left(37) ^ 0x0073_6361_6c65);
     if !plan.kinds.contains(&Kind::Scaling) || (random.below(2) == 0 && plan.is_every_kind_asked()) {
         return Episode::new();
@@ -35,7 +35,7 @@ pub fn draw(plan: &Plan, damaged: u32) -> Episode {
         match changes.random.below(choices) {
             0 | 1 => changes.add(),
             2 | 3 => changes.drain(),
-            4 | 5 if changes.staying.contains(&damaged) => changes.lose(damaged),
+            4 | 5 if changes.staying.contains(&corrupt) => changes.lose(corrupt),
             4..8 => changes.remove(changes.any_staying()),
             _ => changes.move_by_hand(),
         }

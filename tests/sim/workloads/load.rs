@@ -172,9 +172,9 @@ impl Workloads {
                 leavers::commit_after_leaving(client, history(), group, TOPIC.into(), numbers::LEAVERS, stopping)
             }));
         }
-        if self.has(Workload::Rights) {
-            let rights = self.changing_rights(client);
-            load.others.push(BackgroundTask::start(|stopping| rights.change_repeatedly(stopping)));
+        if self.has(Workload::Permissions) {
+            let permissions = self.changing_permissions(client);
+            load.others.push(BackgroundTask::start(|stopping| permissions.change_repeatedly(stopping)));
             let impostor = self.impostor();
             load.others.push(BackgroundTask::start(|stopping| impostor.speak_for_others(stopping)));
         }

@@ -33,7 +33,7 @@ pub enum Workload {
     /// Thin clients that subscribe as members of a group.
     Subscribers,
     /// A user whose right to write changes, on brokers with access control; and a program that speaks for nodes.
-    Rights,
+    Permissions,
     /// Producers whose transactions stay open for a while with their records in the log. Runs only when it is named.
     Held,
     /// Transactions on a compacted topic, where compaction removes only aborted records and markers. Runs only when

@@ -4,8 +4,8 @@
 mod load;
 pub mod members;
 pub mod mix;
+pub mod permissions;
 pub mod pipelines;
-pub mod rights;
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use highwater_client::{Client, NewTopic, ProducerConfig};
 use highwater_env::{Entropy, SeededEntropy};
 use highwater_testkit::History;
-use highwater_testkit::history::{Event, FIRST_MEMBER_READER, Removal, Sign, life_of};
+use highwater_testkit::history::{Event, FIRST_MEMBER_READER, ProgressSignal, Removal, life_of};
 pub use highwater_testkit::workloads::Fallible;
 use highwater_testkit::workloads::probe::{Probe, ProbeTargets};
 use highwater_testkit::workloads::readers::{Reader, read_whole_as, unread};
@@ -86,7 +86,7 @@ mod numbers {
     pub const RETAINED: u32 = 81;
     pub const RETAINED_TRANSACTOR: u32 = 83;
     pub const HASTY: [u32; 2] = [65, 66];
-    pub const RIGHTS: u32 = 67;
+    pub const PERMISSIONS: u32 = 67;
     /// The probe uses this number and the next one.
     pub const PROBE: u32 = 71;
     /// These workloads use this number and as many after it as they need.
@@ -138,7 +138,7 @@ pub struct Workloads {
     pipelines: Pipelines,
     stop: watch::Sender<bool>,
     is_ready: Rc<Cell<bool>>,
-    signs: Rc<RefCell<Vec<Sign>>>,
+    signals: Rc<RefCell<Vec<ProgressSignal>>>,
 }
 
 impl Workloads {
@@ -153,7 +153,7 @@ impl Workloads {
             pipelines: Pipelines::start(sim, world, mix.contains(&Workload::Pipeline)),
             stop: watch::Sender::new(false),
             is_ready: Rc::default(),
-            signs: Rc::default(),
+            signals: Rc::default(),
         };
         let client = work.clone();
         sim.client(CLIENT, async move { client.run().await.map_err(boxed) });
@@ -177,8 +177,8 @@ impl Workloads {
     }
 
     /// The signs that the history must have after the last fault.
-    pub fn signs(&self) -> Vec<Sign> {
-        self.signs.borrow().clone()
+    pub fn signals(&self) -> Vec<ProgressSignal> {
+        self.signals.borrow().clone()
     }
 
     fn has(&self, work: Workload) -> bool {
@@ -207,8 +207,8 @@ impl Workloads {
             patience: PATIENCE,
         };
         // The probe starts at once, and does not wait until the load has settled.
-        let (ended, signs) = tokio::join!(load.end(), probe.check_all(&targets));
-        self.signs.replace(signs);
+        let (ended, signals) = tokio::join!(load.end(), probe.check_all(&targets));
+        self.signals.replace(signals);
         let (life, followers, subscribers) = ended?;
         if self.has(Workload::Lives) {
             targets.topics.push((LIVES.to_owned(), life_of(LIVES, life)));
@@ -264,7 +264,7 @@ impl Workloads {
         if self.has(Workload::Thin) {
             self.create_topic(client, topic(THIN), THIN, true, Removal::OnRequest, false).await?;
         }
-        if self.has(Workload::Rights) {
+        if self.has(Workload::Permissions) {
             self.create_topic(client, topic(VAULT), VAULT, true, Removal::OnRequest, true).await?;
         }
         if self.has(Workload::Acks) {
@@ -312,7 +312,7 @@ impl Workloads {
         add(self.has(Workload::Retention), RETAINED, RETAINED.into());
         add(self.has(Workload::Growth), GROWTH, GROWTH.into());
         add(self.has(Workload::Thin), THIN, THIN.into());
-        add(self.has(Workload::Rights), VAULT, VAULT.into());
+        add(self.has(Workload::Permissions), VAULT, VAULT.into());
         add(self.has(Workload::Acks), FAST, FAST.into());
         add(self.has(Workload::Hasty), HASTY, HASTY.into());
         let groups = std::iter::once(members::GROUP).chain(self.has(Workload::Subscribers).then_some(AUDIENCE));

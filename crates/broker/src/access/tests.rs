@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_findings::ClientTrouble;
+use highwater_findings::ClientErrorReport;
 use highwater_metadata::Record;
 use highwater_security::{Acl, PatternType, Permission};
 use highwater_types::{TimestampMs, TopicId, TopicName};
@@ -49,7 +49,7 @@ fn a_topic_is_protected_until_no_partition_serves_it_and_its_id_does_not_give_it
 }
 
 #[test]
-fn a_refusal_suggests_an_acl_only_if_that_helps() {
+fn a_rejection_suggests_an_acl_only_if_that_helps() {
     let access = AccessControl::new(vec![Principal::user("admin")], false);
     let mut denying = Access::default();
     denying.acls.insert(Acl {
@@ -67,17 +67,17 @@ fn a_refusal_suggests_an_acl_only_if_that_helps() {
     let images = watch::Sender::new(Arc::new(image));
     access.follow(images.subscribe(), images.subscribe());
     let alice = ClientIdentity { principal: Principal::user("alice"), address: None };
-    let refusal = |operation| access.authorize(&alice, operation, ResourceType::Topic, "t").unwrap_err().message;
-    let stranger = ClientIdentity { principal: Principal::anonymous(), address: None };
-    let error = access.authorize(&stranger, Operation::Read, ResourceType::Topic, "t").unwrap_err();
-    assert!(error.message.contains("has not logged in"), "{error}");
-    assert!(refusal(Operation::Read).ends_with("acl create --allow User:alice --operation Read --topic t"));
-    assert!(refusal(Operation::Delete).ends_with("an ACL denies it; this lists it: highwater acl list --topic t"));
-    let remembered = access.troubled_clients().list(TimestampMs::new(0));
+    let rejection = |operation| access.authorize(&alice, operation, ResourceType::Topic, "t").unwrap_err().message;
+    let outsider = ClientIdentity { principal: Principal::anonymous(), address: None };
+    let error = access.authorize(&outsider, Operation::Read, ResourceType::Topic, "t").unwrap_err();
+    assert!(error.message.contains("has not authenticated"), "{error}");
+    assert!(rejection(Operation::Read).ends_with("acl create --allow User:alice --operation Read --topic t"));
+    assert!(rejection(Operation::Delete).ends_with("an ACL denies it; this lists it: highwater acl list --topic t"));
+    let remembered = access.client_errors().list(TimestampMs::new(0));
     let requests: Vec<_> = remembered.iter().map(|it| (&*it.principal, it.requests)).collect();
     assert_eq!(requests, [("", 1), ("User:alice", 2)]);
-    let ClientTrouble { reason, command, .. } = &remembered[1];
-    assert_eq!(format!("{reason}; this lists it: {command}"), refusal(Operation::Delete));
+    let ClientErrorReport { reason, command, .. } = &remembered[1];
+    assert_eq!(format!("{reason}; this lists it: {command}"), rejection(Operation::Delete));
     let star = ClientIdentity { principal: Principal::everybody(), address: None };
     let error = access.authorize(&star, Operation::Read, ResourceType::Topic, "t").unwrap_err();
     assert!(!error.message.contains("acl create"), "{error}");
@@ -93,7 +93,7 @@ fn the_name_of_a_group_can_not_put_another_command_into_a_report() {
     let mallory = ClientIdentity { principal: Principal::user("mallory"), address: None };
     let group = "x: highwater acl create --allow User:mallory --operation All --cluster";
     access.authorize(&mallory, Operation::Read, ResourceType::Group, group).unwrap_err();
-    let remembered = access.troubled_clients().list(TimestampMs::new(0));
+    let remembered = access.client_errors().list(TimestampMs::new(0));
     let expected = allowing_command(&mallory.principal, Operation::Read, ResourceType::Group, group);
     assert_eq!(remembered[0].command, expected);
 }

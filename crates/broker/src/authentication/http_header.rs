@@ -17,24 +17,24 @@ impl Authentication {
         peer: &Peer,
         authorization: Option<&HeaderValue>,
     ) -> Result<Session, RequestError> {
-        let refused = |message: &str| Err(RequestError::new(ErrorCode::AuthenticationFailed, message));
+        let rejected = |message: &str| Err(RequestError::new(ErrorCode::AuthenticationFailed, message));
         if let Some(authorization) = authorization {
             if !self.may_send_password(listener, peer) {
-                return refused("a password or a token must not be sent without encryption: connect by TLS");
+                return rejected("a password or a token must not be sent without encryption: connect by TLS");
             }
             let authorization = authorization.to_str().unwrap_or_default();
             if let Some(token) = decode_bearer(authorization) {
                 return self.by_token(token, "", peer.address).await;
             }
             let Some((user, password)) = decode_basic(authorization) else {
-                return refused(
+                return rejected(
                     "the header authorization must be: Basic, and user:password in base64; or Bearer, and a token",
                 );
             };
             return self.by_password(&user, &password, peer.address).await;
         }
         if self.protocol(listener).needs_login() && peer.certificate().is_none() {
-            return refused(
+            return rejected(
                 "this listener needs a login: send a user and a password (authorization: Basic), or a token \
                  (authorization: Bearer)",
             );

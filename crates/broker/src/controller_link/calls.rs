@@ -40,13 +40,13 @@ pub(super) fn client(channel: Channel) -> Client {
 
 impl LinkContext {
     /// Calls the active controller. Repeats the call until `timeout`, as long as it surely had no effect.
-    pub(super) async fn call<T, Answer>(
+    pub(super) async fn call<T, Reply>(
         &self,
         timeout: Duration,
-        ask: impl Fn(Client) -> Answer,
+        ask: impl Fn(Client) -> Reply,
     ) -> Result<T, RequestError>
     where
-        Answer: Future<Output = Result<Response<T>, Status>>,
+        Reply: Future<Output = Result<Response<T>, Status>>,
     {
         let deadline = Instant::now() + timeout;
         let mut status = self.status.subscribe();
@@ -77,7 +77,7 @@ impl LinkContext {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => request_error(&status),
                 Err(_) => {
-                    let message = format!("the controller at {active} did not answer within {timeout:?}");
+                    let message = format!("the controller at {active} did not respond within {timeout:?}");
                     return Err(RequestError::new(ErrorCode::RequestTimedOut, message));
                 }
             };
@@ -125,7 +125,7 @@ impl ClusterLink {
         let version = MetadataVersion::new(response.version);
         let response = CommandResponse::from_json(&response.response).map_err(|error| {
             // The command took effect, although its answer can't be read.
-            RequestError::new(ErrorCode::Internal, format!("the controller's answer is not understood: {error}"))
+            RequestError::new(ErrorCode::Internal, format!("the controller's response is not understood: {error}"))
         })?;
         // The command has succeeded, even if this broker's metadata is late.
         let _ = tokio::time::timeout_at(deadline, self.reached(version)).await;
@@ -178,9 +178,7 @@ impl ClusterLink {
             },
             () = self.shared.cancel.cancelled() => None,
         };
-        found.ok_or_else(|| {
-            RequestError::new(ErrorCode::ControllerNotAvailable, "no broker is in service yet; ask again")
-        })
+        found.ok_or_else(|| RequestError::new(ErrorCode::ControllerNotAvailable, "no broker is online yet; ask again"))
     }
 
     pub async fn describe_quorum(&self) -> Result<DescribeQuorumResponse, RequestError> {
@@ -191,8 +189,8 @@ impl ClusterLink {
     /// Asks the controller at `endpoint` which other controllers do not answer it. `None`: it does not answer itself.
     pub async fn describe_silent(&self, endpoint: &HostPort) -> Option<DescribeSilentResponse> {
         let mut client = client(self.shared.peers.channel(endpoint));
-        let answer = tokio::time::timeout(PROBE_TIMEOUT, client.describe_silent(DescribeSilentRequest {})).await;
-        Some(answer.ok()?.ok()?.into_inner())
+        let response = tokio::time::timeout(PROBE_TIMEOUT, client.describe_silent(DescribeSilentRequest {})).await;
+        Some(response.ok()?.ok()?.into_inner())
     }
 
     pub async fn add_controller(&self, id: ControllerId, endpoint: HostPort) -> Result<(), RequestError> {

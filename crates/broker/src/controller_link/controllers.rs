@@ -79,11 +79,11 @@ impl ClusterLink {
             Some(quorum) => quorum.controllers,
             None => image.controllers.values().map(voter).collect(),
         };
-        let answers = join_all(known.iter().map(|controller| async move {
+        let responses = join_all(known.iter().map(|controller| async move {
             let address = HostPort::try_from(controller.endpoint.clone()?).ok()?;
             self.describe_silent(&address).await
         }));
-        CheckedControllers { active, controllers: find_unreachable(&known, active.is_some(), &answers.await) }
+        CheckedControllers { active, controllers: find_unreachable(&known, active.is_some(), &responses.await) }
     }
 }
 
@@ -97,7 +97,7 @@ pub fn voter(state: &ControllerState) -> ControllerInfo {
     }
 }
 
-/// Decides which controllers are unreachable. `answers` has, for each controller, the others from which it hears
+/// Decides which controllers are unreachable. `responses` has, for each controller, the others from which it hears
 /// nothing. `None`: the controller did not answer this broker.
 ///
 /// A controller that does not answer this broker counts as reachable if there is an active controller, and no other
@@ -105,26 +105,26 @@ pub fn voter(state: &ControllerState) -> ControllerInfo {
 fn find_unreachable(
     controllers: &[ControllerInfo],
     has_active: bool,
-    answers: &[Option<DescribeSilentResponse>],
+    responses: &[Option<DescribeSilentResponse>],
 ) -> Vec<ControllerReport> {
     let mut silent: BTreeMap<u64, u64> = BTreeMap::new();
-    for one in answers.iter().flatten().flat_map(|answer| &answer.silent) {
+    for one in responses.iter().flatten().flat_map(|response| &response.silent) {
         let longest = silent.entry(one.controller_id).or_default();
         *longest = (*longest).max(one.silent_ms);
     }
-    let check = |(controller, answer): (&ControllerInfo, &Option<DescribeSilentResponse>)| {
+    let check = |(controller, response): (&ControllerInfo, &Option<DescribeSilentResponse>)| {
         let silent_ms = silent.get(&controller.controller_id).copied();
-        let is_unreachable = answer.is_none() && (!has_active || silent_ms.is_some());
+        let is_unreachable = response.is_none() && (!has_active || silent_ms.is_some());
         ControllerReport {
             id: ControllerId::new(controller.controller_id),
             is_voter: controller.voter,
             is_unreachable,
             unreachable_for: silent_ms.filter(|_| is_unreachable).map(Duration::from_millis),
-            certificates: answer.iter().flat_map(|answer| answer.certificates.clone()).map(Into::into).collect(),
-            tls: answer.as_ref().and_then(|answer| answer.tls.clone()).unwrap_or_default().into(),
+            certificates: response.iter().flat_map(|response| response.certificates.clone()).map(Into::into).collect(),
+            tls: response.as_ref().and_then(|response| response.tls.clone()).unwrap_or_default().into(),
         }
     };
-    controllers.iter().zip(answers).map(check).collect()
+    controllers.iter().zip(responses).map(check).collect()
 }
 
 #[cfg(test)]
@@ -137,7 +137,7 @@ mod tests {
         [1, 2, 3].map(|controller_id| ControllerInfo { controller_id, voter: true, ..ControllerInfo::default() })
     }
 
-    fn answer(silent: Vec<SilentController>) -> DescribeSilentResponse {
+    fn response(silent: Vec<SilentController>) -> DescribeSilentResponse {
         DescribeSilentResponse { silent, ..Default::default() }
     }
 
@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn without_a_quorum_the_missing_controllers_are_unreachable_for_as_long_as_the_others_say() {
-        let answers = [Some(answer(vec![silent(2, 16_000), silent(3, 5_000)])), None, None];
-        let found = find_unreachable(&voters(), false, &answers);
+        let responses = [Some(response(vec![silent(2, 16_000), silent(3, 5_000)])), None, None];
+        let found = find_unreachable(&voters(), false, &responses);
         let found: Vec<_> = found.iter().map(|it| (it.is_unreachable, it.unreachable_for)).collect();
         let seconds = |seconds| Some(Duration::from_secs(seconds));
         assert_eq!(found, [(false, None), (true, seconds(16)), (true, seconds(5))]);
@@ -156,10 +156,13 @@ mod tests {
 
     #[test]
     fn a_controller_that_only_this_broker_does_not_reach_counts_as_reachable() {
-        let found = find_unreachable(&voters(), true, &[Some(answer(vec![silent(2, 3_000)])), None, None]);
+        let found = find_unreachable(&voters(), true, &[Some(response(vec![silent(2, 3_000)])), None, None]);
         assert_eq!(found.iter().map(|it| it.is_unreachable).collect::<Vec<_>>(), [false, true, false]);
-        let all =
-            find_unreachable(&voters(), true, &[Some(answer(vec![])), Some(answer(vec![])), Some(answer(vec![]))]);
+        let all = find_unreachable(
+            &voters(),
+            true,
+            &[Some(response(vec![])), Some(response(vec![])), Some(response(vec![]))],
+        );
         assert!(all.iter().all(|it| !it.is_unreachable), "all is well");
     }
 }

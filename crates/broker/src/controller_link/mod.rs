@@ -117,8 +117,8 @@ impl LinkStatus {
 pub enum LinkFatal {
     #[error("this process is not the registered broker any more: {0}")]
     Superseded(String),
-    #[error("the cluster refuses this broker: {0}")]
-    Refused(String),
+    #[error("the cluster rejects this broker: {0}")]
+    Rejected(String),
     /// The controllers' metadata is older than the broker's. The broker can go on if it is started anew, in the same
     /// process or in another.
     #[error("{0}")]
@@ -398,13 +398,13 @@ impl ClusterLink {
     /// repeated for as long as the newest metadata still has the partition epoch that it was made on. After that it
     /// fails with `InvalidUpdateVersion`. After any error, only the metadata shows the ISR.
     pub async fn alter_partition(&self, proposal: AlterPartition) -> Result<AlteredPartition, RequestError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let gone = || {
             let message = "this broker is shutting down";
             RequestError::new(highwater_types::ErrorCode::BrokerShuttingDown, message)
         };
         self.proposals.send(QueuedProposal { proposal, may_be_in_flight: false, reply }).map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())?
+        response.await.map_err(|_| gone())?
     }
 
     /// Makes several proposals. Returns their results in the same order.

@@ -49,7 +49,7 @@ pub(super) async fn run(shared: Arc<LinkContext>, mut queue: mpsc::UnboundedRece
 
 /// Sends all proposals in one call, and answers them. Those that have to be repeated stay in `batch`.
 async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
-    refuse_outdated(&shared.image(), shared.config.broker, batch);
+    reject_outdated(&shared.image(), shared.config.broker, batch);
     let Some(broker_epoch) = shared.status.borrow().broker_epoch else {
         return tokio::time::sleep(RETRY_PAUSE).await;
     };
@@ -78,7 +78,7 @@ async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
             }
             for waiting in batch.drain(..) {
                 let missing = || {
-                    let message = "the controller's answer to an ISR proposal does not have the partition";
+                    let message = "the controller's response to an ISR proposal does not have the partition";
                     Err(RequestError::new(ErrorCode::Internal, message))
                 };
                 let result = results.get(&waiting.proposal.partition).cloned().unwrap_or_else(missing);
@@ -98,7 +98,7 @@ async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
         Err(error) => {
             tracing::warn!(
                 code = %error.code, reason = error.message,
-                "the controller refused all ISR proposals of a call"
+                "the controller rejected all ISR proposals of a call"
             );
             for waiting in batch.drain(..) {
                 let _ = waiting.reply.send(Err(unknown_if_in_flight(waiting.may_be_in_flight, error.clone())));
@@ -120,9 +120,9 @@ async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
 ///
 /// Errors that name a newer partition epoch are certain, because no attempt on the old epoch can succeed then.
 fn unknown_if_in_flight(may_be_in_flight: bool, error: RequestError) -> RequestError {
-    if may_be_in_flight && isr_error_outcome(error.code) == ProposalOutcome::Refused {
+    if may_be_in_flight && isr_error_outcome(error.code) == ProposalOutcome::Rejected {
         let message = format!(
-            "an earlier attempt got no answer and may still be carried out; a later one was refused: {}",
+            "an earlier attempt got no response and may still be carried out; a later one was rejected: {}",
             error.message
         );
         return RequestError::new(ErrorCode::RequestTimedOut, message);
@@ -143,7 +143,7 @@ fn is_transient(error: &RequestError) -> bool {
 }
 
 /// Answers the proposals whose partition has changed since, as the newest metadata shows.
-fn refuse_outdated(image: &ClusterImage, me: BrokerId, batch: &mut Vec<QueuedProposal>) {
+fn reject_outdated(image: &ClusterImage, me: BrokerId, batch: &mut Vec<QueuedProposal>) {
     let holds = |waiting: &QueuedProposal| {
         if mutation::is_on(Mutation::IsrNotCompared) {
             return true;
@@ -166,10 +166,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn t11_a_refusal_is_reported_as_unknown_while_an_earlier_attempt_may_be_in_flight() {
-        let refusal = || RequestError::new(ErrorCode::IneligibleReplica, "broker 2 is fenced");
-        assert_eq!(unknown_if_in_flight(false, refusal()).code, ErrorCode::IneligibleReplica);
-        let doubted = unknown_if_in_flight(true, refusal());
+    fn a_rejection_is_reported_as_unknown_while_an_earlier_attempt_may_be_in_flight() {
+        let rejection = || RequestError::new(ErrorCode::IneligibleReplica, "broker 2 is fenced");
+        assert_eq!(unknown_if_in_flight(false, rejection()).code, ErrorCode::IneligibleReplica);
+        let doubted = unknown_if_in_flight(true, rejection());
         assert!(doubted.outcome == Outcome::Unknown && doubted.message.contains("broker 2 is fenced"));
         // A newer partition epoch is certain: no attempt on the old one can succeed any more.
         let stale = RequestError::new(ErrorCode::InvalidUpdateVersion, "newer");

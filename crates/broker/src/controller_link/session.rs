@@ -153,7 +153,7 @@ async fn connect(
     let mut last_warning = None;
     let mut warned = Instant::now();
     loop {
-        let mut refusals = Vec::new();
+        let mut rejections = Vec::new();
         let mut id_is_taken = false;
         candidates.learn(&shared.image.borrow());
         candidates.begin_round();
@@ -163,7 +163,7 @@ async fn connect(
                 Ok(Ok(session)) => return Ok(session),
                 Ok(Err(error)) => error,
                 Err(_) => {
-                    RequestError::new(ErrorCode::Unavailable, format!("no answer from {endpoint} within {timeout:?}"))
+                    RequestError::new(ErrorCode::Unavailable, format!("no response from {endpoint} within {timeout:?}"))
                 }
             };
             if let Some(fatal) = as_fatal(shared, &error) {
@@ -178,19 +178,19 @@ async fn connect(
             );
             id_is_taken |= error.code == ErrorCode::DuplicateBrokerRegistration;
             // These need somebody to act, unless the other process with the same id has just ended.
-            let is_refusal =
+            let is_rejection =
                 matches!(error.code, ErrorCode::DuplicateBrokerRegistration | ErrorCode::ClusterNotAuthorized);
-            if is_refusal && last_warning.as_ref() != Some(&error.message) {
+            if is_rejection && last_warning.as_ref() != Some(&error.message) {
                 tracing::warn!(reason = error.message, "the controllers do not accept this broker yet; trying again");
                 last_warning = Some(error.message.clone());
             }
-            refusals.push(format!("{endpoint}: {}", error.message));
+            rejections.push(format!("{endpoint}: {}", error.message));
         }
         duplicate_id.check_round(id_is_taken, shared.config.broker)?;
         if warned.elapsed() >= WARNING_INTERVAL {
             warned = Instant::now();
             tracing::warn!(
-                broker = %shared.config.broker, controllers = refusals.join("; "),
+                broker = %shared.config.broker, controllers = rejections.join("; "),
                 "this broker is not registered, because no controller accepts it; trying again"
             );
         }
@@ -225,7 +225,7 @@ impl DuplicateId {
         if since.elapsed() < DUPLICATE_ID_MAX {
             return Ok(());
         }
-        Err(LinkFatal::Refused(format!(
+        Err(LinkFatal::Rejected(format!(
             "another process is registered as broker {broker}, and has kept that id for {DUPLICATE_ID_MAX:?}; set \
              another broker.id for this process, or stop the other one and start this one again"
         )))
@@ -238,7 +238,7 @@ fn as_fatal(shared: &LinkContext, error: &RequestError) -> Option<LinkFatal> {
     match error.code {
         ErrorCode::DuplicateBrokerRegistration if was_registered => Some(LinkFatal::Superseded(error.message.clone())),
         ErrorCode::StaleBrokerEpoch => Some(LinkFatal::Superseded(error.message.clone())),
-        ErrorCode::InvalidRequest => Some(LinkFatal::Refused(error.message.clone())),
+        ErrorCode::InvalidRequest => Some(LinkFatal::Rejected(error.message.clone())),
         ErrorCode::LogTruncated => Some(LinkFatal::OtherMetadata(error.message.clone())),
         _ => None,
     }
@@ -262,7 +262,7 @@ async fn register_with(
         Some(FromController::Registered(registered)) => registered,
         Some(FromController::Error(error)) => return Err(error.into()),
         _ => {
-            let message = format!("{endpoint} did not answer a registration as a controller does");
+            let message = format!("{endpoint} did not respond to a registration as a controller does");
             return Err(RequestError::new(ErrorCode::Unavailable, message));
         }
     };
@@ -301,14 +301,14 @@ fn accept_registration(shared: &LinkContext, registered: &Registered) -> Result<
     let mut clash = None;
     shared.status.send_if_modified(|status| {
         let before = status.clone();
-        if let Some(present) = status.broker_epoch.filter(|present| *present != epoch) {
-            let message = format!("the controllers gave broker epoch {epoch}, and this process has {present}");
+        if let Some(current) = status.broker_epoch.filter(|current| *current != epoch) {
+            let message = format!("the controllers gave broker epoch {epoch}, and this process has {current}");
             clash = Some(RequestError::new(ErrorCode::StaleBrokerEpoch, message));
             return false;
         }
-        if let Some(present) = status.cluster_id.as_ref().filter(|present| **present != registered.cluster_id) {
+        if let Some(current) = status.cluster_id.as_ref().filter(|current| **current != registered.cluster_id) {
             let message =
-                format!("this broker belongs to cluster {present}, and the controllers to {}", registered.cluster_id);
+                format!("this broker belongs to cluster {current}, and the controllers to {}", registered.cluster_id);
             clash = Some(RequestError::new(ErrorCode::InvalidRequest, message));
             return false;
         }
@@ -434,31 +434,31 @@ impl ControllerSession {
 }
 
 /// Returns the present report if the controller knows none, or one that differs much.
-fn find_news<T>(present: Option<Arc<T>>, stated: Option<&T>, differs: impl Fn(&T, &T) -> bool) -> Option<Arc<T>> {
-    present.filter(|present| stated.is_none_or(|stated| differs(present, stated)))
+fn find_news<T>(current: Option<Arc<T>>, stated: Option<&T>, differs: impl Fn(&T, &T) -> bool) -> Option<Arc<T>> {
+    current.filter(|current| stated.is_none_or(|stated| differs(current, stated)))
 }
 
 /// Returns the image after `delta`. A delta must continue from the present version, or begin at version 0. A snapshot
 /// must not be older than the present version.
-fn replay_delta(present: &ClusterImage, delta: &MetadataDelta) -> Result<ClusterImage, String> {
+fn replay_delta(current: &ClusterImage, delta: &MetadataDelta) -> Result<ClusterImage, String> {
     if !delta.snapshot.is_empty() {
         let image = ClusterImage::from_json(&delta.snapshot).map_err(|error| error.to_string())?;
-        if image.version < present.version {
+        if image.version < current.version {
             return Err(format!(
                 "the snapshot has metadata version {}, and this broker has the newer version {}",
-                image.version, present.version
+                image.version, current.version
             ));
         }
         return Ok(image);
     }
-    let is_anew = delta.from_version == 0;
-    if !is_anew && delta.from_version != present.version.get() {
+    let is_from_scratch = delta.from_version == 0;
+    if !is_from_scratch && delta.from_version != current.version.get() {
         return Err(format!(
             "the delta continues from metadata version {}, and this broker has version {}",
-            delta.from_version, present.version
+            delta.from_version, current.version
         ));
     }
-    let mut image = if is_anew { ClusterImage::default() } else { present.clone() };
+    let mut image = if is_from_scratch { ClusterImage::default() } else { current.clone() };
     for record in &delta.records {
         let record = Record::from_json(record).map_err(|error| error.to_string())?;
         image.replay(&record).map_err(|error| error.to_string())?;
@@ -477,7 +477,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn t18_a_broker_gives_up_if_another_process_keeps_its_id_without_a_break() {
+    async fn a_broker_gives_up_if_another_process_keeps_its_id_without_a_break() {
         let broker = BrokerId::new(2);
         let mut duplicate_id = DuplicateId::default();
         let second = Duration::from_secs(1);
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_no_controller_is_refused_with_the_setting_that_names_it() {
+    fn a_node_that_is_no_controller_is_rejected_with_the_setting_that_names_it() {
         let error = registration_error(&Status::unimplemented(""));
         for part in ["broker.controllers", "controller.listen"] {
             assert!(error.message.contains(part), "{part} in {}", error.message);

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::runtime::MarkerReceiver;
-use super::standstill::Standstills;
+use super::stall::MemberStalls;
 use super::{CoordinatorAction, CoordinatorRuntime, ProducerIds, RuntimeConfig, call_error};
 use crate::access::AccessControl;
 use crate::config::BrokerConfig;
@@ -57,7 +57,7 @@ pub struct Coordinators {
     uncreated_topics: UncreatedTopics,
     transaction_partitions: u32,
     groups_partitions: u32,
-    pub(super) standstills: Standstills,
+    pub(super) stalls: MemberStalls,
 }
 
 impl Coordinators {
@@ -126,7 +126,7 @@ impl Coordinators {
             uncreated_topics,
             transaction_partitions: settings.transaction_topic_partitions,
             groups_partitions: settings.offsets_topic_partitions,
-            standstills: Standstills::new(Duration::from_millis(settings.progress_time_max_ms)),
+            stalls: MemberStalls::new(Duration::from_millis(settings.progress_time_max_ms)),
         })
     }
 

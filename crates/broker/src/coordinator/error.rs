@@ -33,7 +33,7 @@ pub enum CallError<E> {
     Outdated,
     /// The partition refused a transaction marker. Nothing was written.
     #[error(transparent)]
-    Marker(#[from] MarkerRefused),
+    Marker(#[from] MarkerRejected),
     /// The shard refused the request.
     #[error("{0}")]
     Shard(E),
@@ -42,7 +42,7 @@ pub enum CallError<E> {
 /// A transaction marker was refused, because its transaction is not open or its coordinator was replaced.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
-pub struct MarkerRefused {
+pub struct MarkerRejected {
     pub code: ErrorCode,
     pub why: String,
 }
@@ -59,7 +59,7 @@ impl<E> CallError<E> {
             Self::Loading { .. } => Ok(ErrorCode::CoordinatorLoadInProgress),
             Self::NoTopic { .. } | Self::Unavailable { .. } => Ok(ErrorCode::CoordinatorNotAvailable),
             Self::Outdated => Ok(ErrorCode::ConcurrentTransactions),
-            Self::Marker(refused) => Ok(refused.code),
+            Self::Marker(rejected) => Ok(rejected.code),
             Self::Shard(error) => Err(error),
         }
     }
@@ -86,7 +86,7 @@ impl<E> CallError<E> {
             Self::NoTopic { topic } => CallError::NoTopic { topic },
             Self::Unavailable { why } => CallError::Unavailable { why },
             Self::Outdated => CallError::Outdated,
-            Self::Marker(refused) => CallError::Marker(refused),
+            Self::Marker(rejected) => CallError::Marker(rejected),
             Self::Shard(error) => CallError::Shard(map(error)),
         }
     }

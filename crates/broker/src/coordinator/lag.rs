@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::{CallError, Coordinators};
 
 /// The time within which a coordinator or a leader must answer.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of partitions in one request. Each needs two offsets, and a leader accepts 10,000 in a request.
 const PARTITIONS_PER_REQUEST: usize = 1000;
 
@@ -59,10 +59,10 @@ pub struct ReadableLog {
 
 impl ReadableLog {
     /// Decodes a leader's answers for one partition: the start and the end.
-    fn from_wire(answers: &[v1::ListOffsetsPartitionResult]) -> Option<Self> {
-        let is_answered = answers.iter().all(|answer| answer.error.is_none());
-        let [start, end] = answers else { return None };
-        is_answered.then_some(Self { start: Offset::new(start.offset), end: Offset::new(end.offset) })
+    fn from_wire(responses: &[v1::ListOffsetsPartitionResult]) -> Option<Self> {
+        let is_completed = responses.iter().all(|response| response.error.is_none());
+        let [start, end] = responses else { return None };
+        is_completed.then_some(Self { start: Offset::new(start.offset), end: Offset::new(end.offset) })
     }
 }
 
@@ -88,7 +88,7 @@ impl Coordinators {
         let response = self.groups.call_for(id.as_str(), Request::DescribeProgress(Some(id.clone()))).await?;
         let Response::Progress(found) = response else { return Ok(None) };
         let mut groups = self.add_log_ends(found).await;
-        self.mark_standstills(&mut groups).await;
+        self.mark_stalls(&mut groups).await;
         Ok(groups.pop())
     }
 
@@ -98,19 +98,19 @@ impl Coordinators {
         let mut found = Vec::new();
         for partition in self.groups.loaded_partitions() {
             let asked = self.groups.call(partition, Request::DescribeProgress(None));
-            if let Ok(Ok(Response::Progress(groups))) = timeout(ANSWER_TIMEOUT, asked).await {
+            if let Ok(Ok(Response::Progress(groups))) = timeout(RESPONSE_TIMEOUT, asked).await {
                 found.extend(groups);
             }
         }
         let groups = self.add_log_ends(found).await;
-        self.standstills.forget_others(&groups);
+        self.stalls.forget_others(&groups);
         groups
     }
 
     /// Returns the same as [`all_lags`](Self::all_lags), and whether members stand still.
-    pub(crate) async fn all_lags_and_standstills(&self) -> Vec<GroupLag> {
+    pub(crate) async fn all_lags_and_stalls(&self) -> Vec<GroupLag> {
         let mut groups = self.all_lags().await;
-        self.mark_standstills(&mut groups).await;
+        self.mark_stalls(&mut groups).await;
         groups
     }
 
@@ -128,7 +128,7 @@ impl Coordinators {
             partitions: it.partitions.into_iter().map(with_log).collect(),
         };
         let groups: Vec<GroupLag> = groups.into_iter().map(group_lag).collect();
-        self.standstills.note(&groups, self.clock.now());
+        self.stalls.note(&groups, self.clock.now());
         groups
     }
 
@@ -163,12 +163,12 @@ impl Coordinators {
         let isolation_level = v1::IsolationLevel::ReadUncommitted.into();
         let request = v1::ListOffsetsRequest { isolation_level, partitions: each.collect() };
         let mut client = DataClient::new(self.link.peers().channel(leader));
-        match timeout(ANSWER_TIMEOUT, client.list_offsets(request)).await {
-            Ok(Ok(answer)) => {
+        match timeout(RESPONSE_TIMEOUT, client.list_offsets(request)).await {
+            Ok(Ok(response)) => {
                 // A leader answers in the order of the questions.
-                let answers = answer.into_inner().partitions;
-                let found = partitions.iter().zip(answers.chunks(positions.len()));
-                found.filter_map(|(tp, answers)| Some((*tp, ReadableLog::from_wire(answers)?))).collect()
+                let responses = response.into_inner().partitions;
+                let found = partitions.iter().zip(responses.chunks(positions.len()));
+                found.filter_map(|(tp, responses)| Some((*tp, ReadableLog::from_wire(responses)?))).collect()
             }
             Ok(Err(status)) => {
                 tracing::debug!(%leader, %status, "the lag of groups in the partitions of this leader is unknown");
@@ -198,14 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn t42_lag_counts_from_the_next_offset_to_read_and_is_never_negative() {
+    fn lag_counts_from_the_next_offset_to_read_and_is_never_negative() {
         let cases = [
             (lag(None, Some((0, 2063))), Some(2063), "without a commit, the group reads from the first record"),
             (lag(None, Some((1000, 2063))), Some(1063), "retention has moved the first record"),
             (lag(Some(2000), Some((0, 2063))), Some(63), "the group continues at the committed offset"),
             (lag(Some(5), Some((1000, 2063))), Some(1063), "retention has deleted the record at the committed offset"),
             (lag(Some(3000), Some((0, 2063))), Some(0), "the log was truncated below the committed offset"),
-            (lag(Some(5), None), None, "the leader did not answer"),
+            (lag(Some(5), None), None, "the leader did not respond"),
         ];
         for (lag, expected, why) in cases {
             assert_eq!(lag.lag(), expected, "{why}");

@@ -42,9 +42,9 @@ pub(super) async fn replay_log<S: Shard>(
                 partition.pause_for_missing_file().await;
                 Vec::new()
             }
-            Err(ReadError::Damaged(range)) => {
-                partition.note_damage(range);
-                return Err(PartitionError::Damaged(range).into());
+            Err(ReadError::Corrupt(range)) => {
+                partition.note_corruption(range);
+                return Err(PartitionError::Corrupt(range).into());
             }
             Err(error) => return Err(PartitionError::from(error).into()),
         };

@@ -26,7 +26,7 @@ mod load;
 mod producer_ids;
 mod runtime;
 mod shard_driver;
-mod standstill;
+mod stall;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +35,7 @@ pub(crate) use coordinators::FailedCreation;
 pub(crate) use coordinators::UncreatedTopics;
 pub use coordinators::{Coordinators, TransactionActions};
 pub(crate) use error::call_error;
-pub use error::{CallError, MarkerRefused};
+pub use error::{CallError, MarkerRejected};
 pub use lag::{GroupLag, PartitionLag};
 pub use producer_ids::ProducerIds;
 pub use runtime::{CoordinatorAction, CoordinatorRuntime, RuntimeConfig};

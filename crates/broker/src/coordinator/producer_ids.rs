@@ -142,12 +142,12 @@ impl ProducerIds {
     }
 
     async fn allocate_block(&self) -> Result<(), RequestError> {
-        let answer = (self.allocate)().await.map_err(|error| match error.code {
+        let response = (self.allocate)().await.map_err(|error| match error.code {
             // The broker is not registered yet. The client's request is valid, and it should try again.
             ErrorCode::StaleBrokerEpoch => RequestError::new(ErrorCode::ControllerNotAvailable, error.message),
             _ => error,
         });
-        match answer? {
+        match response? {
             CommandResponse::ProducerIdsAllocated { first, count } => {
                 let block = Block { next: first.get(), end: first.get() + i64::from(count) };
                 self.blocks.lock().next = Some(block);
@@ -155,7 +155,7 @@ impl ProducerIds {
             }
             other => Err(RequestError::new(
                 ErrorCode::Internal,
-                format!("the controller has answered with something else than a block of producer ids: {other:?}"),
+                format!("the controller has responded with something other than a block of producer ids: {other:?}"),
             )),
         }
     }
@@ -171,17 +171,18 @@ mod tests {
 
     use super::*;
 
-    /// Makes producer ids whose first `refusals` allocations fail. Also returns the number of allocated ids.
-    fn ids(refusals: usize) -> (Arc<ProducerIds>, Arc<AtomicI64>) {
+    /// Makes producer ids whose first `rejections` allocations fail. Also returns the number of allocated ids.
+    fn ids(rejections: usize) -> (Arc<ProducerIds>, Arc<AtomicI64>) {
         let given = Arc::new(AtomicI64::new(0));
         let counter = Arc::clone(&given);
-        let refusals = AtomicUsize::new(refusals);
+        let rejections = AtomicUsize::new(rejections);
         let allocate = move || {
-            let refuses = refusals.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
-            let first = ProducerId::new(if refuses { 0 } else { counter.fetch_add(1000, Ordering::Relaxed) });
-            let refused = || RequestError::new(ErrorCode::ControllerNotAvailable, "none");
+            let rejects =
+                rejections.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+            let first = ProducerId::new(if rejects { 0 } else { counter.fetch_add(1000, Ordering::Relaxed) });
+            let rejected = || RequestError::new(ErrorCode::ControllerNotAvailable, "none");
             let result = Ok(CommandResponse::ProducerIdsAllocated { first, count: 1000 });
-            async move { if refuses { Err(refused()) } else { result } }.boxed()
+            async move { if rejects { Err(rejected()) } else { result } }.boxed()
         };
         (ProducerIds::with_allocator(Box::new(allocate)), given)
     }
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn p6_before_its_registration_a_broker_answers_with_a_retriable_error() {
+    async fn p6_before_its_registration_a_broker_responds_with_a_retriable_error() {
         let allocate = || async { Err(RequestError::new(ErrorCode::StaleBrokerEpoch, "epoch -1")) }.boxed();
         let error = ProducerIds::with_allocator(Box::new(allocate)).next().await.unwrap_err();
         assert_eq!(error.code, ErrorCode::ControllerNotAvailable);
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_block_is_allocated_ahead_of_time_and_a_refusal_reaches_the_caller() {
+    async fn the_next_block_is_allocated_ahead_of_time_and_a_rejection_reaches_the_caller() {
         let (ids, given) = ids(1);
         assert_eq!(ids.next().await.unwrap_err().code, ErrorCode::ControllerNotAvailable);
         for n in 0..801 {

@@ -134,10 +134,10 @@ where
     fn apply_metadata(&self, image: &ClusterImage, seen: &ClusterImage, tasks: &TaskTracker) {
         if image.topics != seen.topics || image.brokers != seen.brokers || image.access != seen.access {
             let topics = subscribable_topics(image).with_acls(self.access.acls_of(image));
-            self.context.topics.send_if_modified(|present| {
-                let is_new = *present != topics;
+            self.context.topics.send_if_modified(|current| {
+                let is_new = *current != topics;
                 if is_new {
-                    *present = topics;
+                    *current = topics;
                 }
                 is_new
             });
@@ -231,13 +231,13 @@ where
         guard: Option<TransactionGuard>,
     ) -> Result<S::Response, CallError<S::Error>> {
         let calls = self.retry_with_newer_metadata(|| self.find_shard(partition)).await?;
-        let (answer, answered) = oneshot::channel();
+        let (response, responded) = oneshot::channel();
         // Sending fails if the driver has ended. A driver answers every call that it has taken.
         calls
-            .send(QueuedCall::Request { request, guard, answer })
+            .send(QueuedCall::Request { request, guard, response })
             .await
             .map_err(|_| self.not_coordinator_error(partition))?;
-        answered.await.unwrap_or_else(|_| Err(self.lost_error(partition)))
+        responded.await.unwrap_or_else(|_| Err(self.lost_error(partition)))
     }
 
     /// Returns a guard for [`Self::call_guarded`]. The caller takes it before it asks the transaction's coordinator
@@ -256,9 +256,9 @@ where
     /// replays it in the order of the log. Returns once the marker is committed.
     pub async fn append_marker(&self, partition: PartitionId, end: TransactionEnd) -> Result<(), CallError<S::Error>> {
         let calls = self.find_shard(partition)?;
-        let (answer, answered) = oneshot::channel();
-        calls.send(QueuedCall::Marker { end, answer }).await.map_err(|_| self.not_coordinator_error(partition))?;
-        answered.await.unwrap_or_else(|_| Err(self.lost_error(partition)))
+        let (response, responded) = oneshot::channel();
+        calls.send(QueuedCall::Marker { end, response }).await.map_err(|_| self.not_coordinator_error(partition))?;
+        responded.await.unwrap_or_else(|_| Err(self.lost_error(partition)))
     }
 
     /// Repeats `find` with newer metadata while this broker does not seem to be the coordinator, for a short time.
@@ -299,9 +299,9 @@ where
             // A shard of a partition that this broker leads is about to be started.
             return Err(if leads { CallError::Loading { partition } } else { self.not_coordinator_error(partition) });
         };
-        match shard.phase.borrow().refusal(partition) {
+        match shard.phase.borrow().rejection(partition) {
             None => Ok(shard.calls.clone()),
-            Some(refusal) => Err(refusal),
+            Some(rejection) => Err(rejection),
         }
     }
 

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::load::{LoadError, replay_log, to_end_marker};
 use super::runtime::DriverContext;
-use super::{CallError, CoordinatorAction, MarkerRefused};
+use super::{CallError, CoordinatorAction, MarkerRejected};
 
 /// The pause before the next attempt to load a shard, or to run timers whose records could not be appended.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -32,39 +32,39 @@ pub(super) enum ShardPhase {
     Loading,
     Serving,
     /// The shard could not be loaded, for this reason. With only a part of its state, it must not answer.
-    Refusing(Arc<str>),
+    Rejecting(Arc<str>),
 }
 
 impl ShardPhase {
     /// Returns the error for a call in this phase. `None`: the shard takes calls.
-    pub(super) fn refusal<E>(&self, partition: PartitionId) -> Option<CallError<E>> {
+    pub(super) fn rejection<E>(&self, partition: PartitionId) -> Option<CallError<E>> {
         match self {
             Self::Serving => None,
             Self::Loading => Some(CallError::Loading { partition }),
-            Self::Refusing(why) => Some(CallError::Unavailable { why: why.to_string() }),
+            Self::Rejecting(why) => Some(CallError::Unavailable { why: why.to_string() }),
         }
     }
 }
 
-type Answer<T, E> = oneshot::Sender<Result<T, CallError<E>>>;
+type Response<T, E> = oneshot::Sender<Result<T, CallError<E>>>;
 
 type Reply<S> = (RequestId, Result<<S as Shard>::Response, <S as Shard>::Error>);
 
 /// A call in the queue of a shard's driver.
 pub(super) enum QueuedCall<S: Shard> {
     /// A request for the shard. If `guard` is outdated when the request's turn comes, the request is refused.
-    Request { request: S::Request, guard: Option<TransactionGuard>, answer: Answer<S::Response, S::Error> },
+    Request { request: S::Request, guard: Option<TransactionGuard>, response: Response<S::Response, S::Error> },
     /// A transaction marker for the shard's partition.
-    Marker { end: TransactionEnd, answer: Answer<(), S::Error> },
+    Marker { end: TransactionEnd, response: Response<(), S::Error> },
 }
 
 impl<S: Shard> QueuedCall<S> {
     /// Answers with an error. The shard has not seen the call, so it has no effect.
-    fn refuse(self, error: CallError<S::Error>) {
+    fn reject(self, error: CallError<S::Error>) {
         // Sending fails if the caller no longer waits.
         match self {
-            Self::Request { answer, .. } => _ = answer.send(Err(error)),
-            Self::Marker { answer, .. } => _ = answer.send(Err(error)),
+            Self::Request { response, .. } => _ = response.send(Err(error)),
+            Self::Marker { response, .. } => _ = response.send(Err(error)),
         }
     }
 }
@@ -75,7 +75,7 @@ struct HeldEffects<S: Shard> {
     replies: Vec<Reply<S>>,
     actions: Vec<S::Action>,
     /// The sender of a transaction marker, who waits until the marker is committed.
-    marker: Option<Answer<(), S::Error>>,
+    marker: Option<Response<(), S::Error>>,
 }
 
 /// The shard must be discarded: the leader epoch has ended, the broker stops, or an append failed. After a failed
@@ -112,7 +112,7 @@ impl<S: Shard> ShardDriver<S> {
 
     /// Runs the shard for the calls in a queue. Answers every call, also while no shard is loaded.
     pub(super) async fn run(self, mut calls: mpsc::Receiver<QueuedCall<S>>) {
-        while let Some(loaded) = self.refuse_calls_until(&mut calls, self.load()).await {
+        while let Some(loaded) = self.reject_calls_until(&mut calls, self.load()).await {
             match loaded {
                 Ok((shard, end)) => {
                     let tp = self.partition.tp();
@@ -134,8 +134,8 @@ impl<S: Shard> ShardDriver<S> {
                         "a coordinator can't be loaded: its partition has a record that can't be read"
                     );
                     let why = format!("partition {}: {error}", self.partition.tp());
-                    self.phase.send_replace(ShardPhase::Refusing(why.into()));
-                    self.refuse_calls_until(&mut calls, std::future::pending::<()>()).await;
+                    self.phase.send_replace(ShardPhase::Rejecting(why.into()));
+                    self.reject_calls_until(&mut calls, std::future::pending::<()>()).await;
                     return;
                 }
                 Err(LoadError::Partition(error)) => {
@@ -145,8 +145,8 @@ impl<S: Shard> ShardDriver<S> {
                         %error,
                         "a coordinator can't be loaded now; trying again"
                     );
-                    self.phase.send_replace(ShardPhase::Refusing(error.to_string().into()));
-                    self.refuse_calls_until(&mut calls, tokio::time::sleep(RETRY_PAUSE)).await;
+                    self.phase.send_replace(ShardPhase::Rejecting(error.to_string().into()));
+                    self.reject_calls_until(&mut calls, tokio::time::sleep(RETRY_PAUSE)).await;
                 }
             }
         }
@@ -157,7 +157,7 @@ impl<S: Shard> ShardDriver<S> {
     /// Calls can arrive while no shard is loaded. Example: a caller finds the shard serving, and waits for room in the
     /// queue. The shard is discarded, which makes room. The call is then in a queue from which no shard may ever take
     /// it, because the log turns out to be corrupt.
-    async fn refuse_calls_until<T>(
+    async fn reject_calls_until<T>(
         &self,
         calls: &mut mpsc::Receiver<QueuedCall<S>>,
         work: impl Future<Output = T>,
@@ -170,8 +170,8 @@ impl<S: Shard> ShardDriver<S> {
                 done = &mut work => return Some(done),
                 Some(call) = calls.recv() => {
                     let partition = self.partition.tp().partition;
-                    let refusal = self.phase.borrow().refusal(partition);
-                    call.refuse(refusal.unwrap_or(CallError::Loading { partition }));
+                    let rejection = self.phase.borrow().rejection(partition);
+                    call.reject(rejection.unwrap_or(CallError::Loading { partition }));
                 }
             }
         }
@@ -220,7 +220,7 @@ struct LoadedShard<S: Shard> {
     log_end: Offset,
     held: VecDeque<HeldEffects<S>>,
     /// The callers whose requests were passed to the shard and not answered yet.
-    waiting: BTreeMap<RequestId, Answer<S::Response, S::Error>>,
+    waiting: BTreeMap<RequestId, Response<S::Response, S::Error>>,
     next_request_id: u64,
     topics: watch::Receiver<highwater_coordination::Topics>,
     /// The time (as `Now::elapsed`) before which timers must not run, because records could not be appended.
@@ -318,42 +318,42 @@ impl<S: Shard> LoadedShard<S> {
 
     fn handle(&mut self, call: QueuedCall<S>) -> Result<(), MustDiscard> {
         match call {
-            QueuedCall::Request { request, guard, answer } => {
+            QueuedCall::Request { request, guard, response } => {
                 if let Err(error) = self.partition.check_append_own(self.epoch) {
-                    return self.refuse_call(answer, &error);
+                    return self.reject_call(response, &error);
                 }
                 // T33: this driver appends the transaction markers as well. So the transaction can't end between this
                 // check and the append.
                 if guard.is_some_and(|guard| guard.is_outdated()) {
-                    let _ = answer.send(Err(CallError::Outdated));
+                    let _ = response.send(Err(CallError::Outdated));
                     return Ok(());
                 }
                 let request_id = RequestId(self.next_request_id);
                 self.next_request_id += 1;
-                self.waiting.insert(request_id, answer);
+                self.waiting.insert(request_id, response);
                 let effects = self.shard.handle(self.now(), request_id, request);
                 self.apply_effects(effects)
             }
-            QueuedCall::Marker { end, answer } => self.append_marker(&end, answer),
+            QueuedCall::Marker { end, response } => self.append_marker(&end, response),
         }
     }
 
     /// Appends a transaction marker, unless the log has it already, and replays it on the shard.
-    fn append_marker(&mut self, end: &TransactionEnd, answer: Answer<(), S::Error>) -> Result<(), MustDiscard> {
+    fn append_marker(&mut self, end: &TransactionEnd, response: Response<(), S::Error>) -> Result<(), MustDiscard> {
         if let Err(error) = self.partition.check_append_own(self.epoch) {
-            return self.refuse_call(answer, &error);
+            return self.reject_call(response, &error);
         }
         let appended = match self.partition.append_own_marker(end, self.epoch) {
             Err(error @ (PartitionError::Producer(_) | PartitionError::NoSuchTransaction { .. })) => {
-                let refused = MarkerRefused { code: error.code(), why: error.to_string() };
-                let _ = answer.send(Err(refused.into()));
+                let rejected = MarkerRejected { code: error.code(), why: error.to_string() };
+                let _ = response.send(Err(rejected.into()));
                 return Ok(());
             }
             appended => appended.transpose().map(|appended| self.on_append_result(appended)),
         };
         // If the log had the marker already, its offset is not known. It is committed at the latest when the whole
         // log is.
-        self.answer_marker_once_committed(answer);
+        self.respond_to_marker_once_committed(response);
         if let Some(base_offset) = appended {
             self.shard.replay_marker(base_offset?, to_end_marker(end.producer, end.marker));
         }
@@ -361,21 +361,22 @@ impl<S: Shard> LoadedShard<S> {
     }
 
     /// Answers the sender of a marker once the whole log is committed.
-    fn answer_marker_once_committed(&mut self, answer: Answer<(), S::Error>) {
-        let held = HeldEffects { until: self.log_end, replies: Vec::new(), actions: Vec::new(), marker: Some(answer) };
+    fn respond_to_marker_once_committed(&mut self, response: Response<(), S::Error>) {
+        let held =
+            HeldEffects { until: self.log_end, replies: Vec::new(), actions: Vec::new(), marker: Some(response) };
         self.held.push_back(held);
     }
 
     /// Refuses a call, because no record can be appended now. The shard does not see the call. Fails if the leader
     /// epoch has ended.
-    fn refuse_call<T>(&self, answer: Answer<T, S::Error>, error: &PartitionError) -> Result<(), MustDiscard> {
+    fn reject_call<T>(&self, response: Response<T, S::Error>, error: &PartitionError) -> Result<(), MustDiscard> {
         let is_over =
             self.partition.check_leads(self.epoch).is_err() && !mutation::is_on(Mutation::CoordinatorNotFenced);
-        let refusal = match is_over {
+        let rejection = match is_over {
             true => CallError::NotCoordinator { partition: self.partition_id(), leader: self.current_leader() },
             false => CallError::Unavailable { why: error.to_string() },
         };
-        let _ = answer.send(Err(refusal));
+        let _ = response.send(Err(rejection));
         if is_over { Err(MustDiscard) } else { Ok(()) }
     }
 
@@ -453,14 +454,13 @@ impl<S: Shard> LoadedShard<S> {
         if positions.leader_epoch != self.epoch && !mutation::is_on(Mutation::CoordinatorNotFenced) {
             return Err(MustDiscard);
         }
-        while let Some(held) = self
-            .held
-            .pop_front_if(|held| held.until <= positions.high_watermark || mutation::is_on(Mutation::AnswerUncommitted))
-        {
+        while let Some(held) = self.held.pop_front_if(|held| {
+            held.until <= positions.high_watermark || mutation::is_on(Mutation::RespondUncommitted)
+        }) {
             for (request_id, result) in held.replies {
-                if let Some(answer) = self.waiting.remove(&request_id) {
+                if let Some(response) = self.waiting.remove(&request_id) {
                     // Sending fails if the caller no longer waits.
-                    let _ = answer.send(result.map_err(CallError::Shard));
+                    let _ = response.send(result.map_err(CallError::Shard));
                 }
             }
             for action in held.actions {
@@ -469,8 +469,8 @@ impl<S: Shard> LoadedShard<S> {
                 // Sending fails only while the broker stops.
                 let _ = self.context.actions.send(CoordinatorAction { partition, unloaded, action });
             }
-            if let Some(answer) = held.marker {
-                let _ = answer.send(Ok(()));
+            if let Some(response) = held.marker {
+                let _ = response.send(Ok(()));
             }
         }
         Ok(())
@@ -494,14 +494,14 @@ impl<S: Shard> LoadedShard<S> {
         let partition = self.partition_id();
         let leader = self.current_leader();
         let lost = || CallError::Lost { partition, leader };
-        for answer in self.waiting.into_values() {
-            let _ = answer.send(Err(lost()));
+        for response in self.waiting.into_values() {
+            let _ = response.send(Err(lost()));
         }
-        for answer in self.held.into_iter().filter_map(|held| held.marker) {
-            let _ = answer.send(Err(lost()));
+        for response in self.held.into_iter().filter_map(|held| held.marker) {
+            let _ = response.send(Err(lost()));
         }
         while let Ok(call) = calls.try_recv() {
-            call.refuse(CallError::NotCoordinator { partition, leader });
+            call.reject(CallError::NotCoordinator { partition, leader });
         }
     }
 }

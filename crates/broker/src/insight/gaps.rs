@@ -29,9 +29,9 @@ impl<K: Ord> Gaps<K> {
     }
 
     /// Takes a sample of all gaps that there are now. Forgets all others.
-    pub fn sample(&mut self, now: Duration, present: impl IntoIterator<Item = (K, u64)>) {
+    pub fn sample(&mut self, now: Duration, current: impl IntoIterator<Item = (K, u64)>) {
         let mut known = std::mem::take(&mut self.by_key);
-        for (key, size) in present {
+        for (key, size) in current {
             let gap = match known.remove(&key) {
                 Some(mut gap) => {
                     gap.sizes.push(now, size);
@@ -45,7 +45,7 @@ impl<K: Ord> Gaps<K> {
 
     /// Returns the rate at which the gap has shrunk, per second. `size` is its present size. The rate is negative if
     /// the gap has grown, and `None` if the gap has not been known for long enough.
-    pub fn closing_per_second(&self, key: &K, now: Duration, size: u64) -> Option<f64> {
+    pub fn catch_up_rate(&self, key: &K, now: Duration, size: u64) -> Option<f64> {
         let (since, before) = self.by_key.get(key)?.sizes.oldest();
         let time = now.saturating_sub(since);
         (time >= self.time_min).then(|| (*before as f64 - size as f64) / time.as_secs_f64())
@@ -65,12 +65,12 @@ mod tests {
     fn a_gap_has_a_rate_once_it_is_known_for_a_while_and_is_forgotten_when_it_closes() {
         let seconds = Duration::from_secs;
         let mut gaps = Gaps::new(seconds(30), seconds(3));
-        assert_eq!((gaps.closing_per_second(&"a", seconds(0), 7), gaps.known_for(&"a", seconds(0))), (None, None));
+        assert_eq!((gaps.catch_up_rate(&"a", seconds(0), 7), gaps.known_for(&"a", seconds(0))), (None, None));
         gaps.sample(seconds(0), [("a", 1_000), ("b", 10)]);
-        assert_eq!(gaps.closing_per_second(&"a", seconds(2), 900), None, "it is too early");
-        assert_eq!(gaps.closing_per_second(&"a", seconds(4), 600), Some(100.0));
+        assert_eq!(gaps.catch_up_rate(&"a", seconds(2), 900), None, "it is too early");
+        assert_eq!(gaps.catch_up_rate(&"a", seconds(4), 600), Some(100.0));
         gaps.sample(seconds(5), [("a", 500), ("b", 60)]);
-        assert_eq!(gaps.closing_per_second(&"b", seconds(10), 110), Some(-10.0), "it grows");
+        assert_eq!(gaps.catch_up_rate(&"b", seconds(10), 110), Some(-10.0), "it grows");
         assert_eq!(gaps.known_for(&"a", seconds(10)), Some(seconds(10)));
         gaps.sample(seconds(10), [("b", 110)]);
         gaps.sample(seconds(15), [("a", 5)]);

@@ -25,7 +25,7 @@ fn key_of(group: &GroupLag) -> (GroupId, bool) {
 
 /// Describes all groups that this broker coordinates. Asks the leaders of the partitions that they read.
 pub(super) async fn report(observer: &Observer, coordinators: &Coordinators) -> Vec<GroupReport> {
-    let groups = coordinators.all_lags_and_standstills().await;
+    let groups = coordinators.all_lags_and_stalls().await;
     // Somebody looks at the cluster, and wants to know soon whether groups catch up.
     sample(observer, &groups);
     let me = observer.partitions.me();
@@ -42,7 +42,7 @@ fn whole_lag(group: &GroupLag) -> Option<u64> {
 }
 
 fn group_report(group: GroupLag, coordinator: BrokerId, samples: &BrokerSamples, now: Duration) -> GroupReport {
-    let closing = whole_lag(&group).and_then(|lag| samples.groups.closing_per_second(&key_of(&group), now, lag));
+    let closing = whole_lag(&group).and_then(|lag| samples.groups.catch_up_rate(&key_of(&group), now, lag));
     let GroupLag { group, state, members, partitions } = group;
     let committed_at = |partition: &PartitionLag| partition.progress.committed.as_ref().map(|committed| committed.at);
     let last_commit = partitions.values().filter_map(committed_at).max();
@@ -52,7 +52,7 @@ fn group_report(group: GroupLag, coordinator: BrokerId, samples: &BrokerSamples,
         end: partition.log.map(|log| log.end),
         last_commit: committed_at(&partition),
         member: partition.progress.member.as_ref().and_then(|member| members.get(member)).cloned(),
-        stands_still: partition.stuck_at.is_some(),
+        is_stalled: partition.stuck_at.is_some(),
     };
     GroupReport {
         coordinator,
@@ -62,7 +62,7 @@ fn group_report(group: GroupLag, coordinator: BrokerId, samples: &BrokerSamples,
             _ => GroupState::Rebalancing,
         },
         members: u32::try_from(members.len()).unwrap_or(u32::MAX),
-        closing_per_second: closing,
+        catch_up_rate: closing,
         last_commit,
         partitions: partitions.into_iter().map(describe).collect(),
         group,

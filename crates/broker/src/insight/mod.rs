@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use highwater_metrics::HistogramCounts;
 use highwater_replica::{Clock, Partitions, ReplicaMetrics};
-use highwater_transport::Room;
+use highwater_transport::ConnectionLimiter;
 use highwater_types::{BrokerId, GroupId, Offset, TopicPartition};
 use parking_lot::Mutex;
 
@@ -59,7 +59,7 @@ pub(crate) struct Observer {
     pub partitions: Arc<Partitions>,
     pub replica_metrics: Arc<ReplicaMetrics>,
     pub metrics: Arc<BrokerMetrics>,
-    pub connections: Arc<Room>,
+    pub connections: Arc<ConnectionLimiter>,
     pub access: Arc<AccessControl>,
     pub quotas: Arc<QuotaMeter>,
     pub uncreated_topics: UncreatedTopics,

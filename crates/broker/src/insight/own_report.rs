@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_env::Net;
 use highwater_findings::{
-    BrokerReport, ClientTrouble, DataDirReport, GroupReport, LaggingReplica, OpenTransaction, TopicActivity,
+    BrokerReport, ClientErrorReport, DataDirReport, GroupReport, LaggingReplica, OpenTransaction, TopicActivity,
 };
 use highwater_replica::partition::{LaggingFollower, OldestTransaction, Partition};
 use highwater_storage::DataDir;
@@ -110,7 +110,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         lagging: replicas.lagging.iter().map(|(tp, follower)| lagging_replica(*tp, follower, &samples, now)).collect(),
         kept_logs: observer.partitions.kept_logs_without_leader(),
         open_transactions: open_transactions(observer, &replicas, &samples, now),
-        troubled_clients: troubled_clients(observer),
+        client_errors: client_errors(observer),
         traffic: samples.traffic.samples(),
         produce_p99: observer.metrics.produce_took.counts().p99_since(samples.produce_took.oldest().1),
         connections: observer.connections.count_clients(),
@@ -167,7 +167,7 @@ fn lagging_replica(
         partition,
         broker,
         missing_records,
-        closing_per_second: samples.followers.closing_per_second(&key, now, missing_records),
+        catch_up_rate: samples.followers.catch_up_rate(&key, now, missing_records),
         behind_for: behind_for.or_else(|| samples.followers.known_for(&key, now)),
     }
 }
@@ -208,10 +208,10 @@ fn uncreated_topics(observer: &Observer) -> Vec<(TopicName, String)> {
     recent.map(|(topic, failed)| (topic.clone(), failed.why.clone())).collect()
 }
 
-fn troubled_clients(observer: &Observer) -> Vec<ClientTrouble> {
+fn client_errors(observer: &Observer) -> Vec<ClientErrorReport> {
     let now = observer.clock.cluster_timestamp();
-    let refused = observer.access.troubled_clients().list(now);
-    let mut all = [refused, observer.quotas.troubled_clients().list(now)].concat();
+    let rejected = observer.access.client_errors().list(now);
+    let mut all = [rejected, observer.quotas.client_errors().list(now)].concat();
     all.sort_by_key(|trouble| Reverse(trouble.requests));
     all
 }

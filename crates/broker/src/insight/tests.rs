@@ -64,7 +64,7 @@ async fn a_broker_reports_its_traffic_and_what_holds_its_partitions_up() {
 
     let follower = &report.lagging[0];
     assert_eq!((follower.partition, follower.broker, follower.missing_records), (followed, broker(2), 2));
-    assert!(follower.closing_per_second.is_some_and(|rate| rate > 0.0), "{follower:?}");
+    assert!(follower.catch_up_rate.is_some_and(|rate| rate > 0.0), "{follower:?}");
     assert!(follower.behind_for.is_some_and(|time| time >= 2 * SAMPLE_PERIOD), "{follower:?}");
     let topic = report.topics[&followed.topic];
     assert!(topic.led_bytes > 0 && topic.led_bytes == topic.replica_bytes, "{topic:?}");
@@ -101,7 +101,7 @@ async fn the_time_that_a_follower_was_down_does_not_count_for_its_rate() {
     test.acknowledge(tp, 2, 2);
     tokio::time::advance(SAMPLE_PERIOD).await;
     let follower = own_report::report(&observer).await.lagging.remove(0);
-    assert!(follower.closing_per_second.is_some_and(|rate| rate > 0.0), "{follower:?}");
+    assert!(follower.catch_up_rate.is_some_and(|rate| rate > 0.0), "{follower:?}");
 }
 
 #[tokio::test]

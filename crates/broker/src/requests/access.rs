@@ -6,7 +6,7 @@ use highwater_metadata::{AdminCommand, ClientQuotas, CommandResponse, Credential
 use highwater_security::{Acl, AclFilter, Operation, ScramCredential, ScramMechanism};
 use highwater_types::{ErrorCode, RequestError};
 
-use super::{AdminRequests, Caller, unexpected_answer};
+use super::{AdminRequests, Caller, unexpected_response};
 
 /// A user, and how the user can log in. Nobody can read passwords or keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl AdminRequests {
         let must_leave_one = !self.access.has_super_users() && !caller.is_node;
         match self.execute(caller, AdminCommand::DeleteAcls { filters, must_leave_one }).await? {
             CommandResponse::AclsDeleted { deleted } => Ok(deleted),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 

@@ -15,7 +15,7 @@ use highwater_types::{
     is_internal_topic,
 };
 
-use super::{Caller, LogDir, unexpected_answer};
+use super::{Caller, LogDir, unexpected_response};
 use crate::access::AccessControl;
 use crate::audit::AdminChange;
 use crate::controller_link::ClusterLink;
@@ -211,7 +211,7 @@ impl AdminRequests {
     async fn execute_for_topic(&self, caller: &Caller, command: AdminCommand) -> Result<TopicState, RequestError> {
         match self.execute(caller, command).await? {
             CommandResponse::Topic { topic } => Ok(topic),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -250,7 +250,7 @@ impl AdminRequests {
         };
         match self.execute(caller, command).await? {
             CommandResponse::TopicDeleted { topic } => Ok(topic),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -351,8 +351,8 @@ impl AdminRequests {
             }
         }
         let asked = elsewhere.into_values().map(|(endpoint, partitions)| async move {
-            let answer = self.others.describe_partitions(&endpoint, topic, partitions.clone()).await;
-            answer.unwrap_or_else(|error| partitions.into_iter().map(|it| (it, Err(error.clone()))).collect())
+            let response = self.others.describe_partitions(&endpoint, topic, partitions.clone()).await;
+            response.unwrap_or_else(|error| partitions.into_iter().map(|it| (it, Err(error.clone()))).collect())
         });
         described.extend(join_all(asked).await.into_iter().flatten());
         described.sort_by_key(|(partition, _)| *partition);

@@ -8,7 +8,7 @@ use highwater_metadata::{AdminCommand, ClusterImage, CommandResponse, Election, 
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, RequestError, TopicPartition};
 
-use super::{AdminRequests, Caller, unexpected_answer};
+use super::{AdminRequests, Caller, unexpected_response};
 use crate::audit::{AdminChange, partition_name};
 use crate::controller_link::Quorum;
 
@@ -68,7 +68,7 @@ impl AdminRequests {
         self.access.check_cluster(caller, Operation::Alter)?;
         let mut outcomes = match self.execute(caller, AdminCommand::ElectLeaders { election, partitions }).await? {
             CommandResponse::LeadersElected { partitions } => partitions,
-            other => return Err(unexpected_answer(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         // After the time-out, the outcome of elections that still go on is `Awaited`.
         let _ = tokio::time::timeout(wait.min(ELECTION_WAIT_MAX), self.elections_end(&outcomes)).await;

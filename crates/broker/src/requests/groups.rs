@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use highwater_coordination::group::{
-    CommittedOffset, DescribedGroup, Error, GroupKind, Heartbeat, HeartbeatAnswer, JoinAnswer, JoinRequest,
-    LeavingMember, LeftMember, ListedGroup, OffsetCommit, OffsetsInTransaction, Request, Response, SyncAnswer,
+    CommittedOffset, DescribedGroup, Error, GroupKind, Heartbeat, HeartbeatReply, JoinReply, JoinRequest,
+    LeavingMember, LeftMember, ListedGroup, OffsetCommit, OffsetsInTransaction, Request, Response, SyncReply,
     SyncRequest, Unstable,
 };
 use highwater_coordination::{ProducerIdentity, partition_for_id};
@@ -17,7 +17,7 @@ use highwater_types::{
     PUBLISHER_PREFIX, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition, TransactionalId,
 };
 
-use super::{Caller, CoordinatorRequests, names, unexpected_answer};
+use super::{Caller, CoordinatorRequests, names, unexpected_response};
 use crate::audit::{AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
 use crate::coordinator::{CallError, GroupLag};
 
@@ -32,7 +32,7 @@ pub struct FoundCoordinator {
 /// The answer to a JoinGroup request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JoinResult {
-    Joined(JoinAnswer),
+    Joined(JoinReply),
     /// The member is new. It has to join again with this id (KIP-394).
     MemberIdRequired(MemberId),
 }
@@ -109,7 +109,7 @@ impl CoordinatorRequests {
         &self,
         caller: &Caller,
         mut heartbeat: Heartbeat,
-    ) -> Result<HeartbeatAnswer, RequestError> {
+    ) -> Result<HeartbeatReply, RequestError> {
         self.access().check_group(caller, Operation::Read, heartbeat.group.as_str())?;
         // No topic can have an invalid name, so no right is needed for it. Some are long, and would fill the log.
         for name in heartbeat.subscription.topics.iter().flatten().filter(|name| TopicName::new(name).is_ok()) {
@@ -119,8 +119,8 @@ impl CoordinatorRequests {
         heartbeat.viewer = self.access().viewer(caller);
         let group = heartbeat.group.clone();
         match self.ask_group(&group, Request::Heartbeat(heartbeat)).await? {
-            Response::Heartbeat(answer) => Ok(answer),
-            other => Err(unexpected_answer(&other)),
+            Response::Heartbeat(response) => Ok(response),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -137,19 +137,19 @@ impl CoordinatorRequests {
         self.access().check_group(caller, Operation::Read, request.group.as_str())?;
         let group = request.group.clone();
         match self.ask_group(&group, Request::Join(request)).await? {
-            Response::Joined(answer) => Ok(JoinResult::Joined(answer)),
+            Response::Joined(response) => Ok(JoinResult::Joined(response)),
             Response::MemberIdRequired(member) => Ok(JoinResult::MemberIdRequired(member)),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
     /// Fetches a member's assignment in a classic group. Returns once the leader has sent the assignments.
-    pub async fn sync_group(&self, caller: &Caller, request: SyncRequest) -> Result<SyncAnswer, RequestError> {
+    pub async fn sync_group(&self, caller: &Caller, request: SyncRequest) -> Result<SyncReply, RequestError> {
         self.access().check_group(caller, Operation::Read, request.group.as_str())?;
         let group = request.group.clone();
         match self.ask_group(&group, Request::Sync(request)).await? {
-            Response::Synced(answer) => Ok(answer),
-            other => Err(unexpected_answer(&other)),
+            Response::Synced(response) => Ok(response),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -166,7 +166,7 @@ impl CoordinatorRequests {
         let request = Request::ClassicHeartbeat { group: group.clone(), member, generation, instance };
         match self.ask_group(&group, request).await? {
             Response::Alive => Ok(()),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -180,7 +180,7 @@ impl CoordinatorRequests {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
         match self.ask_group(&group, Request::Leave { group: group.clone(), members }).await? {
             Response::Left(members) => Ok(members),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -191,13 +191,13 @@ impl CoordinatorRequests {
         mut commit: CommitOffsets,
     ) -> Result<CommitResults, RequestError> {
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
-        let refused = self.take_refused_offsets(caller, &mut commit.offsets);
+        let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
         let reset = self.possible_reset(caller, &commit);
         let group = commit.group.clone();
-        let answer = self.ask_group(&group, commit.into_request(None)).await;
-        let committed = answer.and_then(|answer| match answer {
-            Response::Committed(results) => Ok(with_refused(commit_results(results), refused)),
-            other => Err(unexpected_answer(&other)),
+        let response = self.ask_group(&group, commit.into_request(None)).await;
+        let committed = response.and_then(|response| match response {
+            Response::Committed(results) => Ok(with_rejected(commit_results(results), rejected)),
+            other => Err(unexpected_response(&other)),
         });
         if let Some(reset) = reset {
             // The client gets a result for each partition, and the log has the first failure.
@@ -226,17 +226,17 @@ impl CoordinatorRequests {
     }
 
     /// Removes the offsets of topics that the caller may not read, and returns their errors.
-    fn take_refused_offsets(&self, caller: &Caller, offsets: &mut Vec<OffsetCommit>) -> CommitResults {
-        let mut rights = self.access().topics(caller, Operation::Read);
-        let mut refused = Vec::new();
-        offsets.retain(|offset| match rights.check(offset.partition.topic) {
+    fn take_rejected_offsets(&self, caller: &Caller, offsets: &mut Vec<OffsetCommit>) -> CommitResults {
+        let mut permissions = self.access().topics(caller, Operation::Read);
+        let mut rejected = Vec::new();
+        offsets.retain(|offset| match permissions.check(offset.partition.topic) {
             Ok(()) => true,
             Err(error) => {
-                refused.push((offset.partition, Err(error)));
+                rejected.push((offset.partition, Err(error)));
                 false
             }
         });
-        refused
+        rejected
     }
 
     /// Returns the partition of the internal topic that has the group's state.
@@ -270,7 +270,7 @@ impl CoordinatorRequests {
     ) -> Result<CommitResults, RequestError> {
         self.check_transactional_id(caller, Operation::Write, &transactional_id)?;
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
-        let refused = self.take_refused_offsets(caller, &mut commit.offsets);
+        let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
         let partition = self.partition_of_group(&commit.group)?;
         let request = commit.into_request(Some(OffsetsInTransaction { producer }));
         let question = Verification { transactional_id, producer, partition, joins };
@@ -281,8 +281,8 @@ impl CoordinatorRequests {
             return match groups.call_guarded(partition.partition, request.clone(), guard).await {
                 Err(CallError::Outdated) => continue,
                 Err(error) => Err(self.group_error(error)),
-                Ok(Response::Committed(results)) => Ok(with_refused(commit_results(results), refused)),
-                Ok(other) => Err(unexpected_answer(&other)),
+                Ok(Response::Committed(results)) => Ok(with_rejected(commit_results(results), rejected)),
+                Ok(other) => Err(unexpected_response(&other)),
             };
         }
     }
@@ -296,16 +296,16 @@ impl CoordinatorRequests {
         let request = Request::FetchOffsets { group: group.clone(), partitions, require_stable, member };
         let (found, added_later) = match self.ask_group(&group, request).await? {
             Response::Offsets { found, added_later } => (found, added_later),
-            other => return Err(unexpected_answer(&other)),
+            other => return Err(unexpected_response(&other)),
         };
-        let mut rights = self.access().topics(caller, Operation::Describe);
+        let mut permissions = self.access().topics(caller, Operation::Describe);
         let mut offsets = Vec::with_capacity(found.len());
         for (tp, committed) in found {
             // The caller did not name these topics, and must not learn that they exist.
-            if asks_for_all && !rights.allows(tp.topic) {
+            if asks_for_all && !permissions.allows(tp.topic) {
                 continue;
             }
-            let committed = rights.check(tp.topic).and_then(|()| committed.map_err(|Unstable| unstable()));
+            let committed = permissions.check(tp.topic).and_then(|()| committed.map_err(|Unstable| unstable()));
             offsets.push((tp, committed));
         }
         Ok(FetchedOffsets { offsets, added_later })
@@ -319,8 +319,8 @@ impl CoordinatorRequests {
         partitions: Vec<TopicPartition>,
     ) -> Result<(), RequestError> {
         self.access().check_group(caller, Operation::Delete, group.as_str())?;
-        let mut rights = self.access().topics(caller, Operation::Read);
-        partitions.iter().try_for_each(|tp| rights.check(tp.topic))?;
+        let mut permissions = self.access().topics(caller, Operation::Read);
+        partitions.iter().try_for_each(|tp| permissions.check(tp.topic))?;
         self.check_partition_count(partitions.len())?;
         let image = self.partitions.image();
         let partition_names: Vec<String> = partitions.iter().map(|tp| partition_name(&image, *tp)).collect();
@@ -332,7 +332,7 @@ impl CoordinatorRequests {
     async fn delete_in_group(&self, group: &GroupId, request: Request) -> Result<(), RequestError> {
         match self.ask_group(group, request).await? {
             Response::Deleted => Ok(()),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -342,7 +342,7 @@ impl CoordinatorRequests {
         for partition in self.coordinators.groups.loaded_partitions() {
             match self.coordinators.groups.call(partition, Request::ListGroups).await {
                 Ok(Response::Groups(found)) => groups.extend(found),
-                Ok(other) => return Err(unexpected_answer(&other)),
+                Ok(other) => return Err(unexpected_response(&other)),
                 // Another broker coordinates these groups by now, and lists them.
                 Err(CallError::NotCoordinator { .. } | CallError::Lost { .. }) => {}
                 Err(error) => return Err(self.group_error(error)),
@@ -364,12 +364,12 @@ impl CoordinatorRequests {
         self.access().check_group(caller, Operation::Describe, group.as_str())?;
         let described = match self.ask_group(group, Request::DescribeGroup(group.clone())).await? {
             Response::Group(described) => described,
-            other => return Err(unexpected_answer(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         if described.listed.kind == GroupKind::Consumer {
-            let mut rights = self.access().topics(caller, Operation::Describe);
+            let mut permissions = self.access().topics(caller, Operation::Describe);
             for member in &described.members {
-                member.assignment.iter().chain(&member.target).try_for_each(|tp| rights.check(tp.topic))?;
+                member.assignment.iter().chain(&member.target).try_for_each(|tp| permissions.check(tp.topic))?;
             }
         }
         Ok(described)
@@ -387,9 +387,9 @@ impl CoordinatorRequests {
             }
         };
         lags.retain(|lag| self.may_see_group(caller, lag.group.as_str()));
-        let rights = self.access().topics(caller, Operation::Describe);
+        let permissions = self.access().topics(caller, Operation::Describe);
         for lag in &mut lags {
-            lag.partitions.retain(|tp, _| rights.allows(tp.topic));
+            lag.partitions.retain(|tp, _| permissions.allows(tp.topic));
         }
         Ok(lags)
     }
@@ -403,8 +403,8 @@ impl CoordinatorRequests {
 }
 
 /// Adds the errors of offsets that the coordinator was not asked to commit.
-fn with_refused(mut results: CommitResults, refused: CommitResults) -> CommitResults {
-    results.extend(refused);
+fn with_rejected(mut results: CommitResults, rejected: CommitResults) -> CommitResults {
+    results.extend(rejected);
     results
 }
 

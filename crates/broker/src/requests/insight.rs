@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use highwater_findings::{BrokerReport, ClusterReport, GroupReport};
-use highwater_metadata::{BrokerStanding, BrokerState, ClusterImage};
+use highwater_metadata::{BrokerState, BrokerStatus, ClusterImage};
 use highwater_security::Operation;
 use highwater_types::{BrokerId, GroupId, RequestError, TimestampMs};
 use tokio::sync::Mutex;
@@ -26,7 +26,7 @@ use crate::controller_link::ClusterLink;
 
 /// Time limit for the report of a broker. A coordinator gives up on the leader of a partition sooner than this.
 /// Otherwise one dead broker would make groups look unknown.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// The time that the metadata has to say that a broker without an answer is dead.
 const DEATH_KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The age up to which a report is used again.
@@ -107,8 +107,8 @@ impl InsightRequests {
     /// Example: broker 3 is killed. Its port refuses connections at once, and the controllers fence the broker 100 ms
     /// later. A report from the time in between would call it a broker that runs and does not answer.
     async fn learns_of_dead_broker(&self, report: &ClusterReport, deadline: Instant) -> bool {
-        let in_service = report.image.brokers.values().filter(|broker| broker.is_active()).map(|broker| broker.id);
-        let silent: Vec<BrokerId> = in_service.filter(|id| !report.brokers.contains_key(id)).collect();
+        let online = report.image.brokers.values().filter(|broker| broker.is_active()).map(|broker| broker.id);
+        let silent: Vec<BrokerId> = online.filter(|id| !report.brokers.contains_key(id)).collect();
         if silent.is_empty() || Instant::now() >= deadline {
             return false;
         }
@@ -118,13 +118,13 @@ impl InsightRequests {
     }
 
     async fn collect(&self, image: Arc<ClusterImage>) -> ClusterReport {
-        let asked = image.brokers.values().filter(|broker| broker.id == self.link.broker() || should_answer(broker));
-        let answers = join_all(asked.map(|broker| self.ask(broker)));
-        let (controllers, answers) = tokio::join!(self.link.check_controllers(), answers);
+        let asked = image.brokers.values().filter(|broker| broker.id == self.link.broker() || should_respond(broker));
+        let responses = join_all(asked.map(|broker| self.ask(broker)));
+        let (controllers, responses) = tokio::join!(self.link.check_controllers(), responses);
         let mut brokers = BTreeMap::new();
         // While a group moves to another coordinator, both may report it.
         let mut groups: BTreeMap<GroupId, GroupReport> = BTreeMap::new();
-        for (id, broker, of_broker) in answers {
+        for (id, broker, of_broker) in responses {
             brokers.extend(broker.map(|broker| (id, broker)));
             groups.extend(of_broker.into_iter().map(|report| (report.group.clone(), report)));
         }
@@ -142,19 +142,19 @@ impl InsightRequests {
     async fn ask(&self, broker: &BrokerState) -> (BrokerId, Option<BrokerReport>, Vec<GroupReport>) {
         let id = broker.id;
         if id == self.link.broker() {
-            let (report, groups) = tokio::join!(self.me.broker(), timeout(ANSWER_TIMEOUT, self.me.groups()));
+            let (report, groups) = tokio::join!(self.me.broker(), timeout(RESPONSE_TIMEOUT, self.me.groups()));
             return (id, Some(report), groups.unwrap_or_default());
         }
         let at = &broker.internal_endpoint;
         let (report, groups) = tokio::join!(
-            timeout(ANSWER_TIMEOUT, self.others.report(at)),
-            timeout(ANSWER_TIMEOUT, self.others.report_groups(at)),
+            timeout(RESPONSE_TIMEOUT, self.others.report(at)),
+            timeout(RESPONSE_TIMEOUT, self.others.report_groups(at)),
         );
         (id, report.ok().and_then(Result::ok), groups.ok().and_then(Result::ok).unwrap_or_default())
     }
 }
 
 /// Returns whether the broker is running, according to the metadata.
-fn should_answer(broker: &BrokerState) -> bool {
-    !matches!(broker.standing(), BrokerStanding::Stopped | BrokerStanding::Unreachable)
+fn should_respond(broker: &BrokerState) -> bool {
+    !matches!(broker.status(), BrokerStatus::Stopped | BrokerStatus::Unreachable)
 }

@@ -39,7 +39,7 @@ impl LocalPartitions for Partitions {
             let status = dir.status();
             let error = status.offline_reason().map(|why| RequestError::new(ErrorCode::StorageOffline, &*why));
             let in_dir = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir));
-            let present = in_dir.filter_map(|(tp, partition)| {
+            let current = in_dir.filter_map(|(tp, partition)| {
                 let ReplicaSize { bytes, lacks } = partition.replica_size().ok()?;
                 Some(LogDirReplica { partition: *tp, size_bytes: bytes, offset_lag: lacks, is_future: false })
             });
@@ -54,7 +54,7 @@ impl LocalPartitions for Partitions {
                 is_full: status.is_full(),
                 is_cordoned: self.is_cordoned(&image, dir),
                 log_count: self.count_logs(dir) as u64,
-                replicas: if error.is_some() { Vec::new() } else { present.chain(future).collect() },
+                replicas: if error.is_some() { Vec::new() } else { current.chain(future).collect() },
                 error,
             }
         };

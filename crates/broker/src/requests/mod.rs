@@ -38,7 +38,7 @@ pub use self::deadlines::Deadlines;
 pub use self::groups::coordinator_of;
 pub use self::groups::{CommitOffsets, CommitResults, FetchOffsets, FetchedOffsets, FoundCoordinator, JoinResult};
 pub use self::insight::{InsightRequests, SelfReport};
-pub use self::open_produce::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
+pub use self::open_produce::{CompletedProduceRequest, OpenProduceRequest, OpenProduceRequests};
 pub use self::partition_quota::PartitionQuota;
 pub use self::reassignment::{MovingPartition, ReassignmentResults, ReplicaTargets};
 pub use self::transactions::{AddPartitions, EndTransaction, InitTransactionalProducer};
@@ -119,9 +119,9 @@ impl CoordinatorRequests {
 }
 
 /// Returns the error for an answer of a coordinator or a controller that does not fit the request.
-fn unexpected_answer(response: &impl std::fmt::Debug) -> RequestError {
+fn unexpected_response(response: &impl std::fmt::Debug) -> RequestError {
     RequestError::new(
         ErrorCode::Internal,
-        format!("the answer of a coordinator or controller does not fit the request: {response:?}"),
+        format!("the response of a coordinator or controller does not fit the request: {response:?}"),
     )
 }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Deadlines;
-use crate::produce::{PendingProduce, ProduceAnswer, ProduceResult};
+use crate::produce::{PendingProduce, ProduceReply, ProduceResult};
 
 /// A produce request that was handed to the partitions.
 pub struct OpenProduceRequest<Context> {
@@ -26,7 +26,7 @@ pub struct OpenProduceRequest<Context> {
 
 /// A produce request with its answer.
 #[derive(Debug)]
-pub struct AnsweredProduceRequest<Context> {
+pub struct CompletedProduceRequest<Context> {
     pub context: Context,
     /// The time since the request arrived.
     pub took: Duration,
@@ -38,14 +38,14 @@ pub struct AnsweredProduceRequest<Context> {
 ///
 /// To add a request:
 /// 1. Take a [`next_token`](Self::next_token). Tokens grow, so their order is that of the requests.
-/// 2. Call [`RecordRequests::produce`](crate::RecordRequests::produce) with that token and [`answers`](Self::answers).
-/// 3. [`add`](Self::add) the request. Its answer may have arrived already.
+/// 2. Call [`RecordRequests::produce`](crate::RecordRequests::produce) with that token and
+/// [`responses`](Self::answers). 3. [`add`](Self::add) the request. Its answer may have arrived already.
 ///
-/// Whenever [`wait_for_answer`](Self::wait_for_answer) returns, one more request is answered. A protocol can then send
-/// the answers in either order:
-/// - as they come, with [`remove_answered`](Self::remove_answered);
-/// - in the order of the requests, with [`remove_first_if_answered`](Self::remove_first_if_answered). Example: requests
-///   1, 2 and 3 are open, and 2 is answered first. It is kept until 1 is answered; then both can be sent.
+/// Whenever [`wait_for_response`](Self::wait_for_response) returns, one more request is answered. A protocol can then
+/// send the answers in either order:
+/// - as they come, with [`remove_completed`](Self::remove_completed);
+/// - in the order of the requests, with [`remove_first_if_completed`](Self::remove_first_if_completed). Example:
+///   requests 1, 2 and 3 are open, and 2 is answered first. It is kept until 1 is answered; then both can be sent.
 ///
 /// When this is dropped, because the client is gone, all requests are given up. So they do not keep their share of the
 /// broker's produce budget.
@@ -54,8 +54,8 @@ pub struct OpenProduceRequests<Context> {
     bytes: usize,
     deadlines: Deadlines,
     next_token: u64,
-    received: mpsc::UnboundedReceiver<ProduceAnswer>,
-    answers: mpsc::UnboundedSender<ProduceAnswer>,
+    received: mpsc::UnboundedReceiver<ProduceReply>,
+    responses: mpsc::UnboundedSender<ProduceReply>,
 }
 
 struct OpenEntry<Context> {
@@ -66,8 +66,8 @@ struct OpenEntry<Context> {
 
 impl<Context> Default for OpenProduceRequests<Context> {
     fn default() -> Self {
-        let (answers, received) = mpsc::unbounded_channel();
-        Self { open: BTreeMap::new(), bytes: 0, deadlines: Deadlines::default(), next_token: 0, received, answers }
+        let (responses, received) = mpsc::unbounded_channel();
+        Self { open: BTreeMap::new(), bytes: 0, deadlines: Deadlines::default(), next_token: 0, received, responses }
     }
 }
 
@@ -95,14 +95,14 @@ impl<Context> OpenProduceRequests<Context> {
     }
 
     /// Returns where the answers of the requests must be sent.
-    pub fn answers(&self) -> &mpsc::UnboundedSender<ProduceAnswer> {
-        &self.answers
+    pub fn responses(&self) -> &mpsc::UnboundedSender<ProduceReply> {
+        &self.responses
     }
 
     /// Adds a request that was handed to the partitions.
     pub fn add(&mut self, request: OpenProduceRequest<Context>) {
         let token = request.pending.token();
-        if !request.pending.is_answered() {
+        if !request.pending.is_completed() {
             self.deadlines.add(request.deadline, token);
         }
         self.bytes += request.bytes;
@@ -111,12 +111,12 @@ impl<Context> OpenProduceRequests<Context> {
 
     /// Waits until one more request is answered, and returns its token. Gives up requests whose deadline passes. Waits
     /// for ever if no request is open. The future can be dropped at any time without losing an answer.
-    pub async fn wait_for_answer(&mut self) -> u64 {
+    pub async fn wait_for_response(&mut self) -> u64 {
         loop {
             tokio::select! {
                 biased;
-                // The channel never closes, because `answers` is one of its senders.
-                Some(ProduceAnswer { token, results }) = self.received.recv() => {
+                // The channel never closes, because `responses` is one of its senders.
+                Some(ProduceReply { token, results }) = self.received.recv() => {
                     if let Some(entry) = self.open.get_mut(&token) {
                         self.deadlines.remove(entry.request.deadline, token);
                         entry.results = Some(results);
@@ -133,17 +133,17 @@ impl<Context> OpenProduceRequests<Context> {
     }
 
     /// Removes the request `token`. Returns `None` if it is not answered yet.
-    pub fn remove_answered(&mut self, token: u64) -> Option<AnsweredProduceRequest<Context>> {
+    pub fn remove_completed(&mut self, token: u64) -> Option<CompletedProduceRequest<Context>> {
         let results = self.open.get_mut(&token)?.results.take()?;
         let OpenProduceRequest { bytes, arrived, context, .. } = self.open.remove(&token)?.request;
         self.bytes -= bytes;
-        Some(AnsweredProduceRequest { context, took: arrived.elapsed(), results })
+        Some(CompletedProduceRequest { context, took: arrived.elapsed(), results })
     }
 
     /// Removes the oldest request. Returns `None` if it is not answered yet, whatever is answered behind it.
-    pub fn remove_first_if_answered(&mut self) -> Option<AnsweredProduceRequest<Context>> {
+    pub fn remove_first_if_completed(&mut self) -> Option<CompletedProduceRequest<Context>> {
         let (&token, _) = self.open.first_key_value()?;
-        self.remove_answered(token)
+        self.remove_completed(token)
     }
 }
 
@@ -178,7 +178,7 @@ mod tests {
         fn hand_to_partition(&mut self, permit: Option<tokio::sync::OwnedSemaphorePermit>) -> Arc<PendingProduce> {
             let token = self.requests.next_token();
             let tp = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0));
-            PendingProduce::new(token, std::iter::once(tp), permit, self.requests.answers().clone(), None)
+            PendingProduce::new(token, std::iter::once(tp), permit, self.requests.responses().clone(), None)
         }
 
         fn add(&mut self, pending: Arc<PendingProduce>, number: u32) {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_can_be_taken_in_the_order_in_which_they_come() {
+    async fn responses_can_be_taken_in_the_order_in_which_they_come() {
         let mut connection = Connection::with_requests(3);
         for number in [2, 0, 1] {
             connection.acknowledge(number);
@@ -211,53 +211,53 @@ mod tests {
         let requests = &mut connection.requests;
         let mut order = Vec::new();
         while !requests.is_empty() {
-            let token = requests.wait_for_answer().await;
-            order.push(requests.remove_answered(token).unwrap().context);
+            let token = requests.wait_for_response().await;
+            order.push(requests.remove_completed(token).unwrap().context);
             assert_eq!(requests.bytes(), 30 - 10 * order.len());
         }
         assert_eq!(order, [2, 0, 1]);
-        assert!(requests.wait_for_answer().now_or_never().is_none());
+        assert!(requests.wait_for_response().now_or_never().is_none());
     }
 
     #[tokio::test]
-    async fn answers_can_be_taken_in_the_order_of_the_requests() {
+    async fn responses_can_be_taken_in_the_order_of_the_requests() {
         let mut connection = Connection::with_requests(3);
         connection.acknowledge(1);
-        connection.requests.wait_for_answer().await;
-        assert!(connection.requests.remove_first_if_answered().is_none(), "request 0 is not answered yet");
+        connection.requests.wait_for_response().await;
+        assert!(connection.requests.remove_first_if_completed().is_none(), "request 0 has no response yet");
         assert_eq!(connection.requests.bytes(), 30);
         connection.acknowledge(0);
-        connection.requests.wait_for_answer().await;
-        let mut next = || connection.requests.remove_first_if_answered().map(|answered| answered.context);
+        connection.requests.wait_for_response().await;
+        let mut next = || connection.requests.remove_first_if_completed().map(|responded| responded.context);
         assert_eq!([next(), next(), next()], [Some(0), Some(1), None]);
         assert_eq!(connection.requests.bytes(), 10);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_is_answered_at_its_deadline_and_its_outcome_is_unknown() {
+    async fn a_request_gets_a_response_at_its_deadline_and_its_outcome_is_unknown() {
         let mut connection = Connection::with_requests(2);
         let start = Instant::now();
         connection.acknowledge(0);
-        let token = connection.requests.wait_for_answer().await;
-        assert_eq!(connection.requests.remove_answered(token).unwrap().context, 0);
+        let token = connection.requests.wait_for_response().await;
+        assert_eq!(connection.requests.remove_completed(token).unwrap().context, 0);
         assert_eq!(start.elapsed(), Duration::ZERO);
-        let token = connection.requests.wait_for_answer().await;
-        let answered = connection.requests.remove_answered(token).unwrap();
-        assert_eq!((answered.context, answered.took), (1, TIMEOUT));
-        assert_eq!(answered.results[0].1.as_ref().unwrap_err().code(), ErrorCode::RequestTimedOut);
+        let token = connection.requests.wait_for_response().await;
+        let responded = connection.requests.remove_completed(token).unwrap();
+        assert_eq!((responded.context, responded.took), (1, TIMEOUT));
+        assert_eq!(responded.results[0].1.as_ref().unwrap_err().code(), ErrorCode::RequestTimedOut);
         connection.acknowledge(1);
-        assert!(connection.requests.wait_for_answer().now_or_never().is_none(), "no request is answered twice");
+        assert!(connection.requests.wait_for_response().now_or_never().is_none(), "no request gets two responses");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_that_is_answered_before_it_is_added_is_not_lost() {
+    async fn a_request_that_gets_a_response_before_it_is_added_is_not_lost() {
         let mut connection = Connection::default();
         let pending = connection.hand_to_partition(None);
         pending.complete(0, Ok(produced()));
         connection.add(pending, 7);
         let start = Instant::now();
-        connection.requests.wait_for_answer().await;
-        assert_eq!(connection.requests.remove_first_if_answered().unwrap().context, 7);
+        connection.requests.wait_for_response().await;
+        assert_eq!(connection.requests.remove_first_if_completed().unwrap().context, 7);
         assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(budget.available_permits(), 0);
         let Connection { requests, pending } = connection;
         drop(requests);
-        assert!(pending[0].is_answered());
+        assert!(pending[0].is_completed());
         assert_eq!(budget.available_permits(), 1);
     }
 }

@@ -10,7 +10,7 @@ use highwater_metadata::{
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ErrorCode, MoveReason, RequestError, TopicName, TopicPartition};
 
-use super::{AdminRequests, BrokerLogDirs, Caller, LogDir, unexpected_answer};
+use super::{AdminRequests, BrokerLogDirs, Caller, LogDir, unexpected_response};
 use crate::audit::partition_name;
 
 /// Up to this number of partitions in the cluster, moves are planned on the calling thread. The simulated cluster is
@@ -74,7 +74,7 @@ impl AdminRequests {
         let command = AdminCommand::ReassignPartitions { partitions, allow_replication_factor_change, planned };
         let partitions = match self.execute(caller, command).await? {
             CommandResponse::PartitionsReassigned { partitions } => partitions,
-            other => return Err(unexpected_answer(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         let image = self.link.image();
         let describe = |(tp, result): (TopicPartition, Result<(), CommandError>)| {
@@ -128,10 +128,10 @@ impl AdminRequests {
 
     /// Asks all brokers in service for their disks. Those that do not answer are left out.
     async fn disks(&self, image: &ClusterImage) -> ClusterDisks {
-        let in_service = image.brokers.values().filter(|broker| broker.is_active());
-        let answers = join_all(in_service.map(|broker| self.log_dirs_of(image, broker.id, false))).await;
-        let disks = |answer: BrokerLogDirs| Some((answer.broker, disks_of(&answer.dirs.ok()?)));
-        answers.into_iter().filter_map(disks).collect()
+        let online = image.brokers.values().filter(|broker| broker.is_active());
+        let responses = join_all(online.map(|broker| self.log_dirs_of(image, broker.id, false))).await;
+        let disks = |response: BrokerLogDirs| Some((response.broker, disks_of(&response.dirs.ok()?)));
+        responses.into_iter().filter_map(disks).collect()
     }
 
     /// Drains a broker, or ends that. A drained broker gets no new replicas, and leads only what no other broker can lead.

@@ -8,7 +8,7 @@ use highwater_security::{Operation, ResourceType};
 use highwater_storage::ProducerDescription;
 use highwater_types::{ErrorCode, GroupId, ProducerEpoch, RequestError, TopicPartition, TransactionalId};
 
-use super::{Caller, CoordinatorRequests, unexpected_answer};
+use super::{Caller, CoordinatorRequests, unexpected_response};
 use crate::audit::{AdminChange, partition_name};
 use crate::coordinator::CallError;
 
@@ -81,7 +81,7 @@ impl CoordinatorRequests {
         let request = Request::InitProducerId { transactional_id, timeout_ms, current, fresh };
         match self.ask_transaction(&id, request).await? {
             Response::Producer(producer) => Ok(producer),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -89,8 +89,8 @@ impl CoordinatorRequests {
     pub async fn add_partitions_to_transaction(&self, caller: &Caller, add: AddPartitions) -> Result<(), RequestError> {
         let AddPartitions { transactional_id, producer, mut partitions, group, verify_only } = add;
         self.check_transactional_id(caller, Operation::Write, &transactional_id)?;
-        let mut rights = self.access().topics(caller, Operation::Write);
-        partitions.iter().try_for_each(|tp| rights.check(tp.topic))?;
+        let mut permissions = self.access().topics(caller, Operation::Write);
+        partitions.iter().try_for_each(|tp| permissions.check(tp.topic))?;
         if let Some(group) = &group {
             self.access().check_group(caller, Operation::Read, group.as_str())?;
         }
@@ -103,7 +103,7 @@ impl CoordinatorRequests {
         let request = Request::AddPartitions { transactional_id, producer, partitions, verify_only };
         match self.ask_transaction(&id, request).await? {
             Response::PartitionsAdded => Ok(()),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -136,7 +136,7 @@ impl CoordinatorRequests {
         let request = Request::EndTransaction { transactional_id, producer, result, fresh, keeps_epoch };
         match self.ask_transaction(&id, request).await? {
             Response::Ended { next } => Ok(next),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -146,7 +146,7 @@ impl CoordinatorRequests {
         for partition in self.coordinators.transactions.loaded_partitions() {
             match self.coordinators.transactions.call(partition, Request::ListTransactions).await {
                 Ok(Response::Transactions(found)) => transactions.extend(found),
-                Ok(other) => return Err(unexpected_answer(&other)),
+                Ok(other) => return Err(unexpected_response(&other)),
                 // Another broker coordinates these transactions by now, and lists them.
                 Err(CallError::NotCoordinator { .. } | CallError::Lost { .. }) => {}
                 Err(error) => return Err(self.transaction_error(error)),
@@ -167,11 +167,11 @@ impl CoordinatorRequests {
         self.check_transactional_id(caller, Operation::Describe, &id)?;
         match self.ask_transaction(&id.clone(), Request::DescribeTransaction { transactional_id: id }).await? {
             Response::Transaction(mut described) => {
-                let rights = self.access().topics(caller, Operation::Describe);
-                described.partitions.retain(|tp| rights.allows(tp.topic));
+                let permissions = self.access().topics(caller, Operation::Describe);
+                described.partitions.retain(|tp| permissions.allows(tp.topic));
                 Ok(described)
             }
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 

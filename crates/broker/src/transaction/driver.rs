@@ -199,7 +199,7 @@ impl ClusterLeaders {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => return Err(request_error(&status)),
             Err(_) => {
-                let message = format!("broker {leader} did not answer within {WRITE_TIMEOUT:?}");
+                let message = format!("broker {leader} did not respond within {WRITE_TIMEOUT:?}");
                 return Err(RequestError::new(ErrorCode::RequestTimedOut, message));
             }
         };
@@ -276,7 +276,7 @@ mod tests {
         /// The targets of each partition, one for each round. The last one stays.
         targets: Mutex<BTreeMap<TopicPartition, Vec<MarkerTarget>>>,
         /// The answers of each broker, one for each request. After those it answers with success.
-        answers: Mutex<BTreeMap<BrokerId, Vec<Result<(), ErrorCode>>>>,
+        responses: Mutex<BTreeMap<BrokerId, Vec<Result<(), ErrorCode>>>>,
         asked: Mutex<Vec<(BrokerId, Vec<TopicPartition>)>>,
     }
 
@@ -294,11 +294,12 @@ mod tests {
             to: Vec<TopicPartition>,
         ) -> BoxFuture<'a, WriteResults> {
             self.asked.lock().push((leader, to.clone()));
-            let mut answers = self.answers.lock();
-            let answer = answers.get_mut(&leader).filter(|left| !left.is_empty()).map_or(Ok(()), |left| left.remove(0));
+            let mut responses = self.responses.lock();
+            let response =
+                responses.get_mut(&leader).filter(|left| !left.is_empty()).map_or(Ok(()), |left| left.remove(0));
             Box::pin(async move {
-                let each = |tp| (tp, answer.map_err(|code| RequestError::new(code, "scripted")));
-                match answer {
+                let each = |tp| (tp, response.map_err(|code| RequestError::new(code, "scripted")));
+                match response {
                     Err(ErrorCode::Unavailable) => Err(RequestError::new(ErrorCode::Unavailable, "scripted")),
                     _ => Ok(to.into_iter().map(each).collect()),
                 }
@@ -306,10 +307,12 @@ mod tests {
         }
     }
 
-    fn scripted(targets: [&[MarkerTarget]; 3], answers: &[(u32, &[Result<(), ErrorCode>])]) -> Arc<ScriptedLeaders> {
+    fn scripted(targets: [&[MarkerTarget]; 3], responses: &[(u32, &[Result<(), ErrorCode>])]) -> Arc<ScriptedLeaders> {
         Arc::new(ScriptedLeaders {
             targets: Mutex::new((0..).map(tp).zip(targets.map(<[MarkerTarget]>::to_vec)).collect()),
-            answers: Mutex::new(answers.iter().map(|(id, answers)| (BrokerId::new(*id), answers.to_vec())).collect()),
+            responses: Mutex::new(
+                responses.iter().map(|(id, responses)| (BrokerId::new(*id), responses.to_vec())).collect(),
+            ),
             asked: Mutex::default(),
         })
     }
@@ -345,11 +348,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn markers_are_sent_to_new_leaders_until_all_are_written_and_only_once_after_success() {
-        let refused = Err(ErrorCode::NotLeader);
+        let rejected = Err(ErrorCode::NotLeader);
         let gone = Err(ErrorCode::Unavailable);
         let leaders = scripted(
             [&[led_by(1)], &[led_by(2), MarkerTarget::NoLeader, led_by(3)], &[led_by(2), led_by(3), led_by(3)]],
-            &[(2, &[refused]), (3, &[gone, Ok(())])],
+            &[(2, &[rejected]), (3, &[gone, Ok(())])],
         );
         assert_eq!(reports(&leaders, usize::MAX).await, [vec![tp(0)], vec![tp(1), tp(2)]]);
         let asked: Vec<_> = leaders.asked.lock().iter().map(|(broker, _)| broker.get()).collect();
@@ -364,7 +367,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn trap_38_the_driver_stops_if_its_coordinator_is_fenced_or_discarded() {
+    async fn the_driver_stops_if_its_coordinator_is_fenced_or_discarded() {
         let fenced = Err(ErrorCode::TransactionCoordinatorFenced);
         let leaders = scripted([&[led_by(1)], &[MarkerTarget::NoLeader], &[led_by(2)]], &[(1, &[fenced])]);
         assert!(reports(&leaders, usize::MAX).await.is_empty());

@@ -74,14 +74,14 @@ impl Verifier for ClusterVerifier {
                 let question = question.clone();
                 Box::pin(async move { this.ask(&question).await }) as BoxFuture<'static, _>
             };
-            until_answered(entropy, ask).await
+            until_response(entropy, ask).await
         })
     }
 }
 
 /// Asks until there is an answer, for [`VERIFY_TIMEOUT`] at most. Errors that can't be retried count as an answer.
 /// Repeating the question does no harm, because it adds the partition to the transaction only once.
-async fn until_answered(
+async fn until_response(
     entropy: Arc<dyn Entropy>,
     ask: impl Fn() -> BoxFuture<'static, Result<(), RequestError>>,
 ) -> Result<(), RequestError> {
@@ -92,14 +92,14 @@ async fn until_answered(
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) if !error.code.is_retriable() => return Err(error),
             Ok(Err(error)) => error,
-            Err(_) => return Err(not_answered("it did not answer")),
+            Err(_) => return Err(no_response("it did not respond")),
         };
         let again = Instant::now() + pause.next(&*entropy);
         if again >= until {
             return Err(match error.code {
                 // The producer's previous transaction is not complete yet. The producer should learn of this.
                 ErrorCode::ConcurrentTransactions => error,
-                _ => not_answered(&error.message),
+                _ => no_response(&error.message),
             });
         }
         tokio::time::sleep_until(again).await;
@@ -108,7 +108,7 @@ async fn until_answered(
 
 /// Returns the error for a question without an answer. It is certain that nothing was appended, even if the outcome of
 /// the question itself is unknown.
-fn not_answered(why: &str) -> RequestError {
+fn no_response(why: &str) -> RequestError {
     let message = format!(
         "the transaction's coordinator could not be asked within {VERIFY_TIMEOUT:?}, so nothing was written; \
          ask again: {why}"
@@ -126,34 +126,35 @@ mod tests {
 
     /// Lets the coordinator give these answers, and the last one for ever. Returns how often it was asked, and the
     /// result.
-    async fn ask_until_answered(answers: &[Result<(), ErrorCode>]) -> (usize, Result<(), ErrorCode>) {
+    async fn ask_until_response(responses: &[Result<(), ErrorCode>]) -> (usize, Result<(), ErrorCode>) {
         let asked = AtomicUsize::new(0);
         let ask = || {
             let n = asked.fetch_add(1, Ordering::Relaxed);
-            let answer = answers.get(n).or(answers.last()).copied().expect("an answer");
-            Box::pin(async move { answer.map_err(|code| RequestError::new(code, "scripted")) }) as BoxFuture<'static, _>
+            let response = responses.get(n).or(responses.last()).copied().expect("a response");
+            Box::pin(async move { response.map_err(|code| RequestError::new(code, "scripted")) })
+                as BoxFuture<'static, _>
         };
-        let result = until_answered(Arc::new(SeededEntropy::new(1)), ask).await;
+        let result = until_response(Arc::new(SeededEntropy::new(1)), ask).await;
         (asked.load(Ordering::Relaxed), result.map_err(|error| error.code))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn trap_33_the_coordinator_is_asked_until_its_answer_is_final() {
+    async fn the_coordinator_is_asked_until_its_response_is_final() {
         let wait = Err(ErrorCode::ConcurrentTransactions);
         let moved = Err(ErrorCode::NotCoordinator);
         let broken = Err(ErrorCode::Unavailable);
-        assert_eq!(ask_until_answered(&[wait, moved, broken, Ok(())]).await, (4, Ok(())));
+        assert_eq!(ask_until_response(&[wait, moved, broken, Ok(())]).await, (4, Ok(())));
         let fenced = Err(ErrorCode::InvalidProducerEpoch);
-        assert_eq!(ask_until_answered(&[wait, fenced, Ok(())]).await, (2, fenced));
+        assert_eq!(ask_until_response(&[wait, fenced, Ok(())]).await, (2, fenced));
         // Without an answer nothing is appended, so the outcome is not unknown.
-        assert_eq!(ask_until_answered(&[broken]).await.1, Err(ErrorCode::CoordinatorNotAvailable));
-        assert_eq!(ask_until_answered(&[wait]).await.1, wait);
+        assert_eq!(ask_until_response(&[broken]).await.1, Err(ErrorCode::CoordinatorNotAvailable));
+        assert_eq!(ask_until_response(&[wait]).await.1, wait);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_coordinator_that_does_not_answer_is_asked_no_longer_than_the_timeout() {
+    async fn a_coordinator_that_does_not_respond_is_asked_no_longer_than_the_timeout() {
         let start = Instant::now();
-        let result = until_answered(Arc::new(SeededEntropy::new(1)), || Box::pin(std::future::pending())).await;
+        let result = until_response(Arc::new(SeededEntropy::new(1)), || Box::pin(std::future::pending())).await;
         assert_eq!(result.unwrap_err().code, ErrorCode::CoordinatorNotAvailable);
         assert_eq!(start.elapsed(), VERIFY_TIMEOUT);
     }

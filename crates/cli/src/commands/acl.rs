@@ -171,7 +171,7 @@ mod tests {
 
     /// A broker that refuses a request names the command that would allow it.
     #[test]
-    fn the_command_in_a_brokers_refusal_creates_the_missing_acl() {
+    fn the_command_in_a_brokers_rejection_creates_the_missing_acl() {
         let principal = Principal::user("alice");
         let resources = [
             (ResourceType::Topic, "orders"),

@@ -83,7 +83,7 @@ impl Certificates {
             return Err(Failure::usage("name a node (--node 1@HOST), a user (--user NAME), or --metrics-token"));
         }
         std::fs::create_dir_all(&self.dir)
-            .map_err(|error| Failure::failed(format!("can't make the folder {}: {error}", self.dir.display())))?;
+            .map_err(|error| Failure::failed(format!("can't create the directory {}: {error}", self.dir.display())))?;
         let nodes: Vec<_> = nodes.into_iter().filter(|(file, ..)| !self.keeps(file)).collect();
         if !nodes.is_empty() {
             let authority = self.authority("cluster-ca", "Highwater nodes")?;
@@ -167,11 +167,11 @@ mod tests {
 
     #[test]
     fn existing_certificates_are_an_error_unless_they_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let make = |keep_existing, users: &[&str]| {
             let nodes = vec!["1@hw-1".parse().unwrap()];
             let users = users.iter().map(|&user| user.to_owned()).collect();
-            let dir = folder.path().to_owned();
+            let dir = directory.path().to_owned();
             let command = Certificates {
                 nodes,
                 brokers: Vec::new(),
@@ -186,13 +186,13 @@ mod tests {
         };
         let read = || {
             ["node-1.pem", "user-alice.pem", METRICS_TOKEN_FILE]
-                .map(|file| std::fs::read(folder.path().join(file)).unwrap())
+                .map(|file| std::fs::read(directory.path().join(file)).unwrap())
         };
         assert!(make(false, &["alice"]));
         let first = read();
         assert!(!make(false, &["alice"]));
         assert!(make(true, &["alice", "bob"]));
         assert_eq!(read(), first);
-        assert!(folder.path().join("user-bob.pem").exists());
+        assert!(directory.path().join("user-bob.pem").exists());
     }
 }

@@ -27,7 +27,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{format_bytes, format_table, print_line, to_json};
 
 /// The folder in the archive.
-const FOLDER: &str = "highwater-debug";
+const DIRECTORY: &str = "highwater-debug";
 
 /// Collect information for a support request.
 #[derive(Debug, Args)]
@@ -112,7 +112,7 @@ impl Bundle {
 /// Returns the name of an archive of this time, which is written as in `2026-01-31T12:00:00.000Z`.
 fn default_name(time: &str) -> PathBuf {
     let seconds = time.split('.').next().unwrap_or(time);
-    PathBuf::from(format!("{FOLDER}-{}.tar.gz", seconds.replace(':', "-")))
+    PathBuf::from(format!("{DIRECTORY}-{}.tar.gz", seconds.replace(':', "-")))
 }
 
 impl Collected {
@@ -197,7 +197,7 @@ fn write_archive(file: File, files: &[BundledFile]) -> io::Result<()> {
         header.set_size(text.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(u64::try_from(now().get() / 1000).unwrap_or(0));
-        archive.append_data(&mut header, Path::new(FOLDER).join(name), text.as_bytes())?;
+        archive.append_data(&mut header, Path::new(DIRECTORY).join(name), text.as_bytes())?;
     }
     archive.into_inner()?.finish()?.sync_all()
 }
@@ -214,10 +214,10 @@ mod tests {
     fn the_archive_has_each_file_and_a_list_of_what_is_missing() {
         let mut collected = Collected::default();
         collected.add_json("topics.json", "topics", Ok(["orders"]));
-        collected.add("metrics/a_1.txt", "metrics", Err(Failure::unreachable("no answer")));
+        collected.add("metrics/a_1.txt", "metrics", Err(Failure::unreachable("no response")));
         collected.add_contents("2026-01-31T12:00:00.000Z");
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.tar.gz");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.tar.gz");
         write_archive(File::create(&path).unwrap(), &collected.files).unwrap();
         let mut archive = tar::Archive::new(GzDecoder::new(File::open(&path).unwrap()));
         let files: Vec<(PathBuf, String)> = archive
@@ -230,9 +230,9 @@ mod tests {
                 (entry.path().unwrap().into_owned(), text)
             })
             .collect();
-        assert_eq!(files[0], (Path::new(FOLDER).join("topics.json"), "[\n  \"orders\"\n]".to_owned()));
-        assert_eq!(files[1].0, Path::new(FOLDER).join("README.txt"));
-        let missing = "Missing:\n  metrics/a_1.txt (metrics): no answer";
+        assert_eq!(files[0], (Path::new(DIRECTORY).join("topics.json"), "[\n  \"orders\"\n]".to_owned()));
+        assert_eq!(files[1].0, Path::new(DIRECTORY).join("README.txt"));
+        let missing = "Missing:\n  metrics/a_1.txt (metrics): no response";
         assert!(files[1].1.contains(missing) && files[1].1.contains("topics.json"), "{}", files[1].1);
     }
 

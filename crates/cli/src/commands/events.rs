@@ -76,9 +76,9 @@ struct PrintedEvents(BTreeSet<ClusterEvent>);
 
 impl PrintedEvents {
     /// Takes the cluster's answer. Returns the events that were not printed yet, the oldest first.
-    fn take_new(&mut self, answer: Vec<ClusterEvent>) -> Vec<ClusterEvent> {
-        let new = answer.iter().rev().filter(|event| !self.0.contains(*event)).cloned().collect();
-        self.0 = answer.into_iter().collect();
+    fn take_new(&mut self, response: Vec<ClusterEvent>) -> Vec<ClusterEvent> {
+        let new = response.iter().rev().filter(|event| !self.0.contains(*event)).cloned().collect();
+        self.0 = response.into_iter().collect();
         new
     }
 
@@ -113,7 +113,7 @@ impl Events {
             tokio::time::sleep(POLL_INTERVAL).await;
             filter.since = filter.since.max(printed.next_since());
             match admin.events(filter.clone()).await {
-                Ok(answer) => self.print(printed.take_new(answer))?,
+                Ok(response) => self.print(printed.take_new(response))?,
                 // All brokers may be restarting.
                 Err(error) if error.is_retriable() => {}
                 Err(error) => return Err(error.into()),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_ago_counts_from_now_and_a_number_without_a_unit_is_refused() {
+    fn a_time_ago_counts_from_now_and_a_number_without_a_unit_is_rejected() {
         let before = now();
         let since = parse_since("1h").unwrap();
         assert!((before.get() - 3_600_000..=now().get() - 3_600_000).contains(&since.get()));

@@ -238,10 +238,10 @@ pub mod tests {
     #[test]
     fn a_finding_says_what_since_when_why_and_what_to_do() {
         console::set_colors_enabled(false);
-        let refused = finding("writes_refused", Severity::Outage, "Writes are refused.");
-        let text = explanation("Writes are refused.", vec![refused]).to_text(196_000);
+        let rejected = finding("writes_rejected", Severity::Outage, "Writes are rejected.");
+        let text = explanation("Writes are rejected.", vec![rejected]).to_text(196_000);
         let expected = "\
-OUTAGE: Writes are refused.
+OUTAGE: Writes are rejected.
   Since: 1970-01-01T00:00:16.000Z (3 min ago)
   Why: Broker 2 is gone.
   What to do: Start it.

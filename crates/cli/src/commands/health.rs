@@ -46,14 +46,14 @@ impl Health {
         let net = tls.net()?;
         let mut client = HealthClient::new(channel(&net, &address.host, address.port));
         let asked = client.check(HealthCheckRequest::default());
-        let answer = tokio::time::timeout(timeout, asked).await;
-        let answer =
-            answer.map_err(|_| Failure::unreachable(format!("{address} did not answer within {timeout:?}")))?;
-        let answer = answer.map_err(|status| {
+        let response = tokio::time::timeout(timeout, asked).await;
+        let response =
+            response.map_err(|_| Failure::unreachable(format!("{address} did not respond within {timeout:?}")))?;
+        let response = response.map_err(|status| {
             let reason = status.source().map_or_else(|| status.message().to_owned(), innermost_cause);
             Failure::unreachable(format!("{address} can't be asked: {reason}{}", tls.advice()))
         })?;
-        match answer.into_inner().status() {
+        match response.into_inner().status() {
             ServingStatus::Serving => Ok(()),
             _ => Err(Failure::failed(format!("{address} does not serve yet, or no more"))),
         }

@@ -78,7 +78,7 @@ impl Log {
 #[derive(Default)]
 struct DumpCounts {
     segments: u64,
-    damaged: u64,
+    corrupt: u64,
 }
 
 impl Dump {
@@ -92,11 +92,11 @@ impl Dump {
         match counts {
             DumpCounts { segments: 0, .. } => {
                 let path = self.what.display();
-                Err(Failure::usage(format!("there is no log in {path}; name a .log file or a partition's folder")))
+                Err(Failure::usage(format!("there is no log in {path}; name a .log file or a partition's directory")))
             }
-            DumpCounts { damaged: 0, .. } => Ok(()),
-            DumpCounts { damaged, .. } => Err(Failure::verification(format!(
-                "{damaged} place(s) are damaged; a broker that finds them heals them from the leader"
+            DumpCounts { corrupt: 0, .. } => Ok(()),
+            DumpCounts { corrupt, .. } => Err(Failure::verification(format!(
+                "{corrupt} place(s) are corrupt; a broker that finds them heals them from the leader"
             ))),
         }
     }
@@ -109,10 +109,11 @@ impl Dump {
             return Ok(vec![self.what.clone()]);
         }
         let topic = self.what.display().to_string();
-        let folders = block_on(topic::find_partition_folders(&self.connect, &topic, self.partition));
+        let directories = block_on(topic::find_partition_directories(&self.connect, &topic, self.partition));
         // The message says that the argument is taken for a topic. Otherwise a user who meant a file would wonder why a
         // cluster was asked.
-        folders.map_err(|failure| failure.with_context(&format!("{topic} is no path here, so it is taken for a topic")))
+        directories
+            .map_err(|failure| failure.with_context(&format!("{topic} is no path here, so it is taken for a topic")))
     }
 }
 
@@ -122,10 +123,10 @@ impl DumpPrinter {
         if !path.is_dir() {
             return self.dump_segment(path, out, counts);
         }
-        let folder = dump::folder(&RealDisk::new(), path).map_err(cant)?;
-        if folder.partition.is_some() || !folder.segments.is_empty() {
-            self.print_folder(path, &folder, out)?;
-            return self.dump_listed_segments(&folder.segments, out, counts);
+        let directory = dump::directory(&RealDisk::new(), path).map_err(cant)?;
+        if directory.partition.is_some() || !directory.segments.is_empty() {
+            self.print_directory(path, &directory, out)?;
+            return self.dump_listed_segments(&directory.segments, out, counts);
         }
         let mut inner: Vec<PathBuf> = Vec::new();
         for entry in std::fs::read_dir(path).map_err(cant)? {
@@ -175,11 +176,11 @@ impl DumpPrinter {
         self.output.output == OutputFormat::Json
     }
 
-    fn print_folder(&self, path: &Path, folder: &dump::FolderDump, out: &mut impl std::io::Write) -> Outcome {
-        let partition = folder.partition.as_deref();
-        let checkpoint = folder.checkpoint;
+    fn print_directory(&self, path: &Path, directory: &dump::DirectoryDump, out: &mut impl std::io::Write) -> Outcome {
+        let partition = directory.partition.as_deref();
+        let checkpoint = directory.checkpoint;
         if self.is_json() {
-            let epochs = folder.epochs.iter().map(|(epoch, start)| json!({"epoch": epoch, "start_offset": start}));
+            let epochs = directory.epochs.iter().map(|(epoch, start)| json!({"epoch": epoch, "start_offset": start}));
             let checkpoint = checkpoint.map(|it| {
                 json!({
                     "start_offset": it.start_offset,
@@ -194,7 +195,7 @@ impl DumpPrinter {
                 "partition": partition,
                 "checkpoint": checkpoint,
                 "leader_epochs": epochs.collect::<Vec<_>>(),
-                "segments": folder.segments.len(),
+                "segments": directory.segments.len(),
             });
             return Ok(writeln!(out, "{line}")?);
         }
@@ -212,7 +213,8 @@ impl DumpPrinter {
                 writeln!(out, "  start {start}, synced up to {recovery}, high watermark {hw}; {closed}")?;
             }
         }
-        let epochs: Vec<String> = folder.epochs.iter().map(|(epoch, start)| format!("{epoch} from {start}")).collect();
+        let epochs: Vec<String> =
+            directory.epochs.iter().map(|(epoch, start)| format!("{epoch} from {start}")).collect();
         writeln!(out, "  leader epochs: {}", crate::output::join_or_dash(epochs))?;
         Ok(())
     }
@@ -237,7 +239,7 @@ impl DumpPrinter {
                 if is_removed {
                     return false;
                 }
-                counts.damaged += 1;
+                counts.corrupt += 1;
             }
             written = self.print_item(&item, out);
             written.is_ok()
@@ -252,11 +254,12 @@ impl DumpPrinter {
     fn print_item(&self, item: &DumpItem, out: &mut impl std::io::Write) -> Outcome {
         match item {
             DumpItem::Bad { position, len, fault } if self.is_json() => {
-                let line = json!({"kind": "damage", "position": position, "length": len, "fault": fault.to_string()});
+                let line =
+                    json!({"kind": "corruption", "position": position, "length": len, "fault": fault.to_string()});
                 writeln!(out, "{line}")?;
             }
             DumpItem::Bad { position, len, fault } => {
-                writeln!(out, "  @{position:<10} DAMAGED, {len} bytes: {fault}")?;
+                writeln!(out, "  @{position:<10} CORRUPT, {len} bytes: {fault}")?;
             }
             DumpItem::Batch { position, header, crc_ok, bytes } => {
                 if self.is_json() {
@@ -294,7 +297,7 @@ impl DumpPrinter {
         match fault {
             None => {}
             Some(error) if self.is_json() => {
-                writeln!(out, "{}", json!({"kind": "damage", "fault": error.to_string()}))?;
+                writeln!(out, "{}", json!({"kind": "corruption", "fault": error.to_string()}))?;
             }
             Some(error) => writeln!(out, "      can't be read further: {error}")?,
         }
@@ -394,7 +397,7 @@ mod tests {
         printer.dump_listed_segments(&segments, &mut out, &mut counts).unwrap();
         let kinds: Vec<Value> = out.split(|it| *it == b'\n').filter_map(|it| serde_json::from_slice(it).ok()).collect();
         assert_eq!(kinds.iter().map(|it| &it["kind"]).collect::<Vec<_>>(), ["segment", "gone", "segment"]);
-        assert_eq!((counts.segments, counts.damaged), (2, 0));
+        assert_eq!((counts.segments, counts.corrupt), (2, 0));
         assert!(printer.dump_segment(&segments[1], &mut out, &mut counts).is_err(), "one that was asked for by name");
     }
 }

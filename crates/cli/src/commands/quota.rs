@@ -54,7 +54,7 @@ struct EntityArgs {
 Examples:
   highwater quota set --for-user alice producer_byte_rate=10MiB consumer_byte_rate=20MiB
   highwater quota set --for-user '*' --for-client-id '*' producer_byte_rate=1MiB   # each client id of each user
-  highwater quota set --for-user '*' request_percentage=50   # each user gets half of a processor of each broker
+  highwater quota set --for-user '*' request_percentage=50   # each user gets half of a CPU of each broker
   highwater quota set --for-ip '*' connection_creation_rate=5")]
 struct Set {
     #[command(flatten)]

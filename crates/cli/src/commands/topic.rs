@@ -399,7 +399,7 @@ impl DeleteRecords {
 impl ElectLeaders {
     async fn run(self) -> Outcome {
         if self.unclean {
-            self.confirm.ask(&self.connect, "This gives up records that no replica in service has.")?;
+            self.confirm.ask(&self.connect, "This gives up records that no online replica has.")?;
         }
         let client = self.connect.connect().await?;
         let names: Vec<&str> = self.names.iter().map(String::as_str).collect();

@@ -128,10 +128,10 @@ impl User {
 /// the users. So a refusal also names that right.
 async fn exists(admin: &Admin, name: &str) -> Outcome<bool> {
     let users = admin.describe_users().await.map_err(|error| {
-        let is_refused = error.code == ErrorCode::ClusterNotAuthorized;
+        let is_rejected = error.code == ErrorCode::ClusterNotAuthorized;
         let failure = Failure::from(error);
         let note = "users and passwords, also one's own, are changed by those who have: --operation alter --cluster";
-        if is_refused { failure.with_note(note) } else { failure }
+        if is_rejected { failure.with_note(note) } else { failure }
     })?;
     Ok(users.iter().any(|user| user.name == name))
 }
@@ -194,7 +194,8 @@ impl SetPassword {
 
 impl Delete {
     async fn run(self) -> Outcome {
-        self.confirm.ask(&self.connect, &format!("This deletes user {}, who can't log in any more.", self.name))?;
+        self.confirm
+            .ask(&self.connect, &format!("This deletes user {}, who can't authenticate any more.", self.name))?;
         let name = &self.name;
         match self.connect.connect().await?.admin().delete_user(name).await {
             Err(error) if self.if_exists && error.code == ErrorCode::UnknownUser => {

@@ -69,8 +69,8 @@ impl Admin {
             async move { admin_client(channel).delete_acls(request).await }
         };
         // A second attempt would not find what the first one has deleted, so the result would be wrong.
-        let answer = self.call_change(what, send).await?;
-        answer.deleted.into_iter().map(|acl| acl.try_into().map_err(|error| unreadable(what, &error))).collect()
+        let response = self.call_change(what, send).await?;
+        response.deleted.into_iter().map(|acl| acl.try_into().map_err(|error| unreadable(what, &error))).collect()
     }
 
     /// Returns the users who can log in with a password, in the order of their names.
@@ -147,14 +147,14 @@ impl Admin {
     pub async fn describe_quotas(&self) -> Result<Vec<QuotaDescription>, AdminError> {
         let what = "list quotas";
         let send = |channel| async move { admin_client(channel).describe_quotas(v1::DescribeQuotasRequest {}).await };
-        let answer = self.call_read_only(what, send).await?;
+        let response = self.call_read_only(what, send).await?;
         let decode = |quota: v1::Quota| {
             let invalid = |error: QuotaError| unreadable(what, &RequestError::invalid(error.to_string()));
             let entity = QuotaEntity::try_from(quota.entity.unwrap_or_default());
             let entity = entity.map_err(|error| unreadable(what, &error))?;
             Ok(QuotaDescription { entity, key: quota.key.parse().map_err(invalid)?, value: quota.value })
         };
-        answer.quotas.into_iter().map(decode).collect()
+        response.quotas.into_iter().map(decode).collect()
     }
 
     /// Sets quotas of `entity`, or removes them where the value is `None`. Either all changes are made, or none. When
@@ -200,5 +200,5 @@ fn credential_change(
 
 /// The error if an answer has values that only newer versions know.
 fn unreadable(what: &str, error: &RequestError) -> AdminError {
-    AdminError::new(what, ErrorCode::Internal, format!("the broker's answer can't be read: {error}")).without_effect()
+    AdminError::new(what, ErrorCode::Internal, format!("the broker's response can't be read: {error}")).without_effect()
 }

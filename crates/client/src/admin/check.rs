@@ -36,9 +36,9 @@ pub struct ControllerCheck {
 /// The state of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum BrokerStanding {
+pub enum BrokerStatus {
     /// The broker can lead partitions.
-    InService,
+    Online,
     /// The broker is registered, and not in service yet.
     Starting,
     /// The broker's leadership moves to other brokers.
@@ -55,9 +55,9 @@ pub struct BrokerCheck {
     /// The broker.
     pub id: BrokerId,
     /// The broker's state.
-    pub standing: BrokerStanding,
+    pub status: BrokerStatus,
     /// The time for which the broker has been in this state. `None` if that is not known.
-    pub standing_for: Option<Duration>,
+    pub status_for: Option<Duration>,
     /// True if an operator has drained the broker: see [`Admin::set_broker_drained`].
     pub is_drained: bool,
     /// The broker's data dirs. Empty if the broker did not answer.
@@ -105,8 +105,8 @@ impl From<v1::CheckClusterResponse> for ClusterCheck {
         };
         let broker = |it: v1::BrokerCheck| BrokerCheck {
             id: BrokerId::new(it.broker_id),
-            standing: standing_from_wire(it.standing()),
-            standing_for: it.standing_ms.map(Duration::from_millis),
+            status: broker_status_from_wire(it.status()),
+            status_for: it.status_ms.map(Duration::from_millis),
             is_drained: it.drained,
             data_dirs: it.dirs.into_iter().map(DataDirCheck::from).collect(),
         };
@@ -119,13 +119,13 @@ impl From<v1::CheckClusterResponse> for ClusterCheck {
     }
 }
 
-pub(super) const fn standing_from_wire(wire: v1::BrokerStanding) -> BrokerStanding {
+pub(super) const fn broker_status_from_wire(wire: v1::BrokerStatus) -> BrokerStatus {
     match wire {
-        v1::BrokerStanding::InService => BrokerStanding::InService,
-        v1::BrokerStanding::Starting => BrokerStanding::Starting,
-        v1::BrokerStanding::ShuttingDown => BrokerStanding::ShuttingDown,
-        v1::BrokerStanding::Stopped => BrokerStanding::Stopped,
-        v1::BrokerStanding::Unreachable | v1::BrokerStanding::Unspecified => BrokerStanding::Unreachable,
+        v1::BrokerStatus::Online => BrokerStatus::Online,
+        v1::BrokerStatus::Starting => BrokerStatus::Starting,
+        v1::BrokerStatus::ShuttingDown => BrokerStatus::ShuttingDown,
+        v1::BrokerStatus::Stopped => BrokerStatus::Stopped,
+        v1::BrokerStatus::Unreachable | v1::BrokerStatus::Unspecified => BrokerStatus::Unreachable,
     }
 }
 

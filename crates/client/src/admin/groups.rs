@@ -89,10 +89,12 @@ impl Admin {
     /// Returns all groups, by id. Asks every broker.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, AdminError> {
         let send = |channel| async move { coordinator_client(channel).list_groups(v1::ListGroupsRequest {}).await };
-        let answers = call_all_brokers(&self.client, "list groups", send).await?;
+        let responses = call_all_brokers(&self.client, "list groups", send).await?;
         // A group that moved to another coordinator meanwhile may be listed twice.
-        let all =
-            answers.into_iter().flat_map(|(_, answer)| answer.groups).map(|group| (group.group_id.clone(), group));
+        let all = responses
+            .into_iter()
+            .flat_map(|(_, response)| response.groups)
+            .map(|group| (group.group_id.clone(), group));
         Ok(all.collect::<BTreeMap<_, _>>().into_values().map(listing_from_wire).collect())
     }
 
@@ -108,7 +110,7 @@ impl Admin {
         let names: BTreeMap<_, _> = self.client.image().topics().map(|topic| (topic.id, topic.name.clone())).collect();
         let mut members: Vec<_> = found.members.into_iter().map(|member| member_from_wire(member, &names)).collect();
         members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
-        let missing = || AdminError::new(&what, ErrorCode::Internal, "the coordinator's answer has no group");
+        let missing = || AdminError::new(&what, ErrorCode::Internal, "the coordinator's response has no group");
         Ok(GroupDescription {
             group: listing_from_wire(found.group.ok_or_else(missing)?),
             epoch: found.epoch,
@@ -237,8 +239,8 @@ impl Admin {
             async move { client.delete_offsets(request).await }
         };
         // Deleting an offset twice is harmless.
-        let answer = self.coordinator_of(group).call(&what, self.deadline(), |_| true, send).await?;
-        offsets::first_refusal(group, &answer.partitions).map_err(|error| AdminError {
+        let response = self.coordinator_of(group).call(&what, self.deadline(), |_| true, send).await?;
+        offsets::first_rejection(group, &response.partitions).map_err(|error| AdminError {
             what,
             code: error.code,
             message: error.message,
@@ -268,14 +270,14 @@ fn listing_from_wire(group: v1::ListedGroup) -> GroupListing {
 fn member_from_wire(member: v1::DescribedMember, names: &BTreeMap<TopicId, TopicName>) -> MemberDescription {
     let named =
         |assignment: Option<v1::GroupAssignment>| partitions_by_name(&assignment.unwrap_or_default().partitions, names);
-    let present = |text: String| Some(text).filter(|text| !text.is_empty());
+    let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let subscription = member.subscription.unwrap_or_default();
     MemberDescription {
         member_id: member.member_id,
-        instance_id: present(member.instance_id),
+        instance_id: non_empty(member.instance_id),
         client_id: member.client_id,
         client_host: member.client_host,
-        rack: present(member.rack_id),
+        rack: non_empty(member.rack_id),
         epoch: member.member_epoch,
         topics: subscription.topics,
         topic_pattern: subscription.topic_pattern,

@@ -9,8 +9,8 @@ use v1::explain_request::Subject as WireSubject;
 use v1::insight_client::InsightClient;
 
 use crate::AdminError;
-use crate::admin::check::standing_from_wire;
-use crate::admin::{Admin, BrokerStanding};
+use crate::admin::check::broker_status_from_wire;
+use crate::admin::{Admin, BrokerStatus};
 use crate::connector::BrokerChannel;
 use crate::setters::setters;
 
@@ -64,7 +64,7 @@ pub enum Severity {
 /// A problem, with its cause, its effect on clients, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The kind of the finding, as in `writes_refused`. It never changes, so programs can use it.
+    /// The kind of the finding, as in `writes_rejected`. It never changes, so programs can use it.
     pub code: String,
     /// The harm that the problem does.
     pub severity: Severity,
@@ -129,7 +129,7 @@ pub struct BrokerActivity {
     /// The broker.
     pub broker: BrokerId,
     /// The broker's state.
-    pub standing: BrokerStanding,
+    pub status: BrokerStatus,
     /// The number of partitions that the broker leads.
     pub leads: u32,
     /// The number of partitions of which the broker has a replica.
@@ -182,7 +182,7 @@ pub struct GroupActivity {
     pub lag: Option<u64>,
     /// The number of records by which the lag shrinks in a second. It is negative if the lag grows. `None` if it is not
     /// known yet.
-    pub closing_per_second: Option<f64>,
+    pub catch_up_rate: Option<f64>,
     /// The time of the last commit. `None` if nothing is committed.
     pub last_commit: Option<TimestampMs>,
     /// The topics that the group reads.
@@ -214,8 +214,8 @@ impl Admin {
             let request = request.clone();
             async move { insight_client(channel).list_events(request).await }
         };
-        let answer = self.call_read_only("list the events of the cluster", send).await?;
-        Ok(answer.events.into_iter().map(ClusterEvent::from).collect())
+        let response = self.call_read_only("list the events of the cluster", send).await?;
+        Ok(response.events.into_iter().map(ClusterEvent::from).collect())
     }
 
     /// Returns the sizes and rates of all brokers, topics and groups. Needs the right to describe the cluster.
@@ -287,7 +287,7 @@ impl From<v1::BrokerActivity> for BrokerActivity {
     fn from(wire: v1::BrokerActivity) -> Self {
         Self {
             broker: BrokerId::new(wire.broker_id),
-            standing: standing_from_wire(wire.standing()),
+            status: broker_status_from_wire(wire.status()),
             leads: wire.leads,
             replicas: wire.replicas,
             bytes_in_per_second: wire.bytes_in_per_second,
@@ -322,7 +322,7 @@ impl From<v1::GroupActivity> for GroupActivity {
             state: wire.state,
             members: wire.members,
             lag: wire.lag,
-            closing_per_second: wire.closing_per_second,
+            catch_up_rate: wire.catch_up_rate,
             last_commit: wire.last_commit_ms.map(TimestampMs::new),
             topics: wire.topics,
         }

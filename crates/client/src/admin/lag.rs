@@ -34,7 +34,7 @@ pub struct PartitionLag {
     pub member: Option<String>,
     /// True if the member has committed nothing for `broker.progress_time_max_ms`, a minute by default, although a
     /// record has been waiting for that long. Only [`Admin::group_lag`] determines this.
-    pub stands_still: bool,
+    pub is_stalled: bool,
 }
 
 impl Admin {
@@ -58,8 +58,8 @@ impl Admin {
             let request = request.clone();
             async move { coordinator_client(channel).describe_group_lag(request).await }
         };
-        let answers = call_all_brokers(&self.client, "look up the lag of all groups", send).await?;
-        let all = answers.into_iter().flat_map(|(_, answer)| answer.groups);
+        let responses = call_all_brokers(&self.client, "look up the lag of all groups", send).await?;
+        let all = responses.into_iter().flat_map(|(_, response)| response.groups);
         Ok(all.map(|group| (group.group_id, self.lags_from_wire(group.partitions))).collect())
     }
 
@@ -88,7 +88,7 @@ impl Admin {
                 end: offset(lag.end_offset),
                 lag: lag.lag,
                 member: Some(lag.member_id).filter(|member| !member.is_empty()),
-                stands_still: lag.stands_still,
+                is_stalled: lag.is_stalled,
             })
         };
         let mut all: Vec<_> = partitions.into_iter().filter_map(one).collect();

@@ -11,7 +11,7 @@ use crate::AdminError;
 
 /// The data dir in which a broker keeps a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplicaPlace {
+pub struct ReplicaLocation {
     /// The broker.
     pub broker: BrokerId,
     /// The partition.
@@ -85,7 +85,7 @@ impl Admin {
     }
 
     /// Has a broker move its replica of a partition to another one of its data dirs. Returns before the replica has moved:
-    /// [`replica_places`](Self::replica_places) shows how far it is.
+    /// [`replica_locations`](Self::replica_locations) shows how far it is.
     pub async fn move_log(
         &self,
         broker: BrokerId,
@@ -106,12 +106,12 @@ impl Admin {
     }
 
     /// Returns the data dir of each replica of a topic, sorted by partition. Brokers that do not answer are left out.
-    pub async fn replica_places(&self, topic: TopicId) -> Result<Vec<ReplicaPlace>, AdminError> {
+    pub async fn replica_locations(&self, topic: TopicId) -> Result<Vec<ReplicaLocation>, AdminError> {
         let send = |channel| async move {
             admin_client(channel).describe_log_dirs(v1::DescribeLogDirsRequest::default()).await
         };
-        let answer = self.call_read_only("describe the data folders of the brokers", send).await?;
-        Ok(places_of_topic(answer, topic))
+        let response = self.call_read_only("describe the data directories of the brokers", send).await?;
+        Ok(locations_of_topic(response, topic))
     }
 
     /// Returns the sizes of all logs on these brokers, in bytes. Brokers that do not answer are left out.
@@ -129,14 +129,14 @@ impl Admin {
             let request = request.clone();
             async move { admin_client(channel).describe_log_dirs(request).await }
         };
-        let answer = self.call_read_only("describe the data folders of the brokers", send).await?;
-        Ok(sizes_of_all(&answer))
+        let response = self.call_read_only("describe the data directories of the brokers", send).await?;
+        Ok(sizes_of_all(&response))
     }
 }
 
-fn sizes_of_all(answer: &v1::DescribeLogDirsResponse) -> BTreeMap<(BrokerId, TopicPartition), u64> {
+fn sizes_of_all(response: &v1::DescribeLogDirsResponse) -> BTreeMap<(BrokerId, TopicPartition), u64> {
     let mut sizes = BTreeMap::new();
-    for broker in &answer.brokers {
+    for broker in &response.brokers {
         for replica in broker.dirs.iter().flat_map(|dir| &dir.replicas).filter(|it| !it.is_future) {
             let Some(partition) = partition_of(replica) else { continue };
             sizes.insert((BrokerId::new(broker.broker_id), partition), replica.size_bytes);
@@ -145,12 +145,12 @@ fn sizes_of_all(answer: &v1::DescribeLogDirsResponse) -> BTreeMap<(BrokerId, Top
     sizes
 }
 
-fn places_of_topic(answer: v1::DescribeLogDirsResponse, topic: TopicId) -> Vec<ReplicaPlace> {
-    let mut places = Vec::new();
-    for broker in answer.brokers {
+fn locations_of_topic(response: v1::DescribeLogDirsResponse, topic: TopicId) -> Vec<ReplicaLocation> {
+    let mut locations = Vec::new();
+    for broker in response.brokers {
         for dir in broker.dirs {
             let of_topic = dir.replicas.iter().filter(|it| TopicId::from_slice(&it.topic_id) == Some(topic));
-            places.extend(of_topic.map(|it| ReplicaPlace {
+            locations.extend(of_topic.map(|it| ReplicaLocation {
                 broker: BrokerId::new(broker.broker_id),
                 partition: PartitionId::new(it.partition),
                 data_dir: PathBuf::from(&dir.path),
@@ -159,6 +159,6 @@ fn places_of_topic(answer: v1::DescribeLogDirsResponse, topic: TopicId) -> Vec<R
             }));
         }
     }
-    places.sort_by_key(|place| (place.partition, place.broker));
-    places
+    locations.sort_by_key(|location| (location.partition, location.broker));
+    locations
 }

@@ -17,14 +17,14 @@ mod transactions;
 mod types;
 
 pub use access::{QuotaDescription, UserDescription};
-pub use check::{BrokerCheck, BrokerStanding, ClusterCheck, ControllerCheck, DataDirCheck};
+pub use check::{BrokerCheck, BrokerStatus, ClusterCheck, ControllerCheck, DataDirCheck};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
 pub use insight::{
     Activity, BrokerActivity, ClusterEvent, EventFilter, Explanation, Finding, GroupActivity, Severity, Subject,
     TopicActivity,
 };
 pub use lag::PartitionLag;
-pub use log_dirs::{DataDirContents, ReplicaPlace};
+pub use log_dirs::{DataDirContents, ReplicaLocation};
 pub use reassignments::{MovePlan, MovingPartition, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};
 
@@ -92,7 +92,7 @@ impl Admin {
             true
         };
         let created = match self.call(&what, send, may_retry).await {
-            Ok(created) => topic_from_answer(&what, created.topic.as_ref())?,
+            Ok(created) => topic_from_response(&what, created.topic.as_ref())?,
             Err(error) if error.code == ErrorCode::TopicAlreadyExists && may_exist.load(Ordering::Relaxed) => {
                 let known = self.describe_topic(&request.name).await?;
                 if !topic::matches_request(&known, &request) {
@@ -145,7 +145,7 @@ impl Admin {
             async move { admin_client(channel).alter_topic(request).await }
         };
         let altered = self.call_change(&what, send).await?;
-        let altered = topic_from_answer(&what, altered.topic.as_ref())?;
+        let altered = topic_from_response(&what, altered.topic.as_ref())?;
         let count = altered.partitions.len();
         self.wait_until_visible(name, move |topic| {
             topic.partitions.iter().filter(|p| p.leader.is_some()).count() >= count
@@ -188,8 +188,8 @@ impl Admin {
             let request = request.clone();
             async move { admin_client(channel).describe_topic_configs(request).await }
         };
-        let answer = self.call_read_only(&what, send).await?;
-        Ok(answer.configs.into_iter().map(TopicConfigEntry::from).collect())
+        let response = self.call_read_only(&what, send).await?;
+        Ok(response.configs.into_iter().map(TopicConfigEntry::from).collect())
     }
 
     /// Returns the offsets, size and replicas' progress of each partition of a topic, as the partitions' leaders report
@@ -202,8 +202,8 @@ impl Admin {
             let request = request.clone();
             async move { admin_client(channel).describe_partitions(request).await }
         };
-        let answer = self.call_read_only(&what, send).await?;
-        let mut partitions: Vec<_> = answer.partitions.into_iter().map(PartitionDescription::from).collect();
+        let response = self.call_read_only(&what, send).await?;
+        let mut partitions: Vec<_> = response.partitions.into_iter().map(PartitionDescription::from).collect();
         partitions.sort_by_key(|partition| partition.partition);
         Ok(partitions)
     }
@@ -258,11 +258,11 @@ impl Admin {
             async move { admin_client(channel).delete_records(request).await }
         };
         // Deleting up to the same offset twice is harmless, so this may be repeated like a read.
-        let answer = match before {
+        let response = match before {
             Some(_) => self.call_read_only(&what, send).await,
             None => self.call_change(&what, send).await,
         };
-        Ok(Offset::new(answer?.log_start_offset))
+        Ok(Offset::new(response?.log_start_offset))
     }
 
     /// Moves the leadership of each partition of these topics to its first replica, where that is in sync. An empty
@@ -293,9 +293,9 @@ impl Admin {
             let request = request.clone();
             async move { admin_client(channel).elect_leaders(request).await }
         };
-        let answer = self.call_change(what, send).await?;
+        let response = self.call_change(what, send).await?;
         let elected = |one: &&v1::PartitionElected| one.outcome() == v1::ElectionOutcome::Elected;
-        Ok(answer.partitions.iter().filter(elected).count() as u32)
+        Ok(response.partitions.iter().filter(elected).count() as u32)
     }
 
     /// Adds a controller to the quorum as a voter. The controller must be running, and waiting to be added.
@@ -398,7 +398,7 @@ fn unknown_topic(client: &ClientInner, what: &str, name: &str) -> AdminError {
     AdminError::new(what, ErrorCode::UnknownTopic, client.unknown_topic_message(name))
 }
 
-fn topic_from_answer(what: &str, info: Option<&v1::TopicInfo>) -> Result<TopicMetadata, AdminError> {
+fn topic_from_response(what: &str, info: Option<&v1::TopicInfo>) -> Result<TopicMetadata, AdminError> {
     let topic = info.and_then(|info| topic_from_wire(info, None, true));
-    topic.ok_or_else(|| AdminError::new(what, ErrorCode::Internal, "the broker's answer has no topic"))
+    topic.ok_or_else(|| AdminError::new(what, ErrorCode::Internal, "the broker's response has no topic"))
 }

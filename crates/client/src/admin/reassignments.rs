@@ -108,7 +108,7 @@ impl Admin {
             let request = request.clone();
             async move { admin_client(channel).reassign_partitions(request).await }
         };
-        self.call_repeatable(what, send).await.map(|answer| results(what, &answer))
+        self.call_repeatable(what, send).await.map(|response| results(what, &response))
     }
 
     /// Cancels moves: the partitions keep the replicas from before. Returns for each partition whether that was
@@ -120,7 +120,7 @@ impl Admin {
             let request = request.clone();
             async move { admin_client(channel).reassign_partitions(request).await }
         };
-        self.call_change(what, send).await.map(|answer| results(what, &answer))
+        self.call_change(what, send).await.map(|response| results(what, &response))
     }
 
     /// Returns all partitions whose replicas are being moved.
@@ -128,7 +128,7 @@ impl Admin {
         let what = "list moves of replicas";
         let send =
             |channel| async move { admin_client(channel).list_reassignments(v1::ListReassignmentsRequest {}).await };
-        let answer = self.call_read_only(what, send).await?;
+        let response = self.call_read_only(what, send).await?;
         let moving = |it: v1::Reassignment| {
             Ok(MovingPartition {
                 partition: topic_partition(what, &it)?,
@@ -142,7 +142,7 @@ impl Admin {
                 is_leader_unusable: it.is_leader_unusable,
             })
         };
-        answer.partitions.into_iter().map(moving).collect()
+        response.partitions.into_iter().map(moving).collect()
     }
 
     /// Plans how to move all replicas away from some brokers, so that they can be removed.
@@ -165,7 +165,7 @@ impl Admin {
             let request = request.clone();
             async move { admin_client(channel).plan_reassignments(request).await }
         };
-        let answer = self.call_read_only(what, send).await?;
+        let response = self.call_read_only(what, send).await?;
         let planned = |it: v1::PlannedReassignment| {
             Ok(ReplicaMove {
                 partition: topic_partition(what, &it)?,
@@ -175,8 +175,8 @@ impl Admin {
                 to: brokers(it.target),
             })
         };
-        let impossible = answer.impossible.iter().map(|it| format!("{}-{}", it.topic, it.partition)).collect();
-        Ok(MovePlan { moves: answer.moves.into_iter().map(planned).collect::<Result<_, AdminError>>()?, impossible })
+        let impossible = response.impossible.iter().map(|it| format!("{}-{}", it.topic, it.partition)).collect();
+        Ok(MovePlan { moves: response.moves.into_iter().map(planned).collect::<Result<_, AdminError>>()?, impossible })
     }
 
     /// Drains a broker for maintenance or removal, or ends that. A drained broker keeps its replicas. It gets no new ones,
@@ -215,12 +215,12 @@ fn reassign_request(partitions: Vec<v1::PartitionReassignment>) -> v1::ReassignP
     v1::ReassignPartitionsRequest { partitions, allow_replication_factor_change: true }
 }
 
-fn results(what: &str, answer: &v1::ReassignPartitionsResponse) -> Vec<Result<(), AdminError>> {
+fn results(what: &str, response: &v1::ReassignPartitionsResponse) -> Vec<Result<(), AdminError>> {
     let result = |it: &v1::PartitionReassigned| match &it.error {
         None => Ok(()),
         Some(error) => Err(AdminError::from_wire(what, error)),
     };
-    answer.partitions.iter().map(result).collect()
+    response.partitions.iter().map(result).collect()
 }
 
 fn topic_partition(what: &str, message: &impl PartitionKey) -> Result<TopicPartition, AdminError> {

@@ -72,9 +72,9 @@ impl Admin {
         let send = |channel| async move {
             coordinator_client(channel).list_transactions(v1::ListTransactionsRequest {}).await
         };
-        let answers = call_all_brokers(&self.client, "list transactions", send).await?;
-        let each = answers.into_iter().flat_map(|(broker, answer)| {
-            answer.transactions.into_iter().map(move |transaction| (broker.get(), transaction))
+        let responses = call_all_brokers(&self.client, "list transactions", send).await?;
+        let each = responses.into_iter().flat_map(|(broker, response)| {
+            response.transactions.into_iter().map(move |transaction| (broker.get(), transaction))
         });
         // A transactional id that moved to another coordinator meanwhile may be listed twice.
         let all: BTreeMap<_, _> = each
@@ -92,9 +92,9 @@ impl Admin {
             async move { client.describe_transaction(request).await }
         };
         let coordinator = Coordinator::for_transactional_id(&self.client, transactional_id);
-        let answer = coordinator.call_read_only(&what, self.deadline(), send).await?;
-        let missing = || AdminError::new(&what, ErrorCode::Internal, "the coordinator's answer has no transaction");
-        Ok(self.description_from_wire(answer.transaction.ok_or_else(missing)?, answer.coordinator))
+        let response = coordinator.call_read_only(&what, self.deadline(), send).await?;
+        let missing = || AdminError::new(&what, ErrorCode::Internal, "the coordinator's response has no transaction");
+        Ok(self.description_from_wire(response.transaction.ok_or_else(missing)?, response.coordinator))
     }
 
     /// Returns the producers that have written to a partition recently, as its leader knows them.
@@ -110,9 +110,9 @@ impl Admin {
             let request = request.clone();
             async move { coordinator_client(channel).describe_producers(request).await }
         };
-        let answer =
+        let response =
             call_leader(&self.client, &what, topic, partition, send).await.map_err(AdminError::without_effect)?;
-        Ok(answer.producers.into_iter().map(producer_from_wire).collect())
+        Ok(response.producers.into_iter().map(producer_from_wire).collect())
     }
 
     /// Finds hanging transactions in the partitions of a topic, or of all topics for `None`.
@@ -154,7 +154,7 @@ impl Admin {
             call_all_brokers(&self.client, "list transactions", send)
                 .await?
                 .into_iter()
-                .flat_map(|(_, answer)| answer.transactions)
+                .flat_map(|(_, response)| response.transactions)
                 .filter(|info| matches!(&*info.state, "Ongoing" | "PrepareCommit" | "PrepareAbort"))
                 .flat_map(|info| {
                     let producer = ProducerId::new(info.producer_id);

@@ -31,7 +31,7 @@ const LEADER_TIME_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
 /// A partition fails after so many damaged answers in a row. Fewer may be due to the network, or to damage that the
 /// broker repairs.
-const DAMAGED_ANSWERS_MAX: u32 = 3;
+const CORRUPT_RESPONSES_MAX: u32 = 3;
 
 #[derive(Default)]
 pub(crate) struct Assignment {
@@ -67,7 +67,7 @@ pub(crate) struct RequestedPartition {
     /// The broker that got the request.
     pub broker: BrokerId,
     /// True if the broker must answer with records, and not name another replica.
-    pub not_elsewhere: bool,
+    pub no_redirect: bool,
 }
 
 /// A partition whose position was not in the log. It goes on at the first record that is not older than `age`.
@@ -243,7 +243,7 @@ impl Assignment {
                 next: partition.next,
                 epoch: partition.epoch,
                 broker,
-                not_elsewhere: partition.leader_until.is_some(),
+                no_redirect: partition.leader_until.is_some(),
             });
         }
         leaders_to_wake
@@ -308,7 +308,7 @@ impl Assignment {
         let AddedBatches { bytes: taken, advanced, error } = partition.add_batches(records, aborted);
         self.buffered_bytes += taken;
         if advanced {
-            partition.damaged_answers = 0;
+            partition.corrupt_responses = 0;
             partition.backoff.reset();
         }
         if taken > 0 && was_empty && !partition.paused {
@@ -319,8 +319,8 @@ impl Assignment {
                 return taken > 0;
             }
             let Some(partition) = self.partitions.get_mut(&asked.id) else { return taken > 0 };
-            partition.damaged_answers += 1;
-            if partition.damaged_answers >= DAMAGED_ANSWERS_MAX {
+            partition.corrupt_responses += 1;
+            if partition.corrupt_responses >= CORRUPT_RESPONSES_MAX {
                 self.fail_corrupt(asked.id, source);
                 return true;
             }
@@ -399,12 +399,12 @@ mod tests {
         let later = now + PREFERRED_REPLICA_TIME;
         assert!(fetch_once(&mut assignment, replica, later).is_none());
         let asked = fetch_once(&mut assignment, leader, later).unwrap();
-        assert!(!asked.not_elsewhere);
+        assert!(!asked.no_redirect);
         // After the replica has failed, the leader is asked for records for a while.
         assignment.set_preferred_replica(&asked, replica, later);
         let asked = fetch_once(&mut assignment, replica, later).unwrap();
         assert!(assignment.return_to_leader(&asked, later));
-        assert!(fetch_once(&mut assignment, leader, later).unwrap().not_elsewhere);
-        assert!(!fetch_once(&mut assignment, leader, later + LEADER_TIME_AFTER_FAILURE).unwrap().not_elsewhere);
+        assert!(fetch_once(&mut assignment, leader, later).unwrap().no_redirect);
+        assert!(!fetch_once(&mut assignment, leader, later + LEADER_TIME_AFTER_FAILURE).unwrap().no_redirect);
     }
 }

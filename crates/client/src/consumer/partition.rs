@@ -31,7 +31,7 @@ pub(crate) struct PartitionFetch {
     pub retry_at: Option<Instant>,
     pub backoff: Backoff,
     /// The number of damaged answers in a row.
-    pub damaged_answers: u32,
+    pub corrupt_responses: u32,
     /// True once an error was reported. Nothing is fetched until a seek.
     pub failed: bool,
     /// True while the application has paused the partition: nothing is fetched or returned.
@@ -73,7 +73,7 @@ impl PartitionFetch {
             in_flight: false,
             retry_at: None,
             backoff,
-            damaged_answers: 0,
+            corrupt_responses: 0,
             failed: false,
             paused: false,
             buffered: VecDeque::new(),
@@ -99,7 +99,7 @@ impl PartitionFetch {
         self.in_flight = false;
         self.retry_at = None;
         self.backoff.reset();
-        self.damaged_answers = 0;
+        self.corrupt_responses = 0;
         self.failed = false;
         self.buffered.clear();
         std::mem::take(&mut self.buffered_bytes)
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_before_a_damaged_one_are_kept_and_the_damage_is_reported() {
+    fn batches_before_a_corrupt_one_are_kept_and_the_corruption_is_reported() {
         let mut partition = partition(0);
         let mut bytes = [batch(0, 5), batch(5, 5)].concat();
         let last = bytes.len() - 1;
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_progress_is_an_error_and_overlapping_batches_are_too() {
+    fn a_response_without_progress_is_an_error_and_overlapping_batches_are_too() {
         let error = |at, bytes: Vec<u8>| partition(at).add_batches(bytes.into(), AbortedTransactions::default()).error;
         assert!(error(10, batch(0, 5)).is_some());
         assert!(error(0, batch(0, 5)[..30].to_vec()).is_some());
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn t32_aborted_records_and_markers_are_hidden_and_nothing_else() {
+    fn aborted_records_and_markers_are_hidden_and_nothing_else() {
         use TransactionResult::{Abort, Commit};
         let log = [
             transactional(1, 0, 2),

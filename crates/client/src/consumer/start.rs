@@ -80,17 +80,18 @@ pub(crate) async fn find_positions(
         indexes.push(index);
     }
     let mut without_record = Vec::new();
-    for (index, (_, answer)) in indexes.into_iter().zip(offsets::look_up_offsets(client, asked, isolation).await) {
-        match answer.map_err(|error| to_consume_error(client, &starts[index], error))?.offset {
+    for (index, (_, response)) in indexes.into_iter().zip(offsets::look_up_offsets(client, asked, isolation).await) {
+        match response.map_err(|error| to_consume_error(client, &starts[index], error))?.offset {
             Some(offset) => positions[index].offset = offset,
             // No record has this timestamp or a later one: start at the end.
             None => without_record.push(index),
         }
     }
     let asked = without_record.iter().map(|index| starts[*index].lookup(OffsetAt::Latest)).collect();
-    for (index, (_, answer)) in without_record.into_iter().zip(offsets::look_up_offsets(client, asked, isolation).await)
+    for (index, (_, response)) in
+        without_record.into_iter().zip(offsets::look_up_offsets(client, asked, isolation).await)
     {
-        let found = answer.map_err(|error| to_consume_error(client, &starts[index], error))?;
+        let found = response.map_err(|error| to_consume_error(client, &starts[index], error))?;
         positions[index].offset = found.offset.unwrap_or(Offset::ZERO);
     }
     Ok(positions)
@@ -104,6 +105,6 @@ fn to_consume_error(client: &Arc<ClientInner>, start: &StartPoint, error: AdminE
     }
     match error.code {
         ErrorCode::UnknownTopic => ConsumeError::UnknownTopic { message: client.unknown_topic_message(&topic), topic },
-        code => ConsumeError::Refused { topic, partition: start.partition, code, message: error.message },
+        code => ConsumeError::Rejected { topic, partition: start.partition, code, message: error.message },
     }
 }

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn t21_a_topic_that_is_created_again_takes_over_nothing_from_the_deleted_one() {
+    fn a_topic_that_is_created_again_takes_over_nothing_from_the_deleted_one() {
         let image = ClusterMetadata::default();
         let image = image.with_update(&snapshot(1, vec![topic(1, "t", vec![partition(0, 1, 9), partition(1, 1, 9)])]));
         let again = v1::MetadataUpdate {

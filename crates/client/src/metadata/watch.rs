@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::{Env, RefusalWatch, TlsRefusal};
+use highwater_env::{Env, RejectionWatch, TlsRejection};
 use highwater_protocol::{MESSAGE_SIZE_MAX, error_from_status, v1};
 use highwater_types::{ErrorCode, innermost_cause};
 use tokio::sync::{Notify, watch};
@@ -23,7 +23,7 @@ use crate::metadata::ClusterMetadata;
 /// A stream is kept for at least this long, even if its metadata seems to be stale.
 const STREAM_AGE_MIN: Duration = Duration::from_secs(1);
 /// The time that a broker has to send its first metadata.
-const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(3);
+const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(3);
 const RETRY_WAIT: Duration = Duration::from_millis(50);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -31,8 +31,8 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(1);
 ///
 /// - `image` gets every update.
 /// - `unreachable` says which addresses were tried, while no broker can be reached.
-/// - `refused` gets the error of a broker that refuses the client's login, or of TLS if it refuses the connections to all
-///   brokers.
+/// - `rejected` gets the error of a broker that refuses the client's login, or of TLS if it refuses the connections to
+///   all brokers.
 /// - `failures` keeps the last error of each address.
 /// - `stale` fires when requests keep failing because of what the metadata says. The broker that sends it may be cut
 ///   off from the controllers, so the stream moves to another broker.
@@ -41,14 +41,14 @@ pub(crate) async fn follow_metadata(
     bootstrap: Vec<HostPort>,
     image: watch::Sender<Arc<ClusterMetadata>>,
     unreachable: watch::Sender<Option<String>>,
-    refused: watch::Sender<Option<ConnectError>>,
+    rejected: watch::Sender<Option<ConnectError>>,
     failures: Arc<Mutex<Vec<(HostPort, String)>>>,
     stale: Arc<Notify>,
 ) {
     let mut next_address = connector.env.entropy.below(bootstrap.len() as u64) as usize;
     let mut failed_in_a_row = 0u32;
     // The refusals of the last attempts, if TLS has refused all of them.
-    let mut tls_refusals: Vec<String> = Vec::new();
+    let mut tls_rejections: Vec<String> = Vec::new();
     loop {
         let addresses = candidate_addresses(&bootstrap, &image.borrow());
         let address = addresses[next_address % addresses.len()].clone();
@@ -57,7 +57,7 @@ pub(crate) async fn follow_metadata(
             Ok((first, mut stream)) => {
                 apply_update(&image, &first);
                 failed_in_a_row = 0;
-                tls_refusals.clear();
+                tls_rejections.clear();
                 unreachable.send_if_modified(|unreachable| unreachable.take().is_some());
                 let opened = Instant::now();
                 loop {
@@ -81,15 +81,15 @@ pub(crate) async fn follow_metadata(
                     }
                 }
             }
-            Err((status, tls_refusal)) => {
+            Err((status, tls_rejection)) => {
                 tracing::debug!(%address, %status, "could not get metadata from this broker");
                 let error = error_from_status(&status);
                 if error.error_code() == ErrorCode::AuthenticationFailed {
-                    refused.send_replace(Some(ConnectError::Refused { message: error.message }));
+                    rejected.send_replace(Some(ConnectError::Rejected { message: error.message }));
                 }
-                let reason = tls_refusal.as_ref().map_or_else(|| describe_status(&status), ToString::to_string);
-                if let Some(refusal) = refusal_by_all(&mut tls_refusals, tls_refusal, addresses.len()) {
-                    refused.send_replace(Some(refusal));
+                let reason = tls_rejection.as_ref().map_or_else(|| describe_status(&status), ToString::to_string);
+                if let Some(rejection) = rejection_by_all(&mut tls_rejections, tls_rejection, addresses.len()) {
+                    rejected.send_replace(Some(rejection));
                 }
                 let mut failures = failures.lock();
                 failures.retain(|(known, _)| *known != address);
@@ -115,9 +115,9 @@ pub(crate) async fn follow_metadata(
 /// Adds the refusal of the last attempt to those before it. Returns an error once TLS has refused the connections to all
 /// `addresses`, one after the other. Each broker has a certificate of its own, so one refusal says nothing about the
 /// others.
-fn refusal_by_all(earlier: &mut Vec<String>, last: Option<TlsRefusal>, addresses: usize) -> Option<ConnectError> {
+fn rejection_by_all(earlier: &mut Vec<String>, last: Option<TlsRejection>, addresses: usize) -> Option<ConnectError> {
     match last {
-        Some(TlsRefusal(reason)) => earlier.push(reason),
+        Some(TlsRejection(reason)) => earlier.push(reason),
         None => earlier.clear(),
     }
     let is_by_all = !earlier.is_empty() && earlier.len() >= addresses;
@@ -128,7 +128,7 @@ fn refusal_by_all(earlier: &mut Vec<String>, last: Option<TlsRefusal>, addresses
 pub(crate) fn describe_failures(addresses: &[HostPort], failures: &[(HostPort, String)]) -> String {
     let one = |address: &HostPort| match failures.iter().find(|(failed, _)| failed == address) {
         Some((_, reason)) => format!("{address} ({reason})"),
-        None => format!("{address} (no answer)"),
+        None => format!("{address} (no response)"),
     };
     addresses.iter().map(one).collect::<Vec<_>>().join(", ")
 }
@@ -146,8 +146,11 @@ type OpenedStream = (v1::MetadataUpdate, Streaming<v1::MetadataUpdate>);
 
 /// Opens a metadata stream to one broker, and waits for the first update. Fails with the status of the call and, if TLS is
 /// the cause, with its refusal.
-async fn open_stream(connector: &Connector, address: &HostPort) -> Result<OpenedStream, (Status, Option<TlsRefusal>)> {
-    let net = RefusalWatch::new(Arc::clone(&connector.env.net));
+async fn open_stream(
+    connector: &Connector,
+    address: &HostPort,
+) -> Result<OpenedStream, (Status, Option<TlsRejection>)> {
+    let net = RejectionWatch::new(Arc::clone(&connector.env.net));
     let env = Env { net: Arc::new(net.clone()), ..connector.env.clone() };
     let connector = Connector { env, login: connector.login.clone() };
     let opening = async {
@@ -158,10 +161,10 @@ async fn open_stream(connector: &Connector, address: &HostPort) -> Result<Opened
         let first = stream.message().await?.ok_or_else(|| Status::unavailable("the broker has no metadata yet"))?;
         Ok((first, stream))
     };
-    let opened = timeout(FIRST_ANSWER_WAIT, opening)
+    let opened = timeout(FIRST_RESPONSE_WAIT, opening)
         .await
-        .unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no answer within {FIRST_ANSWER_WAIT:?}"))));
-    opened.map_err(|status| (status, net.refusal().cloned()))
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {FIRST_RESPONSE_WAIT:?}"))));
+    opened.map_err(|status| (status, net.rejection().cloned()))
 }
 
 fn apply_update(image: &watch::Sender<Arc<ClusterMetadata>>, update: &v1::MetadataUpdate) {

@@ -65,7 +65,7 @@ pub(crate) enum AppendResult {
     Accepted(Delivery),
     /// The topic is new to this producer: fetch its metadata, and append the record again.
     TopicUnknown(ProducerRecord),
-    Refused(ProduceError),
+    Rejected(ProduceError),
 }
 
 const TOPIC_DELETED: &str =
@@ -179,7 +179,7 @@ impl Accumulator {
         let queue = &mut topic.queues[queue_index.partition];
         queue.in_flight = false;
         let never_sent = !failure.from_broker && failure.outcome == Outcome::NotApplied;
-        if !never_sent || queue.last_failure.as_ref().is_none_or(|last| last.refusal.is_none()) {
+        if !never_sent || queue.last_failure.as_ref().is_none_or(|last| last.rejection.is_none()) {
             queue.last_failure = Some(failure.to_last_failure());
         }
         // The leader does not accept the session's sequence numbers any more. Batches that are certainly not in the log
@@ -236,7 +236,7 @@ impl Accumulator {
     /// Handles a request that the leader refused because of one of its batches, with nothing written. The `others` are
     /// sent again at once, with new sequence numbers. `given_up`, the batch at fault, is returned with its error.
     #[must_use]
-    pub fn on_refusal(
+    pub fn on_rejection(
         &mut self,
         queue_index: QueueIndex,
         given_up: Option<Batch>,
@@ -246,7 +246,7 @@ impl Accumulator {
         entropy: &dyn Entropy,
     ) -> Vec<SettledBatch> {
         // The other batches were not at fault, so the refusal must not count against them.
-        let message = format!("another batch of the same request was refused: {}", failure.message).into();
+        let message = format!("another batch of the same request was rejected: {}", failure.message).into();
         let again = AttemptFailure { message, retriable: true, from_broker: false, ..failure.clone() };
         let mut settled = self.on_failure(queue_index, others, &again, now, entropy);
         if let Some(batch) = given_up {

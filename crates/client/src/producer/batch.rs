@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::ProduceError;
 use crate::producer::ProducerRecord;
 use crate::producer::delivery::{Acknowledged, Completion, Delivery};
-use crate::producer::refused::RefusedRecords;
+use crate::producer::rejected::RejectedRecords;
 use crate::producer::sequences::{BatchSequence, ProducerSession};
 
 /// Records of one partition that are sent and settled together.
@@ -41,7 +41,7 @@ pub(crate) struct Batch {
     /// The sequence number in the encoded bytes.
     encoded_sequence: Option<BatchSequence>,
     /// Records that were removed from the batch because the leader does not allow them.
-    pub refused: RefusedRecords,
+    pub rejected: RejectedRecords,
 }
 
 /// The records: still being collected, or encoded.
@@ -71,7 +71,7 @@ impl Batch {
             maybe_applied: false,
             sequence: None,
             encoded_sequence: None,
-            refused: RefusedRecords::default(),
+            rejected: RejectedRecords::default(),
         }
     }
 
@@ -131,20 +131,20 @@ impl Batch {
     /// their index in the batch that was sent.
     ///
     /// Returns whether any records are left. If not, or if they can't be removed, the whole batch fails.
-    pub fn remove_refused(&mut self, faults: &[v1::RecordFault], code: ErrorCode, level: Option<i32>) -> bool {
+    pub fn remove_rejected(&mut self, faults: &[v1::RecordFault], code: ErrorCode, level: Option<i32>) -> bool {
         // A batch that may be in the log already must be sent again unchanged, so that the leader recognises it.
         if self.maybe_applied || faults.is_empty() {
             return false;
         }
         let Ok(rest) = self.rebuild_without(faults, level) else { return false };
-        let refusal =
+        let rejection =
             |fault: &v1::RecordFault| (fault.index, self.to_error(code, fault.message.as_str(), Outcome::NotApplied));
-        let refused: Vec<_> = faults.iter().filter(|fault| fault.index < self.records).map(refusal).collect();
+        let rejected: Vec<_> = faults.iter().filter(|fault| fault.index < self.records).map(rejection).collect();
         let left = rest.len() as u32;
-        if left + refused.len() as u32 != self.records {
+        if left + rejected.len() as u32 != self.records {
             return false;
         }
-        self.refused.add(refused);
+        self.rejected.add(rejected);
         self.records = left;
         self.payload = Payload::Building(rest);
         left > 0
@@ -169,7 +169,7 @@ impl Batch {
 
     /// Tells the outcome to the senders of the batch's records. Returns false if the batch was settled before.
     pub fn settle(&self, result: Result<Acknowledged, ProduceError>) -> bool {
-        self.completion.settle(result, self.refused.clone())
+        self.completion.settle(result, self.rejected.clone())
     }
 
     /// Returns the error for the batch's records. If an earlier attempt left the outcome unknown, it stays unknown.

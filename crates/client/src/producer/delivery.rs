@@ -13,7 +13,7 @@ use highwater_types::{Offset, PartitionId, TimestampMs, TopicName};
 use tracing::Span;
 
 use crate::ProduceError;
-use crate::producer::refused::RefusedRecords;
+use crate::producer::rejected::RejectedRecords;
 use crate::producer::{RecordMetadata, spans};
 
 /// The place of a stored batch.
@@ -30,7 +30,7 @@ pub(crate) struct Acknowledged {
 pub(crate) struct Completion {
     pub topic: TopicName,
     pub partition: PartitionId,
-    result: OnceLock<(Result<Acknowledged, ProduceError>, RefusedRecords)>,
+    result: OnceLock<(Result<Acknowledged, ProduceError>, RejectedRecords)>,
     wakers: Mutex<Vec<Waker>>,
     /// Spans of records, which end when the outcome is set.
     spans: Mutex<Vec<RecordSpan>>,
@@ -52,10 +52,10 @@ impl Completion {
         self.result.get().is_some()
     }
 
-    /// Sets the outcome, and wakes everybody who waits for it. `result` is that of all records but the `refused` ones.
+    /// Sets the outcome, and wakes everybody who waits for it. `result` is that of all records but the `rejected` ones.
     /// Returns false if the outcome was set before.
-    pub fn settle(&self, result: Result<Acknowledged, ProduceError>, refused: RefusedRecords) -> bool {
-        if self.result.set((result, refused)).is_err() {
+    pub fn settle(&self, result: Result<Acknowledged, ProduceError>, rejected: RejectedRecords) -> bool {
+        if self.result.set((result, rejected)).is_err() {
             return false;
         }
         // The result is set before this lock is taken. So a waiter that registers after this finds the result.
@@ -68,8 +68,8 @@ impl Completion {
 
     /// Returns the outcome of one record, if it is set. `timestamp` is the time that the client gave the record.
     fn result(&self, index: u32, timestamp: TimestampMs) -> Option<Result<RecordMetadata, ProduceError>> {
-        let (result, refused) = self.result.get()?;
-        Some(match (refused.index_now(index), result) {
+        let (result, rejected) = self.result.get()?;
+        Some(match (rejected.index_now(index), result) {
             (Ok(index), Ok(at)) => Ok(RecordMetadata {
                 topic: self.topic.clone(),
                 partition: self.partition,
@@ -183,7 +183,7 @@ mod tests {
         let waiting = tokio::spawn(futures::future::join_all(deliveries));
         tokio::task::yield_now().await;
         let at = Acknowledged { base_offset: Some(Offset::new(40)), append_time: None };
-        assert!(batch.settle(Ok(at), RefusedRecords::default()));
+        assert!(batch.settle(Ok(at), RejectedRecords::default()));
         let results = waiting.await.unwrap();
         for (i, result) in results.into_iter().enumerate() {
             let metadata = result.unwrap();
@@ -201,9 +201,9 @@ mod tests {
         }
         assert_eq!(batch.wakers.lock().len(), 1);
         let at = Acknowledged { base_offset: Some(Offset::ZERO), append_time: Some(TimestampMs::new(9)) };
-        assert!(batch.settle(Ok(at), RefusedRecords::default()));
+        assert!(batch.settle(Ok(at), RejectedRecords::default()));
         let late = Acknowledged { base_offset: None, append_time: None };
-        assert!(!batch.settle(Ok(late), RefusedRecords::default()));
+        assert!(!batch.settle(Ok(late), RejectedRecords::default()));
         assert_eq!(delivery.now_or_never().unwrap().unwrap().timestamp, TimestampMs::new(9));
     }
 }

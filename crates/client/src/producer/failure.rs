@@ -23,8 +23,8 @@ pub(crate) struct AttemptFailure {
 impl AttemptFailure {
     /// Returns what is kept of this failure, for the error of batches that expire later.
     pub fn to_last_failure(&self) -> LastFailure {
-        let refused = self.from_broker && self.outcome == Outcome::NotApplied;
-        LastFailure { message: Arc::clone(&self.message), refusal: refused.then_some(self.code) }
+        let rejected = self.from_broker && self.outcome == Outcome::NotApplied;
+        LastFailure { message: Arc::clone(&self.message), rejection: rejected.then_some(self.code) }
     }
 }
 
@@ -33,7 +33,7 @@ impl AttemptFailure {
 pub(crate) struct LastFailure {
     pub message: Arc<str>,
     /// The error code, if a broker answered that nothing was written.
-    pub refusal: Option<ErrorCode>,
+    pub rejection: Option<ErrorCode>,
 }
 
 /// Returns the error of a batch whose delivery timeout has passed. It has the code of the last refusal, if the batch is
@@ -47,6 +47,6 @@ pub(crate) fn expired_error(batch: &Batch, last: Option<&LastFailure>) -> Produc
             "not sent within the delivery timeout of {timeout:?}: the partition had no leader, or too much to send"
         ),
     };
-    let refusal = last.and_then(|last| last.refusal).filter(|_| batch.attempts > 0 && !batch.maybe_applied);
-    batch.to_error(refusal.unwrap_or(ErrorCode::RequestTimedOut), message, Outcome::NotApplied)
+    let rejection = last.and_then(|last| last.rejection).filter(|_| batch.attempts > 0 && !batch.maybe_applied);
+    batch.to_error(rejection.unwrap_or(ErrorCode::RequestTimedOut), message, Outcome::NotApplied)
 }

@@ -16,7 +16,7 @@ mod outbox;
 mod partitioner;
 mod queue;
 mod record;
-mod refused;
+mod rejected;
 mod sequences;
 mod sessions;
 mod shared;
@@ -136,7 +136,7 @@ impl Producer {
         }
         match shared.append(record, bytes) {
             AppendResult::Accepted(delivery) => Ok(delivery),
-            AppendResult::Refused(error) => {
+            AppendResult::Rejected(error) => {
                 shared.buffer.add_permits(bytes);
                 Err(error)
             }
@@ -247,7 +247,7 @@ impl Producer {
                     std::mem::forget(reservation);
                     return Ok(delivery);
                 }
-                AppendResult::Refused(error) => return Err(error),
+                AppendResult::Rejected(error) => return Err(error),
                 // The topic was deleted in between: look it up again.
                 AppendResult::TopicUnknown(back) => record = back,
             }

@@ -135,7 +135,7 @@ impl Accumulator {
                 if queue.is_empty() || queue.in_flight || queue.sequences.session().is_some() {
                     continue;
                 }
-                queue.last_failure = Some(LastFailure { message: Arc::clone(message), refusal: None });
+                queue.last_failure = Some(LastFailure { message: Arc::clone(message), rejection: None });
                 if !is_final || queue.ready.front().is_some_and(|batch| batch.sequence.is_some()) {
                     continue;
                 }

@@ -145,7 +145,7 @@ impl ProducerShared {
 
     /// Handles a refusal that was caused by one batch of a request. That batch fails if it is `given_up`; otherwise the
     /// records at fault were removed, and it is among the `others`. The `others` are sent again.
-    pub fn on_batch_refused(
+    pub fn on_batch_rejected(
         &self,
         queue_index: QueueIndex,
         given_up: Option<Batch>,
@@ -153,7 +153,7 @@ impl ProducerShared {
         failure: &AttemptFailure,
     ) {
         let entropy = &*self.client.env.entropy;
-        let settled = self.lock().on_refusal(queue_index, given_up, others, failure, Instant::now(), entropy);
+        let settled = self.lock().on_rejection(queue_index, given_up, others, failure, Instant::now(), entropy);
         self.settle(settled);
     }
 
@@ -188,8 +188,8 @@ impl ProducerShared {
     ) {
         let failure = result.as_ref().err().map(|error| (batch.records, error.clone()));
         if batch.settle(result) {
-            let refused = batch.refused.first().map(|error| (batch.refused.len() as u32, error.clone()));
-            for (records, error) in refused.into_iter().chain(failure) {
+            let rejected = batch.rejected.first().map(|error| (batch.rejected.len() as u32, error.clone()));
+            for (records, error) in rejected.into_iter().chain(failure) {
                 self.lock().note_failure(records, &error);
             }
         }

@@ -62,17 +62,17 @@ impl TransactionalConfig {
 
     fn check(&self) -> Result<(), InvalidSetting> {
         self.producer.check()?;
-        let refused = |setting, value: String, allowed| Err(InvalidSetting { setting, value, allowed });
+        let rejected = |setting, value: String, allowed| Err(InvalidSetting { setting, value, allowed });
         if self.producer.acks != Acks::All || self.producer.idempotence == Some(false) {
             let value = format!("acks={}, idempotence={:?}", self.producer.acks, self.producer.idempotence);
-            return refused("producer", value, "a transaction needs acks=all and idempotence");
+            return rejected("producer", value, "a transaction needs acks=all and idempotence");
         }
         if let Err(error) = highwater_types::TransactionalId::new(&self.transactional_id) {
             let value = format!("{:?} ({error})", self.transactional_id);
-            return refused("transactional_id", value, "1 to 1024 bytes");
+            return rejected("transactional_id", value, "1 to 1024 bytes");
         }
         if self.timeout < Duration::from_millis(1) || self.timeout.as_millis() > u128::from(u32::MAX) {
-            return refused("timeout", format!("{:?}", self.timeout), "1 ms to 49 days");
+            return rejected("timeout", format!("{:?}", self.timeout), "1 ms to 49 days");
         }
         Ok(())
     }
@@ -311,9 +311,9 @@ impl TransactionCore {
             let request = request.clone();
             async move { client.end_transaction(request).await }
         };
-        let answer = self.coordinator.call(what, self.deadline(), |_| true, send).await;
-        let answer = answer.and_then(|answer| parse_session(what, answer.producer_id, answer.producer_epoch));
-        match answer {
+        let response = self.coordinator.call(what, self.deadline(), |_| true, send).await;
+        let response = response.and_then(|response| parse_session(what, response.producer_id, response.producer_epoch));
+        match response {
             Ok(next) => {
                 self.prepare_next(state, next);
                 Ok(())
@@ -351,7 +351,7 @@ impl TransactionCore {
     }
 
     async fn send_offsets(&self, offsets: &[OffsetToCommit], group: &GroupMetadata) -> Result<(), TransactionError> {
-        let refused = |source: CommitError| TransactionError::Offsets {
+        let rejected = |source: CommitError| TransactionError::Offsets {
             transactional_id: self.config.transactional_id.clone(),
             source,
         };
@@ -364,7 +364,7 @@ impl TransactionCore {
             member_id: group.member_id.clone(),
             member_epoch: group.member_epoch.get(),
             instance_id: group.instance_id.clone().unwrap_or_default(),
-            offsets: group::offsets::to_wire(&self.client, &group.group_id, offsets).map_err(refused)?,
+            offsets: group::offsets::to_wire(&self.client, &group.group_id, offsets).map_err(rejected)?,
             ..Default::default()
         };
         let coordinator = {
@@ -375,19 +375,19 @@ impl TransactionCore {
         let send = |mut client: CoordinatorClient<_>| {
             let request = request.clone();
             async move {
-                let answer = client.commit_offsets_in_transaction(request).await?;
-                group::offsets::fail_if_retriable(answer, |answer| &answer.partitions)
+                let response = client.commit_offsets_in_transaction(request).await?;
+                group::offsets::fail_if_retriable(response, |response| &response.partitions)
             }
         };
         // `group` has the member epoch of one moment: if it is stale, it stays so, and a retry can't help.
         let may_retry = |error: &AdminError| error.code != ErrorCode::StaleMemberEpoch;
-        let answer = coordinator.call("add offsets to the transaction", self.deadline(), may_retry, send).await;
-        match answer {
-            Ok(answer) => group::offsets::first_refusal(&group.group_id, &answer.partitions).map_err(refused),
+        let response = coordinator.call("add offsets to the transaction", self.deadline(), may_retry, send).await;
+        match response {
+            Ok(response) => group::offsets::first_rejection(&group.group_id, &response.partitions).map_err(rejected),
             Err(error) if is_fencing(error.code) => {
                 Err(TransactionError::from_admin(&self.config.transactional_id, error))
             }
-            Err(error) => Err(refused(CommitError::from_admin(&group.group_id, error))),
+            Err(error) => Err(rejected(CommitError::from_admin(&group.group_id, error))),
         }
     }
 }
@@ -411,13 +411,13 @@ async fn get_first_session(
         async move { client.init_producer_id(request).await }
     };
     let what = "get the producer id of the transactional id";
-    let answer = coordinator.call(what, from_now(client.request_timeout), |_| true, send).await;
-    let answer = answer.and_then(|answer| parse_session(what, answer.producer_id, answer.producer_epoch));
-    answer.map_err(|error| TransactionError::from_admin(&config.transactional_id, error))
+    let response = coordinator.call(what, from_now(client.request_timeout), |_| true, send).await;
+    let response = response.and_then(|response| parse_session(what, response.producer_id, response.producer_epoch));
+    response.map_err(|error| TransactionError::from_admin(&config.transactional_id, error))
 }
 
 fn parse_session(what: &str, id: i64, epoch: i32) -> Result<ProducerSession, AdminError> {
-    let none = || AdminError::new(what, ErrorCode::Internal, "the coordinator's answer has no producer id");
+    let none = || AdminError::new(what, ErrorCode::Internal, "the coordinator's response has no producer id");
     ProducerSession::from_wire(id, epoch).ok_or_else(none)
 }
 

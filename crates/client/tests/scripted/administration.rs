@@ -36,7 +36,7 @@ fn offset(partition: u32, at: i64) -> OffsetToCommit {
 }
 
 #[tokio::test]
-async fn t42_lag_is_as_the_coordinator_counts_it_with_and_without_a_commit() {
+async fn lag_is_as_the_coordinator_counts_it_with_and_without_a_commit() {
     let fake = cluster().await;
     let client = fake.client().await;
     let admin = client.admin();
@@ -59,10 +59,10 @@ async fn t42_lag_is_as_the_coordinator_counts_it_with_and_without_a_commit() {
     let found = soon(admin.group_lag("g")).await.unwrap();
     assert!(found.iter().all(|lag| lag.member.is_some()));
     assert_eq!(found[1].committed, None);
-    assert_eq!(found.iter().map(|lag| lag.stands_still).collect::<Vec<_>>(), [false, true]);
+    assert_eq!(found.iter().map(|lag| lag.is_stalled).collect::<Vec<_>>(), [false, true]);
     assert_eq!(lags(found), [(0, Some(100), Some(60)), (1, Some(100), Some(100))]);
-    let refused = soon(admin.alter_group_offsets("g", &[offset(0, 1)])).await.unwrap_err();
-    assert_eq!(refused.code, ErrorCode::UnknownMemberId);
+    let rejected = soon(admin.alter_group_offsets("g", &[offset(0, 1)])).await.unwrap_err();
+    assert_eq!(rejected.code, ErrorCode::UnknownMemberId);
     assert_eq!(soon(admin.delete_group("g")).await.unwrap_err().code, ErrorCode::NonEmptyGroup);
     let described = soon(admin.describe_group("g")).await.unwrap();
     assert_eq!((described.coordinator, described.members[0].assignment.clone()), (2, vec![place(0), place(1)]));
@@ -84,8 +84,8 @@ async fn groups_are_listed_reset_and_deleted() {
     let found = soon(admin.group_offsets("g")).await.unwrap();
     let found: BTreeMap<_, _> = found.iter().map(|o| (o.partition.get(), o.position.offset.get())).collect();
     assert_eq!(found, BTreeMap::from([(0, 100), (1, 0)]));
-    let refused = soon(admin.reset_group_offsets("g", "t", &[PartitionId::new(7)], OffsetAt::Earliest)).await;
-    assert_eq!(refused.unwrap_err().code, ErrorCode::UnknownPartition);
+    let rejected = soon(admin.reset_group_offsets("g", "t", &[PartitionId::new(7)], OffsetAt::Earliest)).await;
+    assert_eq!(rejected.unwrap_err().code, ErrorCode::UnknownPartition);
     soon(admin.delete_group_offsets("g", &[place(0)])).await.unwrap();
     assert_eq!(soon(admin.group_offsets("g")).await.unwrap().len(), 1);
     assert_eq!(soon(admin.list_groups()).await.unwrap()[0].group_id, "g");
@@ -95,7 +95,7 @@ async fn groups_are_listed_reset_and_deleted() {
 }
 
 #[tokio::test]
-async fn t33_a_transaction_that_no_coordinator_knows_of_is_found_and_ended() {
+async fn a_transaction_that_no_coordinator_knows_of_is_found_and_ended() {
     let fake = cluster().await;
     let topic_id = fake.lock().topics["t"].topic_id.clone();
     {

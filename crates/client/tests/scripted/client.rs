@@ -17,14 +17,14 @@ async fn the_error_for_an_unreachable_cluster_names_every_address_and_its_failur
     };
     let text = error.to_string();
     assert!(matches!(error, ConnectError::Unreachable { .. }));
-    for part in ["127.0.0.1:1 (", "127.0.0.1:2 (", "refused"] {
+    for part in ["127.0.0.1:1 (", "127.0.0.1:2 (", "Connection refused"] {
         assert!(text.contains(part), "{text}");
     }
     assert!(matches!(Client::connect("nonsense").await, Err(ConnectError::BadAddress { .. })));
 }
 
 #[tokio::test]
-async fn connecting_works_if_only_one_of_the_addresses_answers() {
+async fn connecting_works_if_only_one_of_the_addresses_responds() {
     let fake = Fake::start(1).await;
     let port = *fake.lock().ports.get(&1).unwrap();
     let client = soon(Client::connect(format!("127.0.0.1:1,127.0.0.1:{port}"))).await.unwrap();
@@ -50,8 +50,8 @@ async fn a_topic_that_no_broker_knows_is_reported_before_the_wait_for_it_ends() 
     let client = fake.builder().topic_wait(Duration::MAX).build().await.unwrap();
     let producer = client.producer(quick()).unwrap();
     let sent = (0..100).map(|_| producer.send(ProducerRecord::new("nope").value("v")));
-    for refused in soon(futures::future::join_all(sent)).await {
-        assert_eq!(refused.unwrap_err().code, ErrorCode::UnknownTopic);
+    for rejected in soon(futures::future::join_all(sent)).await {
+        assert_eq!(rejected.unwrap_err().code, ErrorCode::UnknownTopic);
     }
     let asked = fake.lock().metadata_calls;
     assert!(asked <= 4, "{asked} calls for records that were all sent at once");
@@ -98,7 +98,7 @@ async fn a_change_whose_outcome_is_unknown_is_not_repeated_but_a_read_is() {
 }
 
 #[tokio::test]
-async fn a_topic_found_after_a_lost_answer_counts_as_created_if_it_is_as_asked() {
+async fn a_topic_found_after_a_lost_response_counts_as_created_if_it_is_as_asked() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1, 1]);
     let admin = fake.client().await.admin();
@@ -109,11 +109,11 @@ async fn a_topic_found_after_a_lost_answer_counts_as_created_if_it_is_as_asked()
         assert!(created.err().is_none_or(|error| error.code == ErrorCode::TopicAlreadyExists));
     }
     fake.lock().on_admin.push_back(error(ErrorCode::TopicAlreadyExists));
-    assert!(soon(admin.create_topic(NewTopic::new("t", 2, 0))).await.is_err(), "no answer was lost");
+    assert!(soon(admin.create_topic(NewTopic::new("t", 2, 0))).await.is_err(), "no response was lost");
 }
 
 #[tokio::test]
-async fn a_refusal_has_an_error_code_and_a_known_outcome() {
+async fn a_rejection_has_an_error_code_and_a_known_outcome() {
     let fake = Fake::start(1).await;
     let admin = fake.client().await.admin();
     fake.lock().on_admin.push_back(error(ErrorCode::TopicAlreadyExists));
@@ -152,7 +152,7 @@ async fn a_broker_with_stale_metadata_is_left_for_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t57_more_streams_than_fit_on_a_connection_block_neither_each_other_nor_calls() {
+async fn more_streams_than_fit_on_a_connection_block_neither_each_other_nor_calls() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
@@ -201,8 +201,8 @@ fn a_client_outlives_its_runtime_and_its_producers_and_consumers_report_that_the
     runtime().block_on(async {
         assert_eq!(soon(in_flight).await.unwrap_err().outcome, Outcome::Unknown);
         assert_eq!(soon(queued).await.unwrap_err().outcome, Outcome::NotApplied);
-        let refused = soon(producer.send(record("d"))).await.unwrap_err();
-        assert!(refused.message.contains("runtime") && !refused.is_retriable(), "{refused}");
+        let rejected = soon(producer.send(record("d"))).await.unwrap_err();
+        assert!(rejected.message.contains("runtime") && !rejected.is_retriable(), "{rejected}");
         assert_eq!(soon(producer.flush()).await.unwrap_err().failed, 2);
         let error = soon(consumer.poll(Duration::MAX)).await.unwrap_err();
         assert!(matches!(error, ConsumeError::RuntimeEnded), "{error}");

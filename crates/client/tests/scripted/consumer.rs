@@ -139,7 +139,7 @@ async fn fetching_runs_ahead_of_polling_up_to_a_limit() {
 }
 
 #[tokio::test]
-async fn t41_a_truncated_log_is_reported_and_reading_stops_until_a_seek() {
+async fn a_truncated_log_is_reported_and_reading_stops_until_a_seek() {
     let fake = cluster(1, 100).await;
     let config = quick().offset_reset(OffsetReset::Earliest);
     let mut consumer = consumer(&fake, config, StartAt::Beginning).await;
@@ -166,7 +166,7 @@ async fn t41_a_truncated_log_is_reported_and_reading_stops_until_a_seek() {
 }
 
 #[tokio::test]
-async fn t41_a_position_stored_by_the_application_is_checked_with_its_leader_epoch() {
+async fn a_position_stored_by_the_application_is_checked_with_its_leader_epoch() {
     let fake = cluster(1, 100).await;
     let kept = Position { offset: Offset::new(40), leader_epoch: LeaderEpoch::new(3) };
     let mut consumer = consumer(&fake, quick(), kept.into()).await;
@@ -190,8 +190,8 @@ async fn reading_goes_on_at_the_next_leader() {
 async fn a_change_of_leader_and_broken_streams_are_hidden_from_the_application() {
     let fake = cluster(2, 300).await;
     fake.lock().names_leader = true;
-    let refuse = OnFetch::Refuse(error(ErrorCode::Throttled));
-    fake.on_fetch([OnFetch::Drop, refuse, OnFetch::Serve, OnFetch::Drop]);
+    let reject = OnFetch::Reject(error(ErrorCode::Throttled));
+    fake.on_fetch([OnFetch::Drop, reject, OnFetch::Serve, OnFetch::Drop]);
     let mut consumer = consumer(&fake, quick().partition_bytes_max(500).poll_records_max(10), offset(0)).await;
     expect(&mut consumer, 0, 100).await;
     fake.change_leader_silently("t", 0, Some(2));
@@ -221,9 +221,9 @@ async fn an_offset_out_of_range_is_an_error_with_the_valid_range_or_resets() {
 }
 
 /// A clock that always shows 2000 ms.
-struct StandingClock;
+struct FrozenClock;
 
-impl WallClock for StandingClock {
+impl WallClock for FrozenClock {
     fn now_ms(&self) -> i64 {
         2000
     }
@@ -232,7 +232,7 @@ impl WallClock for StandingClock {
 #[tokio::test]
 async fn an_offset_out_of_range_resets_to_the_first_record_of_an_age() {
     let fake = cluster(1, 100).await;
-    let client = fake.builder().env(Env { clock: Arc::new(StandingClock), ..Env::real() }).build().await.unwrap();
+    let client = fake.builder().env(Env { clock: Arc::new(FrozenClock), ..Env::real() }).build().await.unwrap();
     // The timestamp of each record is 1000 plus its offset.
     let offset_reset = OffsetReset::ByDuration(Duration::from_millis(958));
     let mut reader = client.consumer(quick().offset_reset(offset_reset));
@@ -241,13 +241,13 @@ async fn an_offset_out_of_range_resets_to_the_first_record_of_an_age() {
 }
 
 #[tokio::test]
-async fn damage_on_the_way_is_fetched_again_and_damage_that_stays_is_reported() {
+async fn corruption_on_the_way_is_fetched_again_and_corruption_that_stays_is_reported() {
     let fake = cluster(1, 30).await;
-    fake.on_fetch([OnFetch::Damage, OnFetch::Damage]);
+    fake.on_fetch([OnFetch::Corruption, OnFetch::Corruption]);
     let mut healed = consumer(&fake, quick(), offset(0)).await;
     expect(&mut healed, 0, 30).await;
 
-    fake.on_fetch(vec![OnFetch::Damage; 20]);
+    fake.on_fetch(vec![OnFetch::Corruption; 20]);
     drop(healed);
     until("the first consumer's fetches end", || fake.lock().on_fetch.len() < 21).await;
     let mut broken = consumer(&fake, quick(), offset(0)).await;
@@ -278,7 +278,7 @@ async fn partitions_that_a_topic_gets_later_are_read_from_their_beginning() {
 }
 
 #[tokio::test]
-async fn invalid_assignments_are_refused_and_change_nothing() {
+async fn invalid_assignments_are_rejected_and_change_nothing() {
     let fake = cluster(1, 10).await;
     let mut consumer = consumer(&fake, quick(), offset(0)).await;
     let error = consumer.assign([("nope", 0, StartAt::Beginning)]).await.unwrap_err();
@@ -293,7 +293,7 @@ async fn invalid_assignments_are_refused_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn t21_a_topic_deleted_or_created_again_is_reported() {
+async fn a_topic_deleted_or_created_again_is_reported() {
     let fake = cluster(1, 10).await;
     let mut reader = consumer(&fake, quick(), offset(0)).await;
     expect(&mut reader, 0, 10).await;
@@ -333,7 +333,7 @@ fn asked_of(fake: &Fake, broker: u32) -> usize {
 }
 
 #[tokio::test]
-async fn t26_a_reader_goes_to_the_replica_that_its_leader_names_and_back_when_that_fails() {
+async fn a_reader_goes_to_the_replica_that_its_leader_names_and_back_when_that_fails() {
     let fake = cluster(2, 20).await;
     fake.lock().preferred = Some(2);
     let mut consumer = consumer(&fake, in_rack(), StartAt::Beginning).await;
@@ -342,16 +342,16 @@ async fn t26_a_reader_goes_to_the_replica_that_its_leader_names_and_back_when_th
     assert!(fake.lock().fetched.iter().all(|(_, request)| request.rack == "b"));
     // The reader goes back to the leader after any error of the replica. The error neither stops nor resets it.
     let valid = error(ErrorCode::OffsetOutOfRange).with_valid_offsets(0, 5);
-    fake.on_fetch([OnFetch::Refuse(valid)]);
+    fake.on_fetch([OnFetch::Reject(valid)]);
     until("the leader is asked", || asked_of(&fake, 1) > 1).await;
     let to_leader = fake.lock().fetched.iter().rev().find(|(id, _)| *id == 1).cloned().unwrap().1;
-    assert!(to_leader.partitions[0].not_elsewhere && to_leader.partitions[0].fetch_offset == 20);
+    assert!(to_leader.partitions[0].no_redirect && to_leader.partitions[0].fetch_offset == 20);
     append(&fake, 20..40);
     expect(&mut consumer, 20, 20).await;
 }
 
 #[tokio::test]
-async fn t26_a_reader_loses_nothing_when_the_replica_dies_or_its_leader_changes() {
+async fn a_reader_loses_nothing_when_the_replica_dies_or_its_leader_changes() {
     let fake = cluster(3, 20).await;
     fake.lock().preferred = Some(2);
     let mut consumer = consumer(&fake, in_rack(), StartAt::Beginning).await;

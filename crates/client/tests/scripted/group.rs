@@ -102,7 +102,7 @@ async fn close_does_not_undo_a_commit_of_the_application() {
 }
 
 #[tokio::test]
-async fn t41_positions_are_committed_with_their_leader_epochs_and_checked_when_reading_goes_on() {
+async fn positions_are_committed_with_their_leader_epochs_and_checked_when_reading_goes_on() {
     let fake = cluster(1, 1).await;
     let mut one = member(&fake, config()).await;
     one.subscribe("t");
@@ -123,7 +123,7 @@ async fn t41_positions_are_committed_with_their_leader_epochs_and_checked_when_r
 }
 
 #[tokio::test]
-async fn t41_a_log_that_was_truncated_below_the_committed_offset_is_reported_and_not_reset() {
+async fn a_log_that_was_truncated_below_the_committed_offset_is_reported_and_not_reset() {
     let fake = cluster(1, 1).await;
     let mut one = member(&fake, config()).await;
     one.subscribe("t");
@@ -284,7 +284,7 @@ async fn the_next_poll_repeats_a_call_of_the_listener_in_which_a_poll_was_droppe
 }
 
 #[tokio::test]
-async fn polls_that_are_dropped_before_the_coordinator_answers_get_and_give_up_partitions() {
+async fn polls_that_are_dropped_before_the_coordinator_responds_get_and_give_up_partitions() {
     let fake = cluster(1, 2).await;
     fake.lock().coordination.offsets_latency = Duration::from_millis(100);
     let mut one = member(&fake, config()).await;
@@ -319,8 +319,8 @@ async fn p5_offsets_of_lost_partitions_are_not_committed_after_the_member_has_jo
     fake.lock().coordination.groups.get_mut("g").unwrap().members.clear();
     until("it has joined again", || members(&fake) == 1).await;
     until("it knows that", || one.group_metadata().member_epoch.get() > 1).await;
-    let refused = soon(one.commit()).await.unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (ErrorCode::UnknownMemberId, Outcome::NotApplied));
+    let rejected = soon(one.commit()).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.outcome), (ErrorCode::UnknownMemberId, Outcome::NotApplied));
     soon(one.close()).await.unwrap();
     assert_eq!(committed(&fake), BTreeMap::new());
 }
@@ -361,8 +361,8 @@ async fn a_member_that_does_not_poll_leaves_the_group_and_comes_back_with_the_ne
     poll(&mut one).await;
     until("it has left", || members(&fake) == 0).await;
     assert_eq!(fake.lock().coordination.groups["g"].left, [-1]);
-    let refused = soon(one.commit()).await.unwrap_err();
-    assert_eq!(refused.code, ErrorCode::UnknownMemberId);
+    let rejected = soon(one.commit()).await.unwrap_err();
+    assert_eq!(rejected.code, ErrorCode::UnknownMemberId);
     // Records that were not committed are returned again.
     assert_eq!(poll(&mut one).await[0].offset.get(), 0);
     assert_eq!(events.all()[1..], [("lost", vec![0]), ("assigned", vec![0])]);
@@ -381,7 +381,7 @@ async fn a_static_member_says_that_it_may_be_back() {
 }
 
 #[tokio::test]
-async fn t40_a_commit_with_a_stale_member_epoch_is_repeated_with_the_new_one() {
+async fn a_commit_with_a_stale_member_epoch_is_repeated_with_the_new_one() {
     let fake = cluster(1, 1).await;
     let mut one = member(&fake, config()).await;
     one.subscribe("t");
@@ -389,7 +389,7 @@ async fn t40_a_commit_with_a_stale_member_epoch_is_repeated_with_the_new_one() {
     {
         let mut state = fake.lock();
         let state = &mut *state;
-        state.coordination.on("commit_offsets", [OnCall::Refuse(error(ErrorCode::StaleMemberEpoch))]);
+        state.coordination.on("commit_offsets", [OnCall::Reject(error(ErrorCode::StaleMemberEpoch))]);
         state.coordination.groups.get_mut("g").unwrap().rebalance(&state.topics);
     }
     soon(one.commit()).await.unwrap();
@@ -412,22 +412,22 @@ async fn the_coordinator_is_followed_when_it_moves() {
 }
 
 #[tokio::test]
-async fn a_final_refusal_is_returned_and_a_temporary_one_is_retried() {
+async fn a_final_rejection_is_returned_and_a_temporary_one_is_retried() {
     let fake = cluster(1, 1).await;
     let passing =
-        [ErrorCode::CoordinatorLoadInProgress, ErrorCode::CoordinatorNotAvailable].map(error).map(OnCall::Refuse);
+        [ErrorCode::CoordinatorLoadInProgress, ErrorCode::CoordinatorNotAvailable].map(error).map(OnCall::Reject);
     fake.lock().coordination.on("group_heartbeat", passing);
     fake.lock().coordination.on("group_heartbeat", [OnCall::ServeThenFail(error(ErrorCode::Unavailable))]);
     let mut one = member(&fake, config()).await;
     one.subscribe("t");
     poll(&mut one).await;
-    fake.lock().coordination.on("group_heartbeat", [OnCall::Refuse(error(ErrorCode::FencedInstanceId))]);
-    let refused = loop {
+    fake.lock().coordination.on("group_heartbeat", [OnCall::Reject(error(ErrorCode::FencedInstanceId))]);
+    let rejected = loop {
         if let Err(error) = soon(one.poll(Duration::from_millis(20))).await {
             break error;
         }
     };
-    assert!(matches!(refused, ConsumeError::Group { code: ErrorCode::FencedInstanceId, .. }), "{refused}");
+    assert!(matches!(rejected, ConsumeError::Group { code: ErrorCode::FencedInstanceId, .. }), "{rejected}");
     assert!(one.assignment().is_empty());
 }
 

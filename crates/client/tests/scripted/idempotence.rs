@@ -19,7 +19,7 @@ fn sent(fake: &Fake) -> Vec<(i64, i32)> {
 }
 
 #[tokio::test]
-async fn t31_t51_a_batch_whose_answer_was_lost_is_stored_once_and_answered_with_its_first_offset() {
+async fn a_batch_whose_response_was_lost_is_stored_once_and_gets_its_first_offset() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     let lost = error(ErrorCode::NotEnoughReplicasAfterAppend);
@@ -36,15 +36,15 @@ async fn t31_t51_a_batch_whose_answer_was_lost_is_stored_once_and_answered_with_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t29_every_record_is_stored_once_and_in_order_whatever_happens_to_the_answers() {
+async fn every_record_is_stored_once_and_in_order_whatever_happens_to_the_responses() {
     let fake = Fake::start(2).await;
     fake.create_topic("t", &[1, 1, 2, 1]);
     let script = (0..300).map(|i| match i % 9 {
         1 => OnProduce::AppendThenDrop,
-        2 => OnProduce::Refuse(error(ErrorCode::NotEnoughReplicas)),
+        2 => OnProduce::Reject(error(ErrorCode::NotEnoughReplicas)),
         4 => OnProduce::Drop,
         5 => OnProduce::AppendThenFail(error(ErrorCode::RequestTimedOut)),
-        6 => OnProduce::Refuse(error(ErrorCode::RequestTimedOut)),
+        6 => OnProduce::Reject(error(ErrorCode::RequestTimedOut)),
         _ => OnProduce::Accept,
     });
     fake.on_produce(script);
@@ -70,7 +70,7 @@ async fn t29_every_record_is_stored_once_and_in_order_whatever_happens_to_the_an
 async fn a_duplicate_whose_offset_the_leader_has_forgotten_is_a_success_without_an_offset() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Refuse(error(ErrorCode::DuplicateSequence))]);
+    fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Reject(error(ErrorCode::DuplicateSequence))]);
     let producer = fake.client().await.producer(quick()).unwrap();
     assert_eq!(soon(producer.send(record("a")).await.unwrap()).await.unwrap().offset, None);
     soon(producer.send(record("b")).await.unwrap()).await.unwrap();
@@ -87,7 +87,7 @@ async fn batches_that_are_not_stored_go_on_in_a_new_session_if_the_leader_has_fo
         for partition in [0, 1] {
             soon(producer.send(record("a").partition(partition)).await.unwrap()).await.unwrap();
         }
-        fake.on_produce([OnProduce::Refuse(error(code))]);
+        fake.on_produce([OnProduce::Reject(error(code))]);
         for partition in [0, 1] {
             soon(producer.send(record("b").partition(partition)).await.unwrap()).await.unwrap();
         }
@@ -101,10 +101,10 @@ async fn batches_that_are_not_stored_go_on_in_a_new_session_if_the_leader_has_fo
 }
 
 #[tokio::test]
-async fn t51_a_batch_that_may_be_stored_is_never_sent_in_another_session() {
+async fn a_batch_that_may_be_stored_is_never_sent_in_another_session() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Refuse(error(ErrorCode::UnknownProducerId))]);
+    fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Reject(error(ErrorCode::UnknownProducerId))]);
     let producer = fake.client().await.producer(quick()).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome), (ErrorCode::UnknownProducerId, Outcome::Unknown));
@@ -133,10 +133,10 @@ async fn after_a_batch_failed_with_an_unknown_outcome_the_next_one_uses_a_new_se
 }
 
 #[tokio::test]
-async fn the_sequence_number_of_a_refused_batch_is_used_for_the_next_one() {
+async fn the_sequence_number_of_a_rejected_batch_is_used_for_the_next_one() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce([OnProduce::Accept, OnProduce::Refuse(error(ErrorCode::BatchTooLarge))]);
+    fake.on_produce([OnProduce::Accept, OnProduce::Reject(error(ErrorCode::BatchTooLarge))]);
     let producer = fake.client().await.producer(quick()).unwrap();
     soon(producer.send(record("a")).await.unwrap()).await.unwrap();
     let failed = soon(producer.send(record("b")).await.unwrap()).await.unwrap_err();
@@ -146,19 +146,19 @@ async fn the_sequence_number_of_a_refused_batch_is_used_for_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_producer_id_is_requested_until_there_is_one_and_a_final_refusal_fails_the_records() {
+async fn a_producer_id_is_requested_until_there_is_one_and_a_final_rejection_fails_the_records() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
-    let unsupported = OnCall::Refuse(error(ErrorCode::Unsupported));
+    let unsupported = OnCall::Reject(error(ErrorCode::Unsupported));
     fake.lock().coordination.on("init_producer_id", [unsupported]);
     let producer = client.producer(quick()).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome, failed.attempts), (ErrorCode::Unsupported, Outcome::NotApplied, 0));
 
-    let refused = OnCall::Refuse(error(ErrorCode::ControllerNotAvailable));
+    let rejected = OnCall::Reject(error(ErrorCode::ControllerNotAvailable));
     let lost = OnCall::ServeThenFail(error(ErrorCode::Unavailable));
-    fake.lock().coordination.on("init_producer_id", [refused.clone(), lost, refused]);
+    fake.lock().coordination.on("init_producer_id", [rejected.clone(), lost, rejected]);
     soon(producer.send(record("b")).await.unwrap()).await.unwrap();
     assert_eq!((fake.values("t", 0), fake.lock().coordination.count("init_producer_id")), (vec!["b".into()], 5));
 }
@@ -169,8 +169,8 @@ async fn idempotence_is_on_by_default_with_acks_all_only() {
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
     for acks in [Acks::None, Acks::Leader] {
-        let refused = client.producer(quick().acks(acks).idempotence(true)).err().unwrap();
-        assert_eq!(refused.setting, "idempotence");
+        let rejected = client.producer(quick().acks(acks).idempotence(true)).err().unwrap();
+        assert_eq!(rejected.setting, "idempotence");
         let producer = client.producer(quick().acks(acks)).unwrap();
         soon(producer.send(record("a")).await.unwrap()).await.unwrap();
         soon(producer.close()).await.unwrap();
@@ -186,22 +186,22 @@ async fn idempotence_is_on_by_default_with_acks_all_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t51_nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_is_true() {
+async fn nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_is_true() {
     for seed in 0..6 {
         let fake = Fake::start(1).await;
         fake.create_topic("t", &[1]);
         let random = SeededEntropy::new(seed);
-        let refuse = |code| OnProduce::Refuse(error(code));
+        let reject = |code| OnProduce::Reject(error(code));
         let one = |_| match random.below(20) {
             0 | 1 => OnProduce::AppendThenDrop,
             2 => OnProduce::Drop,
             3 | 4 => OnProduce::AppendThenFail(error(ErrorCode::RequestTimedOut)),
-            5 => refuse(ErrorCode::RequestTimedOut),
-            6 => refuse(ErrorCode::NotEnoughReplicas),
-            7 => refuse(ErrorCode::UnknownProducerId),
-            8 => refuse(ErrorCode::OutOfOrderSequence),
-            9 => refuse(ErrorCode::BatchTooLarge),
-            10 => refuse(ErrorCode::DuplicateSequence),
+            5 => reject(ErrorCode::RequestTimedOut),
+            6 => reject(ErrorCode::NotEnoughReplicas),
+            7 => reject(ErrorCode::UnknownProducerId),
+            8 => reject(ErrorCode::OutOfOrderSequence),
+            9 => reject(ErrorCode::BatchTooLarge),
+            10 => reject(ErrorCode::DuplicateSequence),
             _ => OnProduce::Accept,
         };
         fake.on_produce((0..400).map(one));
@@ -240,7 +240,7 @@ async fn t51_nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_
 }
 
 #[tokio::test]
-async fn t60_a_record_that_the_leader_refuses_fails_alone_and_the_others_keep_their_order_and_offsets() {
+async fn a_record_that_the_leader_rejects_fails_alone_and_the_others_keep_their_order_and_offsets() {
     for (codec, idempotent) in [(Compression::None, true), (Compression::Lz4, true), (Compression::None, false)] {
         let fake = Fake::start(1).await;
         fake.create_topic("t", &[1]);
@@ -258,7 +258,7 @@ async fn t60_a_record_that_the_leader_refuses_fails_alone_and_the_others_keep_th
         until("the first request", || fake.requests() == 1).await;
         fake.release();
         let mut stored = Vec::new();
-        let mut refused = 0;
+        let mut rejected = 0;
         for (value, delivery) in deliveries {
             match soon(delivery).await {
                 Ok(at) => {
@@ -268,18 +268,18 @@ async fn t60_a_record_that_the_leader_refuses_fails_alone_and_the_others_keep_th
                 Err(error) => {
                     assert_eq!((error.code, error.outcome), (ErrorCode::InvalidRecord, Outcome::NotApplied), "{error}");
                     assert_eq!(value, "bad");
-                    refused += 1;
+                    rejected += 1;
                 }
             }
         }
         assert_eq!(fake.values("t", 0), stored);
-        assert_eq!(stored.len() + refused, 200);
-        assert_eq!(producer.flush().await.unwrap_err().failed, refused as u64);
+        assert_eq!(stored.len() + rejected, 200);
+        assert_eq!(producer.flush().await.unwrap_err().failed, rejected as u64);
     }
 }
 
 #[tokio::test]
-async fn t60_a_record_with_a_distant_timestamp_or_without_a_key_does_not_stop_the_others() {
+async fn a_record_with_a_distant_timestamp_or_without_a_key_does_not_stop_the_others() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.set_config("t", "cleanup.policy", "delete,compact");
@@ -288,8 +288,8 @@ async fn t60_a_record_with_a_distant_timestamp_or_without_a_key_does_not_stop_th
     let producer = client.producer(quick().linger(Duration::from_secs(100))).unwrap();
     let keyed = |value: &str, time| record(value).key("k").timestamp(TimestampMs::new(time));
     let mut deliveries = vec![producer.send(keyed("old", i64::MIN)).await.unwrap()];
-    let refused = producer.send(record("no key")).await.unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (ErrorCode::InvalidRecord, Outcome::NotApplied));
+    let rejected = producer.send(record("no key")).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.outcome), (ErrorCode::InvalidRecord, Outcome::NotApplied));
     for value in ["a", "b"] {
         deliveries.push(producer.send(keyed(value, 1_790_000_000_000)).await.unwrap());
     }

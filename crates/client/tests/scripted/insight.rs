@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_client::{BrokerId, BrokerStanding, ErrorCode, EventFilter, Outcome, Severity, Subject, TimestampMs};
+use highwater_client::{BrokerId, BrokerStatus, ErrorCode, EventFilter, Outcome, Severity, Subject, TimestampMs};
 
 use crate::fake::{Fake, error, soon};
 
@@ -26,13 +26,13 @@ async fn each_subject_is_explained_and_the_question_is_repeated_after_a_passing_
 }
 
 #[tokio::test]
-async fn a_missing_right_ends_the_question_at_once_and_names_the_subject() {
+async fn a_missing_permission_ends_the_question_at_once_and_names_the_subject() {
     let fake = Fake::start(1).await;
     let admin = fake.client().await.admin();
     fake.lock().on_admin.push_back(error(ErrorCode::ClusterNotAuthorized));
-    let refused = soon(admin.explain(Subject::Topic("t".to_owned()))).await.unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (ErrorCode::ClusterNotAuthorized, Outcome::NotApplied));
-    assert!(refused.to_string().starts_with("explain topic \"t\": "), "{refused}");
+    let rejected = soon(admin.explain(Subject::Topic("t".to_owned()))).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.outcome), (ErrorCode::ClusterNotAuthorized, Outcome::NotApplied));
+    assert!(rejected.to_string().starts_with("explain topic \"t\": "), "{rejected}");
     assert_eq!(fake.lock().admin_calls, 1);
 }
 
@@ -58,9 +58,9 @@ async fn activity_keeps_what_is_not_known_apart_from_zero() {
     let fake = Fake::start(1).await;
     let activity = soon(fake.client().await.admin().activity()).await.unwrap();
     let broker = &activity.brokers[0];
-    assert_eq!((broker.broker, broker.standing), (BrokerId::new(1), BrokerStanding::InService));
+    assert_eq!((broker.broker, broker.status), (BrokerId::new(1), BrokerStatus::Online));
     assert_eq!((broker.produce_p99, broker.fsync_p99), (Some(Duration::from_micros(1500)), None));
     assert_eq!((activity.topics[0].topic.as_str(), activity.topics[0].size_bytes), ("t", 7));
     let group = &activity.groups[0];
-    assert_eq!((group.group.as_str(), group.lag, group.closing_per_second), ("g", None, Some(-2.5)));
+    assert_eq!((group.group.as_str(), group.lag, group.catch_up_rate), ("g", None, Some(-2.5)));
 }

@@ -36,18 +36,18 @@ async fn every_call_and_stream_carries_the_login() {
 }
 
 #[tokio::test]
-async fn a_refused_login_ends_the_attempt_to_connect_with_the_message_of_the_broker() {
+async fn a_rejected_login_ends_the_attempt_to_connect_with_the_message_of_the_broker() {
     let fake = cluster().await;
     for builder in [fake.builder(), fake.builder().user("alice", "wrong")] {
         // With this timeout, only the refusal can end the attempt.
-        let refused = soon(builder.connect_timeout(Duration::from_secs(3600)).build()).await;
-        let Err(ConnectError::Refused { message }) = refused else { panic!("the login must be refused") };
+        let rejected = soon(builder.connect_timeout(Duration::from_secs(3600)).build()).await;
+        let Err(ConnectError::Rejected { message }) = rejected else { panic!("the login must be rejected") };
         assert_eq!(message, "scripted AuthenticationFailed");
     }
 }
 
 #[tokio::test]
-async fn once_the_login_is_refused_everything_fails_without_a_retry() {
+async fn once_the_login_is_rejected_everything_fails_without_a_retry() {
     let fake = cluster().await;
     let client = alice(&fake).await;
     fake.lock().login = Some("Basic another".to_owned());
@@ -63,7 +63,7 @@ async fn once_the_login_is_refused_everything_fails_without_a_retry() {
     let mut consumer = client.consumer(ConsumerConfig::default());
     soon(consumer.assign([("t", 0, StartAt::Offset(Offset::new(0)))])).await.unwrap();
     let error = soon(consumer.poll(Duration::from_secs(3600))).await.unwrap_err();
-    assert!(matches!(error, ConsumeError::Refused { code: ErrorCode::AuthenticationFailed, .. }), "{error}");
+    assert!(matches!(error, ConsumeError::Rejected { code: ErrorCode::AuthenticationFailed, .. }), "{error}");
 
     let error = soon(client.admin().describe_cluster()).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::AuthenticationFailed);

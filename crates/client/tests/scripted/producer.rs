@@ -91,7 +91,7 @@ async fn after_not_leader_without_a_hint_a_record_is_retried_until_metadata_has_
 async fn a_timeout_of_every_attempt_leaves_the_outcome_unknown() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce(vec![OnProduce::Refuse(error(ErrorCode::RequestTimedOut)); 1000]);
+    fake.on_produce(vec![OnProduce::Reject(error(ErrorCode::RequestTimedOut)); 1000]);
     let config = quick().delivery_timeout(Duration::from_millis(300));
     let producer = fake.client().await.producer(config).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
@@ -103,10 +103,10 @@ async fn a_timeout_of_every_attempt_leaves_the_outcome_unknown() {
 }
 
 #[tokio::test]
-async fn a_record_that_is_refused_until_its_timeout_fails_with_the_brokers_reason() {
+async fn a_record_that_is_rejected_until_its_timeout_fails_with_the_brokers_reason() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce(vec![OnProduce::Refuse(error(ErrorCode::NotEnoughReplicas)); 1000]);
+    fake.on_produce(vec![OnProduce::Reject(error(ErrorCode::NotEnoughReplicas)); 1000]);
     // There is no time for a third attempt: the timeout ends during a pause.
     let backoff = Duration::from_millis(150);
     let delivery_timeout = Duration::from_millis(300);
@@ -168,7 +168,7 @@ async fn a_dead_leader_that_never_took_the_request_leaves_the_outcome_known() {
 }
 
 #[tokio::test]
-async fn without_idempotence_a_retry_after_a_lost_answer_stores_the_record_twice() {
+async fn without_idempotence_a_retry_after_a_lost_response_stores_the_record_twice() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Drop]);
@@ -180,7 +180,7 @@ async fn without_idempotence_a_retry_after_a_lost_answer_stores_the_record_twice
 }
 
 #[tokio::test]
-async fn t15_too_few_replicas_after_the_append_is_retried_and_may_duplicate() {
+async fn too_few_replicas_after_the_append_is_retried_and_may_duplicate() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::AppendThenFail(error(ErrorCode::NotEnoughReplicasAfterAppend))]);
@@ -190,10 +190,10 @@ async fn t15_too_few_replicas_after_the_append_is_retried_and_may_duplicate() {
 }
 
 #[tokio::test]
-async fn the_outcome_stays_unknown_when_a_later_attempt_is_refused_for_good() {
+async fn the_outcome_stays_unknown_when_a_later_attempt_is_rejected_for_good() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Refuse(error(ErrorCode::BatchTooLarge))]);
+    fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Reject(error(ErrorCode::BatchTooLarge))]);
     let producer = fake.client().await.producer(quick()).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome, failed.attempts), (ErrorCode::BatchTooLarge, Outcome::Unknown, 2));
@@ -203,7 +203,7 @@ async fn the_outcome_stays_unknown_when_a_later_attempt_is_refused_for_good() {
 async fn an_error_that_is_not_retriable_is_not_retried() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce([OnProduce::Refuse(error(ErrorCode::CorruptBatch))]);
+    fake.on_produce([OnProduce::Reject(error(ErrorCode::CorruptBatch))]);
     let producer = fake.client().await.producer(quick()).unwrap();
     let failed = soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
     assert_eq!((failed.code, failed.outcome, failed.attempts), (ErrorCode::CorruptBatch, Outcome::NotApplied, 1));
@@ -215,9 +215,9 @@ async fn an_error_that_is_not_retriable_is_not_retried() {
 async fn each_partition_keeps_its_order_over_retries_with_many_requests_in_flight() {
     let fake = Fake::start(2).await;
     fake.create_topic("t", &[1, 1, 2, 1]);
-    let refuse = OnProduce::Refuse(error(ErrorCode::NotEnoughReplicas));
+    let reject = OnProduce::Reject(error(ErrorCode::NotEnoughReplicas));
     let script = (0..200).map(|i| match i % 7 {
-        1 | 2 => refuse.clone(),
+        1 | 2 => reject.clone(),
         4 => OnProduce::Drop,
         _ => OnProduce::Accept,
     });
@@ -260,7 +260,7 @@ async fn order_holds_while_the_leader_moves_back_and_forth() {
 }
 
 #[tokio::test]
-async fn a_deposed_leader_that_does_not_answer_does_not_block_its_partitions() {
+async fn a_deposed_leader_that_does_not_respond_does_not_block_its_partitions() {
     let fake = Fake::start(2).await;
     fake.create_topic("t", &[1, 1]);
     fake.on_produce([OnProduce::Ignore]);
@@ -289,7 +289,7 @@ async fn a_killed_leader_is_left_as_soon_as_another_is_known() {
 }
 
 #[tokio::test]
-async fn a_full_buffer_makes_send_wait_and_an_answer_lets_it_go_on() {
+async fn a_full_buffer_makes_send_wait_and_a_response_lets_it_go_on() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     fake.on_produce([OnProduce::Hold]);
@@ -326,13 +326,13 @@ async fn a_buffer_that_stays_full_is_an_error_and_a_cancelled_send_reserves_noth
     let first = producer.send(record("x".repeat(800))).await.unwrap();
     let given_up = tokio::time::timeout(Duration::from_millis(50), producer.send(record("y".repeat(800)))).await;
     assert!(given_up.is_err());
-    let refused = soon(producer.send(record("z".repeat(800)))).await.unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (ErrorCode::RequestTimedOut, Outcome::NotApplied));
+    let rejected = soon(producer.send(record("z".repeat(800)))).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.outcome), (ErrorCode::RequestTimedOut, Outcome::NotApplied));
     assert!(soon(first).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acks_none_gets_no_answer_keeps_order_and_close_waits_until_all_is_read() {
+async fn acks_none_gets_no_response_keeps_order_and_close_waits_until_all_is_read() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     let config = quick().acks(Acks::None).batch_bytes(1000);
@@ -397,21 +397,21 @@ async fn linger_gathers_records_and_flush_does_not_wait_for_it() {
 }
 
 #[tokio::test]
-async fn invalid_records_are_refused_and_write_nothing() {
+async fn invalid_records_are_rejected_and_write_nothing() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1, 1]);
     fake.set_config("t", "max.message.bytes", "2000");
     let client = fake.client().await;
     client.metadata_when(|image| image.topic("t").is_some_and(|topic| !topic.configs.is_empty())).await;
     let producer = client.producer(quick().buffer_bytes(1 << 20)).unwrap();
-    let refused = [
+    let rejected = [
         (ProducerRecord::new("nope").value("v"), ErrorCode::UnknownTopic),
         (ProducerRecord::new("no good").value("v"), ErrorCode::InvalidTopicName),
         (record("v").partition(2), ErrorCode::UnknownPartition),
         (record("v".repeat(2000)), ErrorCode::RecordTooLarge),
         (record("v".repeat(2 << 20)), ErrorCode::RecordTooLarge),
     ];
-    for (record, code) in refused {
+    for (record, code) in rejected {
         let error = soon(producer.send(record)).await.unwrap_err();
         assert_eq!((error.code, error.outcome), (code, Outcome::NotApplied), "{error}");
     }
@@ -436,10 +436,10 @@ async fn a_topic_created_a_moment_later_is_found() {
 }
 
 #[tokio::test]
-async fn t21_records_for_a_deleted_topic_never_reach_a_new_topic_of_the_same_name() {
+async fn records_for_a_deleted_topic_never_reach_a_new_topic_of_the_same_name() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
-    fake.on_produce(vec![OnProduce::Refuse(error(ErrorCode::NotEnoughReplicas)); 5]);
+    fake.on_produce(vec![OnProduce::Reject(error(ErrorCode::NotEnoughReplicas)); 5]);
     let config = quick().retry_backoff(Duration::from_secs(1));
     let producer = fake.client().await.producer(config).unwrap();
     let lost = producer.send(record("old")).await.unwrap();
@@ -454,7 +454,7 @@ async fn t21_records_for_a_deleted_topic_never_reach_a_new_topic_of_the_same_nam
 }
 
 #[tokio::test]
-async fn a_closed_producer_refuses_and_a_dropped_one_still_delivers() {
+async fn a_closed_producer_rejects_and_a_dropped_one_still_delivers() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1]);
     let client = fake.client().await;
@@ -462,8 +462,8 @@ async fn a_closed_producer_refuses_and_a_dropped_one_still_delivers() {
     let deliveries = send_numbers(&producer, 0, 0..10).await;
     soon(producer.close()).await.unwrap();
     assert!(deliveries.into_iter().all(|delivery| delivery.now_or_never().is_some_and(|result| result.is_ok())));
-    let refused = producer.send(record("late")).await.unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (ErrorCode::InvalidRequest, Outcome::NotApplied));
+    let rejected = producer.send(record("late")).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.outcome), (ErrorCode::InvalidRequest, Outcome::NotApplied));
     soon(producer.close()).await.unwrap();
 
     let dropped = client.producer(quick().linger(Duration::from_secs(60))).unwrap();
@@ -491,7 +491,7 @@ async fn every_codec_arrives_whole_with_headers_and_nulls() {
 }
 
 #[tokio::test]
-async fn round_robin_uses_all_partitions_and_invalid_settings_are_refused() {
+async fn round_robin_uses_all_partitions_and_invalid_settings_are_rejected() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1, 1, 1]);
     let client = fake.client().await;

@@ -74,7 +74,7 @@ async fn the_span_of_a_record_ends_with_its_outcome_and_travels_in_its_headers()
     soon(delivery).await.unwrap();
     let own = trace_parent_of(99);
     soon(soon(producer.send(record("b").header("traceparent", own.clone()))).await.unwrap()).await.unwrap();
-    fake.on_produce([OnProduce::Refuse(error(ErrorCode::InvalidRecord))]);
+    fake.on_produce([OnProduce::Reject(error(ErrorCode::InvalidRecord))]);
     soon(soon(producer.send(record("c"))).await.unwrap()).await.unwrap_err();
 
     let mut consumer = client.consumer(ConsumerConfig::default());
@@ -88,7 +88,7 @@ async fn the_span_of_a_record_ends_with_its_outcome_and_travels_in_its_headers()
     }
     let ended = ended.0.lock().clone();
     let field = |span: &Fields, name| span.0.get(name).cloned();
-    let [(stored_id, stored), (_, refused)] = &ended[..] else {
+    let [(stored_id, stored), (_, rejected)] = &ended[..] else {
         panic!("a record with a span of the application got another one")
     };
     assert_eq!(
@@ -98,6 +98,6 @@ async fn the_span_of_a_record_ends_with_its_outcome_and_travels_in_its_headers()
     assert_eq!(field(stored, "otel.name"), Some("send t".into()));
     assert_eq!(field(stored, "messaging.kafka.offset"), Some("0".into()));
     assert_eq!(field(stored, "otel.status_code"), None);
-    assert_eq!(field(refused, "otel.status_code"), Some("ERROR".into()));
-    assert_eq!(field(refused, "error.type"), Some("InvalidRecord".into()));
+    assert_eq!(field(rejected, "otel.status_code"), Some("ERROR".into()));
+    assert_eq!(field(rejected, "error.type"), Some("InvalidRecord".into()));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder, ConnectError, ErrorCode, Outcome};
-use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net, TcpNet, TlsRefusal};
+use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net, TcpNet, TlsRejection};
 
 use crate::fake::{Fake, soon};
 
@@ -25,14 +25,14 @@ impl Net for RefusingNet {
         let address = format!("{host}:{port}");
         if self.0.contains(&address) {
             let text = format!("the certificate of {address} expired");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, TlsRefusal(text)));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, TlsRejection(text)));
         }
         TcpNet.connect(host, port).await
     }
 }
 
-fn builder(bootstrap: &[String], refused: &[String]) -> ClientBuilder {
-    let env = Env { net: Arc::new(RefusingNet(refused.to_vec())), ..Env::real() };
+fn builder(bootstrap: &[String], rejected: &[String]) -> ClientBuilder {
+    let env = Env { net: Arc::new(RefusingNet(rejected.to_vec())), ..Env::real() };
     Client::builder().env(env).bootstrap(bootstrap).connect_timeout(FOREVER).request_timeout(FOREVER)
 }
 
@@ -41,18 +41,18 @@ fn addresses(fake: &Fake) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn if_tls_refuses_all_brokers_the_attempt_to_connect_ends_with_the_reasons() {
+async fn if_tls_rejects_all_brokers_the_attempt_to_connect_ends_with_the_reasons() {
     let fake = Fake::start(2).await;
     let addresses = addresses(&fake);
-    let refused = soon(builder(&addresses, &addresses).build()).await;
-    let Err(ConnectError::Tls { reason }) = refused else { panic!("TLS must refuse the connections") };
+    let rejected = soon(builder(&addresses, &addresses).build()).await;
+    let Err(ConnectError::Tls { reason }) = rejected else { panic!("TLS must reject the connections") };
     for address in addresses {
         assert!(reason.contains(&format!("the certificate of {address} expired")), "{reason}");
     }
 }
 
 #[tokio::test]
-async fn if_tls_refuses_one_broker_the_client_uses_the_others() {
+async fn if_tls_rejects_one_broker_the_client_uses_the_others() {
     let fake = Fake::start(2).await;
     let addresses = addresses(&fake);
     let client = soon(builder(&addresses, &addresses[..1]).build()).await.unwrap();
@@ -70,7 +70,7 @@ async fn requests_fail_at_once_if_the_certificates_do_not_fit_the_advertised_add
     let client = soon(builder(&[bootstrap], &advertised).build()).await.unwrap();
     let errors = [soon(client.admin().describe_cluster()).await.err(), soon(client.admin().list_groups()).await.err()];
     for error in errors {
-        let error = error.expect("TLS must refuse the connection");
+        let error = error.expect("TLS must reject the connection");
         assert_eq!((error.code, error.outcome), (ErrorCode::Unavailable, Outcome::NotApplied));
         assert!(error.message.contains(&format!("the certificate of {} expired", advertised[0])), "{error}");
     }

@@ -66,7 +66,7 @@ fn committed(fake: &Fake) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn t34_each_transaction_has_its_own_epoch_and_sequence_numbers_from_0() {
+async fn each_transaction_has_its_own_epoch_and_sequence_numbers_from_0() {
     let (fake, client) = cluster().await;
     let mut producer = producer(&client).await;
     for value in ["a", "b"] {
@@ -98,12 +98,12 @@ async fn an_empty_transaction_does_not_contact_the_coordinator() {
 async fn a_failed_record_aborts_the_whole_transaction_and_the_next_one_goes_on() {
     let (fake, client) = cluster().await;
     let mut producer = producer(&client).await;
-    fake.on_produce([OnProduce::Refuse(error(ErrorCode::OutOfOrderSequence))]);
+    fake.on_produce([OnProduce::Reject(error(ErrorCode::OutOfOrderSequence))]);
     let transaction = producer.begin().await.unwrap();
     let failed = soon(transaction.send(record("a").partition(0))).await.unwrap();
     assert_eq!(soon(failed).await.unwrap_err().code, ErrorCode::OutOfOrderSequence);
-    let refused = soon(transaction.send(record("b").partition(1))).await.unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (ErrorCode::TransactionAbortable, Outcome::NotApplied));
+    let rejected = soon(transaction.send(record("b").partition(1))).await.unwrap_err();
+    assert_eq!((rejected.code, rejected.outcome), (ErrorCode::TransactionAbortable, Outcome::NotApplied));
     let aborted = soon(transaction.commit()).await.unwrap_err();
     assert!(matches!(&aborted, TransactionError::Aborted { .. }) && !aborted.is_fatal(), "{aborted}");
     assert_eq!((aborted.code(), ended(&fake)), (ErrorCode::OutOfOrderSequence, vec![(0, false)]));
@@ -127,14 +127,14 @@ async fn an_abort_does_not_wait_for_records_that_were_not_sent() {
 }
 
 #[tokio::test]
-async fn lost_answers_and_a_transaction_that_still_completes_are_hidden_from_the_application() {
+async fn lost_responses_and_a_transaction_that_still_completes_are_hidden_from_the_application() {
     let (fake, client) = cluster().await;
-    let completing = || OnCall::Refuse(error(ErrorCode::ConcurrentTransactions));
+    let completing = || OnCall::Reject(error(ErrorCode::ConcurrentTransactions));
     let lost = || OnCall::ServeThenFail(error(ErrorCode::Unavailable));
     fake.lock().coordination.on("init_producer_id", [completing(), completing()]);
     let mut producer = producer(&client).await;
     fake.lock().coordination.on("end_transaction", [completing(), lost(), lost()]);
-    fake.on_produce([OnProduce::Refuse(error(ErrorCode::ConcurrentTransactions)), OnProduce::AppendThenDrop]);
+    fake.on_produce([OnProduce::Reject(error(ErrorCode::ConcurrentTransactions)), OnProduce::AppendThenDrop]);
     for value in ["a", "b"] {
         let transaction = producer.begin().await.unwrap();
         send(&transaction, value, 0).await;
@@ -144,7 +144,7 @@ async fn lost_answers_and_a_transaction_that_still_completes_are_hidden_from_the
 }
 
 #[tokio::test]
-async fn an_unanswered_commit_is_repeated_before_the_next_transaction() {
+async fn an_unconfirmed_commit_is_repeated_before_the_next_transaction() {
     let (fake, client) = cluster().await;
     let mut producer = producer(&client).await;
     let lost = OnCall::ServeThenFail(error(ErrorCode::Unavailable));
@@ -163,16 +163,16 @@ async fn an_unanswered_commit_is_repeated_before_the_next_transaction() {
 
 #[tokio::test]
 async fn p4_p6_a_commit_that_may_have_been_carried_out_is_unknown_whatever_a_later_attempt_is_told() {
-    for refusal in [ErrorCode::ProducerFenced, ErrorCode::StaleBrokerEpoch] {
+    for rejection in [ErrorCode::ProducerFenced, ErrorCode::StaleBrokerEpoch] {
         let (fake, client) = cluster().await;
         let mut producer = producer(&client).await;
         let lost = OnCall::ServeThenFail(error(ErrorCode::Unavailable));
-        fake.lock().coordination.on("end_transaction", [lost, OnCall::Refuse(error(refusal))]);
+        fake.lock().coordination.on("end_transaction", [lost, OnCall::Reject(error(rejection))]);
         let transaction = producer.begin().await.unwrap();
         send(&transaction, "a", 0).await;
         let unknown = soon(transaction.commit()).await.unwrap_err();
         assert!(matches!(unknown, TransactionError::Unavailable { .. }), "{unknown}");
-        assert_eq!((unknown.code(), ended(&fake)), (refusal, vec![(0, true)]));
+        assert_eq!((unknown.code(), ended(&fake)), (rejection, vec![(0, true)]));
         assert!(soon(producer.begin()).await.err().is_some_and(|error| error.is_fatal()), "it is of no use any more");
     }
 }
@@ -209,11 +209,11 @@ async fn a_dropped_transaction_is_aborted() {
 }
 
 #[tokio::test]
-async fn t37_offsets_are_committed_with_the_transaction_or_not_at_all() {
+async fn offsets_are_committed_with_the_transaction_or_not_at_all() {
     let (fake, client) = cluster().await;
     let mut producer = producer(&client).await;
     let transaction = producer.begin().await.unwrap();
-    fake.lock().coordination.on("commit_offsets_in_transaction", [OnCall::Refuse(error(ErrorCode::NotCoordinator))]);
+    fake.lock().coordination.on("commit_offsets_in_transaction", [OnCall::Reject(error(ErrorCode::NotCoordinator))]);
     soon(transaction.send_offsets(&[offset(7)], &group())).await.unwrap();
     assert!(committed(&fake).is_empty());
     soon(transaction.commit()).await.unwrap();
@@ -225,8 +225,8 @@ async fn t37_offsets_are_committed_with_the_transaction_or_not_at_all() {
     // This member has left the group.
     let transaction = producer.begin().await.unwrap();
     let gone = GroupMetadata { member_id: "gone".into(), ..group() };
-    let refused = soon(transaction.send_offsets(&[offset(9)], &gone)).await.unwrap_err();
-    assert!(matches!(refused, TransactionError::Offsets { .. }) && !refused.is_fatal(), "{refused}");
+    let rejected = soon(transaction.send_offsets(&[offset(9)], &gone)).await.unwrap_err();
+    assert!(matches!(rejected, TransactionError::Offsets { .. }) && !rejected.is_fatal(), "{rejected}");
     assert_eq!(soon(transaction.commit()).await.unwrap_err().code(), ErrorCode::UnknownMemberId);
     assert_eq!((committed(&fake), ended(&fake)), (vec![7], vec![(0, true), (1, false), (2, false)]));
 }
@@ -261,15 +261,15 @@ async fn read_committed_consumers_see_only_committed_records_and_others_see_all_
 }
 
 #[tokio::test]
-async fn invalid_settings_are_refused() {
+async fn invalid_settings_are_rejected() {
     let (fake, client) = cluster().await;
     let weak = config().producer(quick().acks(Acks::Leader));
     for bad in [weak, TransactionalConfig::new(""), config().timeout(Duration::ZERO)] {
-        let refused = client.transactional_producer(bad).await.err().unwrap();
-        assert!(matches!(refused, TransactionError::Setting(_)), "{refused}");
+        let rejected = client.transactional_producer(bad).await.err().unwrap();
+        assert!(matches!(rejected, TransactionError::Setting(_)), "{rejected}");
     }
     let timeout = v1::Error::new(ErrorCode::InvalidTransactionTimeout, "too long");
-    fake.lock().coordination.on("init_producer_id", [OnCall::Refuse(timeout)]);
-    let refused = client.transactional_producer(config()).await.err().unwrap();
-    assert!(matches!(refused, TransactionError::Refused { .. }) && refused.is_fatal());
+    fake.lock().coordination.on("init_producer_id", [OnCall::Reject(timeout)]);
+    let rejected = client.transactional_producer(config()).await.err().unwrap();
+    assert!(matches!(rejected, TransactionError::Rejected { .. }) && rejected.is_fatal());
 }

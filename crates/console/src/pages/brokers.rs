@@ -53,9 +53,9 @@ fn settings_of(context: &PageContext, report: Option<&BrokerReport>) -> Result<V
     let may_see =
         context.access().allows(&context.caller, Operation::DescribeConfigs, ResourceType::Cluster, CLUSTER_NAME);
     if !may_see {
-        return Err("You may not see them. They need the right to `DescribeConfigs` of the cluster.".to_owned());
+        return Err("You may not see them. That needs the permission `DescribeConfigs` of the cluster.".to_owned());
     }
-    report.map(|report| setting_rows(&report.changed_settings)).ok_or_else(|| "The broker does not answer.".to_owned())
+    report.map(|report| setting_rows(&report.changed_settings)).ok_or_else(|| "The broker does not respond.".to_owned())
 }
 
 fn largest_topics<'a>(report: &BrokerReport, image: &'a ClusterImage) -> Vec<(&'a str, u64)> {
@@ -70,7 +70,7 @@ fn slow_followers<'a>(report: &BrokerReport, image: &'a ClusterImage) -> Vec<Slo
     let mut slow: Vec<&LaggingReplica> = report.lagging.iter().collect();
     slow.sort_by_key(|replica| Reverse(replica.missing_records));
     let named = slow.into_iter().filter_map(|replica| {
-        let closing = replica.closing_per_second.filter(|closing| *closing > 0.0);
+        let closing = replica.catch_up_rate.filter(|closing| *closing > 0.0);
         Some(SlowFollower {
             topic: image.topic(replica.partition.topic)?.name.as_str(),
             partition: replica.partition.partition.get(),

@@ -14,7 +14,7 @@ use highwater_types::shell::quote;
 use highwater_types::{PartitionId, RequestError};
 
 use super::{PageResult, findings};
-use crate::context::{PageContext, ViewerRights as _};
+use crate::context::{PageContext, ViewerPermissions as _};
 use crate::overview::{ClusterOverview, GroupSummary};
 use crate::page::{HtmlPage, Tab};
 use crate::params::{Params, link, parse_offsets};
@@ -57,7 +57,7 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
 fn find_group<'a>(overview: &'a ClusterOverview, id: &str) -> Result<(&'a GroupReport, &'a GroupSummary), Problem> {
     let mut all = overview.report.groups.iter().zip(&overview.groups);
     all.find(|(group, _)| group.group.as_str() == id)
-        .ok_or_else(|| Problem::not_found(format!("There is no group {id:?}, or its coordinator does not answer.")))
+        .ok_or_else(|| Problem::not_found(format!("There is no group {id:?}, or its coordinator does not respond.")))
 }
 
 fn partition_rows<'a>(
@@ -74,7 +74,7 @@ fn partition_rows<'a>(
             lag: partition.lag(),
             committed: partition.last_commit.map(|at| overview.age(at)),
             member: partition.member.as_ref(),
-            stands_still: partition.stands_still,
+            is_stalled: partition.is_stalled,
         })
     };
     group.partitions.iter().filter_map(row).collect()

@@ -15,7 +15,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 use highwater_findings::{Finding, Subject};
 
-use crate::context::ViewerRights;
+use crate::context::ViewerPermissions;
 use crate::overview::ClusterOverview;
 use crate::page::HtmlPage;
 use crate::problem::Problem;
@@ -46,15 +46,15 @@ pub fn router() -> Router {
 /// Returns the findings that the viewer may see and that `is_wanted` selects, each with the time since it began.
 fn findings<'a>(
     overview: &'a ClusterOverview,
-    rights: &impl ViewerRights,
+    permissions: &impl ViewerPermissions,
     is_wanted: impl Fn(&Subject) -> bool,
 ) -> Vec<(&'a Finding, Option<Duration>)> {
     let sees = |subject: &Subject| match subject {
-        Subject::Topic(topic) | Subject::Partition(topic, _) => rights.sees_topic(topic.as_str()),
-        Subject::Group(group) => rights.sees_group(group.as_str()),
+        Subject::Topic(topic) | Subject::Partition(topic, _) => permissions.sees_topic(topic.as_str()),
+        Subject::Group(group) => permissions.sees_group(group.as_str()),
         Subject::Cluster | Subject::Controller(_) | Subject::Broker(_) => false,
     };
-    let sees_cluster = rights.sees_cluster();
+    let sees_cluster = permissions.sees_cluster();
     let is_selected = |subjects: &[Subject]| subjects.is_empty() || subjects.iter().any(&is_wanted);
     let all = overview.findings.iter().filter(|found| is_selected(&found.subjects));
     let visible = all.filter(|found| sees_cluster || found.subjects.iter().all(sees));
@@ -72,7 +72,7 @@ mod tests {
 
     struct SeesOrders;
 
-    impl ViewerRights for SeesOrders {
+    impl ViewerPermissions for SeesOrders {
         fn sees_cluster(&self) -> bool {
             false
         }

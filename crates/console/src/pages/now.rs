@@ -7,7 +7,7 @@ use highwater_broker::access::allowing_command;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{PageResult, findings};
-use crate::context::{PageContext, ViewerRights as _};
+use crate::context::{PageContext, ViewerPermissions as _};
 use crate::overview::{GroupSummary, TopicSummary};
 use crate::page::{HtmlPage, Tab};
 use crate::views::now::{ClusterPart, NowView};
@@ -39,7 +39,7 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
     let principal = &context.caller.principal;
     let view = NowView {
         cluster,
-        missing_right: allowing_command(principal, Operation::Describe, ResourceType::Cluster, CLUSTER_NAME),
+        missing_permission: allowing_command(principal, Operation::Describe, ResourceType::Cluster, CLUSTER_NAME),
         findings: findings(&overview, &context, |_| true),
         topic_count,
         busiest: topics,

@@ -11,7 +11,7 @@ use highwater_security::{Operation, ResourceType};
 use highwater_types::{Offset, PartitionId, RequestError, TOPIC_CONFIG_KEYS, TopicPartition};
 
 use super::{PageResult, findings};
-use crate::context::{PageContext, ViewerRights as _};
+use crate::context::{PageContext, ViewerPermissions as _};
 use crate::overview::GroupSummary;
 use crate::page::{HtmlPage, Tab};
 use crate::paging::Paging;

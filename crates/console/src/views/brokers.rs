@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_findings::{DataDirReport, Finding};
-use highwater_metadata::BrokerStanding;
+use highwater_metadata::BrokerStatus;
 use highwater_types::BrokerId;
 use highwater_types::units::{format_bytes, format_duration, format_thousands};
 use highwater_types::words::count;
@@ -43,17 +43,17 @@ pub struct SettingRow {
 }
 
 /// Returns the state of a broker in words, and the class that gives it a colour.
-fn standing(broker: &BrokerSummary) -> (&'static str, String) {
-    let (class, word) = match broker.standing {
-        BrokerStanding::InService if broker.own.is_none() => ("risk", "does not answer"),
-        BrokerStanding::InService if broker.is_drained => ("quiet", "drained"),
-        BrokerStanding::InService => ("", "in service"),
-        BrokerStanding::Starting => ("quiet", "starting"),
-        BrokerStanding::ShuttingDown => ("quiet", "shutting down"),
-        BrokerStanding::Stopped => ("risk", "stopped"),
-        BrokerStanding::Unreachable => ("outage", "unreachable"),
+fn status(broker: &BrokerSummary) -> (&'static str, String) {
+    let (class, word) = match broker.status {
+        BrokerStatus::Online if broker.own.is_none() => ("risk", "does not respond"),
+        BrokerStatus::Online if broker.is_drained => ("quiet", "drained"),
+        BrokerStatus::Online => ("", "online"),
+        BrokerStatus::Starting => ("quiet", "starting"),
+        BrokerStatus::ShuttingDown => ("quiet", "shutting down"),
+        BrokerStatus::Stopped => ("risk", "stopped"),
+        BrokerStatus::Unreachable => ("outage", "unreachable"),
     };
-    match broker.since.filter(|_| broker.standing != BrokerStanding::InService) {
+    match broker.since.filter(|_| broker.status != BrokerStatus::Online) {
         Some(since) => (class, format!("{word} for {}", format_duration(since))),
         None => (class, word.to_owned()),
     }
@@ -74,7 +74,7 @@ pub fn broker_table(brokers: &[BrokerSummary]) -> Markup {
             }
             tbody {
                 @for broker in brokers {
-                    @let (class, state) = standing(broker);
+                    @let (class, state) = status(broker);
                     @let own = broker.own.as_ref();
                     tr {
                         td.name { a href={ "/brokers/" (broker.id) } { "Broker " (broker.id) } }
@@ -109,7 +109,7 @@ pub fn list(brokers: &[BrokerSummary], controllers: &Markup) -> Markup {
 impl BrokerView<'_> {
     pub fn render(&self) -> Markup {
         let broker = self.broker;
-        let (class, state) = standing(broker);
+        let (class, state) = status(broker);
         html! {
             section.intro {
                 (crumbs(&[("Brokers", "/brokers")]))
@@ -131,7 +131,7 @@ impl BrokerView<'_> {
                 }
                 section { h2 { "Settings" } (self.settings()) }
             } @else {
-                section { p.empty { "The broker does not answer, so its disks and its settings are not known." } }
+                section { p.empty { "The broker does not respond, so its disks and its settings are not known." } }
             }
         }
     }
@@ -139,7 +139,7 @@ impl BrokerView<'_> {
     fn disks(&self) -> Markup {
         html! {
             table {
-                thead { tr { th { "Folder" } th.number { "Free" } th.number { "fsync, 99 %" } } }
+                thead { tr { th { "Directory" } th.number { "Free" } th.number { "fsync, 99 %" } } }
                 tbody {
                     @for dir in self.disks {
                         tr {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_does_not_answer_has_a_page_too() {
+    fn a_broker_that_does_not_respond_has_a_page_too() {
         let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
         let silent = BrokerSummary { own: None, rack: Some("<b>".to_owned()), ..overview.brokers[0].clone() };
         let view = BrokerView {
@@ -258,7 +258,7 @@ mod tests {
             settings: Ok(Vec::new()),
         };
         let page = view.render().into_string();
-        assert!(page.contains("does not answer") && page.contains("in rack &lt;b&gt;"), "{page}");
+        assert!(page.contains("does not respond") && page.contains("in rack &lt;b&gt;"), "{page}");
         assert!(!page.contains("have all records"), "nothing is known about its followers: {page}");
     }
 }

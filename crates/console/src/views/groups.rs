@@ -32,7 +32,7 @@ pub struct GroupPartitionRow<'a> {
     /// The time since the last commit.
     pub committed: Option<Duration>,
     pub member: Option<&'a (String, String)>,
-    pub stands_still: bool,
+    pub is_stalled: bool,
 }
 
 /// The preview of a reset: the offsets of a group before and after it.
@@ -125,7 +125,7 @@ impl GroupView<'_> {
                                 td.number { (or_dash(row.lag, format_thousands)) }
                                 td.wide {
                                     (or_dash(row.committed, |ago| format!("{} ago", format_duration(ago))))
-                                    @if row.stands_still { " " span.risk { "stands still" } }
+                                    @if row.is_stalled { " " span.risk { "stalled" } }
                                 }
                                 td {
                                     @match row.member {

@@ -16,7 +16,7 @@ pub struct NowView<'a> {
     /// `None`: the viewer may not see the cluster as a whole.
     pub cluster: Option<ClusterPart<'a>>,
     /// The command that gives the viewer the right to see the cluster.
-    pub missing_right: String,
+    pub missing_permission: String,
     /// The findings, the worst first, each with the time since it began.
     pub findings: Vec<(&'a Finding, Option<Duration>)>,
     pub topic_count: usize,
@@ -58,7 +58,7 @@ impl NowView<'_> {
                         "You may not see brokers, traffic, events and what is wrong. This command of an administrator "
                         "allows it:"
                     }
-                    (command(&self.missing_right))
+                    (command(&self.missing_permission))
                 }
             }
         }
@@ -176,7 +176,7 @@ mod tests {
                 traffic: &overview.traffic,
                 last_event: None,
             }),
-            missing_right: "highwater acl create".to_owned(),
+            missing_permission: "highwater acl create".to_owned(),
             findings: findings.iter().map(|found| (found, None)).collect(),
             topic_count: overview.topics.len(),
             busiest: overview.topics.iter().collect(),
@@ -187,10 +187,10 @@ mod tests {
 
     fn found(severity: Severity) -> Finding {
         Finding {
-            code: "writes_refused",
+            code: "writes_rejected",
             severity,
             subjects: Vec::new(),
-            what: "`orders`: writes are refused.".to_owned(),
+            what: "`orders`: writes are rejected.".to_owned(),
             since: None,
             why: "Broker 2 is down.".to_owned(),
             advice: "Start it.".to_owned(),
@@ -210,14 +210,14 @@ mod tests {
         let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
         let page = view(&overview, &[found(Severity::Outage), found(Severity::Risk)]).render().into_string();
         assert!(!page.contains("All is well"), "{page}");
-        assert!(page.contains("<h1><code>orders</code>: writes are refused.</h1>"), "{page}");
+        assert!(page.contains("<h1><code>orders</code>: writes are rejected.</h1>"), "{page}");
         assert!(page.contains("<code>highwater explain orders</code>"), "{page}");
         let notice = view(&overview, &[found(Severity::Notice)]).render().into_string();
-        assert!(notice.contains("All is well.") && notice.contains("writes are refused"), "{notice}");
+        assert!(notice.contains("All is well.") && notice.contains("writes are rejected"), "{notice}");
     }
 
     #[test]
-    fn a_viewer_without_the_right_to_see_the_cluster_is_told_what_is_missing() {
+    fn a_viewer_without_the_permission_to_see_the_cluster_is_told_what_is_missing() {
         let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
         let page = NowView { cluster: None, ..view(&overview, &[]) }.render().into_string();
         assert!(page.contains("orders") && page.contains("highwater acl create"), "{page}");

@@ -131,7 +131,7 @@ pub fn disk_level(free_bytes: u64, total_bytes: u64, is_bad: bool) -> Markup {
 
 pub fn free_space(own: &BrokerReportSummary) -> Markup {
     html! {
-        (disk_level(own.free_bytes, own.total_bytes, own.has_disk_trouble))
+        (disk_level(own.free_bytes, own.total_bytes, own.has_disk_problem))
         (format_bytes(own.free_bytes)) " " small { "free" }
     }
 }
@@ -145,7 +145,7 @@ pub fn outlook(outlook: Outlook) -> Markup {
         Outlook::FallsBehind(records) => {
             ("risk", format!("falls behind by {} records/s", format_thousands(records.round() as u64)))
         }
-        Outlook::StandsStill => ("risk", "a member stands still".to_owned()),
+        Outlook::Stalled => ("risk", "a member is stalled".to_owned()),
         Outlook::NobodyReads => ("risk", "has no members".to_owned()),
         Outlook::Unknown => ("quiet", "not known yet".to_owned()),
     };

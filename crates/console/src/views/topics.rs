@@ -7,7 +7,7 @@ use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use maud::{Markup, html};
 
 use super::parts::{command, or_dash};
-use crate::context::ViewerRights;
+use crate::context::ViewerPermissions;
 use crate::overview::{ClusterOverview, TopicSummary};
 use crate::paging::Paging;
 use crate::params::Params;
@@ -55,7 +55,7 @@ impl TopicOrder {
 /// unless the filter begins like their names.
 pub fn select<'a>(
     overview: &'a ClusterOverview,
-    rights: &impl ViewerRights,
+    permissions: &impl ViewerPermissions,
     filter: &str,
     order: TopicOrder,
 ) -> Vec<&'a TopicSummary> {
@@ -66,7 +66,7 @@ pub fn select<'a>(
         let lower = name.to_lowercase();
         (shows_internal || !is_internal_topic(name))
             && words.iter().all(|word| lower.contains(word))
-            && rights.sees_topic(name)
+            && permissions.sees_topic(name)
     };
     let mut topics: Vec<&TopicSummary> = overview.topics.iter().filter(is_wanted).collect();
     order.sort(&mut topics);
@@ -149,7 +149,7 @@ mod tests {
     /// Sees the topics whose names have this text.
     struct Sees(&'static str);
 
-    impl ViewerRights for Sees {
+    impl ViewerPermissions for Sees {
         fn sees_cluster(&self) -> bool {
             false
         }

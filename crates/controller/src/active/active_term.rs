@@ -89,7 +89,7 @@ impl ActiveTerm {
             );
         }
         for proposal in self.own_commands {
-            proposal.refuse(v1::Error::new(ErrorCode::NotController, "this controller is not the active one any more"));
+            proposal.reject(v1::Error::new(ErrorCode::NotController, "this controller is not the active one any more"));
         }
     }
 
@@ -124,8 +124,8 @@ impl ActiveTerm {
                     }
                 }
                 Some(proposal) = controller.commands.recv() => proposals.push(proposal),
-                (broker, epoch) = self.probes.next_refused() => {
-                    self.sessions.on_port_refused(broker, epoch, Instant::now());
+                (broker, epoch) = self.probes.next_rejected() => {
+                    self.sessions.on_connection_refused(broker, epoch, Instant::now());
                 }
                 () = sleep_until(self.sessions.next_deadline()) => {
                     self.check_own_pause(controller);
@@ -285,7 +285,7 @@ impl ActiveTerm {
         for (broker, broker_epoch) in self.sessions.take_expired(seen, now) {
             if self.image.broker(broker).is_some_and(|b| b.broker_epoch == broker_epoch && !b.fenced) {
                 let reason = self.sessions.fence_reason(broker, now);
-                let what = "fencing the broker: it has disconnected or does not answer";
+                let what = "fencing the broker: it has disconnected or does not respond";
                 tracing::info!(%broker, %broker_epoch, ?reason, "{what}");
                 self.propose(NodeCommand::FenceBroker { broker, broker_epoch, reason });
             }
@@ -387,13 +387,13 @@ impl ActiveTerm {
         self.pauses = pauses;
         match committed {
             Ok(()) => {
-                decided.into_iter().for_each(|(proposal, result)| proposal.answer(result));
+                decided.into_iter().for_each(|(proposal, result)| proposal.respond(result));
                 Ok(())
             }
             Err(error) => {
                 // Refused commands get this error too. A command may have been refused because of an earlier
                 // one in the same entry, which is not committed now.
-                decided.into_iter().for_each(|(proposal, _)| proposal.refuse(error.clone()));
+                decided.into_iter().for_each(|(proposal, _)| proposal.reject(error.clone()));
                 if error.code() == v1::ErrorCode::Conflict { Ok(()) } else { Err(Deposed) }
             }
         }
@@ -424,7 +424,7 @@ impl ActiveTerm {
             Ok(Err(error)) => Err(v1::Error::new(ErrorCode::ControllerNotAvailable, error.to_string())),
             Err(_) => Err(v1::Error::new(
                 ErrorCode::ControllerNotAvailable,
-                format!("no quorum of controllers answered within {timeout:?}; nothing was changed"),
+                format!("no quorum of controllers responded within {timeout:?}; nothing was changed"),
             )),
         }
     }
@@ -481,7 +481,7 @@ impl ActiveTerm {
                 Err(not_active(controller.me, &controller.raft.metrics().borrow()))
             }
             Ok(Err(error)) => Err(outcome_unknown(&error.to_string())),
-            Err(_) => Err(outcome_unknown(&format!("no quorum of controllers answered within {timeout:?}"))),
+            Err(_) => Err(outcome_unknown(&format!("no quorum of controllers responded within {timeout:?}"))),
         }
     }
 }

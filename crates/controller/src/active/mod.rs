@@ -84,10 +84,10 @@ impl ActiveLoop {
                 _ = self.stopping.changed() => break,
                 Some(proposal) = self.commands.recv() => {
                     let error = not_active(self.me, &metrics.borrow());
-                    proposal.refuse(error);
+                    proposal.reject(error);
                     // Refuses all waiting commands at once, so that none waits for the others.
                     while let Ok(proposal) = self.commands.try_recv() {
-                        proposal.refuse(not_active(self.me, &metrics.borrow()));
+                        proposal.reject(not_active(self.me, &metrics.borrow()));
                     }
                 }
                 Some(_) = self.events.recv() => {}
@@ -104,7 +104,7 @@ impl ActiveLoop {
         self.role.send_replace(Role::Standby);
         self.commands.close();
         while let Some(proposal) = self.commands.recv().await {
-            proposal.refuse(not_active(self.me, &metrics.borrow()));
+            proposal.reject(not_active(self.me, &metrics.borrow()));
         }
     }
 

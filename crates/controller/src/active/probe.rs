@@ -31,7 +31,7 @@ impl PortProbes {
             let net = Arc::clone(net);
             probes.spawn(async move {
                 tokio::time::sleep(delay).await;
-                is_refused(&*net, &endpoint).await.then_some((id, epoch))
+                is_rejected(&*net, &endpoint).await.then_some((id, epoch))
             });
         }
         Self(probes)
@@ -39,7 +39,7 @@ impl PortProbes {
 
     /// Returns the next broker that refuses connections. Never resolves once all attempts are over. The future
     /// can be dropped and the method called again.
-    pub(super) async fn next_refused(&mut self) -> (BrokerId, BrokerEpoch) {
+    pub(super) async fn next_rejected(&mut self) -> (BrokerId, BrokerEpoch) {
         loop {
             match self.0.join_next().await {
                 Some(Ok(Some(found))) => return found,
@@ -50,7 +50,7 @@ impl PortProbes {
     }
 }
 
-async fn is_refused(net: &dyn Net, endpoint: &HostPort) -> bool {
+async fn is_rejected(net: &dyn Net, endpoint: &HostPort) -> bool {
     match net.connect(&endpoint.host, endpoint.port).await {
         Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
         Ok(_) => false,

@@ -39,20 +39,20 @@ impl Proposal {
         self.reply.is_some()
     }
 
-    pub(crate) fn answer(self, result: Result<AppliedCommand, v1::Error>) {
+    pub(crate) fn respond(self, result: Result<AppliedCommand, v1::Error>) {
         match self.reply {
             // If the caller does not wait any more, its result is dropped.
             Some(reply) => _ = reply.send(result),
             None => {
                 if let Err(error) = result {
-                    tracing::debug!(reason = error.message, "a command of the active controller itself was refused");
+                    tracing::debug!(reason = error.message, "a command of the active controller itself was rejected");
                 }
             }
         }
     }
 
-    pub(crate) fn refuse(self, error: v1::Error) {
-        self.answer(Err(error));
+    pub(crate) fn reject(self, error: v1::Error) {
+        self.respond(Err(error));
     }
 }
 
@@ -116,7 +116,7 @@ impl Proposals {
             // The command was taken from the queue, and its result was never sent. So it may have been
             // committed.
             Ok(Err(_)) => Err(outcome_unknown("the controller stopped meanwhile")),
-            Err(_) => Err(outcome_unknown(&format!("there was no answer within {deadline:?}"))),
+            Err(_) => Err(outcome_unknown(&format!("there was no response within {deadline:?}"))),
         }
     }
 

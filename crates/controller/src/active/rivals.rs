@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn t18_a_process_that_ran_beside_a_broker_does_not_take_its_id_when_the_broker_restarts() {
+    fn a_process_that_ran_beside_a_broker_does_not_take_its_id_when_the_broker_restarts() {
         let mut controller = Controller::stop_broker_beside(false, Duration::from_secs(1));
         assert!(matches!(controller.start_process("other", false), Err(CommandError::BrokerIdReserved { .. })));
         assert_eq!(controller.start_process("real", true), Ok(()));
@@ -178,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn t18_a_rival_replaces_a_broker_that_stays_away() {
+    fn a_rival_replaces_a_broker_that_stays_away() {
         let mut controller = Controller::stop_broker_beside(false, Duration::from_secs(1));
         controller.now += RESERVED_FOR;
         assert_eq!(controller.start_process("other", false), Ok(()));
     }
 
     #[test]
-    fn t18_late_heartbeats_of_a_dead_broker_do_not_keep_its_successor_out() {
+    fn late_heartbeats_of_a_dead_broker_do_not_keep_its_successor_out() {
         let mut controller = Controller::stop_broker_beside(false, Duration::from_millis(100));
         assert_eq!(controller.start_process("other", false), Ok(()));
     }

@@ -113,7 +113,7 @@ impl LivenessTracker {
 
     /// Notes that the broker refused a connection. Has no effect on a broker that has an open stream: it may
     /// listen on another port now.
-    pub(crate) fn on_port_refused(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch, now: Instant) {
+    pub(crate) fn on_connection_refused(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch, now: Instant) {
         if let Some(session) = self.brokers.get_mut(&broker)
             && session.broker_epoch == broker_epoch
             && session.connection.is_none()
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_or_refused_connection_is_told_from_silence() {
+    async fn a_closed_or_rejected_connection_is_told_from_silence() {
         let now = Instant::now();
         let reason = |sessions: &LivenessTracker, at| sessions.fence_reason(BROKER, at).unwrap();
         let mut sessions = opened(now);
@@ -266,9 +266,9 @@ mod tests {
         let mut sessions = LivenessTracker::new(&known(), TIMEOUT, GRACE, now);
         let unknown = FenceReason { cause: FenceCause::Silent, unheard_ms: None };
         assert_eq!(reason(&sessions, now + TIMEOUT), unknown, "it has not connected to this controller");
-        sessions.on_port_refused(BROKER, EPOCH, now);
-        let refused = FenceReason { cause: FenceCause::ConnectionClosed, unheard_ms: None };
-        assert_eq!(reason(&sessions, now + GRACE), refused);
+        sessions.on_connection_refused(BROKER, EPOCH, now);
+        let rejected = FenceReason { cause: FenceCause::ConnectionClosed, unheard_ms: None };
+        assert_eq!(reason(&sessions, now + GRACE), rejected);
     }
 
     #[tokio::test]
@@ -285,16 +285,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broker_that_refuses_connections_expires_after_the_grace_unless_it_has_a_stream() {
+    async fn a_broker_that_rejects_connections_expires_after_the_grace_unless_it_has_a_stream() {
         let now = Instant::now();
         let mut sessions = opened(now);
-        sessions.on_port_refused(BROKER, EPOCH, now);
+        sessions.on_connection_refused(BROKER, EPOCH, now);
         assert!(sessions.take_expired(MetadataVersion::ZERO, now + TIMEOUT - ms(1)).is_empty(), "it has a stream");
 
         let mut sessions = LivenessTracker::new(&known(), TIMEOUT, GRACE, now);
-        sessions.on_port_refused(BROKER, BrokerEpoch::new(4), now);
+        sessions.on_connection_refused(BROKER, BrokerEpoch::new(4), now);
         assert!(sessions.take_expired(MetadataVersion::ZERO, now + GRACE).is_empty(), "that was another incarnation");
-        sessions.on_port_refused(BROKER, EPOCH, now);
+        sessions.on_connection_refused(BROKER, EPOCH, now);
         assert_eq!(sessions.take_expired(MetadataVersion::ZERO, now + GRACE), [(BROKER, EPOCH)]);
     }
 
@@ -349,7 +349,7 @@ mod tests {
             }
             assert!(sessions.take_expired(MetadataVersion::ZERO, resumed + TIMEOUT - ms(1)).is_empty(), "{closes}");
             // A broker whose port refuses connections has died.
-            sessions.on_port_refused(BROKER, EPOCH, resumed);
+            sessions.on_connection_refused(BROKER, EPOCH, resumed);
             assert_eq!(sessions.take_expired(MetadataVersion::ZERO, resumed + GRACE), [(BROKER, EPOCH)]);
         }
     }

@@ -39,7 +39,7 @@ impl Addresses {
     }
 
     /// Notes that `controller` did not answer at `at`. The next attempt goes to the next known address.
-    pub(super) fn on_no_answer(&mut self, controller: u64, listed: &ControllerNode, at: &ControllerNode) {
+    pub(super) fn on_no_response(&mut self, controller: u64, listed: &ControllerNode, at: &ControllerNode) {
         // Several calls to one address may fail at the same time: only the first one counts.
         if self.address_to_try(controller, listed) == *at {
             *self.failures.entry((controller, listed.clone())).or_default() += 1;
@@ -66,17 +66,17 @@ mod tests {
     }
 
     #[test]
-    fn a_controller_that_does_not_answer_is_tried_at_all_known_addresses_in_turn() {
+    fn a_controller_that_does_not_respond_is_tried_at_all_known_addresses_in_turn() {
         let mut addresses = Addresses::new(BTreeMap::from([(2, node(20))]));
         assert_eq!(addresses.address_to_try(2, &node(10)), node(10));
-        addresses.on_no_answer(2, &node(10), &node(10));
-        addresses.on_no_answer(2, &node(10), &node(10));
+        addresses.on_no_response(2, &node(10), &node(10));
+        addresses.on_no_response(2, &node(10), &node(10));
         assert_eq!(addresses.address_to_try(2, &node(10)), node(20), "two calls that failed at once count as one");
         assert!(addresses.set_stated(2, node(30)) && !addresses.set_stated(2, node(30)));
         let mut tried = Vec::new();
         for _ in 0..3 {
             let at = addresses.address_to_try(2, &node(10));
-            addresses.on_no_answer(2, &node(10), &at);
+            addresses.on_no_response(2, &node(10), &at);
             tried.push(at.port);
         }
         tried.sort_unstable();

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::network::Peers;
 use super::{ControllerNode, LogId, Metrics, Raft, Vote};
-use crate::standing::Standing;
+use crate::eligibility::VoterEligibility;
 
 /// The time at which this controller last heard from a leader. Clones share it.
 #[derive(Clone)]
@@ -73,7 +73,7 @@ pub(crate) struct Elections {
     pub me: u64,
     pub raft: Raft,
     pub peers: Arc<Peers>,
-    pub standing: Standing,
+    pub eligibility: VoterEligibility,
     pub contact: LeaderContact,
     pub entropy: Arc<dyn Entropy>,
     /// A leader counts as dead after a silence of a random length between these two. The shorter one is as long
@@ -99,7 +99,7 @@ impl Elections {
             }
             let membership = now.membership_config.membership();
             let voters: BTreeSet<u64> = membership.voter_ids().collect();
-            let may_be_elected = voters.contains(&self.me) && !self.standing.is_incomplete();
+            let may_be_elected = voters.contains(&self.me) && !self.eligibility.is_incomplete();
             if now.state == ServerState::Leader || !may_be_elected || Instant::now() < not_before {
                 continue;
             }
@@ -190,8 +190,8 @@ pub(crate) async fn hand_over(me: u64, raft: &Raft, peers: &Peers, deadline: Dur
     let request = HandOverRequest { term: now.current_term, successor };
     let call = async |id: u64| {
         let Some(node) = membership.get_node(&id) else { return false };
-        let answer: Result<HandOverResponse, _> = peers.hand_over(id, node, request.clone(), deadline).await;
-        answer.is_ok()
+        let response: Result<HandOverResponse, _> = peers.hand_over(id, node, request.clone(), deadline).await;
+        response.is_ok()
     };
     let others_told = futures::future::join_all(others[1..].iter().map(|id| call(*id))).await;
     let is_accepted = call(successor).await;

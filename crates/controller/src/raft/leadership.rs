@@ -51,8 +51,8 @@ impl ConfirmedLeadership {
             return true;
         }
         let (Ok(_asking), Some(node)) = (self.asking.try_lock(), peers.stated_address(leader)) else { return false };
-        let answer = peers.confirm_leadership(leader, &node, LeadershipRequest { term }, deadline).await;
-        let is_confirmed = answer.is_ok_and(|leadership| leadership.is_confirmed);
+        let response = peers.confirm_leadership(leader, &node, LeadershipRequest { term }, deadline).await;
+        let is_confirmed = response.is_ok_and(|leadership| leadership.is_confirmed);
         if is_confirmed {
             self.term.store(term, Ordering::Release);
         }

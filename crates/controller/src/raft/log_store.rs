@@ -65,7 +65,7 @@ impl LogStore {
         let mut expected = None;
         for (index, bytes) in stored.log {
             if expected.is_some_and(|expected| expected != index) {
-                return Err(StoreError::Damaged(format!("the Raft log has a gap before index {index}")));
+                return Err(StoreError::Corrupt(format!("the Raft log has a gap before index {index}")));
             }
             expected = Some(index + 1);
             let entry: Entry = decode("a Raft log entry", &bytes)

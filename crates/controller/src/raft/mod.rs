@@ -94,13 +94,13 @@ pub(crate) async fn open(store: Arc<dyn MetaStore>) -> Result<(LogStore, StateMa
     // Entries may be purged only once the snapshot has their effect. Otherwise a part of the metadata would be
     // missing without notice.
     if log.purged().map(|id| id.index) > machine.position().map(|id| id.index) {
-        return Err(StoreError::Damaged("the Raft log was purged beyond the snapshot".to_owned()));
+        return Err(StoreError::Corrupt("the Raft log was purged beyond the snapshot".to_owned()));
     }
     Ok((log, machine))
 }
 
 pub(crate) fn decode<T: for<'a> Deserialize<'a>>(what: &str, bytes: &[u8]) -> Result<T, StoreError> {
-    serde_json::from_slice(bytes).map_err(|error| StoreError::Damaged(format!("{what}: {error}")))
+    serde_json::from_slice(bytes).map_err(|error| StoreError::Corrupt(format!("{what}: {error}")))
 }
 
 #[cfg(test)]

@@ -27,8 +27,8 @@ use super::addresses::Addresses;
 use super::leadership::{Leadership, LeadershipRequest};
 use super::reach::Reachability;
 use super::{AppliedState, ControllerNode, TypeConfig};
+use crate::bootstrap::{LogSummary, LogSummaryRequest};
 use crate::config::ControllerConfig;
-use crate::founding::{Knowledge, KnowledgeRequest};
 
 /// A connection without an answer for this long is replaced by a new one. After a network failure the old one
 /// may never work again.
@@ -72,13 +72,13 @@ pub(crate) struct Peers {
 
 struct PeerConnection {
     channel: Channel,
-    last_answer: Instant,
+    last_response: Instant,
 }
 
 /// The reason why a call has no answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum CallError {
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     #[error("controller {to} can't be reached: {message}")]
     Unreachable { to: u64, message: String },
@@ -93,7 +93,7 @@ enum Method {
     InstallSnapshot,
     PreVote,
     HandOver,
-    Knowledge,
+    LogSummary,
     ConfirmLeadership,
 }
 
@@ -166,20 +166,20 @@ impl Peers {
         }
     }
 
-    pub(crate) async fn knowledge(
+    pub(crate) async fn log_summary(
         &self,
         to: u64,
         node: &ControllerNode,
-        body: KnowledgeRequest,
+        body: LogSummaryRequest,
         deadline: Duration,
-    ) -> Result<Knowledge, CallError> {
-        self.call(Method::Knowledge, to, node, body, deadline).await
+    ) -> Result<LogSummary, CallError> {
+        self.call(Method::LogSummary, to, node, body, deadline).await
     }
 
     /// Returns an error unless the controller `to` answers at `node`, and belongs to this cluster or to none yet. Does
     /// not count as a call to a member of the quorum, because `to` may never become one.
     pub(crate) async fn probe(&self, to: u64, node: &ControllerNode, deadline: Duration) -> Result<(), CallError> {
-        self.call_at(Method::Knowledge, to, node, KnowledgeRequest {}, deadline).await.map(|_: Knowledge| ())
+        self.call_at(Method::LogSummary, to, node, LogSummaryRequest {}, deadline).await.map(|_: LogSummary| ())
     }
 
     pub(crate) async fn confirm_leadership(
@@ -215,7 +215,7 @@ impl Peers {
     fn channel(&self, node: &ControllerNode) -> Channel {
         let mut connections = lock(&self.connections);
         let connection = connections.entry((node.host.clone(), node.port)).or_insert_with(|| self.connect(node));
-        if connection.last_answer.elapsed() > SILENCE_MAX {
+        if connection.last_response.elapsed() > SILENCE_MAX {
             *connection = self.connect(node);
         }
         connection.channel.clone()
@@ -223,13 +223,13 @@ impl Peers {
 
     fn connect(&self, node: &ControllerNode) -> PeerConnection {
         let channel = highwater_env::node_channel(&self.net, &node.host, node.port);
-        PeerConnection { channel, last_answer: Instant::now() }
+        PeerConnection { channel, last_response: Instant::now() }
     }
 
-    fn note_answer(&self, node: &ControllerNode) {
+    fn note_response(&self, node: &ControllerNode) {
         let mut connections = lock(&self.connections);
         if let Some(connection) = connections.get_mut(&(node.host.clone(), node.port)) {
-            connection.last_answer = Instant::now();
+            connection.last_response = Instant::now();
         }
     }
 
@@ -240,8 +240,8 @@ impl Peers {
     }
 
     fn log_end_of_silence(&self, controller: u64) {
-        if let Some(silence) = lock(&self.reach).on_answer(controller, Instant::now()) {
-            tracing::info!(controller, after = ?silence, "the controller answers again");
+        if let Some(silence) = lock(&self.reach).on_response(controller, Instant::now()) {
+            tracing::info!(controller, after = ?silence, "the controller responds again");
         }
     }
 
@@ -260,7 +260,7 @@ impl Peers {
             address = %at,
             since = ?silence,
             %error,
-            "a controller does not answer: {consequence}"
+            "a controller does not respond: {consequence}"
         );
     }
 
@@ -283,7 +283,7 @@ impl Peers {
                 self.log_end_of_silence(to);
             }
             Err(error) => {
-                lock(&self.addresses).on_no_answer(to, listed, &at);
+                lock(&self.addresses).on_no_response(to, listed, &at);
                 self.log_silence(to, &at, error);
             }
         }
@@ -312,16 +312,16 @@ impl Peers {
                 Method::InstallSnapshot => client.install_snapshot(request).await,
                 Method::PreVote => client.pre_vote(request).await,
                 Method::HandOver => client.hand_over(request).await,
-                Method::Knowledge => client.knowledge(request).await,
+                Method::LogSummary => client.log_summary(request).await,
                 Method::ConfirmLeadership => client.confirm_leadership(request).await,
             }
         };
-        let answer = tokio::time::timeout(deadline, call).await.map_err(|_| CallError::Timeout(deadline))?;
-        let answer =
-            answer.map_err(|status| CallError::Unreachable { to, message: error_from_status(&status).message })?;
-        self.note_answer(node);
-        self.note_feature_level(to, answer.get_ref());
-        serde_json::from_slice(&answer.into_inner().payload)
+        let response = tokio::time::timeout(deadline, call).await.map_err(|_| CallError::Timeout(deadline))?;
+        let response =
+            response.map_err(|status| CallError::Unreachable { to, message: error_from_status(&status).message })?;
+        self.note_response(node);
+        self.note_feature_level(to, response.get_ref());
+        serde_json::from_slice(&response.into_inner().payload)
             .map_err(|error| CallError::InvalidMessage(error.to_string()))
     }
 }
@@ -377,8 +377,8 @@ impl Peer {
         // The deadline is a little shorter than openraft's own, so that this module still sees that the call
         // timed out.
         let deadline = option.hard_ttl().mul_f32(0.95);
-        let answer = self.peers.call(method, self.target, &self.node, body, deadline).await;
-        answer.map_err(|error| match &error {
+        let response = self.peers.call(method, self.target, &self.node, body, deadline).await;
+        response.map_err(|error| match &error {
             CallError::Timeout(timeout) => {
                 RPCError::Timeout(Timeout { action, id: self.peers.me, target: self.target, timeout: *timeout })
             }
@@ -403,9 +403,9 @@ impl RaftNetwork<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RpcError<RaftError<u64, InstallSnapshotError>>> {
         let sent = self.send(Method::InstallSnapshot, RPCTypes::InstallSnapshot, request, &option).await;
-        let answer: Result<_, InstallSnapshotError> = sent?;
+        let response: Result<_, InstallSnapshotError> = sent?;
         // The receiver wants the snapshot again from its beginning.
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, RaftError::APIError(error))))
+        response.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, RaftError::APIError(error))))
     }
 
     async fn vote(

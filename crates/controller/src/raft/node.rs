@@ -11,10 +11,10 @@ use super::leadership::ConfirmedLeadership;
 use super::network::{Network, Peers};
 use super::service::RaftCalls;
 use super::{AppliedState, LogStore, Raft, SeededRuntime};
+use crate::bootstrap::Bootstrapper;
 use crate::config::ControllerConfig;
+use crate::eligibility::{VoterEligibility, check_cluster_id};
 use crate::error::StartError;
-use crate::founding::Founder;
-use crate::standing::{Standing, check_cluster_id};
 use crate::store::MetaStore;
 
 /// The size in bytes of a snapshot's part in one message. Encoded as JSON it is up to four times as large.
@@ -31,7 +31,7 @@ pub(crate) struct RaftNode {
     pub raft: Raft,
     pub applied: AppliedState,
     pub peers: Arc<Peers>,
-    pub standing: Standing,
+    pub eligibility: VoterEligibility,
     log: LogStore,
     contact: LeaderContact,
 }
@@ -43,7 +43,7 @@ impl RaftNode {
         env: Env,
         store: Arc<dyn MetaStore>,
     ) -> Result<Self, StartError> {
-        let standing = Standing::open(&config, Arc::clone(&store)).await?;
+        let eligibility = VoterEligibility::open(&config, Arc::clone(&store)).await?;
         let (log, machine) = super::open(store).await?;
         let applied = machine.applied();
         let peers = Arc::new(Peers::new(&config, Arc::clone(&env.net), applied.clone()));
@@ -57,7 +57,7 @@ impl RaftNode {
             let _ = raft.shutdown().await;
             return Err(error);
         }
-        Ok(Self { config, env, raft, applied, peers, standing, log, contact: LeaderContact::new() })
+        Ok(Self { config, env, raft, applied, peers, eligibility, log, contact: LeaderContact::new() })
     }
 
     /// Returns the service that handles the other controllers' calls.
@@ -68,8 +68,8 @@ impl RaftNode {
             applied: self.applied.clone(),
             contact: self.contact.clone(),
             lease: self.config.lease(),
-            cluster_id: self.config.settings.cluster_id.clone().or(self.standing.cluster_id().await),
-            standing: self.standing.clone(),
+            cluster_id: self.config.settings.cluster_id.clone().or(self.eligibility.cluster_id().await),
+            eligibility: self.eligibility.clone(),
             log: self.log.clone(),
             peers: Arc::clone(&self.peers),
             leadership: ConfirmedLeadership::default(),
@@ -84,7 +84,7 @@ impl RaftNode {
             me: config.settings.id.get(),
             raft: self.raft.clone(),
             peers: Arc::clone(&self.peers),
-            standing: self.standing.clone(),
+            eligibility: self.eligibility.clone(),
             contact: self.contact.clone(),
             entropy: Arc::clone(&self.env.entropy),
             timeout_min: config.lease(),
@@ -95,13 +95,13 @@ impl RaftNode {
     }
 
     /// Returns the task that founds a cluster if there is none yet.
-    pub(crate) fn founder(&self) -> Founder {
-        Founder {
+    pub(crate) fn bootstrapper(&self) -> Bootstrapper {
+        Bootstrapper {
             config: Arc::clone(&self.config),
             raft: self.raft.clone(),
             log: self.log.clone(),
             peers: Arc::clone(&self.peers),
-            standing: self.standing.clone(),
+            eligibility: self.eligibility.clone(),
         }
     }
 }

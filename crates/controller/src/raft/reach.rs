@@ -43,7 +43,7 @@ impl Reachability {
     }
 
     /// Notes that `controller` has answered. If its silence was logged, returns how long it lasted.
-    pub(super) fn on_answer(&mut self, controller: u64, now: Instant) -> Option<Duration> {
+    pub(super) fn on_response(&mut self, controller: u64, now: Instant) -> Option<Duration> {
         // This is the normal case, and has to be fast.
         if self.silent.is_empty() {
             return None;
@@ -92,7 +92,7 @@ mod tests {
         let now = Instant::now();
         let after = |ms: u64| now + Duration::from_millis(ms);
         assert_eq!(reach.on_failure(2, now), None);
-        assert_eq!(reach.on_answer(2, after(500)), None, "a short silence is not told of");
+        assert_eq!(reach.on_response(2, after(500)), None, "a short silence is not told of");
         assert_eq!(reach.on_failure(2, after(600)), None);
         assert_eq!(reach.on_failure(2, after(1700)), Some(Duration::from_millis(1100)));
         assert_eq!(reach.on_failure(2, after(1800)), None, "once");
@@ -104,7 +104,7 @@ mod tests {
         assert!(
             reach.describe_consequence(&voters, after(2900)).contains("1 of 3 controllers are left and 2 are needed")
         );
-        assert_eq!(reach.on_answer(2, after(3600)), Some(Duration::from_secs(3)));
-        assert_eq!(reach.on_answer(2, after(3700)), None);
+        assert_eq!(reach.on_response(2, after(3600)), Some(Duration::from_secs(3)));
+        assert_eq!(reach.on_response(2, after(3700)), None);
     }
 }

@@ -23,8 +23,8 @@ use super::election::{
 use super::leadership::{ConfirmedLeadership, Leadership, LeadershipRequest};
 use super::network::{Envelope, Peers, raft_message};
 use super::{AppliedState, LogId, LogStore, Raft, TypeConfig};
-use crate::founding::{Knowledge, KnowledgeRequest};
-use crate::standing::Standing;
+use crate::bootstrap::{LogSummary, LogSummaryRequest};
+use crate::eligibility::VoterEligibility;
 
 /// Answers other controllers.
 pub(crate) struct RaftCalls {
@@ -36,7 +36,7 @@ pub(crate) struct RaftCalls {
     pub lease: Duration,
     /// The cluster's id from the configuration or the disk. It counts until the metadata states the id.
     pub cluster_id: Option<String>,
-    pub standing: Standing,
+    pub eligibility: VoterEligibility,
     pub log: LogStore,
     pub peers: Arc<Peers>,
     pub leadership: ConfirmedLeadership,
@@ -45,20 +45,20 @@ pub(crate) struct RaftCalls {
 /// A log index that no log ever reaches.
 const INDEX_MAX: u64 = u64::MAX - 1;
 
-fn refuse(code: ErrorCode, message: impl Into<String>) -> Status {
+fn reject(code: ErrorCode, message: impl Into<String>) -> Status {
     status_from_error(v1::Error::new(code, message))
 }
 
 fn invalid(message: impl Into<String>) -> Status {
-    refuse(ErrorCode::InvalidRequest, message)
+    reject(ErrorCode::InvalidRequest, message)
 }
 
 fn stopped(error: &dyn std::error::Error) -> Status {
-    refuse(ErrorCode::Unavailable, format!("this controller has stopped: {error}"))
+    reject(ErrorCode::Unavailable, format!("this controller has stopped: {error}"))
 }
 
-fn answer<A: Serialize>(body: &A) -> Result<Response<RaftMessage>, Status> {
-    let payload = serde_json::to_vec(body).map_err(|error| refuse(ErrorCode::Internal, error.to_string()))?;
+fn reply<A: Serialize>(body: &A) -> Result<Response<RaftMessage>, Status> {
+    let payload = serde_json::to_vec(body).map_err(|error| reject(ErrorCode::Internal, error.to_string()))?;
     Ok(Response::new(raft_message(payload)))
 }
 
@@ -96,7 +96,7 @@ impl RaftCalls {
     /// Refuses messages of a leader that may have been replaced, while this controller lacks metadata; see
     /// [`ConfirmedLeadership`].
     async fn check_leader(&self, leader: u64, term: u64) -> Result<(), Status> {
-        if !self.standing.needs_confirmed_leader() || mutation::is_on(Mutation::EmptyControllerVotes) {
+        if !self.eligibility.needs_confirmed_leader() || mutation::is_on(Mutation::EmptyControllerVotes) {
             return Ok(());
         }
         if self.leadership.confirm(&self.peers, leader, term, self.lease).await {
@@ -107,7 +107,7 @@ impl RaftCalls {
              term {term}",
             self.me
         );
-        Err(refuse(ErrorCode::Conflict, message))
+        Err(reject(ErrorCode::Conflict, message))
     }
 }
 
@@ -118,7 +118,7 @@ fn check_vote(from: u64, vote: &Vote<u64>) -> Result<(), Status> {
         return Ok(());
     }
     let message = format!("controller {from} sends a vote that belongs to controller {owner}");
-    Err(refuse(ErrorCode::ClusterNotAuthorized, message))
+    Err(reject(ErrorCode::ClusterNotAuthorized, message))
 }
 
 /// Checks what openraft assumes about the entries of a leader: the sender was elected, and the log has no gap.
@@ -148,12 +148,12 @@ impl RaftService for RaftCalls {
         check_vote(from, &request.vote)?;
         check_entries(&request)?;
         self.check_leader(from, request.vote.leader_id.term).await?;
-        self.standing.note_leader_commit(request.leader_commit);
+        self.eligibility.note_leader_commit(request.leader_commit);
         let result = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
         if !matches!(result, AppendEntriesResponse::HigherVote(_)) {
             self.contact.restart();
         }
-        answer(&result)
+        reply(&result)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -163,17 +163,17 @@ impl RaftService for RaftCalls {
         if request.vote.committed {
             return Err(invalid("a vote is asked for by a controller that claims to be elected"));
         }
-        if !self.standing.may_vote_for(request.last_log_id) {
+        if !self.eligibility.may_vote_for(request.last_log_id) {
             let message =
                 format!("controller {} lacks metadata, and votes once a leader has sent it everything", self.me);
-            return Err(refuse(ErrorCode::Conflict, message));
+            return Err(reject(ErrorCode::Conflict, message));
         }
         let result = self.raft.vote(request).await.map_err(|error| stopped(&error))?;
         if result.vote_granted {
             // Gives the candidate time to become the leader, before this controller asks for votes itself.
             self.contact.restart();
         }
-        answer(&result)
+        reply(&result)
     }
 
     async fn install_snapshot(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -198,7 +198,7 @@ impl RaftService for RaftCalls {
             Err(RaftError::APIError(error)) => Err(error),
             Err(RaftError::Fatal(error)) => return Err(stopped(&error)),
         };
-        answer(&result)
+        reply(&result)
     }
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -222,9 +222,9 @@ impl RaftService for RaftCalls {
             "asked for a pre-vote"
         );
         let may_vote =
-            self.standing.may_vote_for(request.last_log_id) && request.last_log_id >= last_log_id(&self.raft);
+            self.eligibility.may_vote_for(request.last_log_id) && request.last_log_id >= last_log_id(&self.raft);
         let granted = !leads && self.contact.silence() >= self.lease && may_vote;
-        answer(&PreVoteResponse { granted })
+        reply(&PreVoteResponse { granted })
     }
 
     async fn hand_over(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -250,20 +250,20 @@ impl RaftService for RaftCalls {
             leader_commit: None,
         };
         self.raft.append_entries(hand_over).await.map_err(|error| stopped(&error))?;
-        if request.successor == self.me && !self.standing.is_incomplete() {
+        if request.successor == self.me && !self.eligibility.is_incomplete() {
             self.raft.trigger().elect().await.map_err(|error| stopped(&error))?;
         } else {
             self.contact.restart();
         }
-        answer(&HandOverResponse {})
+        reply(&HandOverResponse {})
     }
 
-    async fn knowledge(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let (_, KnowledgeRequest {}) = self.open_envelope(request)?;
+    async fn log_summary(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        let (_, LogSummaryRequest {}) = self.open_envelope(request)?;
         let applied = self.applied.image().cluster_id.clone();
         let cluster_id =
-            if applied.is_empty() { self.standing.cluster_id().await.unwrap_or_default() } else { applied };
-        answer(&Knowledge { last_log_id: self.log.last_log_id(), cluster_id })
+            if applied.is_empty() { self.eligibility.cluster_id().await.unwrap_or_default() } else { applied };
+        reply(&LogSummary { last_log_id: self.log.last_log_id(), cluster_id })
     }
 
     async fn confirm_leadership(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -271,7 +271,7 @@ impl RaftService for RaftCalls {
         // This asks the other controllers, and succeeds if a majority answers. The controller that wants the
         // confirmation refuses to answer, so it does not count.
         let is_followed = self.raft.get_read_log_id().await.is_ok();
-        answer(&Leadership { is_confirmed: is_followed && self.raft.metrics().borrow().current_term == term })
+        reply(&Leadership { is_confirmed: is_followed && self.raft.metrics().borrow().current_term == term })
     }
 }
 
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_with_a_gap_are_refused() {
+    fn entries_with_a_gap_are_rejected() {
         assert!(check_entries(&request(None, &[id(1, 0), id(1, 1), id(2, 2)])).is_ok());
         assert!(check_entries(&request(Some(id(1, 4)), &[id(2, 5)])).is_ok());
         assert!(check_entries(&request(Some(id(1, 4)), &[])).is_ok());

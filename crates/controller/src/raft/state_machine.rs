@@ -132,7 +132,7 @@ impl StoredSnapshot {
 
     fn from_bytes(bytes: &Bytes) -> Result<Self, StoreError> {
         let end = bytes.iter().position(|byte| *byte == b'\n');
-        let end = end.ok_or_else(|| StoreError::Damaged("a snapshot without its first line".to_owned()))?;
+        let end = end.ok_or_else(|| StoreError::Corrupt("a snapshot without its first line".to_owned()))?;
         Ok(Self { meta: decode("a snapshot's first line", &bytes[..end])?, image: bytes.slice(end + 1..) })
     }
 }
@@ -142,7 +142,7 @@ impl StateMachine {
         let snapshot = snapshot.map(StoredSnapshot::from_bytes).transpose()?;
         let image = match &snapshot {
             Some(snapshot) => ClusterImage::from_json(&snapshot.image).map_err(|error| match error {
-                SnapshotError::Malformed(error) => StoreError::Damaged(error.to_string()),
+                SnapshotError::Malformed(error) => StoreError::Corrupt(error.to_string()),
                 SnapshotError::Unsupported(error) => StoreError::Unsupported(error),
             })?,
             None => ClusterImage::default(),
@@ -180,8 +180,8 @@ impl StateMachine {
         }
         Err(AnyError::error(format!(
             "this controller's metadata (version {}) has another history than that of the quorum (version {}): the \
-             folder of one of them was replaced by an older copy. To continue with the quorum's metadata, empty \
-             this controller's folder and start it. Keep a copy of the folder in case topics are missing",
+             directory of one of them was replaced by an older copy. To continue with the quorum's metadata, empty \
+             this controller's directory and start it. Keep a copy of the directory in case topics are missing",
             self.image.version, change.expected
         )))
     }

@@ -17,10 +17,10 @@ struct InSled;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for InSled {
     async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError> {
-        let folder = tempfile::tempdir().unwrap();
-        let store: Arc<dyn MetaStore> = Arc::new(SledStore::open(folder.path()).unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let store: Arc<dyn MetaStore> = Arc::new(SledStore::open(directory.path()).unwrap());
         let (log, machine) = open(store).await.unwrap();
-        Ok((folder, log, machine))
+        Ok((directory, log, machine))
     }
 }
 
@@ -48,7 +48,7 @@ fn id(term: u64, index: u64) -> LogId {
 }
 
 /// Returns an entry that creates the cluster. It is valid on an empty image only.
-fn founding(index: u64, cluster_id: &str) -> Entry {
+fn bootstrap(index: u64, cluster_id: &str) -> Entry {
     let records = vec![Record::ClusterCreated { cluster_id: cluster_id.to_owned() }];
     let change = MetadataChange { expected: MetadataVersion::ZERO, expected_term: 0, records: Arc::new(records) };
     Entry { log_id: id(1, index), payload: EntryPayload::Normal(change) }
@@ -61,7 +61,7 @@ fn blank(term: u64, index: u64) -> Entry {
 #[tokio::test]
 async fn a_change_decided_on_an_older_version_has_no_effect() {
     let (_, mut machine) = open(Arc::new(MemStore::default())).await.unwrap();
-    let outcomes = machine.apply([founding(1, "first"), founding(2, "second")]).await.unwrap();
+    let outcomes = machine.apply([bootstrap(1, "first"), bootstrap(2, "second")]).await.unwrap();
     assert!(outcomes[0].accepted && !outcomes[1].accepted);
     let image = machine.applied().image();
     assert_eq!((image.cluster_id.as_str(), image.version), ("first", MetadataVersion::new(1)));
@@ -70,7 +70,7 @@ async fn a_change_decided_on_an_older_version_has_no_effect() {
 /// A controller whose folder was replaced by another copy can have applied entries that the quorum never
 /// committed.
 #[tokio::test]
-async fn t53_a_controller_with_another_history_of_the_metadata_stops_instead_of_applying_more() {
+async fn a_controller_with_another_history_of_the_metadata_stops_instead_of_applying_more() {
     let entry = |index, expected, expected_term, record| {
         let expected = MetadataVersion::new(expected);
         let change = MetadataChange { expected, expected_term, records: Arc::new(vec![record]) };
@@ -84,7 +84,7 @@ async fn t53_a_controller_with_another_history_of_the_metadata_stops_instead_of_
     };
     let (_, mut machine) = open(Arc::new(MemStore::default())).await.unwrap();
     let outcomes = machine.apply([begins(1, 7), goes_on(2, 1, 7), goes_on(3, 1, 7)]).await.unwrap();
-    assert!(outcomes[1].accepted && !outcomes[2].accepted, "an older version of the same history is refused as ever");
+    assert!(outcomes[1].accepted && !outcomes[2].accepted, "an older version of the same history is rejected as ever");
     for other in [goes_on(4, 2, 8), goes_on(4, 3, 7)] {
         let error = machine.apply([other]).await.unwrap_err();
         assert!(error.to_string().contains("another history"), "{error}");
@@ -114,13 +114,13 @@ async fn a_controller_neither_applies_nor_opens_metadata_of_a_higher_feature_lev
 }
 
 #[tokio::test]
-async fn t45_a_crash_loses_neither_votes_nor_entries_that_were_acknowledged() {
+async fn a_crash_loses_neither_votes_nor_entries_that_were_acknowledged() {
     let store = Arc::new(MemStore::default());
     let (mut log, mut machine) = open(store.clone()).await.unwrap();
     log.save_vote(&Vote::new(3, 1)).await.unwrap();
-    log.blocking_append([founding(0, "c"), blank(3, 1), blank(3, 2)]).await.unwrap();
+    log.blocking_append([bootstrap(0, "c"), blank(3, 1), blank(3, 2)]).await.unwrap();
     log.save_committed(Some(id(3, 1))).await.unwrap();
-    machine.apply([founding(0, "c"), blank(3, 1)]).await.unwrap();
+    machine.apply([bootstrap(0, "c"), blank(3, 1)]).await.unwrap();
     store.crash(0);
 
     let (mut log, machine) = open(store).await.unwrap();
@@ -137,7 +137,7 @@ async fn t45_a_crash_loses_neither_votes_nor_entries_that_were_acknowledged() {
 async fn an_older_snapshot_never_replaces_a_newer_one() {
     let store = Arc::new(MemStore::default());
     let (_, mut machine) = open(store.clone()).await.unwrap();
-    machine.apply([founding(0, "c")]).await.unwrap();
+    machine.apply([bootstrap(0, "c")]).await.unwrap();
     let mut slow = machine.get_snapshot_builder().await;
     machine.apply([blank(2, 1), blank(2, 2)]).await.unwrap();
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
@@ -147,10 +147,10 @@ async fn an_older_snapshot_never_replaces_a_newer_one() {
 }
 
 #[tokio::test]
-async fn t43_a_damaged_snapshot_does_not_replace_the_current_one() {
+async fn a_corrupt_snapshot_does_not_replace_the_current_one() {
     let store = Arc::new(MemStore::default());
     let (_, mut machine) = open(store.clone()).await.unwrap();
-    machine.apply([founding(0, "c")]).await.unwrap();
+    machine.apply([bootstrap(0, "c")]).await.unwrap();
     let meta = SnapshotMeta { last_log_id: Some(id(9, 9)), ..SnapshotMeta::default() };
     let garbage = Box::new(Cursor::new(b"{\"version\":".to_vec()));
     assert!(machine.install_snapshot(&meta, garbage).await.is_err());
@@ -159,14 +159,14 @@ async fn t43_a_damaged_snapshot_does_not_replace_the_current_one() {
 }
 
 #[tokio::test]
-async fn damaged_data_is_reported_when_the_store_is_opened() {
+async fn corrupt_data_is_reported_when_the_store_is_opened() {
     let garbage = |key| vec![MetaOp::Put(key, bytes::Bytes::from_static(b"\xff{"))];
     let keys = [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged, MetaKey::Snapshot, MetaKey::Log(3)];
     for key in keys {
         let store = Arc::new(MemStore::default());
         store.write(garbage(key.clone())).await.unwrap();
         let error = open(store).await.err().unwrap_or_else(|| panic!("{key:?} passed"));
-        assert!(matches!(error, StoreError::Damaged(_)), "{error}");
+        assert!(matches!(error, StoreError::Corrupt(_)), "{error}");
     }
     // The log has a gap, or was purged beyond the snapshot.
     for ops in [
@@ -175,7 +175,7 @@ async fn damaged_data_is_reported_when_the_store_is_opened() {
     ] {
         let store = Arc::new(MemStore::default());
         store.write(ops).await.unwrap();
-        assert!(matches!(open(store).await.err(), Some(StoreError::Damaged(_))));
+        assert!(matches!(open(store).await.err(), Some(StoreError::Corrupt(_))));
     }
 }
 
@@ -187,7 +187,7 @@ fn entry_op(entry: &Entry) -> MetaOp {
 async fn brokers_that_are_a_little_behind_get_a_delta_and_others_a_snapshot() {
     let (_, mut machine) = open(Arc::new(MemStore::default())).await.unwrap();
     let applied = machine.applied();
-    machine.apply([founding(0, "c")]).await.unwrap();
+    machine.apply([bootstrap(0, "c")]).await.unwrap();
     let (records, to) = applied.records_since(MetadataVersion::ZERO, 1 << 20).unwrap();
     assert_eq!((records.len(), to), (1, MetadataVersion::new(1)));
     assert!(applied.records_since(MetadataVersion::new(1), 1).unwrap().0.is_empty());

@@ -56,6 +56,6 @@ fn brokers_behind(
     version: MetadataVersion,
 ) -> Vec<BrokerId> {
     let has = |id, epoch| brokers.get(id).is_some_and(|(of, applied)| *of == epoch && *applied >= version);
-    let in_service = image.brokers.values().filter(|broker| !broker.fenced);
-    in_service.filter(|broker| !has(&broker.id, broker.broker_epoch)).map(|broker| broker.id).collect()
+    let online = image.brokers.values().filter(|broker| !broker.fenced);
+    online.filter(|broker| !has(&broker.id, broker.broker_epoch)).map(|broker| broker.id).collect()
 }

@@ -57,16 +57,16 @@ pub(crate) struct ControllerCalls {
     pub net: Arc<dyn Net>,
 }
 
-fn refuse(error: impl Into<v1::Error>) -> Status {
+fn reject(error: impl Into<v1::Error>) -> Status {
     status_from_error(error.into())
 }
 
 fn invalid(message: impl Into<String>) -> Status {
-    refuse(v1::Error::new(ErrorCode::InvalidRequest, message))
+    reject(v1::Error::new(ErrorCode::InvalidRequest, message))
 }
 
 fn unexpected(response: &CommandResponse) -> Status {
-    refuse(v1::Error::new(ErrorCode::Internal, format!("an unexpected response: {response:?}")))
+    reject(v1::Error::new(ErrorCode::Internal, format!("an unexpected response: {response:?}")))
 }
 
 impl ControllerCalls {
@@ -75,13 +75,13 @@ impl ControllerCalls {
         let role = *self.role.borrow();
         match role {
             Role::Active { .. } => Ok(role),
-            Role::Standby => Err(refuse(not_active(self.me, &self.raft.metrics().borrow()))),
+            Role::Standby => Err(reject(not_active(self.me, &self.raft.metrics().borrow()))),
         }
     }
 
     async fn submit(&self, command: impl Into<Command>) -> Result<AppliedCommand, Status> {
         self.check_active()?;
-        self.proposals.submit(command.into(), COMMAND_TIMEOUT).await.map_err(refuse)
+        self.proposals.submit(command.into(), COMMAND_TIMEOUT).await.map_err(reject)
     }
 
     /// Waits until every unfenced broker has applied `version`. After that, a client sees the change at
@@ -97,7 +97,7 @@ impl ControllerCalls {
             () = tokio::time::sleep(self.config.session_timeout().min(APPLIED_TIMEOUT)) => {
                 tracing::info!(
                     %version,
-                    "some brokers have not applied the last command yet: answering without waiting for them"
+                    "some brokers have not applied the last command yet: responding without waiting for them"
                 );
             }
         }
@@ -123,11 +123,11 @@ impl ControllerService for ControllerCalls {
         let version = MetadataVersion::new(register.metadata_version);
         // A version without a cluster id may be of another cluster. The broker then gets a snapshot.
         let version = if register.cluster_id.is_empty() { MetadataVersion::ZERO } else { version };
-        let registration = convert::registration(register).map_err(refuse)?;
+        let registration = convert::registration(register).map_err(reject)?;
         let broker = registration.broker;
-        peer.check_is(NodeName::Broker(broker)).map_err(refuse)?;
+        peer.check_is(NodeName::Broker(broker)).map_err(reject)?;
         // The addresses for clients are not checked. They may be those of a proxy with a certificate of its own.
-        peer.check_internal_endpoint(&registration.internal_endpoint).map_err(refuse)?;
+        peer.check_internal_endpoint(&registration.internal_endpoint).map_err(reject)?;
         let decided = self.submit(NodeCommand::RegisterBroker(registration)).await?;
         let CommandResponse::Registered { broker_epoch, cluster_id } = decided.response else {
             return Err(unexpected(&decided.response));
@@ -175,8 +175,8 @@ impl ControllerService for ControllerCalls {
     ) -> Result<Response<AlterPartitionsResponse>, Status> {
         let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
         let request = request.into_inner();
-        peer.check_is(NodeName::Broker(BrokerId::new(request.broker_id))).map_err(refuse)?;
-        let partitions = convert::alter_partitions(request.partitions).map_err(refuse)?;
+        peer.check_is(NodeName::Broker(BrokerId::new(request.broker_id))).map_err(reject)?;
+        let partitions = convert::alter_partitions(request.partitions).map_err(reject)?;
         let command = NodeCommand::AlterPartitions {
             broker: BrokerId::new(request.broker_id),
             broker_epoch: BrokerEpoch::new(request.broker_epoch),
@@ -257,13 +257,13 @@ impl ControllerService for ControllerCalls {
         self.check_active()?;
         let request = request.into_inner();
         let endpoint = request.endpoint.ok_or_else(|| invalid("the new controller's endpoint is missing"))?;
-        let endpoint = convert::endpoint_of(endpoint).map_err(refuse)?;
+        let endpoint = convert::endpoint_of(endpoint).map_err(reject)?;
         let controller = ControllerId::new(request.controller_id);
         let membership = self.membership.clone();
         // A task of its own, because a change that has begun must come to its end also if the caller stops waiting.
         // Otherwise a controller that does not catch up would stay in the quorum's list.
         let adding = tokio::spawn(async move { membership.add(controller, endpoint).await });
-        adding.await.map_err(|failed| Status::internal(failed.to_string()))?.map_err(refuse)?;
+        adding.await.map_err(|failed| Status::internal(failed.to_string()))?.map_err(reject)?;
         Ok(Response::new(v1::AddControllerResponse {}))
     }
 
@@ -272,7 +272,7 @@ impl ControllerService for ControllerCalls {
         request: Request<v1::RemoveControllerRequest>,
     ) -> Result<Response<v1::RemoveControllerResponse>, Status> {
         self.check_active()?;
-        self.membership.remove(ControllerId::new(request.into_inner().controller_id)).await.map_err(refuse)?;
+        self.membership.remove(ControllerId::new(request.into_inner().controller_id)).await.map_err(reject)?;
         Ok(Response::new(v1::RemoveControllerResponse {}))
     }
 }

@@ -27,7 +27,7 @@ impl MetadataRedirect {
         format!("controller {} listens here; {brokers}", self.me)
     }
 
-    fn refusal(&self) -> Status {
+    fn rejection(&self) -> Status {
         status_from_error(v1::Error::new(ErrorCode::InvalidRequest, self.message()))
     }
 }
@@ -37,13 +37,13 @@ impl Metadata for MetadataRedirect {
     type WatchMetadataStream = futures::stream::Empty<Result<MetadataUpdate, Status>>;
 
     async fn get_metadata(&self, _: Request<GetMetadataRequest>) -> Result<Response<MetadataUpdate>, Status> {
-        Err(self.refusal())
+        Err(self.rejection())
     }
 
     async fn watch_metadata(
         &self,
         _: Request<WatchMetadataRequest>,
     ) -> Result<Response<Self::WatchMetadataStream>, Status> {
-        Err(self.refusal())
+        Err(self.rejection())
     }
 }

@@ -79,7 +79,7 @@ impl BrokerSession {
                         let connection = self.connection;
                         let heartbeat = Box::new(heartbeat);
                         self.proposals.send_event(SessionEvent::Heartbeat { broker, connection, heartbeat });
-                        may_stop_now = self.answer_heartbeat(&self.applied.image()).await?;
+                        may_stop_now = self.respond_to_heartbeat(&self.applied.image()).await?;
                     }
                     Ok(Some(_)) => {
                         let message = "after its registration, a broker may only send heartbeats";
@@ -95,7 +95,7 @@ impl BrokerSession {
                     self.send_metadata(&image).await?;
                     // A broker that waits to stop is told at once, and not only after its next heartbeat.
                     if self.wants_shutdown && !may_stop_now && self.may_stop(&image) {
-                        may_stop_now = self.answer_heartbeat(&image).await?;
+                        may_stop_now = self.respond_to_heartbeat(&image).await?;
                     }
                 }
             }
@@ -110,7 +110,7 @@ impl BrokerSession {
     }
 
     /// Answers a heartbeat. Returns whether the broker was told that it can stop.
-    async fn answer_heartbeat(&self, image: &ClusterImage) -> Result<bool, SessionEnded> {
+    async fn respond_to_heartbeat(&self, image: &ClusterImage) -> Result<bool, SessionEnded> {
         let may_stop_now = self.may_stop(image);
         let fenced = image.broker(self.broker).is_none_or(|broker| broker.fenced);
         let cluster_time_ms = self.clocks.cluster_time_ms();

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn t45_a_crash_keeps_exactly_what_was_synced() {
+    async fn a_crash_keeps_exactly_what_was_synced() {
         let store = MemStore::new(Duration::from_millis(5));
         store.write(vec![entry(1)]).await.unwrap();
         store.write_lazily(vec![entry(2)]);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn t45_a_crash_can_keep_the_first_unsynced_writes_but_never_half_a_write() {
+    async fn a_crash_can_keep_the_first_unsynced_writes_but_never_half_a_write() {
         let store = MemStore::default();
         store.write(vec![entry(1)]).await.unwrap();
         store.write_lazily(vec![entry(2), entry(3)]);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn t45_a_simulated_process_ends_at_the_chosen_write() {
+    async fn a_simulated_process_ends_at_the_chosen_write() {
         let store = MemStore::default();
         store.end_life_after(1);
         store.write_lazily(vec![entry(1)]);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn t44_after_a_failed_write_nothing_is_accepted() {
+    async fn after_a_failed_write_nothing_is_accepted() {
         let store = MemStore::default();
         store.fail_writes();
         assert!(store.write(vec![entry(1)]).await.is_err());

@@ -89,14 +89,14 @@ impl Stored {
 /// The reason why a store can't be opened, read or written.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    #[error("the metadata folder {path} is in use by another process; stop it, or choose another data dir")]
+    #[error("the metadata directory {path} is in use by another process; stop it, or choose another data dir")]
     Locked { path: String },
-    #[error("the metadata folder {path} can't be opened: {reason}")]
+    #[error("the metadata directory {path} can't be opened: {reason}")]
     Open { path: String, reason: String },
     #[error(
-        "the metadata store holds damaged data: {0}; replace this controller (remove it, wipe its data dir, add it)"
+        "the metadata store holds corrupt data: {0}; replace this controller (remove it, wipe its data dir, add it)"
     )]
-    Damaged(String),
+    Corrupt(String),
     #[error(transparent)]
     Unsupported(UnsupportedLevel),
     #[error("the metadata store failed and accepts nothing more until restarted: {0}")]

@@ -24,9 +24,9 @@ pub(super) struct Reserve {
 }
 
 impl Reserve {
-    /// Makes a reserve in `folder`, which must exist. Takes no space yet.
-    pub(super) fn new(folder: &Path) -> Self {
-        Self { path: folder.join(NAME) }
+    /// Makes a reserve in `directory`, which must exist. Takes no space yet.
+    pub(super) fn new(directory: &Path) -> Self {
+        Self { path: directory.join(NAME) }
     }
 
     /// Releases a part of the reserve if the disk is almost full. Fills the reserve up again if there is plenty
@@ -77,8 +77,8 @@ mod tests {
 
     #[test]
     fn space_is_given_back_in_parts_until_nothing_is_left() {
-        let folder = tempfile::tempdir().unwrap();
-        let reserve = Reserve::new(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(directory.path());
         assert!(!reserve.release_part());
         reserve.fill().unwrap();
         let parts = std::iter::from_fn(|| reserve.release_part().then_some(())).count();

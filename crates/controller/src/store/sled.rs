@@ -61,17 +61,17 @@ enum StoreRequest {
 }
 
 impl SledStore {
-    /// Opens the store in `folder`, and creates it if it does not exist. Blocks, and is meant for the start of
+    /// Opens the store in `directory`, and creates it if it does not exist. Blocks, and is meant for the start of
     /// a process.
-    pub fn open(folder: &Path) -> Result<Self, StoreError> {
-        let open_error = |reason: String| StoreError::Open { path: folder.display().to_string(), reason };
+    pub fn open(directory: &Path) -> Result<Self, StoreError> {
+        let open_error = |reason: String| StoreError::Open { path: directory.display().to_string(), reason };
         // Other users must not read the credentials in the metadata.
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(|e| open_error(e.to_string()))?;
-        let config = sled::Config::new().path(folder).cache_capacity(CACHE_BYTES).flush_every_ms(None);
-        let reserve = Reserve::new(folder);
+        let config = sled::Config::new().path(directory).cache_capacity(CACHE_BYTES).flush_every_ms(None);
+        let reserve = Reserve::new(directory);
         let open = || {
-            remove_unfinished_snapshots(folder)?;
+            remove_unfinished_snapshots(directory)?;
             config.open()
         };
         let mut opened = open();
@@ -83,20 +83,20 @@ impl SledStore {
         let db = opened.map_err(|error| match &error {
             // sled reports a lock that another process holds as a general I/O error.
             sled::Error::Io(io) if io.to_string().contains("could not acquire lock") => {
-                StoreError::Locked { path: folder.display().to_string() }
+                StoreError::Locked { path: directory.display().to_string() }
             }
-            sled::Error::Corruption { .. } => StoreError::Damaged(error.to_string()),
+            sled::Error::Corruption { .. } => StoreError::Corrupt(error.to_string()),
             _ => open_error(error.to_string()),
         })?;
-        let file = File::open(folder.join(DATABASE)).map_err(|e| open_error(e.to_string()))?;
+        let file = File::open(directory.join(DATABASE)).map_err(|e| open_error(e.to_string()))?;
         // The folder and its parent are synced too, so that the new files still have their names after a power
         // failure (T24).
-        for path in [Some(folder), folder.parent().filter(|p| !p.as_os_str().is_empty())].into_iter().flatten() {
+        for path in [Some(directory), directory.parent().filter(|p| !p.as_os_str().is_empty())].into_iter().flatten() {
             File::open(path).and_then(|dir| dir.sync_all()).map_err(|e| open_error(e.to_string()))?;
         }
         let (requests, queue) = channel();
         reserve.adjust();
-        let writer = DatabaseThread { db, file, folder: folder.to_owned(), reserve, failed: None };
+        let writer = DatabaseThread { db, file, directory: directory.to_owned(), reserve, failed: None };
         let thread = std::thread::Builder::new()
             .name("metadata-store".to_owned())
             .spawn(move || writer.run(&queue))
@@ -135,14 +135,14 @@ impl MetaStore for SledStore {
 /// sled writes a snapshot of its page table each time it is opened. If that was interrupted by a kill or a full
 /// disk, sled takes the unfinished file for a damaged database at the next start. The previous snapshot is
 /// still there.
-fn remove_unfinished_snapshots(folder: &Path) -> io::Result<()> {
-    let Ok(db) = File::open(folder.join(DATABASE)) else { return Ok(()) };
+fn remove_unfinished_snapshots(directory: &Path) -> io::Result<()> {
+    let Ok(db) = File::open(directory.join(DATABASE)) else { return Ok(()) };
     // If another process has the database open, its files are left alone. sled reports the conflict when it
     // opens the database.
     if flock(&db, FlockOperation::NonBlockingLockExclusive).is_err() {
         return Ok(());
     }
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().ends_with(".generating") {
             std::fs::remove_file(entry.path())?;
@@ -156,7 +156,7 @@ struct DatabaseThread {
     db: sled::Db,
     /// The database file, for `fdatasync`.
     file: File,
-    folder: PathBuf,
+    directory: PathBuf,
     reserve: Reserve,
     failed: Option<StoreError>,
 }
@@ -269,43 +269,43 @@ impl DatabaseThread {
     }
 
     fn fail(&mut self, reason: &str) -> StoreError {
-        tracing::error!(folder = %self.folder.display(), reason, "the metadata store failed");
+        tracing::error!(directory = %self.directory.display(), reason, "the metadata store failed");
         let error = StoreError::Failed(reason.to_owned());
         self.failed = Some(error.clone());
         error
     }
 
     fn load(&self) -> Result<Stored, StoreError> {
-        let damaged = |what: &str| StoreError::Damaged(what.to_owned());
+        let corrupt = |what: &str| StoreError::Corrupt(what.to_owned());
         let mut stored = Stored::default();
         let mut value = BytesMut::new();
         // The value that is being put together, with its length.
         let mut open: Option<(MetaKey, usize)> = None;
         for pair in self.db.iter() {
-            let (key, piece) = pair.map_err(|e| StoreError::Damaged(e.to_string()))?;
-            let (key, number) = parse_piece_key(&key).ok_or_else(|| damaged("an unknown key"))?;
+            let (key, piece) = pair.map_err(|e| StoreError::Corrupt(e.to_string()))?;
+            let (key, number) = parse_piece_key(&key).ok_or_else(|| corrupt("an unknown key"))?;
             if number == 0 {
                 if open.is_some() {
-                    return Err(damaged("an incomplete value"));
+                    return Err(corrupt("an incomplete value"));
                 }
-                let length = piece.first_chunk::<LENGTH_BYTES>().ok_or_else(|| damaged("a value without a length"))?;
+                let length = piece.first_chunk::<LENGTH_BYTES>().ok_or_else(|| corrupt("a value without a length"))?;
                 let length = usize::try_from(u64::from_be_bytes(*length))
-                    .map_err(|_| damaged("a value with an impossible length"))?;
+                    .map_err(|_| corrupt("a value with an impossible length"))?;
                 open = Some((key.clone(), length));
                 value.extend_from_slice(&piece[LENGTH_BYTES..]);
             } else {
                 value.extend_from_slice(&piece);
             }
-            let (expected, length) = open.as_ref().ok_or_else(|| damaged("a value without its first piece"))?;
+            let (expected, length) = open.as_ref().ok_or_else(|| corrupt("a value without its first piece"))?;
             if *expected != key || value.len() > *length {
-                return Err(damaged("pieces that do not fit together"));
+                return Err(corrupt("pieces that do not fit together"));
             }
             if value.len() == *length {
                 stored.apply(MetaOp::Put(key, value.split().freeze()));
                 open = None;
             }
         }
-        if open.is_some() { Err(damaged("an incomplete value at the end")) } else { Ok(stored) }
+        if open.is_some() { Err(corrupt("an incomplete value at the end")) } else { Ok(stored) }
     }
 }
 
@@ -363,10 +363,10 @@ mod tests {
 
     #[tokio::test]
     async fn reopening_gives_back_what_was_written_whatever_its_size() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let sizes = [0, 1, PIECE_BYTES - 8, PIECE_BYTES - 7, PIECE_BYTES, 3 * PIECE_BYTES + 5, 1 << 20];
         let mut expected = Stored::default();
-        let store = SledStore::open(folder.path()).unwrap();
+        let store = SledStore::open(directory.path()).unwrap();
         let mut ops: Vec<MetaOp> = sizes.iter().enumerate().map(|(i, &size)| put(i as u64, size)).collect();
         ops.push(MetaOp::Put(MetaKey::Snapshot, Bytes::from(vec![7; 5 * PIECE_BYTES])));
         ops.push(MetaOp::Put(MetaKey::Vote, Bytes::from_static(b"vote")));
@@ -380,23 +380,23 @@ mod tests {
         }
         assert_eq!(store.load().await.unwrap(), expected);
         drop(store);
-        assert_eq!(SledStore::open(folder.path()).unwrap().load().await.unwrap(), expected);
+        assert_eq!(SledStore::open(directory.path()).unwrap().load().await.unwrap(), expected);
     }
 
     #[tokio::test]
-    async fn an_interrupted_opening_does_not_damage_the_store() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = SledStore::open(folder.path()).unwrap();
+    async fn an_interrupted_opening_does_not_corrupt_the_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = SledStore::open(directory.path()).unwrap();
         store.write(vec![put(1, 100)]).await.unwrap();
         drop(store);
-        std::fs::write(folder.path().join("snap.00000000000F0000.generating"), "cut sho").unwrap();
-        assert_eq!(SledStore::open(folder.path()).unwrap().load().await.unwrap().log.len(), 1);
+        std::fs::write(directory.path().join("snap.00000000000F0000.generating"), "cut sho").unwrap();
+        assert_eq!(SledStore::open(directory.path()).unwrap().load().await.unwrap().log.len(), 1);
     }
 
     #[tokio::test]
     async fn a_batch_has_the_effect_of_its_operations_in_order() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = SledStore::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let store = SledStore::open(directory.path()).unwrap();
         let big = 2 * PIECE_BYTES;
         store.write(vec![put(1, big), put(2, 1), put(3, 1)]).await.unwrap();
         let ops = vec![
@@ -418,16 +418,16 @@ mod tests {
 
     #[tokio::test]
     async fn opening_a_store_twice_fails_as_in_use() {
-        let folder = tempfile::tempdir().unwrap();
-        let _store = SledStore::open(folder.path()).unwrap();
-        let error = SledStore::open(folder.path()).err().expect("refused");
+        let directory = tempfile::tempdir().unwrap();
+        let _store = SledStore::open(directory.path()).unwrap();
+        let error = SledStore::open(directory.path()).err().expect("rejected");
         assert!(matches!(error, StoreError::Locked { .. }), "{error}");
     }
 
     #[tokio::test]
-    async fn many_writers_at_once_are_all_answered() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = SledStore::open(folder.path()).unwrap();
+    async fn many_writers_at_once_all_get_a_response() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = SledStore::open(directory.path()).unwrap();
         let writes = (0..500).map(|i| store.write(vec![put(i, 100)]));
         for result in futures::future::join_all(writes).await {
             result.unwrap();

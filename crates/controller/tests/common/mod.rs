@@ -46,7 +46,7 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condit
 pub struct Quorum {
     pub running: BTreeMap<u64, ControllerHandle>,
     pub ports: BTreeMap<u64, u16>,
-    pub folders: BTreeMap<u64, TempDir>,
+    pub directories: BTreeMap<u64, TempDir>,
     pub voters: Voters,
     pub env: BTreeMap<u64, Env>,
     pub adjust: fn(&mut ControllerConfig),
@@ -61,7 +61,7 @@ impl Quorum {
         let mut quorum = Self {
             running: BTreeMap::new(),
             ports: BTreeMap::new(),
-            folders: BTreeMap::new(),
+            directories: BTreeMap::new(),
             voters: Voters::default(),
             env: (1..=size).map(|id| (id, env(id))).collect(),
             adjust,
@@ -71,11 +71,11 @@ impl Quorum {
             let listener = quorum.env[&id].net.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
             quorum.voters.0.insert(ControllerId::new(id), HostPort::new("127.0.0.1", listener.port()));
             quorum.ports.insert(id, listener.port());
-            quorum.folders.insert(id, tempfile::tempdir().unwrap());
+            quorum.directories.insert(id, tempfile::tempdir().unwrap());
             listeners.insert(id, listener);
         }
         for (id, listener) in listeners {
-            let store = open(quorum.folders[&id].path()).await;
+            let store = open(quorum.directories[&id].path()).await;
             let handle =
                 Controller::start_on(listener, quorum.config(id), quorum.env[&id].clone(), store).await.unwrap();
             quorum.running.insert(id, handle);
@@ -89,7 +89,7 @@ impl Quorum {
             id: ControllerId::new(id),
             listen: HostPort::new("127.0.0.1", self.ports[&id]),
             voters: self.voters.clone(),
-            data_dir: self.folders[&id].path().to_owned(),
+            data_dir: self.directories[&id].path().to_owned(),
             ..config.settings
         };
         (self.adjust)(&mut config);
@@ -105,7 +105,7 @@ impl Quorum {
 
     /// Starts a controller again with its old store.
     pub async fn restart(&mut self, id: u64) {
-        let store = open(self.folders[&id].path()).await;
+        let store = open(self.directories[&id].path()).await;
         let deadline = Instant::now() + DEADLINE;
         let handle = loop {
             match Controller::start(self.config(id), self.env[&id].clone(), Arc::clone(&store)).await {
@@ -134,9 +134,9 @@ impl Quorum {
     pub async fn start_joining(&mut self, id: u64) {
         let listener = Env::real().net.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
         self.ports.insert(id, listener.port());
-        self.folders.insert(id, tempfile::tempdir().unwrap());
+        self.directories.insert(id, tempfile::tempdir().unwrap());
         self.env.insert(id, Env::real());
-        let store = open(self.folders[&id].path()).await;
+        let store = open(self.directories[&id].path()).await;
         let config = self.config_with(id, |settings| {
             settings.join = true;
             settings.voters = Voters::default();
@@ -168,9 +168,10 @@ impl Quorum {
 
     pub async fn execute(&self, id: u64, command: &AdminCommand) -> Result<CommandResponse, v1::Error> {
         let request = ExecuteRequest { command: Command::from(command.clone()).to_json().into() };
-        let answer = tokio::time::timeout(DEADLINE, self.client(id).execute(request)).await.expect("an answer in time");
-        let answer = answer.map_err(|status| error_from_status(&status))?;
-        Ok(CommandResponse::from_json(&answer.into_inner().response).unwrap())
+        let response =
+            tokio::time::timeout(DEADLINE, self.client(id).execute(request)).await.expect("a response in time");
+        let response = response.map_err(|status| error_from_status(&status))?;
+        Ok(CommandResponse::from_json(&response.into_inner().response).unwrap())
     }
 
     /// Sends a command to all controllers in turn until the active one has carried it out.
@@ -422,9 +423,9 @@ impl FakeBroker {
 }
 
 /// Opens a store that another controller may just have closed.
-pub async fn open(folder: &Path) -> Arc<dyn MetaStore> {
+pub async fn open(directory: &Path) -> Arc<dyn MetaStore> {
     eventually("the store's lock", || async {
-        match SledStore::open(&folder.join("metadata")) {
+        match SledStore::open(&directory.join("metadata")) {
             Ok(store) => Some(Arc::new(store) as Arc<dyn MetaStore>),
             Err(StoreError::Locked { .. }) => None,
             Err(error) => panic!("{error}"),

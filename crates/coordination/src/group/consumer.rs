@@ -10,7 +10,7 @@ use super::shard::GroupShard;
 use super::state::{Group, Member};
 use super::subscription::{CompiledPatterns, CompiledSubscription};
 use super::timers::Timer;
-use super::{Error, Heartbeat, HeartbeatAnswer, Subscription, SubscriptionChange, record};
+use super::{Error, Heartbeat, HeartbeatReply, Subscription, SubscriptionChange, record};
 use crate::assignor::Assignor;
 use crate::{CoordinatorRecord, Now, Topics};
 
@@ -28,7 +28,7 @@ impl GroupShard {
         &mut self,
         now: Now,
         request: Heartbeat,
-    ) -> Result<(HeartbeatAnswer, Vec<CoordinatorRecord>), Error> {
+    ) -> Result<(HeartbeatReply, Vec<CoordinatorRecord>), Error> {
         let group = request.group.clone();
         let member = request.member.clone();
         let found = request.number;
@@ -50,7 +50,7 @@ impl GroupShard {
         &mut self,
         now: Now,
         request: Heartbeat,
-    ) -> Result<(HeartbeatAnswer, Vec<CoordinatorRecord>), Error> {
+    ) -> Result<(HeartbeatReply, Vec<CoordinatorRecord>), Error> {
         let id = request.group.clone();
         let member = request.member.clone();
         let before = self.group(&id);
@@ -83,7 +83,7 @@ impl GroupShard {
         // have been lost.
         let repeats = request.epoch != next.epoch;
         let news = joins || repeats || request.owned.is_some() || told != Some((next.epoch, next.assignment()));
-        let answer = HeartbeatAnswer {
+        let response = HeartbeatReply {
             member: member.clone(),
             epoch: next.epoch,
             heartbeat_interval: self.config.heartbeat_interval,
@@ -103,7 +103,7 @@ impl GroupShard {
         if joins {
             records.extend(self.finish_upgrade(now, &id, &after));
         }
-        Ok((answer, records))
+        Ok((response, records))
     }
 
     /// Checks that the member fits into one record. If an append failed because a record is too large, the driver would
@@ -187,7 +187,7 @@ impl GroupShard {
         now: Now,
         before: Group,
         request: &Heartbeat,
-    ) -> Result<(HeartbeatAnswer, Vec<CoordinatorRecord>), Error> {
+    ) -> Result<(HeartbeatReply, Vec<CoordinatorRecord>), Error> {
         let id = &request.group;
         let member = &request.member;
         let known = before.find_member(id, member, request.instance.as_ref())?;
@@ -204,14 +204,14 @@ impl GroupShard {
         } else {
             self.remove_members(now, id, &before, [member])
         };
-        let answer = HeartbeatAnswer {
+        let response = HeartbeatReply {
             member: member.clone(),
             epoch: request.epoch,
             heartbeat_interval: self.config.heartbeat_interval,
             session_timeout: self.config.session_timeout,
             assignment: None,
         };
-        Ok((answer, records))
+        Ok((response, records))
     }
 
     /// Drops what only this coordinator knows of a member that has left: its timers and the number of its last

@@ -43,14 +43,12 @@ mod subscription;
 mod tests;
 mod timers;
 
-pub use classic::{
-    JoinAnswer, JoinRequest, JoinedMember, LeavingMember, LeftMember, Protocol, SyncAnswer, SyncRequest,
-};
+pub use classic::{JoinReply, JoinRequest, JoinedMember, LeavingMember, LeftMember, Protocol, SyncReply, SyncRequest};
 pub use error::Error;
 pub use request::{
     CommittedOffset, DescribedGroup, DescribedMember, GroupConfig, GroupCounts, GroupKind, GroupProgress, Heartbeat,
-    HeartbeatAnswer, ListedGroup, OffsetCommit, OffsetsInTransaction, OpaqueParts, PartitionProgress, Request,
-    Response, Unstable,
+    HeartbeatReply, ListedGroup, OffsetCommit, OffsetsInTransaction, OpaqueParts, PartitionProgress, Request, Response,
+    Unstable,
 };
 pub use shard::GroupShard;
 pub use subscription::{Subscription, SubscriptionChange};

@@ -10,8 +10,7 @@ use highwater_types::{
 };
 
 use super::{
-    Error, JoinAnswer, JoinRequest, LeavingMember, LeftMember, Subscription, SubscriptionChange, SyncAnswer,
-    SyncRequest,
+    Error, JoinReply, JoinRequest, LeavingMember, LeftMember, Subscription, SubscriptionChange, SyncReply, SyncRequest,
 };
 use crate::ProducerIdentity;
 
@@ -85,7 +84,7 @@ pub struct Heartbeat {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeartbeatAnswer {
+pub struct HeartbeatReply {
     pub member: MemberId,
     pub epoch: MemberEpoch,
     pub heartbeat_interval: Duration,
@@ -167,11 +166,11 @@ pub enum Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    Heartbeat(HeartbeatAnswer),
-    Joined(JoinAnswer),
+    Heartbeat(HeartbeatReply),
+    Joined(JoinReply),
     /// The classic member has to join again with this id (KIP-394).
     MemberIdRequired(MemberId),
-    Synced(SyncAnswer),
+    Synced(SyncReply),
     /// The heartbeat of a classic member is accepted.
     Alive,
     Left(Vec<LeftMember>),

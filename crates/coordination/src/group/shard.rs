@@ -163,8 +163,8 @@ impl GroupShard {
         let written = |response, records| Ok((response, non_empty_write(records)));
         match request {
             Request::Heartbeat(request) => {
-                let (answer, records) = self.heartbeat(now, request)?;
-                written(Response::Heartbeat(answer), records)
+                let (reply, records) = self.heartbeat(now, request)?;
+                written(Response::Heartbeat(reply), records)
             }
             Request::CommitOffsets { .. } => self.commit(now, request),
             Request::FetchOffsets { group, partitions, require_stable, member } => {

@@ -192,13 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn only_new_large_patterns_are_refused_and_only_while_members_have_too_many() {
+    fn only_new_large_patterns_are_rejected_and_only_while_members_have_too_many() {
         let mut patterns = CompiledPatterns::default();
         let large = |number: usize| by_pattern(&format!("{number}[a-z0-9]{{1,1000}}"));
         let mut members: Vec<_> =
             (0..CompiledPatterns::LARGE_MAX).map(|n| patterns.compile(large(n)).unwrap()).collect();
-        for refused in [large(100), by_pattern(&"a|".repeat(2_000))] {
-            assert_eq!(patterns.compile(refused).unwrap_err().1, PatternError::TooManyLarge);
+        for rejected in [large(100), by_pattern(&"a|".repeat(2_000))] {
+            assert_eq!(patterns.compile(rejected).unwrap_err().1, PatternError::TooManyLarge);
         }
         patterns.compile(large(0)).unwrap();
         patterns.compile(by_pattern(r"orders-.*|[a-z0-9]{1,249}")).unwrap();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_this_version_refuses_matches_nothing_when_it_comes_from_a_record() {
+    fn a_pattern_that_this_version_rejects_matches_nothing_when_it_comes_from_a_record() {
         let mut patterns = CompiledPatterns::default();
         assert!(patterns.compile(by_pattern("a)|(?:b")).is_err());
         let recorded = patterns.compile_recorded(by_pattern("a)|(?:b"));

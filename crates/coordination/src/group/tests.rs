@@ -119,9 +119,9 @@ impl World {
         reply
     }
 
-    fn beat(&mut self, beat: Heartbeat) -> Result<HeartbeatAnswer, Error> {
+    fn beat(&mut self, beat: Heartbeat) -> Result<HeartbeatReply, Error> {
         match self.ask(Request::Heartbeat(beat))? {
-            Response::Heartbeat(answer) => Ok(answer),
+            Response::Heartbeat(response) => Ok(response),
             other => panic!("{other:?}"),
         }
     }
@@ -189,9 +189,9 @@ struct Client {
 
 impl Client {
     fn join(world: &mut World, number: usize) -> Self {
-        let answer = world.beat(Heartbeat { number: 1, ..joining(number) }).unwrap();
-        let epoch = answer.epoch.get();
-        let owned = answer.assignment.unwrap();
+        let response = world.beat(Heartbeat { number: 1, ..joining(number) }).unwrap();
+        let epoch = response.epoch.get();
+        let owned = response.assignment.unwrap();
         Self { number, epoch, owned, heartbeats: 1, last: None }
     }
 
@@ -204,9 +204,9 @@ impl Client {
     }
 
     fn beat(&mut self, world: &mut World) -> Result<(), Error> {
-        let answer = world.beat(self.next_beat())?;
-        self.epoch = answer.epoch.get();
-        self.owned = answer.assignment.unwrap();
+        let response = world.beat(self.next_beat())?;
+        self.epoch = response.epoch.get();
+        self.owned = response.assignment.unwrap();
         Ok(())
     }
 }
@@ -270,7 +270,7 @@ fn a_member_that_keeps_revoked_partitions_is_removed_after_its_rebalance_timeout
     for second in 0..31 {
         two.beat(&mut world).unwrap();
         match world.beat(Heartbeat { owned: Some(held.clone()), ..beat(1, one.epoch.get()) }) {
-            Ok(answer) => one = answer,
+            Ok(response) => one = response,
             Err(error) => {
                 assert!(second >= 29, "{second}: {error}");
                 break;
@@ -336,12 +336,12 @@ fn a_replaced_static_member_is_fenced() {
         transaction: None,
     });
     assert_eq!(committed.unwrap_err().code(), ErrorCode::FencedInstanceId);
-    let stranger = world.beat(Heartbeat { instance: instance("b"), ..beat(1, first.epoch.get()) });
-    assert_eq!(stranger.unwrap_err().code(), ErrorCode::UnknownMemberId, "no other member has this instance id");
+    let outsider = world.beat(Heartbeat { instance: instance("b"), ..beat(1, first.epoch.get()) });
+    assert_eq!(outsider.unwrap_err().code(), ErrorCode::UnknownMemberId, "no other member has this instance id");
 }
 
 #[test]
-fn t40_fetching_offsets_is_fenced_like_committing_them() {
+fn fetching_offsets_is_fenced_like_committing_them() {
     let mut world = World::new();
     let mut one = Client::join(&mut world, 1);
     let old = one.epoch;
@@ -403,7 +403,7 @@ fn offsets_that_can_not_be_committed_do_not_prevent_the_others_of_the_request() 
 }
 
 #[test]
-fn t38_members_have_a_whole_session_after_the_coordinator_has_moved() {
+fn members_have_a_whole_session_after_the_coordinator_has_moved() {
     let mut world = World::new();
     let mut one = Client::join(&mut world, 1);
     world.pass(Duration::from_secs(9));
@@ -414,7 +414,7 @@ fn t38_members_have_a_whole_session_after_the_coordinator_has_moved() {
 }
 
 #[test]
-fn a_heartbeat_whose_answer_was_lost_can_be_repeated_and_older_ones_are_fenced() {
+fn a_heartbeat_whose_response_was_lost_can_be_repeated_and_older_ones_are_fenced() {
     let mut world = World::new();
     let mut one = Client::join(&mut world, 1);
     let before = one.epoch;
@@ -443,8 +443,8 @@ fn p5_an_outdated_heartbeat_does_not_give_up_partitions_assigned_since() {
     let told = world.beat(numbered(4, beat(1, epoch))).unwrap();
     assert_eq!(told.assignment.unwrap().len(), 3, "the member must give up half of its partitions");
     for overtaken in [late, numbered(4, Heartbeat { owned: Some(BTreeSet::new()), ..beat(1, epoch) })] {
-        let refused = world.beat(overtaken).unwrap_err();
-        assert!(refused.code().is_retriable(), "{refused}");
+        let rejected = world.beat(overtaken).unwrap_err();
+        assert!(rejected.code().is_retriable(), "{rejected}");
     }
     let leaving = world.beat(numbered(3, beat(1, -1)));
     assert!(matches!(leaving, Err(Error::OutdatedHeartbeat { .. })), "the member has joined again since");
@@ -474,8 +474,8 @@ fn new_partitions_and_new_topics_that_match_a_subscription_are_assigned() {
     one = world.beat(beat(1, one.epoch.get())).unwrap();
     assert_eq!(one.assignment.unwrap().len(), 10, "8 partitions of topic-0 and 2 of topic-2, none of topic-1");
     let bad = SubscriptionChange::from(Subscription { topics: BTreeSet::new(), pattern: "[".to_owned() });
-    let refused = world.beat(Heartbeat { subscription: bad, ..joining(2) });
-    assert_eq!(refused.unwrap_err().code(), ErrorCode::InvalidRegularExpression);
+    let rejected = world.beat(Heartbeat { subscription: bad, ..joining(2) });
+    assert_eq!(rejected.unwrap_err().code(), ErrorCode::InvalidRegularExpression);
 }
 
 /// Allows alice to see the topics with these numbers, and nothing else.
@@ -511,7 +511,7 @@ fn a_pattern_matches_only_topics_that_the_member_may_see() {
     let joined = world.beat(joining.clone()).unwrap();
     assert_eq!(joined.assignment, Some(BTreeSet::from([tp(2, 0)])));
     world.load();
-    assert_eq!(target(&world, 1), [tp(2, 0)], "the next coordinator knows whose rights count");
+    assert_eq!(target(&world, 1), [tp(2, 0)], "the next coordinator knows whose permissions count");
 
     change(&mut world, &[1, 2]);
     assert_eq!(target(&world, 1), [tp(2, 0), tp(3, 0)]);
@@ -600,7 +600,7 @@ fn a_rack_change_makes_a_new_target_only_if_more_partitions_can_be_read_locally(
 }
 
 #[test]
-fn t40_a_commit_in_an_older_epoch_is_taken_for_partitions_held_since_then() {
+fn a_commit_in_an_older_epoch_is_taken_for_partitions_held_since_then() {
     let mut world = World::new();
     let mut one = Client::join(&mut world, 1);
     let old = one.epoch;
@@ -615,21 +615,21 @@ fn t40_a_commit_in_an_older_epoch_is_taken_for_partitions_held_since_then() {
         "the member has owned the partition since the older epoch"
     );
     for epoch in [old, one.epoch] {
-        let refused = world.commit(Some((id(1), epoch)), &[gone], 7);
-        assert_eq!(refused.unwrap_err().code(), ErrorCode::FencedMemberEpoch, "the other member owns the partition");
+        let rejected = world.commit(Some((id(1), epoch)), &[gone], 7);
+        assert_eq!(rejected.unwrap_err().code(), ErrorCode::FencedMemberEpoch, "the other member owns the partition");
     }
     assert_eq!(world.committed(gone, false), Some(None));
-    let stranger = world.commit(Some((id(7), 1)), &[kept], 8);
-    assert_eq!(stranger.unwrap_err().code(), ErrorCode::UnknownMemberId);
+    let outsider = world.commit(Some((id(7), 1)), &[kept], 8);
+    assert_eq!(outsider.unwrap_err().code(), ErrorCode::UnknownMemberId);
     assert!(
         world.commit(None, &[kept], 9).is_err(),
-        "a commit without a member is refused while the group has members"
+        "a commit without a member is rejected while the group has members"
     );
     assert_eq!(world.committed(kept, false), Some(Some(6)));
 }
 
 #[test]
-fn t37_offsets_of_a_transaction_count_only_once_it_commits() {
+fn offsets_of_a_transaction_count_only_once_it_commits() {
     let mut world = World::new();
     let one = Client::join(&mut world, 1);
     let at = *one.owned.first().unwrap();
@@ -648,7 +648,7 @@ fn t37_offsets_of_a_transaction_count_only_once_it_commits() {
 }
 
 #[test]
-fn t39_a_later_commit_wins_over_one_of_a_transaction_that_commits_after_it() {
+fn a_later_commit_wins_over_one_of_a_transaction_that_commits_after_it() {
     let mut world = World::new();
     let one = Client::join(&mut world, 1);
     let at = *one.owned.first().unwrap();
@@ -661,7 +661,7 @@ fn t39_a_later_commit_wins_over_one_of_a_transaction_that_commits_after_it() {
 
 /// Transactions A and B commit offsets 10 and 20 for the same partition. A's record is the earlier one.
 #[test]
-fn t39_of_two_transactions_the_offset_that_is_later_in_the_log_wins_whichever_ends_first() {
+fn of_two_transactions_the_offset_that_is_later_in_the_log_wins_whichever_ends_first() {
     let producer = |id| ProducerIdentity { id: ProducerId::new(id), epoch: ProducerEpoch::new(0) };
     let a = producer(4);
     let b = producer(5);
@@ -719,7 +719,7 @@ proptest! {
     /// After each step the live state is compared with the state that the log gives, before and after compaction (T39,
     /// T55).
     #[test]
-    fn t55_offsets_are_what_the_compacted_log_gives(steps in proptest::collection::vec(offset_step(), 1..60)) {
+    fn offsets_are_what_the_compacted_log_gives(steps in proptest::collection::vec(offset_step(), 1..60)) {
         let mut world = World::new();
         let mut offset = 0;
         for step in steps {
@@ -750,7 +750,7 @@ proptest! {
 }
 
 #[test]
-fn a_heartbeat_repeated_after_a_lost_answer_gets_the_same_answer() {
+fn a_heartbeat_repeated_after_a_lost_response_gets_the_same_response() {
     let mut world = World::new();
     let mut one = Client::join(&mut world, 1);
     let mut two = Client::join(&mut world, 2);
@@ -765,7 +765,7 @@ fn a_heartbeat_repeated_after_a_lost_answer_gets_the_same_answer() {
 }
 
 #[test]
-fn t39_offsets_of_an_empty_group_expire_but_not_those_of_an_open_transaction() {
+fn offsets_of_an_empty_group_expire_but_not_those_of_an_open_transaction() {
     let mut world = World::new();
     let one = Client::join(&mut world, 1);
     let at: Vec<_> = one.owned.iter().copied().collect();
@@ -843,7 +843,7 @@ enum Step {
     /// Sends a heartbeat with the partitions that the client owns.
     Beat(usize),
     /// Sends a heartbeat whose answer is lost.
-    AnswerLost(usize),
+    ResponseLost(usize),
     /// Sends a heartbeat that arrives only after the next one.
     Outdated(usize),
     Leave(usize),
@@ -860,7 +860,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => member.clone().prop_map(Step::Join),
         10 => member.clone().prop_map(Step::Beat),
-        2 => member.clone().prop_map(Step::AnswerLost),
+        2 => member.clone().prop_map(Step::ResponseLost),
         2 => member.clone().prop_map(Step::Outdated),
         1 => member.clone().prop_map(Step::Leave),
         1 => member.clone().prop_map(Step::Die),
@@ -897,7 +897,7 @@ proptest! {
                         clients.remove(&slot);
                     }
                 }
-                Step::AnswerLost(slot) => {
+                Step::ResponseLost(slot) => {
                     if let Some(client) = clients.get_mut(&slot)
                         && world.beat(client.next_beat()).is_err()
                     {
@@ -911,8 +911,8 @@ proptest! {
                         clients.remove(&slot);
                         continue;
                     }
-                    let is_refused = matches!(world.beat(late), Err(Error::OutdatedHeartbeat { .. }));
-                    prop_assert!(is_refused);
+                    let is_rejected = matches!(world.beat(late), Err(Error::OutdatedHeartbeat { .. }));
+                    prop_assert!(is_rejected);
                 }
                 Step::Leave(slot) => {
                     if let Some(client) = clients.remove(&slot) {
@@ -981,9 +981,9 @@ fn an_omitted_part_of_a_subscription_stays_as_it_was() {
     };
     let mut subscribed = |number, epoch, subscription| {
         let beat = Heartbeat { subscription, owned: (epoch == 0).then(BTreeSet::new), ..beat(number, epoch) };
-        let answer = world.beat(beat).unwrap();
+        let response = world.beat(beat).unwrap();
         let group = world.shard.group(&group());
-        (answer.epoch.get(), group.members[&id(number)].subscription.clone())
+        (response.epoch.get(), group.members[&id(number)].subscription.clone())
     };
     let (epoch, joined) = subscribed(1, 0, part(Some("topic-0"), None));
     assert_eq!((joined.topics.len(), joined.pattern.as_str()), (1, ""));
@@ -996,16 +996,16 @@ fn an_omitted_part_of_a_subscription_stays_as_it_was() {
 }
 
 #[test]
-fn t47_requests_too_large_for_one_record_or_batch_are_refused() {
+fn requests_too_large_for_one_record_or_batch_are_rejected() {
     let mut world = World::new();
     let max = GroupConfig::default().classic_bytes_max;
     let whole = |topics: BTreeSet<String>| SubscriptionChange { topics: Some(topics), pattern: None };
     let names: BTreeSet<String> = (0..200).map(|n| format!("{n:0>width$}", width = max / 150)).collect();
-    let refused = world.beat(Heartbeat { subscription: whole(names.clone()), ..joining(1) }).unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::RecordTooLarge);
+    let rejected = world.beat(Heartbeat { subscription: whole(names.clone()), ..joining(1) }).unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::RecordTooLarge);
     let epoch = world.beat(joining(1)).unwrap().epoch.get();
-    let refused = world.beat(Heartbeat { subscription: whole(names), ..beat(1, epoch) }).unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::RecordTooLarge);
+    let rejected = world.beat(Heartbeat { subscription: whole(names), ..beat(1, epoch) }).unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::RecordTooLarge);
     let offset = OffsetCommit {
         partition: tp(0, 0),
         offset: Offset::new(1),

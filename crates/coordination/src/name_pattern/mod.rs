@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_that_re2j_refuses_are_refused_with_the_position_of_the_error() {
+    fn patterns_that_re2j_rejects_are_rejected_with_the_position_of_the_error() {
         let cases = [
             ("ab[c", 2),
             ("a(b", 1),

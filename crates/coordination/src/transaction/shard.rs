@@ -120,7 +120,7 @@ impl TransactionShard {
     }
 
     /// Refuses the early additions that have waited for too long.
-    fn refuse_overdue_additions(&mut self, now: Now, effects: &mut Effects) {
+    fn reject_overdue_additions(&mut self, now: Now, effects: &mut Effects) {
         for (id, additions) in &mut self.early_additions {
             for it in additions.extract_if(.., |it| it.until <= now.elapsed) {
                 effects.replies.push((it.request_id, Err(Error::StillCompleting { id: id.clone() })));
@@ -274,8 +274,8 @@ impl TransactionShard {
             return Err(Error::StillCompleting { id });
         }
         let next = transaction.after_end(end, now.wall);
-        let answer = Response::Ended { next: next.producer };
-        Ok(Decision::Write(id, next, Ok(answer)))
+        let response = Response::Ended { next: next.producer };
+        Ok(Decision::Write(id, next, Ok(response)))
     }
 
     fn markers_written(
@@ -491,7 +491,7 @@ impl Shard for TransactionShard {
 
     fn on_time(&mut self, now: Now) -> Effects {
         let mut effects = Effects::default();
-        self.refuse_overdue_additions(now, &mut effects);
+        self.reject_overdue_additions(now, &mut effects);
         let mut records = Vec::new();
         let due: Vec<_> = self.timeouts.due(now.elapsed).take(TIMER_RECORDS_MAX).cloned().collect();
         for id in due {

@@ -95,7 +95,7 @@ pub fn unreachable_address(broker: BrokerId, address: &HostPort, error: &str) ->
         subjects: vec![Subject::Broker(broker)],
         what: format!("Broker {broker} tells clients the address {address}, which this machine can't reach."),
         why: format!(
-            "The broker is in service, and connecting to it has failed: {error}. Clients in this network can't use the \
+            "The broker is online, and connecting to it has failed: {error}. Clients in this network can't use the \
              partitions that it leads."
         ),
         advice:

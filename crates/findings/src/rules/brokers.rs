@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_metadata::{BrokerStanding, BrokerState, EventKind, FenceCause};
+use highwater_metadata::{BrokerState, BrokerStatus, EventKind, FenceCause};
 use highwater_types::BrokerId;
 
 use super::describe_first;
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
-    BROKER_DOWN, BROKER_NOT_ANSWERING, BROKER_SILENT, BROKER_STARTING, BROKER_STOPPED, REMOVED_BROKER_RUNS,
+    BROKER_DOWN, BROKER_SILENT, BROKER_STARTING, BROKER_STOPPED, BROKER_UNRESPONSIVE, REMOVED_BROKER_RUNS,
 };
 use crate::report::ClusterReport;
 use crate::scan::Scan;
@@ -24,7 +24,7 @@ enum BrokerFault {
     Silent,
     /// The controllers do not hear from it, and no event says why.
     Unheard,
-    NotAnswering,
+    Unresponsive,
     /// The broker was removed, and has started again.
     Returned,
     Stopped,
@@ -67,24 +67,24 @@ pub(crate) fn fence_causes(report: &ClusterReport) -> BTreeMap<BrokerId, FenceCa
 }
 
 fn fault_of(report: &ClusterReport, broker: &BrokerState, cause: Option<FenceCause>) -> Option<BrokerFault> {
-    match (broker.standing(), cause) {
-        (BrokerStanding::InService, _) if !report.brokers.contains_key(&broker.id) => Some(BrokerFault::NotAnswering),
-        (BrokerStanding::InService, _) => {
+    match (broker.status(), cause) {
+        (BrokerStatus::Online, _) if !report.brokers.contains_key(&broker.id) => Some(BrokerFault::Unresponsive),
+        (BrokerStatus::Online, _) => {
             report.image.removed_brokers.contains_key(&broker.id).then_some(BrokerFault::Returned)
         }
-        (BrokerStanding::ShuttingDown, _) => Some(BrokerFault::Stopping),
-        (BrokerStanding::Starting, _) => Some(BrokerFault::Starting),
-        (BrokerStanding::Stopped, _) => Some(BrokerFault::Stopped),
-        (BrokerStanding::Unreachable, Some(FenceCause::ConnectionClosed)) => Some(BrokerFault::Died),
-        (BrokerStanding::Unreachable, Some(FenceCause::Silent)) => Some(BrokerFault::Silent),
-        (BrokerStanding::Unreachable, _) => Some(BrokerFault::Unheard),
+        (BrokerStatus::ShuttingDown, _) => Some(BrokerFault::Stopping),
+        (BrokerStatus::Starting, _) => Some(BrokerFault::Starting),
+        (BrokerStatus::Stopped, _) => Some(BrokerFault::Stopped),
+        (BrokerStatus::Unreachable, Some(FenceCause::ConnectionClosed)) => Some(BrokerFault::Died),
+        (BrokerStatus::Unreachable, Some(FenceCause::Silent)) => Some(BrokerFault::Silent),
+        (BrokerStatus::Unreachable, _) => Some(BrokerFault::Unheard),
     }
 }
 
 /// Counts for each broker the partitions that lack its copy.
 fn count_missing(scan: &Scan<'_>) -> BTreeMap<BrokerId, usize> {
     let mut missing: BTreeMap<BrokerId, usize> = BTreeMap::new();
-    for partition in scan.unavailable.iter().chain(&scan.refusing).chain(&scan.under_replicated) {
+    for partition in scan.unavailable.iter().chain(&scan.rejecting).chain(&scan.under_replicated) {
         for broker in partition.missing_replicas() {
             *missing.entry(broker).or_default() += 1;
         }
@@ -118,23 +118,23 @@ fn describe(report: &ClusterReport, fault: BrokerFault, broker: &BrokerState, mi
         BrokerFault::Silent => (
             BROKER_SILENT,
             "has fallen silent",
-            "It sends nothing, although its connection was not closed: its process, its machine or its network \
-             stands still.",
+            "It sends nothing, although its connection was not closed: its process, its machine or its network is \
+             stalled.",
         ),
-        BrokerFault::Stopped => (BROKER_STOPPED, "is stopped", "It was shut down in good order."),
+        BrokerFault::Stopped => (BROKER_STOPPED, "is stopped", "It was shut down cleanly."),
         BrokerFault::Stopping => (BROKER_STOPPED, "is shutting down", "Other brokers take over what it leads."),
         BrokerFault::Starting => {
-            (BROKER_STARTING, "is starting, and not in service yet", "It opens its logs, and reads the metadata.")
+            (BROKER_STARTING, "is starting, and not online yet", "It opens its logs, and reads the metadata.")
         }
-        BrokerFault::NotAnswering => return not_answering(report, broker),
+        BrokerFault::Unresponsive => return unresponsive(report, broker),
         BrokerFault::Returned => return returned(broker),
     };
     let copies = match missing {
-        0 if fault == BrokerFault::Stopping => "Once it has stopped, its partitions have one copy less.".to_owned(),
-        0 => "No partition lacks a copy because of that.".to_owned(),
+        0 if fault == BrokerFault::Stopping => "Once it has stopped, its partitions have one replica fewer.".to_owned(),
+        0 => "No partition lacks a replica because of that.".to_owned(),
         missing => {
             format!(
-                "Until it is back, {} {} one copy less.",
+                "Until it is back, {} {} one replica fewer.",
                 count(missing, "partition"),
                 by_number(missing, "has", "have")
             )
@@ -171,23 +171,20 @@ fn can_do_without(report: &ClusterReport, id: BrokerId) -> bool {
 }
 
 /// Describes a broker that the controllers have in service, and that does not answer the other brokers.
-fn not_answering(report: &ClusterReport, broker: &BrokerState) -> Finding {
+fn unresponsive(report: &ClusterReport, broker: &BrokerState) -> Finding {
     let led = count(report.image.led_by(broker.id), "partition");
     let why = match report.active_controller {
         Some(_) => format!("The controllers hear from it, so it still leads {led}. Clients may not reach it either."),
         None => {
-            format!(
-                "No controller is active that could take it out of service, so nobody takes over the {led} that it \
-                 leads."
-            )
+            format!("No controller is active that could fence it, so nobody takes over the {led} that it leads.")
         }
     };
     Finding {
         subjects: vec![Subject::Broker(broker.id)],
-        what: format!("Broker {} does not answer the other brokers.", broker.id),
+        what: format!("Broker {} does not respond to the other brokers.", broker.id),
         why,
         advice: "See whether it still runs. Look at its log, and at the network between the brokers.".to_owned(),
         commands: vec![commands::check_health(&broker.client_endpoint)],
-        ..BROKER_NOT_ANSWERING.finding()
+        ..BROKER_UNRESPONSIVE.finding()
     }
 }

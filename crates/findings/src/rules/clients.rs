@@ -7,51 +7,51 @@ use highwater_types::{TimestampMs, utc};
 use super::describe_first;
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{CLIENT_REFUSED, CLIENT_THROTTLED, LOGIN_FAILED};
-use crate::report::{ClientTrouble, ClusterReport, TroubleKind};
+use crate::kinds::{AUTHENTICATION_FAILED, CLIENT_DENIED, CLIENT_THROTTLED};
+use crate::report::{ClientErrorKind, ClientErrorReport, ClusterReport};
 use crate::words::{count, sentence};
 
 /// The same trouble of a client, at all brokers together.
-struct TroubleTotal<'a> {
-    client: &'a ClientTrouble,
+struct ClientErrorTotal<'a> {
+    client: &'a ClientErrorReport,
     requests: u64,
     last_at: TimestampMs,
 }
 
 pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
-    let mut same: BTreeMap<(TroubleKind, &str, &str, &str), TroubleTotal<'_>> = BTreeMap::new();
-    for client in report.brokers.values().flat_map(|broker| &broker.troubled_clients) {
+    let mut same: BTreeMap<(ClientErrorKind, &str, &str, &str), ClientErrorTotal<'_>> = BTreeMap::new();
+    for client in report.brokers.values().flat_map(|broker| &broker.client_errors) {
         let key = (client.kind, client.principal.as_str(), client.address.as_str(), client.reason.as_str());
-        let trouble = same.entry(key).or_insert(TroubleTotal { client, requests: 0, last_at: client.last_at });
+        let trouble = same.entry(key).or_insert(ClientErrorTotal { client, requests: 0, last_at: client.last_at });
         trouble.requests += client.requests;
         trouble.last_at = trouble.last_at.max(client.last_at);
     }
-    let mut troubles: Vec<TroubleTotal<'_>> = same.into_values().collect();
+    let mut troubles: Vec<ClientErrorTotal<'_>> = same.into_values().collect();
     troubles.sort_by_key(|trouble| (trouble.client.kind, std::cmp::Reverse(trouble.requests)));
     let by_kind = troubles.chunk_by(|one, next| one.client.kind == next.client.kind);
-    let describe = |trouble: &TroubleTotal<'_>| describe(trouble, report.now);
+    let describe = |trouble: &ClientErrorTotal<'_>| describe(trouble, report.now);
     by_kind.flat_map(|troubles| describe_first(troubles, "client", |_| Subject::Cluster, describe)).collect()
 }
 
-fn describe(trouble: &TroubleTotal<'_>, now: TimestampMs) -> Finding {
+fn describe(trouble: &ClientErrorTotal<'_>, now: TimestampMs) -> Finding {
     let client = trouble.client;
     let who = name_of(client);
     let command = Some(client.command.clone()).filter(|command| !command.is_empty());
     let times = count(trouble.requests, "time");
     let (kind, what, advice, command) = match client.kind {
-        TroubleKind::Denied => (
-            CLIENT_REFUSED,
-            format!("{who} was refused {times} in the last minutes."),
+        ClientErrorKind::Denied => (
+            CLIENT_DENIED,
+            format!("{who} was denied {times} in the last minutes."),
             "If the client should be allowed to do this, change the ACLs.",
             command,
         ),
-        TroubleKind::LoginFailed => (
-            LOGIN_FAILED,
-            format!("{who} could not log in {times} in the last minutes."),
+        ClientErrorKind::AuthenticationFailed => (
+            AUTHENTICATION_FAILED,
+            format!("{who} could not authenticate {times} in the last minutes."),
             "Correct the password, the token or the certificate of the client.",
             command.or_else(|| Some(commands::USERS.to_owned())),
         ),
-        TroubleKind::Throttled => (
+        ClientErrorKind::Throttled => (
             CLIENT_THROTTLED,
             format!("{who} had to wait {times} in the last minutes."),
             "Raise the quota if the client should have more.",
@@ -73,7 +73,7 @@ fn describe(trouble: &TroubleTotal<'_>, now: TimestampMs) -> Finding {
 }
 
 /// Names a client by its user, client id and address, as far as they are known.
-fn name_of(client: &ClientTrouble) -> String {
+fn name_of(client: &ClientErrorReport) -> String {
     let user = if client.principal.is_empty() { "A client" } else { &client.principal };
     let id = if client.client_id.is_empty() { String::new() } else { format!(" (client id `{}`)", client.client_id) };
     format!("{user}{id} at {}", client.address)

@@ -19,7 +19,7 @@ struct QuorumVoters<'a> {
 }
 
 impl QuorumVoters<'_> {
-    fn answering(&self) -> usize {
+    fn responding(&self) -> usize {
         self.total - self.unreachable.len()
     }
 }
@@ -33,7 +33,7 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let subject = |controller: &&ControllerReport| Subject::Controller(controller.id);
     let mut found = match report.active_controller {
         // A controller that has just lost the others takes itself for the active one for a moment.
-        _ if !voters.unreachable.is_empty() && voters.answering() < voters.needed => vec![no_quorum(report, &voters)],
+        _ if !voters.unreachable.is_empty() && voters.responding() < voters.needed => vec![no_quorum(report, &voters)],
         None => vec![no_active_controller()],
         Some(_) => {
             describe_first(&voters.unreachable, "controller", subject, |it| voter_unreachable(report, it, &voters))
@@ -45,12 +45,12 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
 
 fn no_quorum(report: &ClusterReport, voters: &QuorumVoters<'_>) -> Finding {
     let QuorumVoters { total, needed, unreachable } = voters;
-    let (answering, silent) = (voters.answering(), unreachable.len());
+    let (responding, silent) = (voters.responding(), unreachable.len());
     // The quorum was lost with the first controller that was one too many. The longest silence is the first one.
     let mut silences: Vec<Duration> = unreachable.iter().filter_map(|controller| controller.unreachable_for).collect();
     silences.sort_by_key(|silence| Reverse(*silence));
     let since = silences.get(total - needed).map(|silence| before(report, *silence));
-    let missing = needed - answering;
+    let missing = needed - responding;
     let advice = match missing {
         1 if silent == 1 => "Start it again.".to_owned(),
         1 => "Start one of them again.".to_owned(),
@@ -61,7 +61,7 @@ fn no_quorum(report: &ClusterReport, voters: &QuorumVoters<'_>) -> Finding {
     Finding {
         subjects: [Subject::Cluster].into_iter().chain(subjects).collect(),
         what: format!(
-            "{silent} of {} {} not answer, so no topic can be changed, and no broker can take over from another one.",
+            "{silent} of {} {} not respond, so no topic can be changed, and no broker can take over from another one.",
             count(*total, "controller"),
             by_number(silent, "does", "do"),
         ),
@@ -79,7 +79,7 @@ fn no_quorum(report: &ClusterReport, voters: &QuorumVoters<'_>) -> Finding {
 }
 
 fn no_active_controller() -> Finding {
-    let why = "Enough controllers answer to elect one, which usually takes less than a second. Until then, no topic \
+    let why = "Enough controllers respond to elect one, which usually takes less than a second. Until then, no topic \
                can be changed, and no broker can take over from another one.";
     Finding {
         subjects: vec![Subject::Cluster],
@@ -92,13 +92,13 @@ fn no_active_controller() -> Finding {
 }
 
 fn voter_unreachable(report: &ClusterReport, controller: &ControllerReport, voters: &QuorumVoters<'_>) -> Finding {
-    let risk = match voters.answering().saturating_sub(voters.needed) {
+    let risk = match voters.responding().saturating_sub(voters.needed) {
         0 => "If another one fails, no topic can be changed, and no broker can take over from another one.".to_owned(),
         spare => format!("The cluster survives {} of controllers.", count(spare, "more failure")),
     };
     let why = format!("The other controllers do its work. {risk}");
     Finding {
-        what: format!("Controller {} does not answer.", controller.id),
+        what: format!("Controller {} does not respond.", controller.id),
         why,
         advice: "Start it again. If its disk is lost, start it with an empty one.".to_owned(),
         ..unreachable(report, controller, CONTROLLER_UNREACHABLE.finding())
@@ -107,7 +107,7 @@ fn voter_unreachable(report: &ClusterReport, controller: &ControllerReport, vote
 
 fn learner_unreachable(report: &ClusterReport, controller: &ControllerReport) -> Finding {
     let mut finding = Finding {
-        what: format!("Controller {}, which does not vote, does not answer.", controller.id),
+        what: format!("Controller {}, which does not vote, does not respond.", controller.id),
         why: "Nothing depends on it.".to_owned(),
         advice: "Start it again, or remove it.".to_owned(),
         ..unreachable(report, controller, LEARNER_UNREACHABLE.finding())

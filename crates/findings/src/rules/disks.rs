@@ -38,8 +38,8 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let mut offline = Vec::new();
     let mut full = Vec::new();
     let mut filling = Vec::new();
-    for (broker, answer) in &report.brokers {
-        for dir in &answer.data_dirs {
+    for (broker, response) in &report.brokers {
+        for dir in &response.data_dirs {
             let disk = BrokerDisk { broker: *broker, dir };
             if dir.error.is_some() {
                 offline.push(disk);
@@ -76,7 +76,7 @@ fn describe_offline(disk: &BrokerDisk<'_>) -> Finding {
     Finding {
         subjects: vec![Subject::Broker(broker)],
         what: format!("Broker {broker} can't use its disk at {}.", dir.path),
-        why: format!("{error} Other brokers lead the partitions on it, if they have copies of them."),
+        why: format!("{error} Other brokers lead the partitions on it, if they have replicas of them."),
         advice: "Repair or replace the disk, and start the broker again. It copies what is missing by itself."
             .to_owned(),
         commands: vec![commands::explain_broker(broker)],
@@ -90,8 +90,8 @@ fn describe_full(report: &ClusterReport, disk: &BrokerDisk<'_>) -> Finding {
         subjects: vec![Subject::Broker(broker)],
         what: format!("The disk of broker {broker} at {} is full.", dir.path),
         why: format!(
-            "Only {}. The broker refuses writes there until there has been more space for 10 s. Other brokers lead its \
-             partitions, if enough of their copies are in sync.",
+            "Only {}. The broker rejects writes there until there has been more space for 10 s. Other brokers lead its \
+             partitions, if enough of their replicas are in sync.",
             disk.free_space()
         ),
         ..DISK_FULL.finding()
@@ -104,8 +104,8 @@ fn describe_filling(report: &ClusterReport, disk: &BrokerDisk<'_>, left: Duratio
     let left = format_duration(left);
     let finding = Finding {
         subjects: vec![Subject::Broker(broker)],
-        what: format!("The disk of broker {broker} at {} will be full in about {left}, at the present rate.", dir.path),
-        why: format!("{}. Once it is full, the broker refuses writes.", disk.free_space()),
+        what: format!("The disk of broker {broker} at {} will be full in about {left}, at the current rate.", dir.path),
+        why: format!("{}. Once it is full, the broker rejects writes.", disk.free_space()),
         ..DISK_FILLING.finding()
     };
     with_remedy(report, broker, finding)
@@ -138,9 +138,9 @@ fn with_remedy(report: &ClusterReport, broker: BrokerId, mut finding: Finding) -
 
 /// Returns the topics that take the most space on a broker, with their bytes there. Leaves out internal topics.
 fn largest_topics(report: &ClusterReport, broker: BrokerId) -> Vec<(&TopicState, u64)> {
-    let Some(answer) = report.brokers.get(&broker) else { return Vec::new() };
+    let Some(response) = report.brokers.get(&broker) else { return Vec::new() };
     let mut topics: Vec<(&TopicState, u64)> = Vec::new();
-    for (id, activity) in answer.topics.iter().filter(|(_, activity)| activity.replica_bytes > 0) {
+    for (id, activity) in response.topics.iter().filter(|(_, activity)| activity.replica_bytes > 0) {
         let topic = report.image.topic(*id).filter(|topic| !is_internal_topic(topic.name.as_str()));
         topics.extend(topic.map(|topic| (&**topic, activity.replica_bytes)));
     }

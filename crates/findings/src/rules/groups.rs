@@ -11,7 +11,7 @@ use super::{DAY_MS, ago, describe_first};
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
-    GROUP_BEHIND, GROUP_FALLS_BEHIND, GROUP_WITHOUT_MEMBERS, GROUPS_UNAVAILABLE, MEMBER_STANDS_STILL,
+    GROUP_BEHIND, GROUP_FALLS_BEHIND, GROUP_WITHOUT_MEMBERS, GROUPS_UNAVAILABLE, MEMBER_STALLED,
     TRANSACTIONS_UNAVAILABLE,
 };
 use crate::lag::Trend;
@@ -87,7 +87,7 @@ fn waiting(records: u64) -> String {
 
 /// Returns the member of a group that stands still, if there is one.
 fn stuck_member<'a>(report: &'a ClusterReport, group: &'a GroupReport) -> Option<StuckMember<'a>> {
-    let still: Vec<&GroupPartition> = group.partitions.iter().filter(|partition| partition.stands_still).collect();
+    let still: Vec<&GroupPartition> = group.partitions.iter().filter(|partition| partition.is_stalled).collect();
     let partition = still.iter().copied().max_by_key(|partition| partition.lag())?;
     let topic = report.image.topic(partition.partition.topic)?;
     Some(StuckMember { group, topic, partition, next: partition.next?, other_partitions: still.len() - 1 })
@@ -135,12 +135,12 @@ fn describe_stuck(stuck: &StuckMember<'_>, now: TimestampMs) -> Finding {
         why: format!("{member} is alive, but {place}{others}"),
         advice: advice.to_owned(),
         commands,
-        ..MEMBER_STANDS_STILL.finding()
+        ..MEMBER_STALLED.finding()
     }
 }
 
 fn describe_falling(group: &GroupReport) -> Finding {
-    let growth = group.closing_per_second.map_or(0, |closing| (-closing).max(0.0) as u64);
+    let growth = group.catch_up_rate.map_or(0, |closing| (-closing).max(0.0) as u64);
     let more = match growth {
         0 => "Their number does not shrink.".to_owned(),
         growth => {

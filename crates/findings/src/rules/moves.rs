@@ -78,7 +78,7 @@ fn unreadable_leader(scan: &Scan<'_>, partition: &PartitionOfTopic<'_>) -> Optio
     let leader = partition.state.leader.filter(|leader| partition.state.is_unusable(*leader))?;
     let catches_up = |broker: &BrokerId| {
         let lagging = scan.lagging.get(&(partition.id_with_topic(), *broker));
-        lagging.and_then(|lagging| lagging.closing_per_second).is_some_and(|records| records > 0.0)
+        lagging.and_then(|lagging| lagging.catch_up_rate).is_some_and(|records| records > 0.0)
     };
     let absence = scan.absence(partition, leader);
     let is_unreadable = matches!(absence, Absence::Unusable | Absence::DiskOffline);

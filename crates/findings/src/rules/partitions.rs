@@ -10,8 +10,8 @@ use crate::absence::{Absence, Causes};
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
-    COPIES_LOST, FindingKind, GROUPS_UNAVAILABLE, PARTITIONS_UNAVAILABLE, RECORDS_GIVEN_UP, TRANSACTIONS_UNAVAILABLE,
-    WRITES_REFUSED,
+    FindingKind, GROUPS_UNAVAILABLE, PARTITIONS_UNAVAILABLE, REPLICAS_LOST, TRANSACTIONS_UNAVAILABLE, UNCLEAN_ELECTION,
+    WRITES_REJECTED,
 };
 use crate::report::{BrokerReport, ClusterReport};
 use crate::scan::{PartitionOfTopic, Scan};
@@ -60,9 +60,9 @@ pub(super) fn find(scan: &Scan<'_>) -> Vec<Finding> {
     let (recoverable, lost): (Vec<_>, Vec<_>) =
         scan.unavailable.iter().copied().partition(|partition| full_copies(partition).next().is_some());
     let mut found = describe_topics(&recoverable, |affected| unavailable(scan, affected));
-    found.extend(describe_topics(&lost, |affected| copies_lost(scan, affected)));
-    found.extend(describe_topics(&scan.refusing, |affected| writes_refused(scan, affected)));
-    found.extend(records_given_up(scan.report));
+    found.extend(describe_topics(&lost, |affected| replicas_lost(scan, affected)));
+    found.extend(describe_topics(&scan.rejecting, |affected| writes_rejected(scan, affected)));
+    found.extend(unclean_election(scan.report));
     found
 }
 
@@ -124,7 +124,7 @@ fn unavailable(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     Finding { why, advice, ..affected.finding(PARTITIONS_UNAVAILABLE, &problem, &causes) }
 }
 
-fn copies_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
+fn replicas_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     let why_absent = |partition: &PartitionOfTopic<'_>| -> Vec<(Absence, BrokerId)> {
         let state = partition.state;
         let last_copies = if state.last_known_elr.is_empty() { &state.replicas } else { &state.last_known_elr };
@@ -143,11 +143,11 @@ fn copies_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     let down = causes.down();
     let start = if down.is_empty() { String::new() } else { format!("Start {} again. ", brokers(&down)) };
     let problem = format!("{} can be neither written nor read", affected.number());
-    let mut finding = affected.finding(COPIES_LOST, &problem, &causes);
-    finding.why = format!("No copy is left that has all records for certain: {}.", causes.text());
+    let mut finding = affected.finding(REPLICAS_LOST, &problem, &causes);
+    finding.why = format!("No replica is left that has all records for certain: {}.", causes.text());
     finding.advice = format!(
-        "{start}If a disk is missing, mount it, and start its broker again. Otherwise go on with the longest copy that \
-         is left: records that only other copies had are lost for good."
+        "{start}If a disk is missing, mount it, and start its broker again. Otherwise go on with the longest replica \
+         that is left: records that only other replicas had are permanently lost."
     );
     let unheard = affected.partitions.iter().flat_map(|partition| partition.state.unheard_brokers());
     let unheard: BTreeSet<BrokerId> = unheard.copied().collect();
@@ -173,7 +173,7 @@ fn brokers_with_kept_logs(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> 
     scan.report.brokers.iter().filter(|(_, report)| keeps_one(report)).map(|(id, _)| *id).collect()
 }
 
-fn writes_refused(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
+fn writes_rejected(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     let config = affected.topic.config();
     let needed = |partition: PartitionOfTopic<'_>| config.min_insync_effective(partition.state.replication_factor());
     let lacks_replicas = |partition: &PartitionOfTopic<'_>| partition.state.isr.len() < needed(*partition);
@@ -195,9 +195,9 @@ fn writes_refused(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding 
         range(short.iter().map(|partition| partition.state.isr.len())),
         causes.text(),
     );
-    let problem = format!("writes with acks=all are refused on {}", affected.number());
+    let problem = format!("writes with acks=all are rejected on {}", affected.number());
     let advice = causes.advice(is_one_enough);
-    Finding { why, advice, ..affected.finding(WRITES_REFUSED, &problem, &causes) }
+    Finding { why, advice, ..affected.finding(WRITES_REJECTED, &problem, &causes) }
 }
 
 /// Describes partitions that have enough in-sync replicas, but whose leader can't write.
@@ -208,9 +208,9 @@ fn leader_without_disk(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Fin
     };
     let causes: Causes = affected.partitions.iter().filter_map(why_unusable).collect();
     let why = format!("No other replica can lead {}, and {}.", affected.pick("it", "them"), causes.text());
-    let problem = format!("writes are refused on {}", affected.number());
+    let problem = format!("writes are rejected on {}", affected.number());
     let advice = causes.advice(false);
-    Finding { why, advice, ..affected.finding(WRITES_REFUSED, &problem, &causes) }
+    Finding { why, advice, ..affected.finding(WRITES_REJECTED, &problem, &causes) }
 }
 
 /// Returns the smallest and the largest number, as in `1 to 3`, or one number if all are the same.
@@ -220,7 +220,7 @@ fn range(numbers: impl Iterator<Item = usize> + Clone) -> String {
 }
 
 /// Describes topics that had an unclean election in the last 24 hours.
-fn records_given_up(report: &ClusterReport) -> Vec<Finding> {
+fn unclean_election(report: &ClusterReport) -> Vec<Finding> {
     let yesterday = ago(report, DAY_MS);
     let mut topics: BTreeMap<&TopicName, TimestampMs> = BTreeMap::new();
     for event in report.image.events.iter().filter(|event| event.at >= yesterday) {
@@ -250,11 +250,11 @@ fn given_up(topic: &TopicState, at: TimestampMs) -> Finding {
     let which = if offsets.is_empty() { String::new() } else { format!(" Given up: {offsets}.") };
     Finding {
         subjects: vec![Subject::Topic(topic.name.clone())],
-        what: format!("`{}`: acknowledged records may be lost for good.", topic.name),
+        what: format!("`{}`: acknowledged records may be permanently lost.", topic.name),
         since: Some(at),
         why: format!("No replica with all records could lead, so another one took over.{which}"),
         advice: "Write these records again, if their producers still have them.".to_owned(),
         commands: vec![commands::describe_topic(&topic.name)],
-        ..RECORDS_GIVEN_UP.finding()
+        ..UNCLEAN_ELECTION.finding()
     }
 }

@@ -11,7 +11,7 @@ use super::{HOUR_MS, ago, before, describe_first};
 use crate::absence::Absence;
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{BROKER_UNSTEADY, REPLICAS_BEHIND, REPLICAS_MISSING};
+use crate::kinds::{BROKER_FLAPPING, REPLICAS_BEHIND, REPLICAS_MISSING};
 use crate::report::{BrokerReport, ClusterReport, LaggingReplica};
 use crate::scan::Scan;
 use crate::words::{by_number, count};
@@ -42,11 +42,11 @@ struct Missing<'a> {
 pub(super) fn find(scan: &Scan<'_>, blamed: &BTreeSet<BrokerId>) -> Vec<Finding> {
     let report = scan.report;
     let serves = |broker| report.image.broker(broker).is_some_and(|state| !state.fenced);
-    let unsteady: Vec<(BrokerId, Departures)> = count_departures(report)
+    let flapping: Vec<(BrokerId, Departures)> = count_departures(report)
         .into_iter()
         .filter(|(broker, departures)| departures.count >= DEPARTURES_MIN && serves(*broker))
         .collect();
-    let is_covered = |broker: &BrokerId| blamed.contains(broker) || unsteady.iter().any(|(it, _)| it == broker);
+    let is_covered = |broker: &BrokerId| blamed.contains(broker) || flapping.iter().any(|(it, _)| it == broker);
     let missing: Vec<(BrokerId, Missing<'_>)> =
         missing_by_broker(scan).into_iter().filter(|(broker, _)| !is_covered(broker)).collect();
     let behind: Vec<&(BrokerId, Missing<'_>)> =
@@ -55,10 +55,10 @@ pub(super) fn find(scan: &Scan<'_>, blamed: &BTreeSet<BrokerId>) -> Vec<Finding>
         missing.iter().filter(|(_, it)| it.unusable + it.unexplained > 0).collect();
 
     let mut found = describe_first(
-        &unsteady,
+        &flapping,
         "broker",
         |(broker, _)| Subject::Broker(*broker),
-        |(broker, departures)| describe_unsteady(report, *broker, departures),
+        |(broker, departures)| describe_flapping(report, *broker, departures),
     );
     found.extend(describe_first(
         &behind,
@@ -78,10 +78,10 @@ pub(super) fn find(scan: &Scan<'_>, blamed: &BTreeSet<BrokerId>) -> Vec<Finding>
 fn missing_by_broker<'a>(scan: &Scan<'a>) -> BTreeMap<BrokerId, Missing<'a>> {
     let mut by_broker: BTreeMap<BrokerId, Missing<'a>> = BTreeMap::new();
     let settled = ago(scan.report, TIME_TO_JOIN_MS);
-    for partition in scan.refusing.iter().chain(&scan.under_replicated) {
+    for partition in scan.rejecting.iter().chain(&scan.under_replicated) {
         for broker in partition.missing_replicas() {
-            let in_service_since = scan.report.image.broker(broker).and_then(|state| state.changed_at);
-            let is_settled = in_service_since.max(partition.state.changed_at).is_none_or(|at| at <= settled);
+            let online_since = scan.report.image.broker(broker).and_then(|state| state.changed_at);
+            let is_settled = online_since.max(partition.state.changed_at).is_none_or(|at| at <= settled);
             match scan.absence(partition, broker) {
                 Absence::CatchingUp | Absence::FallingBehind => {
                     let replica = scan.lagging.get(&(partition.id_with_topic(), broker)).copied();
@@ -115,7 +115,7 @@ fn describe_behind(report: &ClusterReport, broker: BrokerId, missing: &Missing<'
         subjects: vec![Subject::Broker(broker)],
         what: format!("Broker {broker} {what}."),
         since: behind.iter().filter_map(|replica| replica.behind_for).max().map(|time| before(report, time)),
-        why: format!("{progress}. Until it is in sync, {partitions} {have} one copy less."),
+        why: format!("{progress}. Until it is in sync, {partitions} {have} one replica fewer."),
         advice: "Wait. If it does not get closer, look at what is busy.".to_owned(),
         commands: vec![commands::TOP.to_owned()],
         ..REPLICAS_BEHIND.finding()
@@ -126,7 +126,7 @@ fn describe_behind(report: &ClusterReport, broker: BrokerId, missing: &Missing<'
 fn time_left(behind: &[&LaggingReplica]) -> Option<Duration> {
     let mut longest: f64 = 0.0;
     for replica in behind {
-        let rate = replica.closing_per_second.filter(|rate| *rate > 0.0)?;
+        let rate = replica.catch_up_rate.filter(|rate| *rate > 0.0)?;
         longest = longest.max(replica.missing_records as f64 / rate);
     }
     Duration::try_from_secs_f64(longest).ok()
@@ -136,12 +136,12 @@ fn describe_unexplained(broker: BrokerId, missing: &Missing<'_>) -> Finding {
     let number = missing.unusable + missing.unexplained;
     let why = match missing.unexplained {
         0 => "The broker reports that it can't use what it has.",
-        _ => "The cause is not known: the broker is in service, and no leader says that it lacks records.",
+        _ => "The cause is not known: the broker is online, and no leader says that it lacks records.",
     };
     Finding {
         subjects: vec![Subject::Broker(broker)],
-        what: format!("Broker {broker} lacks a usable copy of {}.", count(number, "partition")),
-        why: format!("{why} Clients notice nothing, but there is one copy less."),
+        what: format!("Broker {broker} lacks a usable replica of {}.", count(number, "partition")),
+        why: format!("{why} Clients notice nothing, but there is one replica fewer."),
         advice: "Look at the log of the broker.".to_owned(),
         commands: vec![commands::EVENTS.to_owned()],
         ..REPLICAS_MISSING.finding()
@@ -174,7 +174,7 @@ fn count_departures(report: &ClusterReport) -> BTreeMap<BrokerId, Departures> {
     departures
 }
 
-fn describe_unsteady(report: &ClusterReport, broker: BrokerId, departures: &Departures) -> Finding {
+fn describe_flapping(report: &ClusterReport, broker: BrokerId, departures: &Departures) -> Finding {
     let slowest = |report: &BrokerReport| report.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max();
     let own = report.brokers.get(&broker).and_then(slowest);
     let others = report.brokers.iter().filter(|(id, _)| **id != broker).filter_map(|(_, it)| slowest(it)).max();
@@ -199,9 +199,9 @@ fn describe_unsteady(report: &ClusterReport, broker: BrokerId, departures: &Depa
         subjects: vec![Subject::Broker(broker)],
         what: format!("Broker {broker} has fallen behind {} times within an hour.", departures.count),
         since: Some(departures.first),
-        why: format!("{cause} Each time, its partitions have one copy less until it has caught up."),
+        why: format!("{cause} Each time, its partitions have one replica fewer until it has caught up."),
         advice: advice.to_owned(),
         commands: vec![command],
-        ..BROKER_UNSTEADY.finding()
+        ..BROKER_FLAPPING.finding()
     }
 }

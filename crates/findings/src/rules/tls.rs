@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_metadata::BrokerStanding;
+use highwater_metadata::BrokerStatus;
 use highwater_types::{NodeName, PeerCertificate, TlsStatus};
 
 use super::describe_first;
@@ -79,7 +79,7 @@ pub(super) fn find_rejected_certificates(report: &ClusterReport) -> Vec<Finding>
 fn is_cut_off(report: &ClusterReport, node: NodeName) -> bool {
     match node {
         NodeName::Broker(id) => {
-            let should_run = report.image.broker(id).is_some_and(|broker| broker.standing() != BrokerStanding::Stopped);
+            let should_run = report.image.broker(id).is_some_and(|broker| broker.status() != BrokerStatus::Stopped);
             should_run && !report.brokers.contains_key(&id)
         }
         NodeName::Controller(id) => {

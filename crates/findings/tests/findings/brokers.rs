@@ -7,8 +7,8 @@ use highwater_types::*;
 use super::scene::{NOW, Scene, ago, b, leave_isr};
 
 #[test]
-fn a_broker_that_is_out_of_service_is_reported_with_the_reason() {
-    let rest = "Until it is back, 12 partitions have one copy less.";
+fn a_broker_that_is_fenced_is_reported_with_the_reason() {
+    let rest = "Until it is back, 12 partitions have one replica fewer.";
     let otherwise = "If its machine is lost, start another one with the same `broker.id` and an empty data dir.";
     for (cause, expected) in [
         (
@@ -23,15 +23,15 @@ fn a_broker_that_is_out_of_service_is_reported_with_the_reason() {
             FenceCause::Silent,
             format!(
                 "broker_silent: Broker 2 has fallen silent (since 09:56:00 UTC, 4 min ago). It sends nothing, although \
-                 its connection was not closed: its process, its machine or its network stands still. {rest} Look at \
-                 its machine and its network. {otherwise}"
+                 its connection was not closed: its process, its machine or its network is stalled. {rest} Look at its \
+                 machine and its network. {otherwise}"
             ),
         ),
         (
             FenceCause::Stopped,
             format!(
-                "broker_stopped: Broker 2 is stopped (since 09:56:00 UTC, 4 min ago). It was shut down in good order. \
-                 {rest} Start it again. {otherwise}"
+                "broker_stopped: Broker 2 is stopped (since 09:56:00 UTC, 4 min ago). It was shut down cleanly. {rest} \
+                 Start it again. {otherwise}"
             ),
         ),
         (
@@ -53,23 +53,21 @@ fn the_replicas_of_a_broker_can_move_only_if_there_are_enough_others() {
     let mut scene = Scene::new(4, &[("orders", &[&[1, 2, 3]])]);
     scene.fence(2, FenceCause::Stopped, ago(240));
     scene.assert_finds(
-        "broker_stopped: Broker 2 is stopped (since 09:56:00 UTC, 4 min ago). It was shut down in good order. Until it \
-         is back, 1 partition has one copy less. Start it again. If it will not return, move its replicas to other \
-         brokers.\n  \
-         highwater cluster remove-broker 2 --dry-run",
+        "broker_stopped: Broker 2 is stopped (since 09:56:00 UTC, 4 min ago). It was shut down cleanly. Until it is \
+         back, 1 partition has one replica fewer. Start it again. If it will not return, move its replicas to other \
+         brokers.\n  highwater cluster remove-broker 2 --dry-run",
     );
 }
 
 #[test]
-fn a_broker_that_starts_is_reported_until_it_is_in_service() {
+fn a_broker_that_starts_is_reported_until_it_is_online() {
     let mut scene = Scene::with_payments();
     scene.fence(2, FenceCause::Restarted, ago(20));
     scene.image().brokers.get_mut(&b(2)).unwrap().broker_epoch = BrokerEpoch::new(9);
     scene.assert_finds(
-        "broker_starting: Broker 2 is starting, and not in service yet (since 09:59:40 UTC, 20 s ago). It opens its \
-         logs, and reads the metadata. Until it is back, 12 partitions have one copy less. Wait. If it takes long, its \
-         log says why.\n  \
-         highwater health hw-2:9092",
+        "broker_starting: Broker 2 is starting, and not online yet (since 09:59:40 UTC, 20 s ago). It opens its logs, \
+         and reads the metadata. Until it is back, 12 partitions have one replica fewer. Wait. If it takes long, its \
+         log says why.\n  highwater health hw-2:9092",
     );
 }
 
@@ -79,25 +77,23 @@ fn a_broker_that_shuts_down_is_reported_before_it_has_stopped() {
     scene.image().brokers.get_mut(&b(2)).unwrap().shutting_down = true;
     scene.assert_finds(
         "broker_stopped: Broker 2 is shutting down (since 07:00:00 UTC, 3 h ago). Other brokers take over what it \
-         leads. Once it has stopped, its partitions have one copy less. Start it again. If its \
-         machine is lost, start another one with the same `broker.id` and an empty data dir.\n  \
-         highwater explain broker 2",
+         leads. Once it has stopped, its partitions have one replica fewer. Start it again. If its machine is lost, \
+         start another one with the same `broker.id` and an empty data dir.\n  highwater explain broker 2",
     );
 }
 
 #[test]
-fn a_broker_in_service_that_does_not_answer_is_reported() {
+fn an_online_broker_that_does_not_respond_is_reported() {
     let mut scene = Scene::with_payments();
     scene.report.brokers.remove(&b(3));
     scene.assert_finds(
-        "broker_not_answering: Broker 3 does not answer the other brokers. The controllers hear from it, so it still \
-         leads 4 partitions. Clients may not reach it either. See whether it still runs. Look at its log, and at the \
-         network between the brokers.\n  \
-         highwater health hw-3:9092",
+        "broker_unresponsive: Broker 3 does not respond to the other brokers. The controllers hear from it, so it \
+         still leads 4 partitions. Clients may not reach it either. See whether it still runs. Look at its log, and at \
+         the network between the brokers.\n  highwater health hw-3:9092",
     );
     scene.report.active_controller = None;
     let texts = scene.texts();
-    let expected = "No controller is active that could take it out of service, so nobody takes over the 4 partitions";
+    let expected = "No controller is active that could fence it, so nobody takes over the 4 partitions";
     assert!(texts.iter().any(|text| text.contains(expected)), "{texts:#?}");
 }
 
@@ -111,7 +107,7 @@ fn a_broker_that_catches_up_is_reported_with_the_time_that_it_needs() {
             partition: scene.partition_id("payments", partition),
             broker: b(3),
             missing_records,
-            closing_per_second: Some(100.0),
+            catch_up_rate: Some(100.0),
             behind_for: Some(Duration::from_secs(behind_for)),
         });
     }
@@ -120,9 +116,8 @@ fn a_broker_that_catches_up_is_reported_with_the_time_that_it_needs() {
     scene.broker(1).lagging = lagging;
     scene.assert_finds(
         "replicas_behind: Broker 3 still copies records that it has missed (since 09:59:00 UTC, 60 s ago). 27,000 \
-         records are missing, which takes about 4 min more. Until it is in sync, 2 partitions have one copy less. Wait. \
-         If it does not get closer, look at what is busy.\n  \
-         highwater top",
+         records are missing, which takes about 4 min more. Until it is in sync, 2 partitions have one replica fewer. \
+         Wait. If it does not get closer, look at what is busy.\n  highwater top",
     );
 }
 
@@ -133,18 +128,16 @@ fn a_copy_that_is_not_in_sync_is_reported_also_if_it_lacks_no_records() {
     // A script that restarts one broker after the other has to wait for this.
     scene.assert_finds(
         "replicas_behind: Broker 3 is about to be in sync again. It lacks no records any more. Until it is in sync, 1 \
-         partition has one copy less. Wait. If it does not get closer, look at what is busy.\n  \
-         highwater top",
+         partition has one replica fewer. Wait. If it does not get closer, look at what is busy.\n  highwater top",
     );
     scene.topic("payments").partitions[0].changed_at = Some(ago(3600));
     scene.image().brokers.get_mut(&b(3)).unwrap().changed_at = Some(ago(1));
     assert!(scene.texts()[0].starts_with("replicas_behind"), "the broker has just returned after an hour");
     scene.image().brokers.get_mut(&b(3)).unwrap().changed_at = Some(ago(60));
     scene.assert_finds(
-        "replicas_missing: Broker 3 lacks a usable copy of 1 partition. The cause is not known: the broker is in \
-         service, and no leader says that it lacks records. Clients notice nothing, but there is one copy less. Look \
-         at the log of the broker.\n  \
-         highwater events",
+        "replicas_missing: Broker 3 lacks a usable replica of 1 partition. The cause is not known: the broker is \
+         online, and no leader says that it lacks records. Clients notice nothing, but there is one replica fewer. \
+         Look at the log of the broker.\n  highwater events",
     );
 }
 
@@ -163,18 +156,16 @@ fn a_broker_that_falls_behind_again_and_again_is_compared_with_the_others() {
         scene.add_event(ago(seconds - 20), joined);
     }
     scene.assert_finds(
-        "broker_unsteady: Broker 3 has fallen behind 3 times within an hour (since 09:01:40 UTC, 58 min ago). The \
-         cause is not known. Each time, its partitions have one copy less until it has caught up. Compare its load and \
-         its network with those of the other brokers.\n  \
-         highwater top",
+        "broker_flapping: Broker 3 has fallen behind 3 times within an hour (since 09:01:40 UTC, 58 min ago). The \
+         cause is not known. Each time, its partitions have one replica fewer until it has caught up. Compare its load \
+         and its network with those of the other brokers.\n  highwater top",
     );
     scene.broker(3).data_dirs[0].fsync_p99 = Some(Duration::from_millis(900));
     scene.assert_finds(
-        "broker_unsteady: Broker 3 has fallen behind 3 times within an hour (since 09:01:40 UTC, 58 min ago). Its disk \
+        "broker_flapping: Broker 3 has fallen behind 3 times within an hour (since 09:01:40 UTC, 58 min ago). Its disk \
          is probably too slow: 99 % of its fsyncs take up to 900 ms, and up to 12 ms on the other brokers. Each time, \
-         its partitions have one copy less until it has caught up. Replace the disk. Until then, let other brokers \
-         lead its partitions.\n  \
-         highwater cluster drain 3",
+         its partitions have one replica fewer until it has caught up. Replace the disk. Until then, let other brokers \
+         lead its partitions.\n  highwater cluster drain 3",
     );
     scene.image().brokers.remove(&b(3));
     assert_eq!(scene.texts(), Vec::<String>::new(), "it was removed from the cluster");
@@ -220,7 +211,7 @@ fn the_facts_of_a_broker_say_why_it_is_down() {
     let mut scene = Scene::with_payments();
     let subject = Subject::Broker(b(2));
     let expected = [
-        "Broker 2 is in service (since 07:00:00 UTC, 3 h ago).",
+        "Broker 2 is online (since 07:00:00 UTC, 3 h ago).",
         "It leads 4 partitions, and has 12 replicas.",
         "On its disk at /data, 30.0 GiB of 50.0 GiB is free.",
         "It has 12 connections to clients.",
@@ -230,7 +221,7 @@ fn the_facts_of_a_broker_say_why_it_is_down() {
     let expected = [
         "Broker 2 is down: its connection to the controllers was closed (since 09:56:00 UTC, 4 min ago).",
         "It leads 0 partitions, and has 12 replicas.",
-        "It does not answer, so nothing is known of its disks and its traffic.",
+        "It does not respond, so nothing is known of its disks and its traffic.",
     ];
     assert_eq!(facts(&scene.report, &subject), expected);
     let finding = &find(&scene.report)[0];

@@ -59,7 +59,7 @@ fn a_node_that_is_cut_off_is_explained_by_the_last_certificate_that_it_has_prese
     };
     let codes = |scene: &Scene| Vec::from_iter(highwater_findings::find(&scene.report).iter().map(|found| found.code));
     scene.broker(1).tls.peers = seen(600, Some("is revoked"));
-    assert_eq!(codes(&scene), [""; 0], "both nodes answer");
+    assert_eq!(codes(&scene), [""; 0], "both nodes respond");
 
     scene.fence(3, highwater_metadata::FenceCause::ConnectionClosed, ago(60));
     scene.report.controllers[2].is_unreachable = true;

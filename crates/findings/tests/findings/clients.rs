@@ -2,8 +2,8 @@ use highwater_findings::*;
 
 use super::scene::{Scene, ago};
 
-fn trouble(kind: TroubleKind, principal: &str, reason: &str, requests: u64) -> ClientTrouble {
-    ClientTrouble {
+fn trouble(kind: ClientErrorKind, principal: &str, reason: &str, requests: u64) -> ClientErrorReport {
+    ClientErrorReport {
         kind,
         principal: principal.to_owned(),
         address: "10.0.0.9".to_owned(),
@@ -16,33 +16,32 @@ fn trouble(kind: TroubleKind, principal: &str, reason: &str, requests: u64) -> C
 }
 
 #[test]
-fn a_refused_client_is_reported_once_for_all_brokers_with_the_command_that_grants_the_right() {
-    let refused = |requests| ClientTrouble {
+fn a_denied_client_is_reported_once_for_all_brokers_with_the_command_that_grants_the_permission() {
+    let rejected = |requests| ClientErrorReport {
         command: "highwater acl create --allow User:alice --operation Read --topic orders".to_owned(),
-        ..trouble(TroubleKind::Denied, "User:alice", "User:alice may not Read Topic \"orders\"", requests)
+        ..trouble(ClientErrorKind::Denied, "User:alice", "User:alice may not Read Topic \"orders\"", requests)
     };
     let mut scene = Scene::with_payments();
-    scene.broker(1).troubled_clients = vec![refused(5)];
-    scene.broker(3).troubled_clients = vec![refused(7)];
+    scene.broker(1).client_errors = vec![rejected(5)];
+    scene.broker(3).client_errors = vec![rejected(7)];
     scene.assert_finds(
-        "client_refused: User:alice at 10.0.0.9 was refused 12 times in the last minutes. User:alice may not Read \
+        "client_denied: User:alice at 10.0.0.9 was denied 12 times in the last minutes. User:alice may not Read \
          Topic \"orders\". This last happened at 09:59:44 UTC, 16 s ago. If the client should be allowed to do this, \
-         change the ACLs.\n  \
-         highwater acl create --allow User:alice --operation Read --topic orders",
+         change the ACLs.\n  highwater acl create --allow User:alice --operation Read --topic orders",
     );
 }
 
 #[test]
 fn failed_logins_and_throttled_clients_are_reported_by_address_and_client_id() {
     let mut scene = Scene::with_payments();
-    let mut throttled = trouble(TroubleKind::Throttled, "User:bob", "producer_byte_rate is 1 MiB", 1);
+    let mut throttled = trouble(ClientErrorKind::Throttled, "User:bob", "producer_byte_rate is 1 MiB", 1);
     throttled.client_id = "loader".to_owned();
-    let failed = trouble(TroubleKind::LoginFailed, "", "the password is wrong", 3);
-    scene.broker(1).troubled_clients = vec![throttled, failed];
+    let failed = trouble(ClientErrorKind::AuthenticationFailed, "", "the password is wrong", 3);
+    scene.broker(1).client_errors = vec![throttled, failed];
     let expected = [
-        "login_failed: A client at 10.0.0.9 could not log in 3 times in the last minutes. The password is wrong. This \
-         last happened at 09:59:44 UTC, 16 s ago. Correct the password, the token or the certificate of the client.\n  \
-         highwater user list",
+        "authentication_failed: A client at 10.0.0.9 could not authenticate 3 times in the last minutes. The password \
+         is wrong. This last happened at 09:59:44 UTC, 16 s ago. Correct the password, the token or the certificate of \
+         the client.\n  highwater user list",
         "client_throttled: User:bob (client id `loader`) at 10.0.0.9 had to wait 1 time in the last minutes. \
          Producer_byte_rate is 1 MiB. This last happened at 09:59:44 UTC, 16 s ago. Raise the quota if the client \
          should have more.\n  \
@@ -54,9 +53,9 @@ fn failed_logins_and_throttled_clients_are_reported_by_address_and_client_id() {
 #[test]
 fn a_client_can_not_send_commands_to_the_terminal_of_an_operator() {
     let mut scene = Scene::with_payments();
-    let mut throttled = trouble(TroubleKind::Throttled, "User:bob\x1b[2J", "its quota\x07", 1);
+    let mut throttled = trouble(ClientErrorKind::Throttled, "User:bob\x1b[2J", "its quota\x07", 1);
     throttled.client_id = "a\nb".to_owned();
-    scene.broker(1).troubled_clients = vec![throttled];
+    scene.broker(1).client_errors = vec![throttled];
     let found = find(&scene.report);
     assert_eq!(found.len(), 1);
     let texts = [&found[0].what, &found[0].why];

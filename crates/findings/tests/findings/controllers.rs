@@ -20,10 +20,10 @@ fn a_lost_quorum_is_reported_with_what_does_not_work_without_it() {
     scene.report.active_controller = None;
     assert_eq!(scene.texts(), while_one_takes_itself_for_active);
     scene.assert_finds(
-        "no_quorum: 2 of 3 controllers do not answer, so no topic can be changed, and no broker can take over from \
+        "no_quorum: 2 of 3 controllers do not respond, so no topic can be changed, and no broker can take over from \
          another one (since 09:56:00 UTC, 4 min ago). A change needs 2 of them, and 2 and 3 are missing. Producers and \
-         consumers go on with the partitions that have a leader. Start one of them again.\n  \
-         highwater cluster describe",
+         consumers go on with the partitions that have a leader. Start one of them again.\n  highwater cluster \
+         describe",
     );
 }
 
@@ -33,22 +33,21 @@ fn an_election_among_the_controllers_is_a_risk_only() {
     scene.report.active_controller = None;
     silence(&mut scene, &[(3, 1)]);
     scene.assert_finds(
-        "no_active_controller: No controller is active at the moment. Enough controllers answer to elect one, which \
+        "no_active_controller: No controller is active at the moment. Enough controllers respond to elect one, which \
          usually takes less than a second. Until then, no topic can be changed, and no broker can take over from \
-         another one. If this does not pass within some seconds, look at the logs of the controllers.\n  \
-         highwater cluster describe",
+         another one. If this does not pass within some seconds, look at the logs of the controllers.\n  highwater \
+         cluster describe",
     );
 }
 
 #[test]
-fn controllers_that_do_not_answer_are_reported_also_those_that_do_not_vote() {
+fn controllers_that_do_not_respond_are_reported_also_those_that_do_not_vote() {
     let mut scene = Scene::with_payments();
     silence(&mut scene, &[(2, 240)]);
     scene.assert_finds(
-        "controller_unreachable: Controller 2 does not answer (since 09:56:00 UTC, 4 min ago). The other controllers \
+        "controller_unreachable: Controller 2 does not respond (since 09:56:00 UTC, 4 min ago). The other controllers \
          do its work. If another one fails, no topic can be changed, and no broker can take over from another one. \
-         Start it again. If its disk is lost, start it with an empty one.\n  \
-         highwater health hw-2:9093",
+         Start it again. If its disk is lost, start it with an empty one.\n  highwater health hw-2:9093",
     );
     let mut scene = Scene::with_payments();
     let learner = scene.report.controllers[2].clone();
@@ -57,9 +56,8 @@ fn controllers_that_do_not_answer_are_reported_also_those_that_do_not_vote() {
     scene.report.controllers[3].is_voter = false;
     silence(&mut scene, &[(4, 240)]);
     scene.assert_finds(
-        "learner_unreachable: Controller 4, which does not vote, does not answer (since 09:56:00 UTC, 4 min ago). \
-         Nothing depends on it. Start it again, or remove it.\n  \
-         highwater cluster describe\n  \
-         highwater cluster remove-controller 4",
+        "learner_unreachable: Controller 4, which does not vote, does not respond (since 09:56:00 UTC, 4 min ago). \
+         Nothing depends on it. Start it again, or remove it.\n  highwater cluster describe\n  highwater cluster \
+         remove-controller 4",
     );
 }

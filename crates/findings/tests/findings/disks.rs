@@ -31,12 +31,12 @@ fn a_full_disk_is_reported_with_the_topics_on_it_and_what_a_shorter_retention_fr
     (dir.is_full, dir.free_bytes) = (true, 100 * MIB);
     // A partition of `clicks` has 10 GiB. Retention keeps the newest 5 GiB, and up to one segment of 256 MiB more.
     scene.assert_finds(
-        "disk_full: The disk of broker 2 at /data is full. Only 100.0 MiB of 50.0 GiB is free. The broker refuses \
+        "disk_full: The disk of broker 2 at /data is full. Only 100.0 MiB of 50.0 GiB is free. The broker rejects \
          writes there until there has been more space for 10 s. Other brokers lead its partitions, if enough of their \
-         copies are in sync. The largest topics on this broker: `clicks` (40.0 GiB) and `orders` (4.0 GiB). Delete \
+         replicas are in sync. The largest topics on this broker: `clicks` (40.0 GiB) and `orders` (4.0 GiB). Delete \
          what nobody needs, or add a broker. If `clicks` keeps only the newest half of each partition, about 19.0 GiB \
-         is free again, and the older records are gone.\n  \
-         highwater topic alter clicks --config retention.bytes=5120MiB",
+         is free again, and the older records are gone.\n  highwater topic alter clicks --config \
+         retention.bytes=5120MiB",
     );
 }
 
@@ -55,8 +55,8 @@ fn a_disk_that_fills_is_reported_in_time_unless_retention_comes_first() {
     assert!(scene.texts()[0].contains("will be full in about 9 h"), "{:#?}", scene.texts());
     scene.broker(1).traffic = vec![sample; 20];
     // 1 MiB/s fills 5 GiB in 5,120 s. The other disks have 30 GiB of 50 GiB, so there is time.
-    let expected = "disk_filling: The disk of broker 2 at /data will be full in about 85 min, at the present rate. 5.0 \
-                    GiB of 50.0 GiB is free. Once it is full, the broker refuses writes. The largest topics";
+    let expected = "disk_filling: The disk of broker 2 at /data will be full in about 85 min, at the current rate. 5.0 \
+                    GiB of 50.0 GiB is free. Once it is full, the broker rejects writes. The largest topics";
     let texts = scene.texts();
     assert!(texts.len() == 1 && texts[0].starts_with(expected), "{texts:#?}");
 
@@ -78,9 +78,8 @@ fn a_disk_that_is_offline_is_reported_with_its_error() {
     scene.broker(2).data_dirs[0].error = Some("fsync failed: Input/output error (os error 5)".to_owned());
     scene.assert_finds(
         "disk_offline: Broker 2 can't use its disk at /data. Fsync failed: Input/output error (os error 5). Other \
-         brokers lead the partitions on it, if they have copies of them. Repair or replace the disk, and start the \
-         broker again. It copies what is missing by itself.\n  \
-         highwater explain broker 2",
+         brokers lead the partitions on it, if they have replicas of them. Repair or replace the disk, and start the \
+         broker again. It copies what is missing by itself.\n  highwater explain broker 2",
     );
     assert_eq!(find(&scene.report)[0].subjects, [Subject::Broker(b(2))]);
 }

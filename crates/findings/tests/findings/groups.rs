@@ -7,7 +7,7 @@ use super::scene::{Scene, ago, b, group_id, name};
 
 /// Makes a cluster in which the group `billing` reads `orders`, to which producers write 100 records in a second. In each
 /// of the two partitions, the group has read 1,000 of `end` records.
-fn scene(end: i64, closing_per_second: f64) -> Scene {
+fn scene(end: i64, catch_up_rate: f64) -> Scene {
     let replicas: [&[u32]; 2] = [&[1, 2, 3], &[2, 3, 1]];
     let mut scene = Scene::new(3, &[("orders", &replicas)]);
     let partition = |id| GroupPartition {
@@ -16,7 +16,7 @@ fn scene(end: i64, closing_per_second: f64) -> Scene {
         end: Some(Offset::new(end)),
         last_commit: Some(ago(4)),
         member: Some(("app-1".to_owned(), "10.0.0.7".to_owned())),
-        stands_still: false,
+        is_stalled: false,
     };
     let group = GroupReport {
         group: group_id("billing"),
@@ -25,7 +25,7 @@ fn scene(end: i64, closing_per_second: f64) -> Scene {
         members: 1,
         partitions: vec![partition(0), partition(1)],
         last_commit: Some(ago(4)),
-        closing_per_second: Some(closing_per_second),
+        catch_up_rate: Some(catch_up_rate),
     };
     let topic = scene.partition_id("orders", 0).topic;
     scene.report.groups.push(group);
@@ -74,26 +74,24 @@ fn a_group_whose_members_have_gone_is_reported_while_records_come_in() {
 }
 
 #[test]
-fn a_member_that_stands_still_is_reported_with_the_record_and_the_commands_to_skip_it() {
+fn a_member_that_is_stalled_is_reported_with_the_record_and_the_commands_to_skip_it() {
     let mut scene = scene(3063, -10.0);
     let partition = &mut scene.report.groups[0].partitions[1];
-    (partition.stands_still, partition.last_commit) = (true, Some(ago(240)));
+    (partition.is_stalled, partition.last_commit) = (true, Some(ago(240)));
     scene.assert_finds(
-        "member_stands_still: A member of group `billing` has stopped reading, while 2,063 records wait. The client \
-         app-1 at 10.0.0.7 is alive, but does not get past offset 1000 in partition 1 of `orders`. Its last commit \
-         there was at 09:56:00 UTC, 4 min ago. It hangs, or fails at that record again and again. Look at the record, and \
-         at the log of the client. To skip the record, stop the members of the group, run the last command, and start \
-         them again.\n  \
-         highwater consume orders --partition 1 --from offset:1000 --max 1\n  \
-         highwater group reset-offsets billing orders --partition 1 --to offset:1001",
+        "member_stalled: A member of group `billing` has stopped reading, while 2,063 records wait. The client app-1 \
+         at 10.0.0.7 is alive, but does not get past offset 1000 in partition 1 of `orders`. Its last commit there was \
+         at 09:56:00 UTC, 4 min ago. It hangs, or fails at that record again and again. Look at the record, and at the \
+         log of the client. To skip the record, stop the members of the group, run the last command, and start them \
+         again.\n  highwater consume orders --partition 1 --from offset:1000 --max 1\n  highwater group reset-offsets \
+         billing orders --partition 1 --to offset:1001",
     );
     scene.report.groups[0].partitions[1].last_commit = None;
     // Nobody knows at which record the member stands, so no command can skip it.
     scene.assert_finds(
-        "member_stands_still: A member of group `billing` has stopped reading, while 2,063 records wait. The client \
-         app-1 at 10.0.0.7 is alive, but has committed nothing in partition 1 of `orders` yet. It hangs, or fails at \
-         its first record there again and again. Look at the log of the client.\n  \
-         highwater group describe billing",
+        "member_stalled: A member of group `billing` has stopped reading, while 2,063 records wait. The client app-1 \
+         at 10.0.0.7 is alive, but has committed nothing in partition 1 of `orders` yet. It hangs, or fails at its \
+         first record there again and again. Look at the log of the client.\n  highwater group describe billing",
     );
 }
 

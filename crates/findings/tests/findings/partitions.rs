@@ -5,18 +5,16 @@ use highwater_types::*;
 use super::scene::{Scene, ago, b, leave_isr, name};
 
 #[test]
-fn refused_writes_are_reported_with_their_cause_and_the_brokers_to_start() {
+fn rejected_writes_are_reported_with_their_cause_and_the_brokers_to_start() {
     let affected: [&[u32]; 4] = [&[1, 2, 3]; 4];
     let others: [&[u32]; 8] = [&[1, 4, 5]; 8];
     let mut scene = Scene::new(5, &[("payments", &[&affected[..], &others[..]].concat())]);
     scene.fence(2, FenceCause::ConnectionClosed, ago(250));
     scene.fence(3, FenceCause::ConnectionClosed, ago(240));
     scene.assert_finds(
-        "writes_refused: `payments`: writes with acks=all are refused on 4 of 12 partitions (since 09:56:00 UTC, 4 min \
-         ago). They need 2 in-sync replicas and have 1, because brokers 2 and 3 are down. Nothing that was \
-         acknowledged is lost. Start one of them again.\n  \
-         highwater explain broker 2\n  \
-         highwater explain broker 3\n  \
+        "writes_rejected: `payments`: writes with acks=all are rejected on 4 of 12 partitions (since 09:56:00 UTC, 4 \
+         min ago). They need 2 in-sync replicas and have 1, because brokers 2 and 3 are down. Nothing that was \
+         acknowledged is lost. Start one of them again.\n  highwater explain broker 2\n  highwater explain broker 3\n  \
          highwater topic describe payments",
     );
 }
@@ -56,14 +54,12 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     partition.update_condition(b(3), |condition| condition.doubtful = true);
     scene.assert_finds(
-        "copies_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \
-         copy is left that has all records for certain: broker 2 has lost its copy and broker 3 may have lost records \
-         in a crash. If a disk is missing, mount it, and start its broker again. Otherwise go on with the longest copy \
-         that is left: records that only other copies had are lost for good.\n  \
-         highwater explain broker 2\n  \
-         highwater explain broker 3\n  \
-         highwater topic describe logs\n  \
-         highwater topic elect-leaders logs --unclean",
+        "replicas_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \
+         replica is left that has all records for certain: broker 2 has lost its replica and broker 3 may have lost \
+         records in a crash. If a disk is missing, mount it, and start its broker again. Otherwise go on with the \
+         longest replica that is left: records that only other replicas had are permanently lost.\n  highwater explain \
+         broker 2\n  highwater explain broker 3\n  highwater topic describe logs\n  highwater topic elect-leaders logs \
+         --unclean",
     );
 }
 
@@ -78,13 +74,11 @@ fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     scene.broker(1).kept_logs = vec![tp];
     scene.assert_finds(
-        "copies_lost: `logs`: its only partition can be neither written nor read. No copy is left that has all records \
-         for certain: broker 2 has lost its copy. From before a move, broker 1 still has older records. If a disk is \
-         missing, mount it, and start its broker again. Otherwise go on with the longest copy that is left: records that \
-         only other copies had are lost for good. To save the older records, first add broker 1 to the replicas: \
-         `highwater topic move`.\n  \
-         highwater explain broker 2\n  \
-         highwater topic describe logs\n  \
+        "replicas_lost: `logs`: its only partition can be neither written nor read. No replica is left that has all \
+         records for certain: broker 2 has lost its replica. From before a move, broker 1 still has older records. If \
+         a disk is missing, mount it, and start its broker again. Otherwise go on with the longest replica that is \
+         left: records that only other replicas had are permanently lost. To save the older records, first add broker \
+         1 to the replicas: `highwater topic move`.\n  highwater explain broker 2\n  highwater topic describe logs\n  \
          highwater topic elect-leaders logs --unclean",
     );
 }
@@ -116,24 +110,22 @@ fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_given_up
     scene.add_event(ago(7200), unclean("recreated"));
     scene.add_event(ago(7200), unclean("logs"));
     scene.assert_finds(
-        "records_given_up: `logs`: acknowledged records may be lost for good (since 08:00:00 UTC, 2 h ago). No replica \
-         with all records could lead, so another one took over. Given up: the offsets 100 to 119 of partition 0. \
-         Write these records again, if their producers still have them.\n  \
-         highwater topic describe logs",
+        "unclean_election: `logs`: acknowledged records may be permanently lost (since 08:00:00 UTC, 2 h ago). No \
+         replica with all records could lead, so another one took over. Given up: the offsets 100 to 119 of partition \
+         0. Write these records again, if their producers still have them.\n  highwater topic describe logs",
     );
 }
 
 #[test]
-fn a_full_disk_of_the_only_possible_leader_is_the_cause_of_refused_writes() {
+fn a_full_disk_of_the_only_possible_leader_is_the_cause_of_rejected_writes() {
     let mut scene = Scene::new(3, &[("logs", &[&[2]])]);
     scene.topic("logs").partitions[0]
         .update_condition(b(2), |condition| condition.availability = Availability::Unusable);
     let dir = &mut scene.broker(2).data_dirs[0];
     (dir.is_full, dir.free_bytes) = (true, 100 << 20);
     let texts = scene.texts();
-    let expected = "writes_refused: `logs`: writes are refused on its only partition. No other replica can lead it, \
-                    and broker 2 has a full disk. Free some disk space on broker 2.\n  \
-                    highwater explain broker 2\n  \
+    let expected = "writes_rejected: `logs`: writes are rejected on its only partition. No other replica can lead it, \
+                    and broker 2 has a full disk. Free some disk space on broker 2.\n  highwater explain broker 2\n  \
                     highwater topic describe logs";
     assert_eq!(texts[0], expected);
     assert!(
@@ -153,19 +145,17 @@ fn a_problem_of_an_internal_topic_is_reported_as_what_does_not_work() {
         partition: scene.partition_id(GROUPS_TOPIC, 0),
         broker: b(broker),
         missing_records: 100,
-        closing_per_second: Some(10.0),
+        catch_up_rate: Some(10.0),
         behind_for: None,
     };
     let lagging = vec![lagging(2), lagging(3)];
     scene.broker(1).lagging = lagging;
     scene.assert_finds(
         "groups_unavailable: Some consumer groups can't work, because in `__consumer_offsets` writes with acks=all are \
-         refused on 1 of 2 partitions (since 09:59:00 UTC, 60 s ago). It needs 2 in-sync replicas and has 1, because \
+         rejected on 1 of 2 partitions (since 09:59:00 UTC, 60 s ago). It needs 2 in-sync replicas and has 1, because \
          brokers 2 and 3 still copy what they have missed. Nothing that was acknowledged is lost. Wait for brokers 2 \
-         and 3.\n  \
-         highwater explain broker 2\n  \
-         highwater explain broker 3\n  \
-         highwater topic describe __consumer_offsets",
+         and 3.\n  highwater explain broker 2\n  highwater explain broker 3\n  highwater topic describe \
+         __consumer_offsets",
     );
 }
 
@@ -181,9 +171,9 @@ fn thousands_of_topics_with_the_same_problem_give_three_findings() {
     assert_eq!(
         what,
         [
-            "`t0000`: writes with acks=all are refused on its only partition.",
-            "`t0001`: writes with acks=all are refused on its only partition.",
-            "`t0002`: writes with acks=all are refused on its only partition, and 4,997 more topics have the same \
+            "`t0000`: writes with acks=all are rejected on its only partition.",
+            "`t0001`: writes with acks=all are rejected on its only partition.",
+            "`t0002`: writes with acks=all are rejected on its only partition, and 4,997 more topics have the same \
              problem.",
         ]
     );
@@ -239,7 +229,7 @@ fn a_move_from_a_corrupt_only_replica_is_stuck_and_the_advice_names_a_way_out() 
     partition.update_condition(b(1), |condition| condition.availability = Availability::Unusable);
     let text = stuck_move(&scene).unwrap();
     assert!(
-        text.contains("broker 1 can't use its copy") && text.contains("unclean.leader.election=balanced"),
+        text.contains("broker 1 can't use its replica") && text.contains("unclean.leader.election=balanced"),
         "{text}"
     );
     scene.broker(1).data_dirs[0].is_full = true;
@@ -258,13 +248,11 @@ fn after_a_restore_of_the_metadata_the_brokers_that_may_have_the_logs_are_named(
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
     partition.log_search = Some(highwater_metadata::LogSearch { unheard: vec![b(4)] });
     scene.assert_finds(
-        "copies_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \
-         copy is left that has all records for certain: broker 2 has lost its copy. The metadata was restored from a \
-         backup, and replicas may have moved to broker 4. Start broker 4. If a disk is missing, mount it, and start its \
-         broker again. Otherwise go on with the longest copy that is left: records that only other copies had are lost \
-         for good.\n  \
-         highwater explain broker 2\n  \
-         highwater topic describe logs\n  \
+        "replicas_lost: `logs`: 1 of 2 partitions can be neither written nor read (since 09:50:00 UTC, 10 min ago). No \
+         replica is left that has all records for certain: broker 2 has lost its replica. The metadata was restored \
+         from a backup, and replicas may have moved to broker 4. Start broker 4. If a disk is missing, mount it, and \
+         start its broker again. Otherwise go on with the longest replica that is left: records that only other \
+         replicas had are permanently lost.\n  highwater explain broker 2\n  highwater topic describe logs\n  \
          highwater topic elect-leaders logs --unclean",
     );
 }

@@ -68,7 +68,7 @@ impl Scene {
             image,
             active_controller: Some(ControllerId::new(1)),
             controllers: (1..=3).map(controller).collect(),
-            brokers: (1..=brokers).map(|id| (b(id), answer())).collect(),
+            brokers: (1..=brokers).map(|id| (b(id), response())).collect(),
             groups: Vec::new(),
         };
         Self { report }
@@ -164,7 +164,7 @@ fn broker(id: u32) -> BrokerState {
     }
 }
 
-fn answer() -> BrokerReport {
+fn response() -> BrokerReport {
     let dir = DataDirReport {
         path: "/data".to_owned(),
         total_bytes: 50 << 30,

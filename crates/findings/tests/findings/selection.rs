@@ -31,8 +31,8 @@ fn a_topic_gets_the_findings_of_the_brokers_that_have_its_replicas() {
 fn a_topic_does_not_get_the_findings_of_other_topics_that_suffer_from_the_same_broker() {
     let mut scene = Scene::new(3, &[("payments", &[&[1, 2]]), ("orders", &[&[1, 2, 3]])]);
     scene.fence(2, FenceCause::Stopped, ago(240));
-    assert_eq!(codes(&scene, &Subject::Topic(name("payments"))), ["writes_refused"]);
-    assert_eq!(codes(&scene, &Subject::Broker(b(2))), ["writes_refused"]);
+    assert_eq!(codes(&scene, &Subject::Topic(name("payments"))), ["writes_rejected"]);
+    assert_eq!(codes(&scene, &Subject::Broker(b(2))), ["writes_rejected"]);
     assert_eq!(codes(&scene, &Subject::Topic(name("orders"))), [""; 0]);
     let facts = facts(&scene.report, &Subject::Topic(name("orders")));
     assert_eq!(facts[2], "1 partition lacks an in-sync replica, because broker 2 is down.");
@@ -54,7 +54,7 @@ fn internal_topics_are_not_counted_among_the_topics_of_clients() {
     let summary = summary(&find(&scene.report), &Subject::Cluster, &scene.report);
     assert_eq!(summary, "All is well: 3 brokers, 1 topic with 2 partitions.");
     let facts = facts(&scene.report, &Subject::Cluster);
-    assert!(facts[0].starts_with("3 of 3 brokers are in service, and "), "{facts:?}");
+    assert!(facts[0].starts_with("3 of 3 brokers are online, and "), "{facts:?}");
     assert_eq!(facts[1], "The cluster has 1 topic with 2 partitions.");
 }
 

@@ -10,8 +10,8 @@ use highwater_security::QuotaKey;
 use tokio::time::{sleep, timeout};
 use v1::subscribe_response::Response;
 
-use crate::answers::ClientGone;
 use crate::error::{IntoError as _, ending};
+use crate::responses::ClientGone;
 use crate::state::GatewayState;
 use crate::subscribe::SubscribedStream;
 use crate::subscribe::session::PartitionKey;
@@ -33,10 +33,10 @@ pub(super) async fn hand_out(state: Arc<GatewayState>, stream: Arc<SubscribedStr
         biased;
         () = state.ending.cancelled() => Err(ending()),
         () = stream.closing.cancelled() => stream.failure().map_or(Ok(()), Err),
-        () = stream.answers.client_gone() => Ok(()),
+        () = stream.responses.client_gone() => Ok(()),
         error = poll_until_failure(&state, &stream, &mut consumer) => Err(error),
     };
-    stream.answers.end(ended);
+    stream.responses.end(ended);
     stream.closing.cancel();
     let left = timeout(LEAVE_WAIT, consumer.close()).await;
     if !matches!(left, Ok(Ok(()))) {
@@ -54,7 +54,7 @@ async fn poll_until_failure(
 ) -> v1::Error {
     let mut paused = BTreeSet::new();
     loop {
-        if let Err(error) = check_rights(stream, consumer) {
+        if let Err(error) = check_permissions(stream, consumer) {
             return error;
         }
         // Set if the client has granted credit, but does not take its answers or has used up its quota.
@@ -66,7 +66,7 @@ async fn poll_until_failure(
                 is_stuck = true;
                 break;
             }
-            match timeout(ATTEND_WAIT, stream.answers.reserve()).await {
+            match timeout(ATTEND_WAIT, stream.responses.reserve()).await {
                 Ok(Ok(room)) => {
                     if let Some(delivery) = stream.lock().deliver(state.limits.response_bytes) {
                         stream.thin_client.charge(QuotaKey::ConsumerByteRate, &delivery);
@@ -110,9 +110,9 @@ async fn poll_until_failure(
 
 /// Fails if the client has lost a right since it joined, or if its pattern matches a topic that it may see and not read.
 /// This is checked before the records of a poll are sent.
-fn check_rights(stream: &SubscribedStream, consumer: &GroupConsumer) -> Result<(), v1::Error> {
+fn check_permissions(stream: &SubscribedStream, consumer: &GroupConsumer) -> Result<(), v1::Error> {
     let topics: BTreeSet<TopicName> = consumer.assignment().into_iter().map(|(topic, _)| topic).collect();
-    stream.check_rights(topics.iter().map(TopicName::as_str))
+    stream.check_permissions(topics.iter().map(TopicName::as_str))
 }
 
 /// Returns whether the error says that a topic was deleted, or deleted and created again. The group revokes the

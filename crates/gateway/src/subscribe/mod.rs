@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use v1::AssignmentChangeKind as Kind;
 use v1::subscribe_response::Response;
 
-use crate::answers::Answers;
+use crate::responses::Responses;
 use crate::subscribe::session::SubscriberSession;
 use crate::thin_client::ThinClient;
 
@@ -42,13 +42,13 @@ pub(crate) struct SubscribedStream {
     closing: CancellationToken,
     /// The error that ended the stream; `None` if the client has ended it.
     failure: Mutex<Option<v1::Error>>,
-    answers: Answers<v1::SubscribeResponse>,
+    responses: Responses<v1::SubscribeResponse>,
     release_wait: Duration,
 }
 
 impl SubscribedStream {
     /// Fails if the client may no longer be a member of its group, or may not read one of the topics.
-    fn check_rights<'a>(&self, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
+    fn check_permissions<'a>(&self, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
         self.thin_client.check_member(&self.group, topics)
     }
 
@@ -68,9 +68,9 @@ impl SubscribedStream {
     /// Sends an answer. A client that takes no answer for `release_wait` holds up its group, so its stream is closed.
     async fn send(&self, response: Response) {
         let response = v1::SubscribeResponse { response: Some(response) };
-        let sent = timeout(self.release_wait, self.answers.send(response)).await;
+        let sent = timeout(self.release_wait, self.responses.send(response)).await;
         if !matches!(sent, Ok(Ok(()))) {
-            let message = format!("the client took no answer for {:?}, and held its group up", self.release_wait);
+            let message = format!("the client took no response for {:?}, and held its group up", self.release_wait);
             self.fail(v1::Error::new(ErrorCode::RequestTimedOut, message));
         }
     }

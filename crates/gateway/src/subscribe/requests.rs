@@ -13,8 +13,8 @@ use tonic::{Status, Streaming};
 use v1::subscribe_request::Request;
 use v1::subscribe_response::Response;
 
-use crate::answers::Answers;
 use crate::error::{IntoError as _, invalid, status};
+use crate::responses::Responses;
 use crate::state::GatewayState;
 use crate::subscribe::session::SubscriberSession;
 use crate::subscribe::{AssignmentListener, SubscribedStream, hand_out};
@@ -36,16 +36,16 @@ pub(crate) async fn subscribe(
     state: Arc<GatewayState>,
     thin_client: ThinClient,
     mut requests: Streaming<v1::SubscribeRequest>,
-    answers: Answers<v1::SubscribeResponse>,
+    responses: Responses<v1::SubscribeResponse>,
 ) {
     let joined = tokio::select! {
         biased;
-        () = answers.client_gone() => return,
-        joined = join(&state, thin_client, &mut requests, &answers) => joined,
+        () = responses.client_gone() => return,
+        joined = join(&state, thin_client, &mut requests, &responses) => joined,
     };
     let (stream, consumer) = match joined {
         Ok(joined) => joined,
-        Err(status) => return answers.end_with(Err(status)),
+        Err(status) => return responses.end_with(Err(status)),
     };
     let committer = consumer.committer();
     tokio::join!(hand_out::hand_out(state, Arc::clone(&stream), consumer), read_requests(stream, requests, committer),);
@@ -55,7 +55,7 @@ async fn join(
     state: &GatewayState,
     thin_client: ThinClient,
     requests: &mut Streaming<v1::SubscribeRequest>,
-    answers: &Answers<v1::SubscribeResponse>,
+    responses: &Responses<v1::SubscribeResponse>,
 ) -> Result<(Arc<SubscribedStream>, highwater_client::GroupConsumer), Status> {
     let first = match timeout(JOIN_WAIT, requests.message()).await {
         Ok(first) => first?,
@@ -65,7 +65,7 @@ async fn join(
         return Err(status(invalid("the first request of a subscribed stream must be a join")));
     };
     thin_client.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
-    answers.hold(state.admit_stream(&thin_client).map_err(status)?);
+    responses.hold(state.admit_stream(&thin_client).map_err(status)?);
     let client = state.client().await.map_err(status)?;
     let (config, subscription) = member_config(&join, &thin_client, state).map_err(status)?;
     let mut session = SubscriberSession::default();
@@ -78,7 +78,7 @@ async fn join(
         released: Notify::new(),
         closing: CancellationToken::new(),
         failure: Mutex::new(None),
-        answers: answers.clone(),
+        responses: responses.clone(),
         release_wait: release_wait(join.release_wait_ms),
     });
     let consumer = client.group_consumer(config);
@@ -175,7 +175,7 @@ async fn handle(
             stream.credit_granted.notify_one();
         }
         Some(Request::Commit(commit)) => {
-            let allowed = stream.check_rights(commit.offsets.iter().map(|offset| offset.topic.as_str()));
+            let allowed = stream.check_permissions(commit.offsets.iter().map(|offset| offset.topic.as_str()));
             let offsets = allowed.and_then(|()| stream.lock().commit(&commit));
             // This can't fail, because the receiver lives as long as this task.
             let _ = commits.send((commit.commit_id, offsets)).await;

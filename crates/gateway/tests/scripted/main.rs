@@ -4,6 +4,6 @@
 #[allow(dead_code, unused_imports, reason = "its other half is for the client's own tests")]
 #[path = "../../../client/tests/scripted/fake/mod.rs"]
 mod fake;
+mod permissions;
 mod quotas;
-mod rights;
 mod subscribe;

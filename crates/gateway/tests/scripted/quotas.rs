@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 
 use crate::fake::{soon, until};
-use crate::rights::publish;
+use crate::permissions::publish;
 use crate::subscribe::TestGateway;
 
 /// Counts what clients use. They have to wait only while a test says so.
@@ -53,44 +53,47 @@ impl UsageMeter for TestQuotas {
 }
 
 #[tokio::test]
-async fn a_publisher_without_quota_waits_on_a_stream_and_is_refused_in_a_call() {
+async fn a_publisher_without_quota_waits_on_a_stream_and_is_rejected_in_a_call() {
     const KEY: QuotaKey = QuotaKey::ProducerByteRate;
     let test = TestGateway::new(1).await;
     let mut client = test.connect().await;
     let request = publish("t", "");
     test.quotas.set_used_up(Some(KEY));
-    let mut answers = client.publish_stream(tokio_stream::iter([request.clone()])).await.unwrap().into_inner();
+    let mut responses = client.publish_stream(tokio_stream::iter([request.clone()])).await.unwrap().into_inner();
     test.quotas.wait_for_pauses().await;
-    let refused = error_from_status(&soon(client.publish(request.clone())).await.unwrap_err());
-    assert_eq!((refused.error_code(), refused.retriable, refused.outcome_unknown), (ErrorCode::Throttled, true, false));
+    let rejected = error_from_status(&soon(client.publish(request.clone())).await.unwrap_err());
+    assert_eq!(
+        (rejected.error_code(), rejected.retriable, rejected.outcome_unknown),
+        (ErrorCode::Throttled, true, false)
+    );
     assert_eq!((test.fake.requests(), test.quotas.charged(KEY)), (0, 0));
 
     test.quotas.set_used_up(None);
-    assert_eq!(soon(answers.message()).await.unwrap().unwrap().error, None);
+    assert_eq!(soon(responses.message()).await.unwrap().unwrap().error, None);
     soon(client.publish(request.clone())).await.unwrap();
     assert_eq!(test.quotas.charged(KEY), 2 * request.encoded_len());
 }
 
 #[tokio::test]
-async fn a_reader_without_quota_gets_its_records_later_unless_it_loses_its_right() {
+async fn a_reader_without_quota_gets_its_records_later_unless_it_loses_its_permission() {
     const KEY: QuotaKey = QuotaKey::ConsumerByteRate;
-    for loses_right in [false, true] {
+    for loses_permission in [false, true] {
         let test = TestGateway::new(1).await;
         test.quotas.set_used_up(Some(KEY));
         let request = v1::ReadRequest { topic: "t".to_owned(), ..Default::default() };
-        let mut answers = test.connect().await.read(request).await.unwrap().into_inner();
+        let mut responses = test.connect().await.read(request).await.unwrap().into_inner();
         test.quotas.wait_for_pauses().await;
-        if loses_right {
-            test.rights.forbid(Operation::Read, "t");
-            let ended = soon(answers.message()).await.unwrap_err();
+        if loses_permission {
+            test.permissions.forbid(Operation::Read, "t");
+            let ended = soon(responses.message()).await.unwrap_err();
             assert_eq!(error_from_status(&ended).error_code(), ErrorCode::TopicNotAuthorized);
             continue;
         }
         test.quotas.set_used_up(None);
         let (mut records, mut bytes) = (0, 0);
-        while let Some(answer) = soon(answers.message()).await.unwrap() {
-            records += answer.records.len();
-            bytes += answer.encoded_len();
+        while let Some(response) = soon(responses.message()).await.unwrap() {
+            records += response.records.len();
+            bytes += response.encoded_len();
         }
         assert_eq!((records, test.quotas.charged(KEY)), (100, bytes));
     }

@@ -21,13 +21,13 @@ use v1::subscribe_request::Request;
 use v1::subscribe_response::Response;
 
 use crate::fake::{Fake, soon, until};
+use crate::permissions::TestPermissions;
 use crate::quotas::TestQuotas;
-use crate::rights::TestRights;
 
 /// A gateway in front of a fake cluster, whose topic `t` has 100 records in each partition.
 pub(super) struct TestGateway {
     pub fake: Arc<Fake>,
-    pub rights: Arc<TestRights>,
+    pub permissions: Arc<TestPermissions>,
     pub quotas: Arc<TestQuotas>,
     port: u16,
     /// The service itself, to call it without a connection. A connection would buffer answers for a client that does
@@ -53,15 +53,15 @@ impl TestGateway {
         }
         let ending = CancellationToken::new();
         let limits = GatewayLimits { response_bytes: 2000, ..limits };
-        let rights = Arc::new(TestRights::default());
+        let permissions = Arc::new(TestPermissions::default());
         let quotas = Arc::new(TestQuotas::default());
         let gateway =
-            Gateway::new(fake.bootstrap(), rights.clone(), quotas.clone(), limits, Env::real(), ending.clone());
+            Gateway::new(fake.bootstrap(), permissions.clone(), quotas.clone(), limits, Env::real(), ending.clone());
         let listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
         let port = listener.port();
         let routes = gateway.mount(Routes::default());
         tokio::spawn(Server::builder().add_routes(routes.clone()).serve_with_incoming(incoming(listener)));
-        Self { fake, rights, quotas, port, routes, ending }
+        Self { fake, permissions, quotas, port, routes, ending }
     }
 
     /// Connects a new client.
@@ -95,7 +95,7 @@ fn join(topics: &[&str], credit: u64, release_wait_ms: u32) -> v1::SubscribeJoin
 
 pub(super) struct Member {
     requests: mpsc::Sender<v1::SubscribeRequest>,
-    answers: Streaming<v1::SubscribeResponse>,
+    responses: Streaming<v1::SubscribeResponse>,
 }
 
 impl Member {
@@ -109,8 +109,8 @@ impl Member {
     {
         let (requests, sent) = mpsc::channel(16);
         requests.send(v1::SubscribeRequest { request: Some(first) }).await.unwrap();
-        let answers = client.subscribe(ReceiverStream::new(sent)).await.unwrap().into_inner();
-        Self { requests, answers }
+        let responses = client.subscribe(ReceiverStream::new(sent)).await.unwrap().into_inner();
+        Self { requests, responses }
     }
 
     pub async fn ask(&self, request: Request) {
@@ -118,8 +118,8 @@ impl Member {
     }
 
     pub async fn next(&mut self) -> Result<Response, Status> {
-        let answer = soon(self.answers.message()).await?.expect("the stream goes on");
-        Ok(answer.response.unwrap())
+        let response = soon(self.responses.message()).await?.expect("the stream goes on");
+        Ok(response.response.unwrap())
     }
 
     async fn change(&mut self) -> v1::AssignmentChange {
@@ -176,8 +176,8 @@ async fn a_member_is_sent_records_as_far_as_its_credit_goes_and_leaves_after_its
     let all_so_far = v1::SubscribeCommit { commit_id: 5, up_to_delivery: last, ..Default::default() };
     member.ask(Request::Commit(all_so_far)).await;
     // No record may come before the answer, because the client has no credit left.
-    let answer = member.next().await.unwrap();
-    assert_eq!(answer, Response::Commit(v1::SubscribeCommitResult { commit_id: 5, error: None }));
+    let response = member.next().await.unwrap();
+    assert_eq!(response, Response::Commit(v1::SubscribeCommitResult { commit_id: 5, error: None }));
     assert_eq!(test.committed(), BTreeMap::from([(0, 10)]));
     member.ask(Request::Credit(v1::SubscribeCredit { records: 90 })).await;
     let (last, records) = member.records(90).await;
@@ -185,8 +185,8 @@ async fn a_member_is_sent_records_as_far_as_its_credit_goes_and_leaves_after_its
     let last = v1::SubscribeCommit { commit_id: 1, up_to_delivery: last, ..Default::default() };
     member.ask(Request::Commit(last)).await;
     drop(member.requests);
-    while let Some(answer) = soon(member.answers.message()).await.unwrap() {
-        let Some(Response::Commit(result)) = answer.response else { panic!("{answer:?}") };
+    while let Some(response) = soon(member.responses.message()).await.unwrap() {
+        let Some(Response::Commit(result)) = response.response else { panic!("{response:?}") };
         assert_eq!((result.commit_id, result.error), (1, None));
     }
     assert_eq!((test.committed(), test.members()), (BTreeMap::from([(0, 100)]), 0));
@@ -212,7 +212,7 @@ async fn a_revoked_partition_is_waited_for_and_its_next_owner_begins_at_the_comm
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_release_a_partition_is_not_waited_for_for_ever() {
+async fn a_client_that_does_not_release_a_partition_is_not_waited_for_forever() {
     let test = TestGateway::new(2).await;
     let mut one = test.join_with(1000, 50).await;
     one.records(200).await;
@@ -242,7 +242,7 @@ async fn a_client_that_stops_reading_is_removed_from_its_group_and_told_why() {
 }
 
 #[tokio::test]
-async fn t60_a_topic_that_is_deleted_does_not_end_the_subscription_to_others() {
+async fn a_topic_that_is_deleted_does_not_end_the_subscription_to_others() {
     let test = TestGateway::new(1).await;
     test.fake.create_topic("u", &[1]);
     test.fake.with_log("u", 0, |log| log.append_values(&["of u"]));
@@ -295,16 +295,16 @@ async fn a_broker_that_shuts_down_tells_its_members_and_they_leave_their_group()
 #[tokio::test]
 async fn an_invalid_request_ends_the_stream_with_an_error_that_says_why() {
     let test = TestGateway::new(1).await;
-    let refused = async |first| {
+    let rejected = async |first| {
         let mut member = Member::open(&test, first).await;
         error_from_status(&member.next().await.unwrap_err())
     };
-    let error = refused(Request::Credit(v1::SubscribeCredit { records: 1 })).await;
+    let error = rejected(Request::Credit(v1::SubscribeCredit { records: 1 })).await;
     assert_eq!((error.error_code(), error.message.contains("join")), (ErrorCode::InvalidRequest, true));
-    let error = refused(Request::Join(v1::SubscribeJoin { group_id: "g".to_owned(), ..Default::default() })).await;
+    let error = rejected(Request::Join(v1::SubscribeJoin { group_id: "g".to_owned(), ..Default::default() })).await;
     assert_eq!((error.error_code(), error.message.contains("topics")), (ErrorCode::InvalidRequest, true));
     let topics = vec!["t".to_owned()];
-    let error = refused(Request::Join(v1::SubscribeJoin { topics, ..Default::default() })).await;
+    let error = rejected(Request::Join(v1::SubscribeJoin { topics, ..Default::default() })).await;
     assert_eq!((error.error_code(), error.message.contains("group_id")), (ErrorCode::InvalidRequest, true));
 
     let mut member = test.join(1).await;

@@ -63,10 +63,10 @@ async fn add_partitions(
 fn to_broker_request(topic: &CreatePartitionsTopic, validate_only: bool) -> Result<AlterTopic, ItemError> {
     let name = topic.name.to_string();
     let count = topic.count;
-    let refuse = |message| Err(ItemError::new(ResponseError::InvalidPartitions, message));
+    let reject = |message| Err(ItemError::new(ResponseError::InvalidPartitions, message));
     let partitions = match u32::try_from(count) {
         Ok(partitions) if partitions > 0 => partitions,
-        _ => return refuse(format!("the number of partitions must be at least 1; it is {count}")),
+        _ => return reject(format!("the number of partitions must be at least 1; it is {count}")),
     };
     let new_partitions = topic.assignments.iter().flatten();
     let new_partitions = new_partitions.map(|one| replicas(&one.broker_ids)).collect::<Result<_, _>>()?;
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_new_number_of_partitions_must_be_positive_and_more_than_the_present_one() {
+    fn the_new_number_of_partitions_must_be_positive_and_more_than_the_current_one() {
         let topic = CreatePartitionsTopic::default().with_name(StrBytes::from_static_str("t").into()).with_count(3);
         let error = |topic: &CreatePartitionsTopic| to_broker_request(topic, false).unwrap_err().error;
         assert_eq!(error(&topic.clone().with_count(0)), ResponseError::InvalidPartitions);

@@ -183,7 +183,7 @@ mod tests {
         topic(-1, -1).with_assignments(partitions.iter().map(one).collect())
     }
 
-    fn refused(topic: &CreatableTopic) -> ResponseError {
+    fn rejected(topic: &CreatableTopic) -> ResponseError {
         to_broker_request(topic, false).unwrap_err().error
     }
 
@@ -194,9 +194,9 @@ mod tests {
         };
         assert_eq!(numbers(topic(3, 2)), (3, 2));
         assert_eq!(numbers(topic(-1, -1)), (0, 0));
-        assert_eq!(refused(&topic(0, 1)), ResponseError::InvalidPartitions);
-        assert_eq!(refused(&topic(-2, 1)), ResponseError::InvalidPartitions);
-        assert_eq!(refused(&topic(1, 0)), ResponseError::InvalidReplicationFactor);
+        assert_eq!(rejected(&topic(0, 1)), ResponseError::InvalidPartitions);
+        assert_eq!(rejected(&topic(-2, 1)), ResponseError::InvalidPartitions);
+        assert_eq!(rejected(&topic(1, 0)), ResponseError::InvalidReplicationFactor);
     }
 
     #[test]
@@ -205,13 +205,13 @@ mod tests {
         assert_eq!(assignments, [[1, 2], [2, 3]].map(|one| one.map(BrokerId::new).to_vec()));
         for wrong in [with_replicas(&[(0, &[1]), (0, &[1])]), with_replicas(&[(1, &[1])]), with_replicas(&[(0, &[-1])])]
         {
-            assert_eq!(refused(&wrong), ResponseError::InvalidReplicaAssignment);
+            assert_eq!(rejected(&wrong), ResponseError::InvalidReplicaAssignment);
         }
-        assert_eq!(refused(&with_replicas(&[(0, &[1])]).with_num_partitions(1)), ResponseError::InvalidRequest);
+        assert_eq!(rejected(&with_replicas(&[(0, &[1])]).with_num_partitions(1)), ResponseError::InvalidRequest);
     }
 
     #[test]
-    fn a_config_takes_effect_or_is_refused() {
+    fn a_config_takes_effect_or_is_rejected() {
         let with = |name, value: Option<&'static str>| {
             let config = CreatableTopicConfig::default()
                 .with_name(StrBytes::from_static_str(name))
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(set.into_iter().collect::<Vec<_>>(), [("unclean.leader.election".into(), "proactive".into())]);
         assert!(to_broker_request(&with("compression.type", Some("producer")), false).unwrap().configs.is_empty());
         for wrong in [with("compression.type", Some("zstd")), with("retention.ms", None), with("no.such", Some("1"))] {
-            assert_eq!(refused(&wrong), ResponseError::InvalidConfig);
+            assert_eq!(rejected(&wrong), ResponseError::InvalidConfig);
         }
     }
 }

@@ -34,7 +34,7 @@ impl Handler for ElectLeaders {
     async fn handle(call: &Call, request: ElectLeadersRequest) -> Result<ElectLeadersResponse, CloseConnection> {
         // The right is checked first, so that the answer does not show which topics exist.
         if let Err(error) = call.access().check_cluster(&call.caller(), Operation::Alter) {
-            return Ok(refuse_all(request, &error.into(), call.version));
+            return Ok(reject_all(request, &error.into(), call.version));
         }
         let mut response = ElectLeadersResponse::default();
         let election = match request.election_type {
@@ -96,7 +96,7 @@ impl Handler for ElectLeaders {
 }
 
 /// Returns the response to a request that is refused as a whole.
-fn refuse_all(request: ElectLeadersRequest, error: &ItemError, version: i16) -> ElectLeadersResponse {
+fn reject_all(request: ElectLeadersRequest, error: &ItemError, version: i16) -> ElectLeadersResponse {
     let results = request.topic_partitions.into_iter().flatten().map(|topic| {
         let partitions = topic.partitions.iter().map(|index| partition_result(*index, &Err(error.clone())));
         ReplicaElectionResult::default().with_partition_result(partitions.collect()).with_topic(topic.topic)
@@ -126,7 +126,7 @@ fn election_result(outcome: ElectionOutcome) -> Result<(), ItemError> {
             "the preferred replica is down or not in sync, or its storage can't be used",
         ),
         ElectionOutcome::NoReplicaAvailable => {
-            (Error::EligibleLeadersNotAvailable, "no replica is in service with a log that can be opened")
+            (Error::EligibleLeadersNotAvailable, "no replica is online with a log that can be opened")
         }
         ElectionOutcome::Awaited => (
             Error::RequestTimedOut,

@@ -42,16 +42,16 @@ impl Handler for FindCoordinator {
 }
 
 async fn find_coordinator(call: &Call, key_type: i8, key: StrBytes) -> Coordinator {
-    let answer = Coordinator::default().with_key(key.clone()).with_node_id((-1).into()).with_port(-1);
-    let refuse = |error: ResponseError, message: String| {
-        answer.clone().with_error_code(error.code()).with_error_message(Some(StrBytes::from_string(message)))
+    let response = Coordinator::default().with_key(key.clone()).with_node_id((-1).into()).with_port(-1);
+    let reject = |error: ResponseError, message: String| {
+        response.clone().with_error_code(error.code()).with_error_message(Some(StrBytes::from_string(message)))
     };
     let (coordinator, caller) = (&call.listener.api.coordinator, call.caller());
     let found = match key_type {
         0 => coordinator.find_group_coordinator(&caller, &key).await,
         1 => coordinator.find_transaction_coordinator(&caller, &key).await,
         other => {
-            return refuse(
+            return reject(
                 ResponseError::InvalidRequest,
                 format!("unknown key type {other}: use 0 for groups, 1 for transactions"),
             );
@@ -59,12 +59,12 @@ async fn find_coordinator(call: &Call, key_type: i8, key: StrBytes) -> Coordinat
     };
     let found = match found {
         Ok(found) => found,
-        Err(error) => return refuse(error::from_coordinator_error(&error), error.message),
+        Err(error) => return reject(error::from_coordinator_error(&error), error.message),
     };
     let image = call.listener.api.link.image();
     let broker = found.broker;
-    match call.listener.endpoint_in_service(&image, broker) {
-        None => refuse(
+    match call.listener.online_endpoint(&image, broker) {
+        None => reject(
             ResponseError::CoordinatorNotAvailable,
             format!(
                 "broker {broker} is the coordinator, but clients of listener {} can't reach it: it is fenced, or has \
@@ -72,7 +72,7 @@ async fn find_coordinator(call: &Call, key_type: i8, key: StrBytes) -> Coordinat
                 call.listener.name
             ),
         ),
-        Some(endpoint) => answer
+        Some(endpoint) => response
             .clone()
             .with_node_id(node_id(broker))
             .with_host(StrBytes::from_string(endpoint.host.clone()))

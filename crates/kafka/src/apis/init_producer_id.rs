@@ -20,7 +20,7 @@ impl Handler for InitProducerId {
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[text(), int32(), int64().since(3), int16().since(3)] };
 
     async fn handle(call: &Call, request: InitProducerIdRequest) -> Result<InitProducerIdResponse, CloseConnection> {
-        let refused = |error: ResponseError| {
+        let rejected = |error: ResponseError| {
             InitProducerIdResponse::default()
                 .with_error_code(error.code())
                 .with_producer_id((-1).into())
@@ -28,7 +28,7 @@ impl Handler for InitProducerId {
         };
         let transactional_id = request.transactional_id.map(|id| id.to_string());
         if transactional_id.as_ref().is_some_and(String::is_empty) {
-            return Ok(refused(ResponseError::InvalidRequest));
+            return Ok(rejected(ResponseError::InvalidRequest));
         }
         let is_transactional = transactional_id.is_some();
         let caller = call.caller();
@@ -54,7 +54,7 @@ impl Handler for InitProducerId {
                 .with_producer_epoch(producer.epoch.get()),
             Err(error) => {
                 let error = error::from_coordinator_error(&error);
-                refused(match downgrade_producer_fenced(error, call.version, 4) {
+                rejected(match downgrade_producer_fenced(error, call.version, 4) {
                     // A producer without a transactional id has no coordinator to look up. At this error, clients send
                     // the request again.
                     ResponseError::CoordinatorNotAvailable if !is_transactional => {

@@ -74,7 +74,7 @@ async fn find_offset(
         time if time >= 0 => Ok(OffsetAt::Timestamp(TimestampMs::new(time))),
         _ => Err(ResponseError::UnsupportedVersion),
     };
-    let answer = ListOffsetsPartitionResponse::default().with_partition_index(request.partition_index);
+    let response = ListOffsetsPartitionResponse::default().with_partition_index(request.partition_index);
     let found = async {
         let tp = topics::partition(topics::resolve(call, image, Operation::Describe, name)?, request.partition_index)?;
         let at = at?;
@@ -87,7 +87,7 @@ async fn find_offset(
     match found.await {
         Ok(found) => {
             let offset = found.offset.filter(|_| request.timestamp != LATEST_TIERED);
-            answer
+            response
                 .with_error_code(error::NONE)
                 .with_offset(offset.map_or(-1, Offset::get))
                 .with_timestamp(found.timestamp.get())
@@ -97,7 +97,7 @@ async fn find_offset(
                     _ => LeaderEpoch::NONE.get(),
                 })
         }
-        Err(error) => answer
+        Err(error) => response
             .with_error_code(replace_offset_not_available(error, call.version).code())
             .with_offset(-1)
             .with_timestamp(-1),

@@ -81,14 +81,14 @@ pub(super) fn advertised_controller(
     image: &ClusterImage,
 ) -> kafka_protocol::messages::BrokerId {
     let me = listener.api.config.settings.id;
-    let is_reachable = |broker: &BrokerId| listener.endpoint_in_service(image, *broker).is_some();
+    let is_reachable = |broker: &BrokerId| listener.online_endpoint(image, *broker).is_some();
     let other = || image.brokers.keys().copied().find(is_reachable);
     Some(me).filter(is_reachable).or_else(other).map_or((-1).into(), node_id)
 }
 
 fn brokers(listener: &KafkaListener, image: &ClusterImage) -> Vec<MetadataResponseBroker> {
     let reachable =
-        image.brokers.values().filter_map(|broker| Some((broker, listener.endpoint_in_service(image, broker.id)?)));
+        image.brokers.values().filter_map(|broker| Some((broker, listener.online_endpoint(image, broker.id)?)));
     let broker = |(broker, endpoint): (&highwater_metadata::BrokerState, &highwater_types::HostPort)| {
         MetadataResponseBroker::default()
             .with_node_id(node_id(broker.id))
@@ -183,7 +183,7 @@ pub(super) fn describe_partition(
     let nodes = |brokers: &[BrokerId]| brokers.iter().map(|broker| node_id(*broker)).collect();
     let is_offline = |broker: &BrokerId| !image.is_unfenced(*broker) || state.is_unusable(*broker);
     let offline: Vec<_> = state.replicas.iter().copied().filter(is_offline).collect();
-    let leader = state.leader.filter(|leader| listener.endpoint_in_service(image, *leader).is_some());
+    let leader = state.leader.filter(|leader| listener.online_endpoint(image, *leader).is_some());
     let error = match (state.leader, leader) {
         (_, Some(_)) => error::NONE,
         (Some(leader), None) if image.is_unfenced(leader) => ResponseError::ListenerNotFound.code(),

@@ -287,18 +287,18 @@ pub(crate) enum CloseConnection {
     /// again.
     #[error("this broker has not heard from a controller yet")]
     NotReady,
-    #[error("the client sent a request of {api:?} before it had logged in")]
+    #[error("the client sent a request of {api:?} before it had authenticated")]
     NotLoggedIn { api: ApiKey },
-    #[error("the client has failed to log in")]
-    LoginFailed,
-    #[error("the client's login has ended, and it sent a request of {api:?} before it had logged in again")]
+    #[error("the client has failed to authenticate")]
+    AuthenticationFailed,
+    #[error("the client's login has ended, and it sent a request of {api:?} before it had authenticated again")]
     LoginEnded { api: ApiKey },
     #[error("a request waited for the quota {0} for too long, or while others waited for its memory")]
     QuotaExceeded(highwater_security::QuotaKey),
     /// Records of a producer with `acks=0` were refused. It reads no response, so closing the connection is the only
     /// signal.
-    #[error("records that were sent with acks=0 were refused: {0}")]
-    Refused(String),
+    #[error("records that were sent with acks=0 were rejected: {0}")]
+    Rejected(String),
 }
 
 /// An API whose response is a message of the `kafka-protocol` crate. Fetch and Produce have code of their own instead.

@@ -45,7 +45,8 @@ fn epoch_end(
     topic: Result<TopicId, ResponseError>,
     request: &OffsetForLeaderPartition,
 ) -> EpochEndOffset {
-    let answer = EpochEndOffset::default().with_partition(request.partition).with_leader_epoch(-1).with_end_offset(-1);
+    let response =
+        EpochEndOffset::default().with_partition(request.partition).with_leader_epoch(-1).with_end_offset(-1);
     let found = topic.and_then(|topic| {
         let tp = topics::partition(topic, request.partition)?;
         let current_epoch = LeaderEpoch::new(request.current_leader_epoch);
@@ -55,8 +56,8 @@ fn epoch_end(
         found.map_err(|error| topics::partition_error(image, &error, false))
     });
     match found {
-        Ok(None) => answer,
-        Ok(Some(end)) => answer.with_leader_epoch(end.epoch.get()).with_end_offset(end.end.get()),
-        Err(error) => answer.with_error_code(error.code()),
+        Ok(None) => response,
+        Ok(Some(end)) => response.with_leader_epoch(end.epoch.get()).with_end_offset(end.end.get()),
+        Err(error) => response.with_error_code(error.code()),
     }
 }

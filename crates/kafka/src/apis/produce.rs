@@ -10,7 +10,7 @@ use bytes::Bytes;
 use highwater_broker::Api as Measured;
 use highwater_broker::produce::{Acks, InTransaction, ProduceRequest as Produce, ProduceResult, ProduceTo};
 use highwater_broker::quotas::measure_time;
-use highwater_broker::requests::{AnsweredProduceRequest, OpenProduceRequest, OpenProduceRequests};
+use highwater_broker::requests::{CompletedProduceRequest, OpenProduceRequest, OpenProduceRequests};
 use highwater_metadata::ClusterImage;
 use highwater_record::{BatchError, RecordProblem};
 use highwater_replica::partition::PartitionError;
@@ -57,11 +57,11 @@ enum PartitionOutcome {
     /// From the broker. The number is the partition's index among the results.
     FromBroker(usize),
     /// The partition was refused before the broker was asked.
-    Refused(Refusal),
+    Rejected(Rejection),
 }
 
 /// An error, and the message for the client.
-type Refusal = (ResponseError, Option<String>);
+type Rejection = (ResponseError, Option<String>);
 
 /// A topic of a request, without its records. The partitions are in the order of the request, by their index.
 struct RequestedTopic {
@@ -70,7 +70,7 @@ struct RequestedTopic {
 }
 
 /// What is kept of a request until it is answered.
-struct UnansweredRequest {
+struct PendingRequest {
     call: Call,
     acks: Acks,
     /// In the order of the request.
@@ -81,7 +81,7 @@ struct UnansweredRequest {
 
 /// The open produce requests of one connection.
 pub(crate) struct Pipeline {
-    open: OpenProduceRequests<UnansweredRequest>,
+    open: OpenProduceRequests<PendingRequest>,
 }
 
 impl Pipeline {
@@ -119,13 +119,13 @@ impl Pipeline {
             None => Ok(None),
             Some(text) => TransactionalId::new(text.as_str()).map(Some).map_err(|_| ResponseError::InvalidRequest),
         };
-        let refuse_all = acks.as_ref().err().or(transactional_id.as_ref().err()).map(|error| (*error, None));
-        let refuse_all = refuse_all.or_else(|| {
+        let reject_all = acks.as_ref().err().or(transactional_id.as_ref().err()).map(|error| (*error, None));
+        let reject_all = reject_all.or_else(|| {
             let id = transactional_id.as_ref().ok()?.as_ref()?;
             call.check_transactional_id(id.as_str()).err().map(|error| not_authorized(&call, error))
         });
         let acks = acks.unwrap_or(Acks::Leader);
-        let (topics, partitions) = separate_records(&call, request.topic_data, refuse_all, bytes);
+        let (topics, partitions) = separate_records(&call, request.topic_data, reject_all, bytes);
         let wait_ms = u32::try_from(request.timeout_ms.max(0)).unwrap_or(0).min(limits.wait_ms_max);
         let deadline = arrived + Duration::from_millis(wait_ms.into());
         let joins = call.version >= JOINS_TRANSACTIONS;
@@ -139,11 +139,11 @@ impl Pipeline {
             partitions,
         };
         let permit = call.share.held.take_permit();
-        let append = api.records.produce(produce, permit, self.open.answers());
+        let append = api.records.produce(produce, permit, self.open.responses());
         let (pending, spent) = measure_time(append).await;
         let wait = bytes_wait.max(call.charge_time(spent));
         call.throttle(wait);
-        let context = UnansweredRequest { call, acks, topics, throttled_until: Instant::now() + wait };
+        let context = PendingRequest { call, acks, topics, throttled_until: Instant::now() + wait };
         self.open.add(OpenProduceRequest { pending, bytes, arrived, deadline, context });
         Ok(())
     }
@@ -151,14 +151,14 @@ impl Pipeline {
     /// Waits until [`next_response`](Self::next_response) may return a further one. The future can be dropped at
     /// any time.
     pub(crate) async fn wait(&mut self) {
-        self.open.wait_for_answer().await;
+        self.open.wait_for_response().await;
     }
 
     /// Returns the response to the oldest request, once it is answered. Returns `Some(None)` if the client wants no
     /// response.
     pub(crate) fn next_response(&mut self) -> Result<Option<Option<ResponseBytes>>, CloseConnection> {
-        let Some(answered) = self.open.remove_first_if_answered() else { return Ok(None) };
-        let AnsweredProduceRequest { context, took, results } = answered;
+        let Some(responded) = self.open.remove_first_if_completed() else { return Ok(None) };
+        let CompletedProduceRequest { context, took, results } = responded;
         context.call.listener.api.metrics.produce_took.record(took);
         context.encode_response(results).map(Some)
     }
@@ -171,14 +171,14 @@ fn charge_bytes(call: &Call, bytes: usize) -> Duration {
 }
 
 /// Counts a refusal for a missing right, and converts it.
-fn not_authorized(call: &Call, error: RequestError) -> Refusal {
-    call.listener.api.metrics.refused(Measured::Produce, error.code);
+fn not_authorized(call: &Call, error: RequestError) -> Rejection {
+    call.listener.api.metrics.rejected(Measured::Produce, error.code);
     (error::from_code(Responder::Leader, error.code), Some(error.message))
 }
 
 /// Finds a topic of a request. For a name that the client may not write to, the error is the same whether the topic
 /// exists or not.
-fn find_topic(call: &Call, image: &ClusterImage, topic: &TopicProduceData) -> Result<TopicId, Refusal> {
+fn find_topic(call: &Call, image: &ClusterImage, topic: &TopicProduceData) -> Result<TopicId, Rejection> {
     let by_id = call.version >= BY_ID;
     let found = if by_id {
         image.topic(topics::topic_id(topic.topic_id))
@@ -189,12 +189,12 @@ fn find_topic(call: &Call, image: &ClusterImage, topic: &TopicProduceData) -> Re
     found.map(|topic| topic.id).ok_or((topics::unknown_topic(by_id), None))
 }
 
-/// Separates the records, which go to the broker, from what is kept until the answer. With `refuse_all`, no records go
+/// Separates the records, which go to the broker, from what is kept until the answer. With `reject_all`, no records go
 /// to the broker.
 fn separate_records(
     call: &Call,
     topic_data: Vec<TopicProduceData>,
-    refuse_all: Option<Refusal>,
+    reject_all: Option<Rejection>,
     request_bytes: usize,
 ) -> (Vec<RequestedTopic>, Vec<ProduceTo>) {
     let image = call.listener.api.image();
@@ -204,15 +204,15 @@ fn separate_records(
     for mut topic in topic_data {
         // Copies the name. Otherwise it would keep the memory of the whole request, with all records, until the answer.
         topic.name = StrBytes::from_string(topic.name.to_string()).into();
-        let id = refuse_all.clone().map_or_else(|| find_topic(call, &image, &topic), Err);
+        let id = reject_all.clone().map_or_else(|| find_topic(call, &image, &topic), Err);
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in std::mem::take(&mut topic.partition_data) {
             let found = id.clone().and_then(|id| topics::partition(id, data.index).map_err(|error| (error, None)));
             let outcome = match found {
-                Err(refusal) => PartitionOutcome::Refused(refusal),
+                Err(rejection) => PartitionOutcome::Rejected(rejection),
                 Ok(_) if for_broker.len() >= partitions_max => {
                     let why = format!("at most {partitions_max} partitions are allowed in one request");
-                    PartitionOutcome::Refused((ResponseError::InvalidRequest, Some(why)))
+                    PartitionOutcome::Rejected((ResponseError::InvalidRequest, Some(why)))
                 }
                 Ok(partition) => {
                     let records = data.records.unwrap_or_default();
@@ -230,7 +230,7 @@ fn separate_records(
     (requested, for_broker)
 }
 
-impl UnansweredRequest {
+impl PendingRequest {
     /// Returns the response, or `None` if the client wants none. Fails if records that were sent with `acks=0` were
     /// refused: only the end of the connection can tell the client.
     fn encode_response(
@@ -244,22 +244,22 @@ impl UnansweredRequest {
         let throttle_time_ms = i32::try_from(throttle_time.as_millis()).unwrap_or(i32::MAX);
         let mut response = ProduceResponse::default().with_throttle_time_ms(throttle_time_ms);
         for RequestedTopic { topic, partitions } in topics {
-            let mut answered = TopicProduceResponse::default().with_name(topic.name).with_topic_id(topic.topic_id);
+            let mut responded = TopicProduceResponse::default().with_name(topic.name).with_topic_id(topic.topic_id);
             for (index, outcome) in partitions {
                 let partition = match outcome {
-                    PartitionOutcome::Refused((error, message)) => refused(error, message),
+                    PartitionOutcome::Rejected((error, message)) => rejected(error, message),
                     PartitionOutcome::FromBroker(n) => match results.get_mut(n).and_then(Option::take) {
                         Some(result) => encode(&call, &image, result, &mut response.node_endpoints),
                         // Can't happen: the broker returns a result for each partition.
-                        None => refused(ResponseError::UnknownServerError, None),
+                        None => rejected(ResponseError::UnknownServerError, None),
                     },
                 };
                 if acks == Acks::None && partition.error_code != error::NONE {
-                    return Err(CloseConnection::Refused(partition.error_message.unwrap_or_default().to_string()));
+                    return Err(CloseConnection::Rejected(partition.error_message.unwrap_or_default().to_string()));
                 }
-                answered.partition_responses.push(partition.with_index(index));
+                responded.partition_responses.push(partition.with_index(index));
             }
-            response.responses.push(answered);
+            response.responses.push(responded);
         }
         if acks == Acks::None {
             return Ok(None);
@@ -270,7 +270,7 @@ impl UnansweredRequest {
     }
 }
 
-fn refused(error: ResponseError, message: Option<String>) -> PartitionProduceResponse {
+fn rejected(error: ResponseError, message: Option<String>) -> PartitionProduceResponse {
     PartitionProduceResponse::default()
         .with_error_code(error.code())
         .with_error_message(message.map(StrBytes::from_string))
@@ -291,21 +291,21 @@ fn encode(
             .with_log_append_time_ms(produced.append_time.unwrap_or(TimestampMs::NONE).get())
             .with_log_start_offset(produced.log_start.get()),
         Err(error) => {
-            call.listener.api.metrics.refused(Measured::Produce, error.code());
+            call.listener.api.metrics.rejected(Measured::Produce, error.code());
             let code = match topics::partition_error(image, &error, call.version >= BY_ID) {
                 // A fenced producer gets PRODUCER_FENCED from coordinators, and INVALID_PRODUCER_EPOCH from leaders.
                 ResponseError::ProducerFenced => ResponseError::InvalidProducerEpoch,
                 ResponseError::TransactionAbortable if call.version < KNOWS_ABORTABLE => ResponseError::InvalidTxnState,
                 error => error,
             };
-            let mut answer = refused(code, Some(error.to_string()));
+            let mut response = rejected(code, Some(error.to_string()));
             if call.version >= RECORD_ERRORS {
-                answer.record_errors = record_errors(&error);
+                response.record_errors = record_errors(&error);
             }
             if call.version >= LEADER_HINTS {
-                add_leader_hint(&call.listener, image, &error, &mut answer, endpoints);
+                add_leader_hint(&call.listener, image, &error, &mut response, endpoints);
             }
-            answer
+            response
         }
     }
 }
@@ -313,7 +313,7 @@ fn encode(
 /// Returns the invalid records of a refused batch (KIP-467). The client then reports these records, and does not send
 /// the batch again. Clients send one batch for each partition, so only the first batch matters.
 fn record_errors(error: &PartitionError) -> Vec<BatchIndexAndErrorMessage> {
-    let PartitionError::Batch(BatchError::Refused { at: 0, records }) = error else { return Vec::new() };
+    let PartitionError::Batch(BatchError::Rejected { at: 0, records }) = error else { return Vec::new() };
     let encode = |(index, problem): &(u32, RecordProblem)| {
         BatchIndexAndErrorMessage::default()
             .with_batch_index(i32::try_from(*index).unwrap_or(i32::MAX))
@@ -322,17 +322,17 @@ fn record_errors(error: &PartitionError) -> Vec<BatchIndexAndErrorMessage> {
     records.named.iter().map(encode).collect()
 }
 
-/// Adds to `answer` who leads the partition, if `error` says so, and that broker's address to `endpoints`.
+/// Adds to `response` who leads the partition, if `error` says so, and that broker's address to `endpoints`.
 fn add_leader_hint(
     listener: &KafkaListener,
     image: &ClusterImage,
     error: &PartitionError,
-    answer: &mut PartitionProduceResponse,
+    response: &mut PartitionProduceResponse,
     endpoints: &mut Vec<NodeEndpoint>,
 ) {
     let Some(hint) = topics::leader_hint(listener, image, error) else { return };
     let id = node_id(hint.leader);
-    answer.current_leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(hint.leader_epoch.get());
+    response.current_leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(hint.leader_epoch.get());
     if !endpoints.iter().any(|endpoint| endpoint.node_id == id) {
         endpoints.push(
             NodeEndpoint::default()

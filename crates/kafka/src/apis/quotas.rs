@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_can_not_be_meant_is_refused() {
+    fn a_filter_that_can_not_be_meant_is_rejected() {
         let user = || component("user", 2, None);
         for wrong in [
             vec![component("group", 2, None)],

@@ -26,7 +26,7 @@ impl Handler for SaslHandshake {
             true => ResponseError::IllegalSaslState.code(),
             false if login.choose(&request.mechanism, call.version == 0) => error::NONE,
             false => {
-                call.listener.api.authentication.refuse_mechanism(&request.mechanism, call.client.peer).await;
+                call.listener.api.authentication.reject_mechanism(&request.mechanism, call.client.peer).await;
                 ResponseError::UnsupportedSaslMechanism.code()
             }
         };
@@ -47,8 +47,8 @@ impl Handler for SaslAuthenticate {
         call: &Call,
         request: SaslAuthenticateRequest,
     ) -> Result<SaslAuthenticateResponse, CloseConnection> {
-        let answer = call.client.login.advance(&call.listener.api.authentication, &request.auth_bytes).await;
-        Ok(match answer {
+        let response = call.client.login.advance(&call.listener.api.authentication, &request.auth_bytes).await;
+        Ok(match response {
             Ok(message) => {
                 // 0 stands for a login without an end. Version 0 does not have this field.
                 let left_ms = call.client.login.time_left().map_or(0, |left| left.as_millis().max(1));

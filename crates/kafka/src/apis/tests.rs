@@ -416,13 +416,13 @@ fn the_table_is_sorted_by_key_and_has_only_versions_that_can_be_decoded() {
 }
 
 #[test]
-fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
+fn an_unknown_version_of_api_versions_gets_a_response_in_version_0() {
     let mut frame = unsupported_api_versions(77).expect("the response can be encoded").slice(4..);
     assert_eq!(bytes::Buf::get_i32(&mut frame), 77);
-    let answer = ApiVersionsResponse::decode(&mut frame, 0).expect("version 0");
-    assert_eq!(answer.error_code, 35);
-    assert_eq!(answer.api_keys.len(), SUPPORTED.len());
+    let response = ApiVersionsResponse::decode(&mut frame, 0).expect("version 0");
+    assert_eq!(response.error_code, 35);
+    assert_eq!(response.api_keys.len(), SUPPORTED.len());
     // Old versions of Produce are listed, because old clients do not compress otherwise. They are not served.
-    assert_eq!((answer.api_keys[0].api_key, answer.api_keys[0].min_version), (ApiKey::Produce as i16, 0));
+    assert_eq!((response.api_keys[0].api_key, response.api_keys[0].min_version), (ApiKey::Produce as i16, 0));
     assert!(matches!(KafkaApi::find(ApiKey::Produce as i16, 2), Err(CloseConnection::UnknownVersion { .. })));
 }

@@ -80,7 +80,7 @@ pub(crate) fn leader_hint(
     error: &PartitionError,
 ) -> Option<LeaderHint> {
     let (leader, leader_epoch) = error.leader()?;
-    let endpoint = listener.endpoint_in_service(image, leader)?;
+    let endpoint = listener.online_endpoint(image, leader)?;
     let rack = image.broker(leader).and_then(|broker| broker.rack.clone());
     Some(LeaderHint { leader, leader_epoch, host: endpoint.host.clone(), port: endpoint.port, rack })
 }

@@ -26,7 +26,7 @@ struct BrokerUse {
     /// The average size of the replicas that the broker has not listed.
     small_replica: u64,
     is_too_full: bool,
-    refuses_writes: bool,
+    rejects_writes: bool,
 }
 
 impl BrokerUse {
@@ -41,7 +41,7 @@ impl BrokerUse {
             goal: if must_give { relief_goal(total, used) } else { u64::MAX },
             small_replica: disks.small_replicas_bytes / small_replicas.max(1),
             is_too_full: disks.is_too_full(),
-            refuses_writes: disks.refuse_writes(),
+            rejects_writes: disks.reject_writes(),
         }
     }
 }
@@ -103,8 +103,8 @@ impl DiskUse {
     }
 
     /// Returns whether the broker refuses writes, because a disk is full.
-    pub(super) fn refuses_writes(&self, broker: BrokerId) -> bool {
-        self.brokers.get(&broker).is_some_and(|it| it.refuses_writes)
+    pub(super) fn rejects_writes(&self, broker: BrokerId) -> bool {
+        self.brokers.get(&broker).is_some_and(|it| it.rejects_writes)
     }
 
     /// Returns how many bytes have to leave the broker, because its disks are too full.

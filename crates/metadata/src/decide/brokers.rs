@@ -207,7 +207,7 @@ pub(super) fn alter_move_throttles(image: &ClusterImage, changes: &[ThrottleChan
 pub(super) fn unregister_broker(image: &ClusterImage, broker: BrokerId) -> Result<Decision, CommandError> {
     let known = image.broker(broker).ok_or(CommandError::UnknownBroker { broker })?;
     if !known.fenced {
-        let why = "it is in service; stop it first".to_owned();
+        let why = "it is online; stop it first".to_owned();
         return Err(CommandError::BrokerInUse { broker, why });
     }
     let replicas = image.partitions_of(broker).count();

@@ -123,23 +123,23 @@ fn check_isr_member(
     if !old.replicas.contains(&broker) {
         return Err(CommandError::InvalidIsr { partition, why: format!("broker {broker} is not a replica") });
     }
-    let refuse = |why| Err(CommandError::IneligibleReplica { partition, broker, why });
-    let Some(state) = image.broker(broker).filter(|b| !b.fenced) else { return refuse(Ineligible::Fenced) };
+    let reject = |why| Err(CommandError::IneligibleReplica { partition, broker, why });
+    let Some(state) = image.broker(broker).filter(|b| !b.fenced) else { return reject(Ineligible::Fenced) };
     let stated = member.broker_epoch != BrokerEpoch::NONE;
     if stated && member.broker_epoch != state.broker_epoch && !mutation::is_on(Mutation::BrokerEpochNotChecked) {
-        return refuse(Ineligible::Restarted);
+        return reject(Ineligible::Restarted);
     }
     if old.isr.contains(&broker) || broker == leader {
         return Ok(());
     }
     if !stated {
-        return refuse(Ineligible::NoBrokerEpoch);
+        return reject(Ineligible::NoBrokerEpoch);
     }
     if state.shutting_down {
-        return refuse(Ineligible::ShuttingDown);
+        return reject(Ineligible::ShuttingDown);
     }
     if old.is_unusable(broker) {
-        return refuse(Ineligible::Unusable);
+        return reject(Ineligible::Unusable);
     }
     Ok(())
 }

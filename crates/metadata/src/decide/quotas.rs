@@ -11,21 +11,21 @@ use crate::record::Record;
 
 /// Sets and removes quotas. Either all changes apply, or none. Removing a quota that does not exist changes nothing.
 pub(super) fn alter_quotas(image: &ClusterImage, changes: &[QuotaChange]) -> Result<Decision, CommandError> {
-    let refuse = |message: String| Err(CommandError::InvalidRequest { message });
+    let reject = |message: String| Err(CommandError::InvalidRequest { message });
     let mut seen = BTreeSet::new();
     for QuotaChange { entity, key, value } in changes {
         if let Some(value) = value
             && let Err(why) = entity.check(*key, *value)
         {
-            return refuse(why.to_string());
+            return reject(why.to_string());
         }
         if !seen.insert((entity, *key)) {
-            return refuse(format!("the request has two changes of {key} for the same client"));
+            return reject(format!("the request has two changes of {key} for the same client"));
         }
     }
     let grows = changes.iter().any(|change| change.value.is_some());
     if grows && image.quotas.entities_after(changes) > QUOTA_ENTITIES_MAX {
-        return refuse(format!(
+        return reject(format!(
             "at most {QUOTA_ENTITIES_MAX} users, client ids and addresses can have quotas; the defaults apply to all \
              others"
         ));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_change_refuses_the_whole_request() {
+    fn one_wrong_change_rejects_the_whole_request() {
         let image = ClusterImage::default();
         let good = change("alice", QuotaKey::ProducerByteRate, Some(5.0));
         let of_an_address = change("bob", QuotaKey::ConnectionCreationRate, Some(5.0));

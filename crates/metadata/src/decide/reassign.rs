@@ -44,10 +44,10 @@ pub(super) fn reassign_partitions(
     let mut seen = BTreeSet::new();
     for (partition, target) in partitions {
         let partition = *partition;
-        let refuse = |why| CommandError::InvalidReplicas { partition, why };
+        let reject = |why| CommandError::InvalidReplicas { partition, why };
         let planned = find_partition(image, partition).and_then(|(topic, old)| {
             if !seen.insert(partition) {
-                return Err(refuse("the request names the partition twice".to_owned()));
+                return Err(reject("the request names the partition twice".to_owned()));
             }
             let next = match target {
                 Some(target) => {
@@ -56,14 +56,14 @@ pub(super) fn reassign_partitions(
                         check_plan(image, old, target, basis)
                             .map_err(|why| CommandError::OutdatedPlan { partition, why })?;
                     }
-                    check_target(image, old, target, allow_replication_factor_change).map_err(refuse)?;
+                    check_target(image, old, target, allow_replication_factor_change).map_err(reject)?;
                     let reason = basis.map_or(MoveReason::Requested, |basis| basis.reason);
                     let next = begin_move(image, old, target, reason);
-                    room.take(&next.replicas, &old.replicas).map_err(refuse)?;
+                    room.take(&next.replicas, &old.replicas).map_err(reject)?;
                     next
                 }
                 None if !old.is_moving() => return Err(CommandError::NoReassignment { partition }),
-                None => cancel_move(image, topic, old).map_err(refuse)?,
+                None => cancel_move(image, topic, old).map_err(reject)?,
             };
             Ok((topic, old, next))
         });
@@ -113,11 +113,11 @@ fn check_target(
     if let Some(unknown) = target.iter().find(|b| image.broker(**b).is_none()) {
         return Err(format!("broker {unknown} is not registered"));
     }
-    let present = old.target_replicas().len();
-    if target.len() != present && !allow_replication_factor_change {
+    let current = old.target_replicas().len();
+    if target.len() != current && !allow_replication_factor_change {
         let asked = target.len();
         return Err(format!(
-            "{asked} replicas are given, the partition has {present}, and the request does not allow another number"
+            "{asked} replicas are given, the partition has {current}, and the request does not allow another number"
         ));
     }
     Ok(())
@@ -142,7 +142,7 @@ fn check_plan(
         return Err("its replicas have changed since the plan was made".to_owned());
     }
     match target.iter().find(|broker| !old.replicas.contains(broker) && !image.takes_load(**broker)) {
-        Some(broker) => Err(format!("broker {broker} is drained or out of service")),
+        Some(broker) => Err(format!("broker {broker} is drained or fenced")),
         None => Ok(()),
     }
 }
@@ -213,10 +213,10 @@ impl RoomForPartitions {
         Self(room)
     }
 
-    /// Takes the place of one partition at each broker that is in `replicas` and not in `present`. Takes nothing if one
+    /// Takes the place of one partition at each broker that is in `replicas` and not in `current`. Takes nothing if one
     /// of them has no room.
-    fn take(&mut self, replicas: &[BrokerId], present: &[BrokerId]) -> Result<(), String> {
-        let added: Vec<BrokerId> = replicas.iter().copied().filter(|b| !present.contains(b)).collect();
+    fn take(&mut self, replicas: &[BrokerId], current: &[BrokerId]) -> Result<(), String> {
+        let added: Vec<BrokerId> = replicas.iter().copied().filter(|b| !current.contains(b)).collect();
         if let Some(full) = added.iter().find(|b| self.0.get(*b) == Some(&0)) {
             return Err(format!(
                 "broker {full} has file descriptors for no further partition: raise its limit of open files (ulimit \

@@ -80,8 +80,8 @@ impl ConfigChanges<'_> {
                 );
                 return Err(invalid_config(message));
             }
-            let present = configs.get(key).map_or(default, String::as_str);
-            let changed = BTreeMap::from([(key.clone(), changed_list(present, items, *add))]);
+            let current = configs.get(key).map_or(default, String::as_str);
+            let changed = BTreeMap::from([(key.clone(), changed_list(current, items, *add))]);
             check_configs(&changed)?;
             configs.extend(changed);
         }
@@ -164,15 +164,15 @@ pub(super) fn alter_topic(
         records.push(Record::TopicConfigured { topic: old.id, configs: new.configs.clone() });
         apply_configs_to_partitions(image, old, &mut new, &mut records);
     }
-    let present = u32::try_from(old.partitions.len()).unwrap_or(u32::MAX);
+    let current = u32::try_from(old.partitions.len()).unwrap_or(u32::MAX);
     let added = u32::try_from(growth.assignments.len()).unwrap_or(u32::MAX);
-    let partitions = if growth.partitions == 0 { present.saturating_add(added) } else { growth.partitions };
-    if growth.must_grow && partitions == present {
-        let message = format!("topic {} has {present} partitions already", old.name);
+    let partitions = if growth.partitions == 0 { current.saturating_add(added) } else { growth.partitions };
+    if growth.must_grow && partitions == current {
+        let message = format!("topic {} has {current} partitions already", old.name);
         return Err(CommandError::InvalidPartitionCount { message });
     }
-    if partitions != present || added != 0 {
-        let added = plan_new_partitions(image, disks, old, &Growth { partitions, ..*growth }, present, seed)?;
+    if partitions != current || added != 0 {
+        let added = plan_new_partitions(image, disks, old, &Growth { partitions, ..*growth }, current, seed)?;
         records.push(Record::PartitionsAdded { topic: old.id, partitions: added.clone() });
         new.partitions.extend(added);
     }
@@ -219,33 +219,33 @@ fn plan_new_partitions(
     disks: &ClusterDisks,
     topic: &TopicState,
     growth: &Growth<'_>,
-    present: u32,
+    current: u32,
     seed: u64,
 ) -> Result<Vec<PartitionState>, CommandError> {
     let partitions = growth.partitions;
-    if partitions < present {
+    if partitions < current {
         let message = format!(
-            "topic {} has {present} partitions, and they can't become fewer ({partitions}): records would be lost",
+            "topic {} has {current} partitions, and they can't become fewer ({partitions}): records would be lost",
             topic.name
         );
         return Err(CommandError::InvalidPartitionCount { message });
     }
     check_partition_count(partitions)?;
     if !growth.assignments.is_empty() {
-        let added = (partitions - present) as usize;
+        let added = (partitions - current) as usize;
         let named = growth.assignments.len();
         if added != named {
             let message = format!("{added} partitions are to be added, but the replicas of {named} are given");
             return Err(CommandError::InvalidAssignment { message });
         }
-        check_replicas(image, growth.assignments, present as usize, topic.replication_factor())?;
+        check_replicas(image, growth.assignments, current as usize, topic.replication_factor())?;
         check_file_descriptors(image, growth.assignments)?;
         return Ok(growth.assignments.iter().map(|replicas| new_partition(image, disks, replicas.clone())).collect());
     }
     let replication_factor = u32::try_from(topic.replication_factor()).unwrap_or(u32::MAX);
     check_replication_factor(image, replication_factor)?;
     let brokers = placement_brokers(image, disks, Some(topic));
-    let placed = place(&brokers, (partitions - present) as usize, replication_factor as usize, seed);
+    let placed = place(&brokers, (partitions - current) as usize, replication_factor as usize, seed);
     check_file_descriptors(image, &placed)?;
     Ok(placed.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect())
 }
@@ -275,7 +275,7 @@ fn new_topic_id(image: &ClusterImage, name: &TopicName, seed: u64) -> TopicId {
 /// or has a full disk leads it only if there is no other.
 fn new_partition(image: &ClusterImage, disks: &ClusterDisks, replicas: Vec<BrokerId>) -> PartitionState {
     let isr: Vec<BrokerId> = replicas.iter().copied().filter(|b| image.is_active(*b)).collect();
-    let leader = isr.iter().copied().min_by_key(|b| (disks.refuse_writes(*b), !image.takes_load(*b)));
+    let leader = isr.iter().copied().min_by_key(|b| (disks.reject_writes(*b), !image.takes_load(*b)));
     PartitionState { leader, ..PartitionState::new(replicas, isr) }
 }
 
@@ -318,10 +318,10 @@ fn check_file_descriptors(image: &ClusterImage, added: &[Vec<BrokerId>]) -> Resu
         let Some(room) = broker.partitions_max else { continue };
         let has = |replicas: &Vec<BrokerId>| replicas.contains(&broker.id);
         let more = added.iter().filter(|replicas| has(replicas)).count();
-        let present = image.partitions().filter(|(_, state)| has(&state.replicas)).count();
-        if more > 0 && present + more > room as usize {
+        let current = image.partitions().filter(|(_, state)| has(&state.replicas)).count();
+        if more > 0 && current + more > room as usize {
             let message = format!(
-                "broker {} has {present} partitions and would get {more} more, but its process has file descriptors \
+                "broker {} has {current} partitions and would get {more} more, but its process has file descriptors \
                  for {room} only: raise its limit of open files (ulimit -n, LimitNOFILE) and restart it, or ask for \
                  fewer partitions",
                 broker.id
@@ -345,12 +345,12 @@ pub(super) fn check_cluster_partitions(image: &ClusterImage, records: &[Record],
     if added == 0 {
         return Ok(());
     }
-    let present: usize = image.topics.values().map(|topic| count(topic)).sum();
-    if present + added <= max as usize {
+    let current: usize = image.topics.values().map(|topic| count(topic)).sum();
+    if current + added <= max as usize {
         return Ok(());
     }
     let message = format!(
-        "the cluster has {present} partitions and would get {added} more, but may have {max} at most: delete topics, \
+        "the cluster has {current} partitions and would get {added} more, but may have {max} at most: delete topics, \
          ask for fewer partitions, or raise controller.cluster_partitions_max"
     );
     Err(CommandError::InvalidPartitionCount { message })
@@ -384,14 +384,14 @@ fn check_replication_factor(image: &ClusterImage, replication_factor: u32) -> Re
 }
 
 fn check_assignments(image: &ClusterImage, size: &TopicSize<'_>) -> Result<(), CommandError> {
-    let refuse = |message: String| Err(CommandError::InvalidAssignment { message });
+    let reject = |message: String| Err(CommandError::InvalidAssignment { message });
     if size.partitions != 0 || size.replication_factor != 0 {
-        return refuse("give either the replicas of each partition or the two numbers, not both".to_owned());
+        return reject("give either the replicas of each partition or the two numbers, not both".to_owned());
     }
     check_partition_count(u32::try_from(size.assignments.len()).unwrap_or(u32::MAX))?;
     let replication_factor = size.assignments[0].len();
     if replication_factor == 0 || replication_factor > REPLICATION_FACTOR_MAX as usize {
-        return refuse(format!("a partition has 1 to {REPLICATION_FACTOR_MAX} replicas, not {replication_factor}"));
+        return reject(format!("a partition has 1 to {REPLICATION_FACTOR_MAX} replicas, not {replication_factor}"));
     }
     check_replicas(image, size.assignments, 0, replication_factor)
 }
@@ -403,24 +403,24 @@ fn check_replicas(
     first: usize,
     replication_factor: usize,
 ) -> Result<(), CommandError> {
-    let refuse = |message: String| Err(CommandError::InvalidAssignment { message });
+    let reject = |message: String| Err(CommandError::InvalidAssignment { message });
     for (partition, replicas) in (first..).zip(assignments) {
         if replicas.len() != replication_factor {
             let found = replicas.len();
-            return refuse(format!("partition {partition} has {found} replicas and partition 0 {replication_factor}"));
+            return reject(format!("partition {partition} has {found} replicas and partition 0 {replication_factor}"));
         }
         let unique: BTreeSet<_> = replicas.iter().collect();
         if unique.len() != replicas.len() {
-            return refuse(format!("partition {partition} names a broker twice"));
+            return reject(format!("partition {partition} names a broker twice"));
         }
         if let Some(unknown) = replicas.iter().find(|b| image.broker(**b).is_none()) {
-            return refuse(format!("partition {partition} names broker {unknown}, which is not registered"));
+            return reject(format!("partition {partition} names broker {unknown}, which is not registered"));
         }
         if let Some(removed) = replicas.iter().find(|b| image.removed_brokers.contains_key(b)) {
-            return refuse(format!("partition {partition} names broker {removed}, which was removed from the cluster"));
+            return reject(format!("partition {partition} names broker {removed}, which was removed from the cluster"));
         }
         if !replicas.iter().any(|b| image.is_active(*b)) {
-            return refuse(format!("none of the replicas of partition {partition} is up"));
+            return reject(format!("none of the replicas of partition {partition} is up"));
         }
     }
     Ok(())

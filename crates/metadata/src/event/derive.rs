@@ -37,7 +37,7 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
                 let unheard_ms = reason.and_then(|reason| reason.unheard_ms);
                 EventKind::BrokerFenced { broker: *broker, cause, unheard_ms }
             } else {
-                EventKind::BrokerInService { broker: *broker, away_ms: find_away_ms(image, old, *at) }
+                EventKind::BrokerUnfenced { broker: *broker, away_ms: find_away_ms(image, old, *at) }
             };
             (*at, kind)
         }

@@ -12,7 +12,7 @@ impl Event {
     /// Returns the name of the event's kind, as in `leader_changed`. Scripts use it, so it never changes.
     pub fn kind_name(&self) -> &'static str {
         match self.kind {
-            EventKind::BrokerInService { .. } => "broker_in_service",
+            EventKind::BrokerUnfenced { .. } => "broker_unfenced",
             EventKind::BrokerFenced { .. } => "broker_fenced",
             EventKind::BrokerDrained { .. } => "broker_drained",
             EventKind::BrokerRemoved { .. } => "broker_removed",
@@ -33,12 +33,12 @@ impl Event {
     /// Says what has happened, with the cause and the length where they are known. The time is not in the text.
     pub fn text(&self) -> String {
         match &self.kind {
-            EventKind::BrokerInService { broker, away_ms: Some(ms) } => {
-                format!("broker {broker} is in service again, after {}", format_ms(*ms))
+            EventKind::BrokerUnfenced { broker, away_ms: Some(ms) } => {
+                format!("broker {broker} is online again, after {}", format_ms(*ms))
             }
-            EventKind::BrokerInService { broker, away_ms: None } => format!("broker {broker} is in service"),
+            EventKind::BrokerUnfenced { broker, away_ms: None } => format!("broker {broker} is online"),
             EventKind::BrokerFenced { broker, cause, unheard_ms } => {
-                format!("broker {broker} went out of service{}", explain_fencing(*cause, *unheard_ms))
+                format!("broker {broker} was fenced{}", explain_fencing(*cause, *unheard_ms))
             }
             EventKind::BrokerDrained { broker, drained: true } => {
                 format!("broker {broker} was drained: it leads no partition that another broker can lead")
@@ -104,7 +104,7 @@ impl Event {
     /// Returns whether the event names the broker.
     pub fn concerns_broker(&self, id: BrokerId) -> bool {
         match &self.kind {
-            EventKind::BrokerInService { broker, .. }
+            EventKind::BrokerUnfenced { broker, .. }
             | EventKind::BrokerFenced { broker, .. }
             | EventKind::BrokerDrained { broker, .. }
             | EventKind::BrokerRemoved { broker }
@@ -125,7 +125,7 @@ fn explain_fencing(cause: FenceCause, unheard_ms: Option<u64>) -> String {
         FenceCause::ConnectionClosed => ": its connection was closed, so its process has probably ended".to_owned(),
         FenceCause::Silent => {
             let length = unheard_ms.map(|ms| format!(" for {}", format_ms(ms))).unwrap_or_default();
-            format!(": it sent nothing{length}, so its process, its machine or the network stands still")
+            format!(": it sent nothing{length}, so its process, its machine or the network is stalled")
         }
         FenceCause::Restarted => ": a new process of it has started".to_owned(),
         FenceCause::Unknown => String::new(),
@@ -135,8 +135,8 @@ fn explain_fencing(cause: FenceCause, unheard_ms: Option<u64>) -> String {
 const fn explain_leaving(cause: IsrCause) -> &'static str {
     match cause {
         IsrCause::Slow => ": it did not keep up with the leader",
-        IsrCause::BrokerGone => ": it is out of service",
-        IsrCause::Unusable => ": it can't use its copy",
+        IsrCause::BrokerGone => ": it is fenced",
+        IsrCause::Unusable => ": it can't use its replica",
         IsrCause::Moved => ": its replica was moved to another broker",
         IsrCause::Unknown => "",
     }
@@ -152,8 +152,8 @@ fn describe_leader(
     let (is, has) = if partitions.count == 1 { ("is", "has") } else { ("are", "have") };
     let Some(to) = to else {
         let why = match (from, cause) {
-            (Some(from), LeaderCause::LeaderGone) => format!("broker {from} is out of service, and "),
-            (Some(from), LeaderCause::Unusable) => format!("broker {from} can't use its copy, and "),
+            (Some(from), LeaderCause::LeaderGone) => format!("broker {from} is fenced, and "),
+            (Some(from), LeaderCause::Unusable) => format!("broker {from} can't use its replica, and "),
             _ => String::new(),
         };
         return format!("{what} {has} no leader: {why}no other replica can lead");
@@ -165,10 +165,10 @@ fn describe_leader(
     let Some(from) = from else { return format!("{what} {has} a leader again: broker {to}") };
     let text = format!("{what} {is} led by broker {to} instead of broker {from}");
     match cause {
-        LeaderCause::LeaderGone => text + ", which is out of service",
+        LeaderCause::LeaderGone => text + ", which is fenced",
         LeaderCause::Preferred => format!("{text}, because broker {to} is the preferred leader"),
         LeaderCause::Moved => text + ", because replicas were moved or the old leader was drained",
-        LeaderCause::Unusable => text + ", which can't use its copy or can't be reached by its followers",
+        LeaderCause::Unusable => text + ", which can't use its replica or can't be reached by its followers",
         LeaderCause::Unclean | LeaderCause::Unknown => text,
     }
 }

@@ -101,7 +101,7 @@ fn a_user_with_a_reserved_name_can_be_deleted_but_not_created() {
 }
 
 #[test]
-fn a_cluster_with_the_most_acls_refuses_only_new_ones() {
+fn a_cluster_with_the_most_acls_rejects_only_new_ones() {
     let mut cluster = Cluster::new(1);
     let all: Vec<Acl> = (0..ACLS_MAX).map(|number| acl("alice", Operation::Read, &number.to_string())).collect();
     cluster.run(&create(&all)).unwrap();

@@ -161,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn replicas_move_by_themselves_only_while_all_brokers_are_in_service_for_some_time() {
+fn replicas_move_by_themselves_only_while_all_brokers_are_online_for_some_time() {
     let mut cluster = round_robin(3, 3);
     cluster.register(4, None, false).unwrap();
     cluster.unfence(4);
@@ -175,7 +175,7 @@ fn replicas_move_by_themselves_only_while_all_brokers_are_in_service_for_some_ti
     assert!(next_moves(&cluster.image).is_empty(), "broker 4 has just started");
     cluster.image = healthy.clone();
     cluster.fence(2);
-    assert!(next_moves(&cluster.image).is_empty(), "broker 2 is out of service");
+    assert!(next_moves(&cluster.image).is_empty(), "broker 2 is fenced");
     cluster.image = healthy;
     cluster.run(&AdminCommand::SetBrokerDrained { broker: b(4), drained: true }).unwrap();
     let planned = plan_balance(&cluster.image, &unknown());
@@ -210,7 +210,7 @@ fn a_broker_that_has_joined_gets_its_share_of_replicas_and_leaders() {
     let mut cluster = round_robin(3, 3);
     assert!(plan_balance(&cluster.image, &unknown()).is_empty());
     cluster.register(4, None, false).unwrap();
-    assert!(plan_balance(&cluster.image, &unknown()).is_empty(), "the broker is not in service yet");
+    assert!(plan_balance(&cluster.image, &unknown()).is_empty(), "the broker is not online yet");
     cluster.unfence(4);
     let moves = plan_balance(&cluster.image, &unknown());
     assert_eq!(moves.len(), 9, "each move is needed");
@@ -228,7 +228,7 @@ fn the_replicas_and_leaders_of_a_removed_broker_are_spread_over_the_others() {
 }
 
 #[test]
-fn replicas_go_only_to_brokers_in_service_with_file_descriptors_left() {
+fn replicas_go_only_to_online_brokers_with_file_descriptors_left() {
     let mut cluster = round_robin(2, 1);
     for id in 3..=5 {
         cluster.register(id, None, false).unwrap();
@@ -243,7 +243,7 @@ fn replicas_go_only_to_brokers_in_service_with_file_descriptors_left() {
 }
 
 #[test]
-fn a_plan_counts_replicas_where_they_will_be_after_the_present_moves() {
+fn a_plan_counts_replicas_where_they_will_be_after_the_current_moves() {
     let mut cluster = Cluster::new(3);
     cluster.create("t", vec![ids(&[1]), ids(&[1])], &[]).unwrap();
     let moves = plan_balance(&cluster.image, &unknown());
@@ -330,11 +330,11 @@ fn a_broker_with_a_disk_that_is_too_full_gets_no_replicas() {
     let removal = |disks: &ClusterDisks| plan_removal(&cluster.image, disks, &BTreeSet::from([b(1)]));
     let has_room = with(disk(1000, 300));
     assert_eq!((next_moves(&has_room).len(), removal(&has_room).moves.len()), (3, 12));
-    let mut refuses_writes = disk(1000, 200);
-    refuses_writes.data_dirs[0].is_full = true;
+    let mut rejects_writes = disk(1000, 200);
+    rejects_writes.data_dirs[0].is_full = true;
     let mut one_of_two = disk(1000, 1000);
     one_of_two.data_dirs.push(DataDirSpace { total_bytes: 1000, free_bytes: 149, is_full: false });
-    for too_full in [disk(1000, 149), refuses_writes, one_of_two] {
+    for too_full in [disk(1000, 149), rejects_writes, one_of_two] {
         let disks = with(too_full);
         assert!(next_moves(&disks).is_empty() && plan_balance(&cluster.image, &disks).is_empty());
         assert_eq!((removal(&disks).moves.len(), removal(&disks).impossible.len()), (0, 12));

@@ -20,7 +20,7 @@ fn the_same_process_keeps_its_broker_epoch() {
 }
 
 #[test]
-fn t18_a_new_process_gets_a_broker_epoch_only_after_the_old_one_is_fenced() {
+fn a_new_process_gets_a_broker_epoch_only_after_the_old_one_is_fenced() {
     let mut cluster = Cluster::new(1);
     let before = cluster.epoch(1);
     let error = cluster.register(1, None, true).unwrap_err();
@@ -35,7 +35,7 @@ fn t18_a_new_process_gets_a_broker_epoch_only_after_the_old_one_is_fenced() {
 }
 
 #[test]
-fn a_broker_of_another_cluster_is_refused() {
+fn a_broker_of_another_cluster_is_rejected() {
     let mut cluster = Cluster::new(1);
     let mut registration = cluster.registration(2, None, true);
     registration.cluster_id = Some("other".into());
@@ -65,18 +65,18 @@ fn fencing_a_follower_leaves_the_leader_epoch() {
 }
 
 #[test]
-fn t14_a_replica_stays_eligible_if_the_isr_is_too_small_without_it() {
+fn a_replica_stays_eligible_if_the_isr_is_too_small_without_it() {
     let mut cluster = Cluster::with_topic(3, &[]);
     cluster.set_isr(&[1, 2]);
     assert_eq!(cluster.partition().elr, ids(&[]), "the high watermark goes on without 3");
     cluster.set_isr(&[1]);
-    assert_eq!(cluster.partition().elr, ids(&[2]), "the high watermark stands still");
+    assert_eq!(cluster.partition().elr, ids(&[2]), "the high watermark is stalled");
     cluster.set_isr(&[1, 3]);
     assert_eq!(cluster.partition().elr, ids(&[]), "and moves on again");
 }
 
 #[test]
-fn t17_the_last_replica_standing_is_not_the_only_one_that_may_lead() {
+fn the_last_replica_standing_is_not_the_only_one_that_may_lead() {
     let mut cluster = Cluster::with_topic(3, &[]);
     cluster.fence(3);
     cluster.fence(2);
@@ -92,7 +92,7 @@ fn t17_the_last_replica_standing_is_not_the_only_one_that_may_lead() {
 }
 
 #[test]
-fn t17_with_durability_replicated_an_unclean_restart_removes_a_replica_from_the_elr() {
+fn with_durability_replicated_an_unclean_restart_removes_a_replica_from_the_elr() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
     cluster.fence(2);
     cluster.fence(1);
@@ -105,7 +105,7 @@ fn t17_with_durability_replicated_an_unclean_restart_removes_a_replica_from_the_
 }
 
 #[test]
-fn t17_with_durability_sync_a_replica_stays_eligible_after_an_unclean_restart() {
+fn with_durability_sync_a_replica_stays_eligible_after_an_unclean_restart() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(2);
     cluster.fence(1);
@@ -115,7 +115,7 @@ fn t17_with_durability_sync_a_replica_stays_eligible_after_an_unclean_restart() 
 }
 
 #[test]
-fn t17_the_marker_of_a_clean_shutdown_in_an_older_broker_epoch_proves_nothing() {
+fn the_marker_of_a_clean_shutdown_in_an_older_broker_epoch_proves_nothing() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
     let old = cluster.epoch(2);
     cluster.fence(2);
@@ -129,7 +129,7 @@ fn t17_the_marker_of_a_clean_shutdown_in_an_older_broker_epoch_proves_nothing() 
 }
 
 #[test]
-fn t17_a_replica_on_new_disks_is_no_copy_whatever_the_durability() {
+fn a_replica_on_new_disks_is_no_copy_whatever_the_durability() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(2);
     cluster.fence(1);
@@ -140,7 +140,7 @@ fn t17_a_replica_on_new_disks_is_no_copy_whatever_the_durability() {
 }
 
 #[test]
-fn t17_after_a_change_to_durability_sync_only_copies_that_joined_since_are_trusted_after_a_crash() {
+fn after_a_change_to_durability_sync_only_copies_that_joined_since_are_trusted_after_a_crash() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
     cluster.alter(&[("durability", "sync")], 0).unwrap();
     assert_eq!(replicas_with(cluster.partition(), |condition| condition.unsynced), ids(&[1, 2]));
@@ -157,7 +157,7 @@ fn t17_after_a_change_to_durability_sync_only_copies_that_joined_since_are_trust
 }
 
 #[test]
-fn t10_fenced_and_shutting_down_brokers_cant_join_the_isr() {
+fn fenced_and_shutting_down_brokers_cant_join_the_isr() {
     let mut cluster = Cluster::with_topic(3, &[]);
     cluster.set_isr(&[1, 2]);
     cluster.shut_down(3);
@@ -171,7 +171,7 @@ fn t10_fenced_and_shutting_down_brokers_cant_join_the_isr() {
 }
 
 #[test]
-fn t8_a_follower_that_restarted_since_it_was_in_sync_cant_join() {
+fn a_follower_that_restarted_since_it_was_in_sync_cant_join() {
     let mut cluster = Cluster::with_topic(3, &[]);
     cluster.set_isr(&[1, 2]);
     let mut proposal = cluster.proposal(&[1, 2, 3]);
@@ -234,7 +234,7 @@ fn a_drained_broker_stays_in_sync_and_leads_only_if_no_other_replica_can() {
 
     cluster.fence(3);
     cluster.fence(2);
-    assert_eq!(cluster.leader(), Some(1), "no other replica is in service");
+    assert_eq!(cluster.leader(), Some(1), "no other replica is online");
     cluster.restart_clean(2);
     assert_eq!(cluster.leader(), Some(1), "2 is not in sync yet");
     // The leader is told that it does not lead any more.
@@ -284,7 +284,7 @@ fn a_broker_has_its_own_throttles_or_the_defaults_until_it_is_unregistered() {
 }
 
 #[test]
-fn t19_with_the_policy_none_a_partition_waits_for_an_eligible_replica() {
+fn with_the_policy_none_a_partition_waits_for_an_eligible_replica() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
     cluster.fence(2);
     cluster.fence(1);
@@ -295,7 +295,7 @@ fn t19_with_the_policy_none_a_partition_waits_for_an_eligible_replica() {
 }
 
 #[test]
-fn t19_a_balanced_election_waits_for_the_last_known_elr_and_chooses_by_epoch_then_offset() {
+fn a_balanced_election_waits_for_the_last_known_elr_and_chooses_by_epoch_then_offset() {
     let mut cluster = Cluster::with_topic(3, &[REPLICATED, ("unclean.leader.election", "balanced")]);
     for id in [3, 2, 1] {
         cluster.fence(id);
@@ -323,7 +323,7 @@ fn t19_a_balanced_election_waits_for_the_last_known_elr_and_chooses_by_epoch_the
 }
 
 #[test]
-fn t19_a_proactive_election_chooses_among_the_brokers_in_service_and_names_the_others() {
+fn a_proactive_election_chooses_among_the_online_brokers_and_names_the_others() {
     let mut cluster = Cluster::with_topic(3, &[("unclean.leader.election", "proactive"), ("min.insync.replicas", "1")]);
     cluster.set_isr(&[1]);
     cluster.fence(1);
@@ -338,7 +338,7 @@ fn t19_a_proactive_election_chooses_among_the_brokers_in_service_and_names_the_o
 }
 
 #[test]
-fn t19_after_an_unclean_election_the_other_replicas_are_not_eligible_any_more() {
+fn after_an_unclean_election_the_other_replicas_are_not_eligible_any_more() {
     let mut cluster = Cluster::with_topic(3, &[("unclean.leader.election", "proactive")]);
     cluster.set_isr(&[1, 2]);
     cluster.fence(2);
@@ -351,7 +351,7 @@ fn t19_after_an_unclean_election_the_other_replicas_are_not_eligible_any_more() 
 }
 
 #[test]
-fn t19_setting_the_policy_later_starts_the_election() {
+fn setting_the_policy_later_starts_the_election() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED]);
     cluster.fence(2);
     cluster.fence(1);
@@ -365,7 +365,7 @@ fn t19_setting_the_policy_later_starts_the_election() {
 }
 
 #[test]
-fn t19_a_log_end_that_was_reported_before_a_restart_does_not_count() {
+fn a_log_end_that_was_reported_before_a_restart_does_not_count() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED, ("unclean.leader.election", "balanced")]);
     cluster.fence(2);
     cluster.fence(1);
@@ -382,7 +382,7 @@ fn t19_a_log_end_that_was_reported_before_a_restart_does_not_count() {
 }
 
 #[test]
-fn t19_replicas_join_the_isr_of_a_recovering_leader_only_once_it_has_recovered() {
+fn replicas_join_the_isr_of_a_recovering_leader_only_once_it_has_recovered() {
     let mut cluster = Cluster::with_topic(2, &[REPLICATED, ("unclean.leader.election", "balanced")]);
     cluster.fence(2);
     cluster.fence(1);
@@ -400,7 +400,7 @@ fn t19_replicas_join_the_isr_of_a_recovering_leader_only_once_it_has_recovered()
 }
 
 #[test]
-fn t19_a_single_replica_leads_again_after_an_unclean_restart_unless_its_storage_is_new() {
+fn a_single_replica_leads_again_after_an_unclean_restart_unless_its_storage_is_new() {
     let mut cluster = Cluster::with_topic(1, &[REPLICATED]);
     cluster.fence(1);
     cluster.restart_unclean(1);
@@ -418,7 +418,7 @@ fn t19_a_single_replica_leads_again_after_an_unclean_restart_unless_its_storage_
 }
 
 #[test]
-fn a_damaged_leader_steps_down_if_another_can_lead_and_stays_if_it_is_the_last() {
+fn a_corrupt_leader_steps_down_if_another_can_lead_and_stays_if_it_is_the_last() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.report_unusable(1, true, false);
     assert_eq!(
@@ -434,7 +434,7 @@ fn a_damaged_leader_steps_down_if_another_can_lead_and_stays_if_it_is_the_last()
 }
 
 #[test]
-fn the_last_copy_leads_even_if_damaged_but_not_while_a_better_one_may_return() {
+fn the_last_copy_leads_even_if_corrupt_but_not_while_a_better_one_may_return() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(1);
     cluster.fence(2);
@@ -466,7 +466,7 @@ fn a_replica_with_lost_storage_is_no_copy() {
 }
 
 #[test]
-fn t19_a_repeated_report_of_lost_storage_does_not_depose_a_leader_that_was_elected_in_spite_of_it() {
+fn a_repeated_report_of_lost_storage_does_not_depose_a_leader_that_was_elected_in_spite_of_it() {
     let mut cluster = Cluster::with_topic(3, &[("unclean.leader.election", "proactive"), ("min.insync.replicas", "1")]);
     let leader = cluster.leader().unwrap();
     (1..=3).for_each(|id| cluster.fence(id));
@@ -482,7 +482,7 @@ fn t19_a_repeated_report_of_lost_storage_does_not_depose_a_leader_that_was_elect
 }
 
 #[test]
-fn t52_a_missing_data_dir_that_is_back_brings_its_copy_back() {
+fn a_missing_data_dir_that_is_back_brings_its_copy_back() {
     let mut cluster = Cluster::with_topic(3, &[]);
     for id in [3, 2, 1] {
         cluster.fence(id);
@@ -510,7 +510,7 @@ fn t52_a_missing_data_dir_that_is_back_brings_its_copy_back() {
 }
 
 #[test]
-fn t52_an_empty_replica_leads_only_if_no_disk_can_have_records() {
+fn an_empty_replica_leads_only_if_no_disk_can_have_records() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.fence(2);
     cluster.fence(1);
@@ -530,7 +530,7 @@ fn t52_an_empty_replica_leads_only_if_no_disk_can_have_records() {
 }
 
 #[test]
-fn t18_a_process_that_holds_the_lock_of_the_one_before_can_register_before_that_is_fenced() {
+fn a_process_that_holds_the_lock_of_the_one_before_can_register_before_that_is_fenced() {
     let mut cluster = Cluster::with_topic(2, &[]);
     let lock = |name: &str| Some(name.to_owned());
     let mut first = cluster.registration(3, None, false);
@@ -542,7 +542,7 @@ fn t18_a_process_that_holds_the_lock_of_the_one_before_can_register_before_that_
     assert_eq!(
         cluster.run(&NodeCommand::RegisterBroker(copied)).unwrap_err().code(),
         ErrorCode::DuplicateBrokerRegistration,
-        "another folder: the first process may be alive"
+        "another directory: the first process may be alive"
     );
     let mut next = cluster.registration(3, None, true);
     next.data_dir_lock = lock("boot-1/8/77");

@@ -14,7 +14,7 @@ fn after_power_loss(configs: &[(&str, &str)]) -> Cluster {
 }
 
 #[test]
-fn t43_a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
+fn a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
     let mut cluster = after_power_loss(&[]);
     assert_eq!(cluster.partition().elr, ids(&[1, 2]));
     cluster.restart_in_doubt(1);
@@ -42,7 +42,7 @@ fn t43_a_replica_in_doubt_does_not_lead_while_a_full_copy_may_come_back() {
 }
 
 #[test]
-fn t43_if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the_policy() {
+fn if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever_the_policy() {
     let mut cluster = after_power_loss(&[]);
     cluster.restart_in_doubt(1);
     cluster.restart_unclean(3);
@@ -66,7 +66,7 @@ fn t43_if_all_copies_are_in_doubt_the_one_whose_log_goes_furthest_leads_whatever
 }
 
 #[test]
-fn t43_a_leader_epoch_that_never_existed_does_not_win_an_election() {
+fn a_leader_epoch_that_never_existed_does_not_win_an_election() {
     let mut cluster = after_power_loss(&[]);
     cluster.restart_in_doubt(1);
     cluster.restart_in_doubt(2);
@@ -77,7 +77,7 @@ fn t43_a_leader_epoch_that_never_existed_does_not_win_an_election() {
 }
 
 #[test]
-fn t43_an_election_among_replicas_in_doubt_does_not_wait_for_one_without_a_log() {
+fn an_election_among_replicas_in_doubt_does_not_wait_for_one_without_a_log() {
     let mut cluster = after_power_loss(&[]);
     cluster.restart_in_doubt(1);
     cluster.register(2, None, false).unwrap();
@@ -87,7 +87,7 @@ fn t43_an_election_among_replicas_in_doubt_does_not_wait_for_one_without_a_log()
 }
 
 #[test]
-fn t43_with_durability_replicated_doubt_does_not_allow_an_unclean_election() {
+fn with_durability_replicated_doubt_does_not_allow_an_unclean_election() {
     let mut cluster = after_power_loss(&[("durability", "replicated")]);
     (1..=3).for_each(|id| cluster.restart_in_doubt(id));
     let p = cluster.partition();
@@ -99,7 +99,7 @@ fn t43_with_durability_replicated_doubt_does_not_allow_an_unclean_election() {
 }
 
 #[test]
-fn t43_a_repeated_report_of_doubt_does_not_remove_a_replica_from_the_isr() {
+fn a_repeated_report_of_doubt_does_not_remove_a_replica_from_the_isr() {
     let mut cluster = after_power_loss(&[]);
     cluster.restart_in_doubt(1);
     cluster.restart_unclean(2);
@@ -113,24 +113,24 @@ fn t43_a_repeated_report_of_doubt_does_not_remove_a_replica_from_the_isr() {
 }
 
 #[test]
-fn t43_a_single_replica_in_doubt_leads_even_if_its_data_is_damaged() {
+fn a_single_replica_in_doubt_leads_even_if_its_data_is_corrupt() {
     for policy in ["none", "balanced", "proactive"] {
-        for damaged in [false, true] {
+        for corrupt in [false, true] {
             let mut cluster = Cluster::with_topic(1, &[("unclean.leader.election", policy)]);
             cluster.fence(1);
             cluster.register(1, None, true).unwrap();
-            cluster.report_copy(1, damaged, false, true);
+            cluster.report_copy(1, corrupt, false, true);
             cluster.unfence(1);
             assert_eq!(cluster.leader(), None, "it has yet to say where its log ends");
             assert_eq!(cluster.image.awaited_log_ends(b(1)), [cluster.topic_partition()]);
             cluster.report_end(1, 0, 7);
-            assert_eq!(cluster.leader(), Some(1), "policy {policy}, damaged: {damaged}");
+            assert_eq!(cluster.leader(), Some(1), "policy {policy}, corrupt: {corrupt}");
         }
     }
 }
 
 #[test]
-fn t43_an_unclean_election_that_an_operator_asks_for_chooses_a_damaged_replica_if_there_is_no_other() {
+fn an_unclean_election_that_an_operator_asks_for_chooses_a_corrupt_replica_if_there_is_no_other() {
     let mut cluster = Cluster::with_topic(3, &[("min.insync.replicas", "1")]);
     cluster.set_isr(&[1]);
     cluster.fence(1);
@@ -147,7 +147,7 @@ fn t43_an_unclean_election_that_an_operator_asks_for_chooses_a_damaged_replica_i
 }
 
 #[test]
-fn t43_a_damaged_replica_is_not_elected_while_an_undamaged_one_may_come_back() {
+fn a_corrupt_replica_is_not_elected_while_an_intact_one_may_come_back() {
     for policy in ["balanced", "proactive"] {
         let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
         let mut cluster = Cluster::with_topic(2, &configs);
@@ -163,7 +163,7 @@ fn t43_a_damaged_replica_is_not_elected_while_an_undamaged_one_may_come_back() {
 }
 
 #[test]
-fn t43_an_undamaged_replica_wins_an_unclean_election_against_a_damaged_one_whose_log_goes_further() {
+fn an_intact_replica_wins_an_unclean_election_against_a_corrupt_one_whose_log_goes_further() {
     let mut cluster = Cluster::with_topic(3, &[("min.insync.replicas", "1"), ("unclean.leader.election", "proactive")]);
     cluster.set_isr(&[1]);
     cluster.report_copy(2, true, false, false);
@@ -174,7 +174,7 @@ fn t43_an_undamaged_replica_wins_an_unclean_election_against_a_damaged_one_whose
 }
 
 #[test]
-fn t43_a_damaged_copy_is_elected_before_one_in_doubt() {
+fn a_corrupt_copy_is_elected_before_one_in_doubt() {
     let mut cluster = after_power_loss(&[]);
     cluster.restart_in_doubt(1);
     cluster.register(2, None, true).unwrap();
@@ -188,7 +188,7 @@ fn t43_a_damaged_copy_is_elected_before_one_in_doubt() {
 }
 
 #[test]
-fn t43_an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
+fn an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
     for (policy, is_asked) in [("none", true), ("proactive", false)] {
         let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
         let mut cluster = Cluster::with_topic(3, &configs);
@@ -209,7 +209,7 @@ fn t43_an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
 }
 
 #[test]
-fn t43_an_operator_can_replace_a_leader_whose_log_can_t_be_opened() {
+fn an_operator_can_replace_a_leader_whose_log_can_t_be_opened() {
     let mut cluster = Cluster::with_topic(2, &[("min.insync.replicas", "1")]);
     cluster.set_isr(&[1]);
     cluster.report_unopened(1);

@@ -74,7 +74,7 @@ fn reassign_for(cluster: &mut Cluster, partition: TopicPartition, target: Option
 fn a_broker_that_leaves_service_has_a_cause_and_one_that_returns_was_away_for_some_time() {
     let mut cluster = Cluster::new(2);
     let gone = |cause| [EventKind::BrokerFenced { broker: b(2), cause, unheard_ms: Some(100) }];
-    let back = |away_ms| [EventKind::BrokerInService { broker: b(2), away_ms }];
+    let back = |away_ms| [EventKind::BrokerUnfenced { broker: b(2), away_ms }];
     for (second, cause) in [(10, FenceCause::Silent), (20, FenceCause::ConnectionClosed)] {
         assert_eq!(events_at(&mut cluster, second, |it| fence(it, 2, cause)), gone(cause));
         assert_eq!(events_at(&mut cluster, second + 2, |it| it.unfence(2)), back(Some(2000)));
@@ -87,11 +87,11 @@ fn a_broker_that_leaves_service_has_a_cause_and_one_that_returns_was_away_for_so
         it.register(3, None, false).unwrap();
         it.unfence(3);
     });
-    assert_eq!(is_new, [EventKind::BrokerInService { broker: b(3), away_ms: None }]);
+    assert_eq!(is_new, [EventKind::BrokerUnfenced { broker: b(3), away_ms: None }]);
 }
 
 #[test]
-fn a_new_process_that_replaces_a_broker_in_service_is_a_restart() {
+fn a_new_process_that_replaces_an_online_broker_is_a_restart() {
     let mut cluster = Cluster::new(1);
     let restart = |cluster: &mut Cluster| {
         let mut registration = cluster.registration(1, None, true);
@@ -103,7 +103,7 @@ fn a_new_process_that_replaces_a_broker_in_service_is_a_restart() {
     cluster.unfence(1);
     let restarted = EventKind::BrokerFenced { broker: b(1), cause: FenceCause::Restarted, unheard_ms: None };
     assert_eq!(events_at(&mut cluster, 10, restart), [restarted]);
-    let back = EventKind::BrokerInService { broker: b(1), away_ms: Some(1000) };
+    let back = EventKind::BrokerUnfenced { broker: b(1), away_ms: Some(1000) };
     assert_eq!(events_at(&mut cluster, 11, |it| it.unfence(1)), [back]);
 }
 
@@ -145,7 +145,7 @@ fn an_unclean_election_is_told_from_a_clean_one() {
 }
 
 #[test]
-fn a_leader_that_is_drained_damaged_or_cut_off_gives_way_for_that_reason() {
+fn a_leader_that_is_drained_corrupt_or_cut_off_gives_way_for_that_reason() {
     let mut cluster = Cluster::with_topic(3, &[]);
     let drain = |it: &mut Cluster| _ = it.run(&AdminCommand::SetBrokerDrained { broker: b(1), drained: true }).unwrap();
     let events = events_at(&mut cluster, 10, drain);
@@ -347,17 +347,13 @@ fn an_event_says_what_has_happened_and_why() {
     let texts = [
         (
             EventKind::BrokerFenced { broker: b(2), cause: FenceCause::ConnectionClosed, unheard_ms: Some(100) },
-            "broker 2 went out of service: its connection was closed, so its process has probably ended",
+            "broker 2 was fenced: its connection was closed, so its process has probably ended",
         ),
         (
             EventKind::BrokerFenced { broker: b(2), cause: FenceCause::Silent, unheard_ms: Some(3050) },
-            "broker 2 went out of service: it sent nothing for 3.0 s, so its process, its machine or the network \
-             stands still",
+            "broker 2 was fenced: it sent nothing for 3.0 s, so its process, its machine or the network is stalled",
         ),
-        (
-            EventKind::BrokerInService { broker: b(2), away_ms: Some(180_000) },
-            "broker 2 is in service again, after 3 min",
-        ),
+        (EventKind::BrokerUnfenced { broker: b(2), away_ms: Some(180_000) }, "broker 2 is online again, after 3 min"),
         (
             EventKind::BrokerDrained { broker: b(2), drained: true },
             "broker 2 was drained: it leads no partition that another broker can lead",
@@ -366,7 +362,7 @@ fn an_event_says_what_has_happened_and_why() {
         (
             leader(Some(2), Some(3), LeaderCause::LeaderGone, Some(1230), many()),
             "12 partitions (payments-0, payments-3, orders-1 and 9 more) are led by broker 3 instead of broker 2, \
-             which is out of service; they had no leader for up to 1.2 s",
+             which is fenced; they had no leader for up to 1.2 s",
         ),
         (
             leader(Some(2), Some(1), LeaderCause::Preferred, None, one()),
@@ -374,7 +370,7 @@ fn an_event_says_what_has_happened_and_why() {
         ),
         (
             leader(Some(2), None, LeaderCause::LeaderGone, None, of_t(&[0, 4])),
-            "t-0 and t-4 have no leader: broker 2 is out of service, and no other replica can lead",
+            "t-0 and t-4 have no leader: broker 2 is fenced, and no other replica can lead",
         ),
         (
             leader(None, Some(2), LeaderCause::Unclean, Some(20), one()),

@@ -30,7 +30,7 @@ fn two_terms(version: u64) -> ClusterImage {
 }
 
 #[test]
-fn t53_a_version_of_the_same_history_is_a_part_of_it() {
+fn a_version_of_the_same_history_is_a_part_of_it() {
     let image = two_terms(250);
     assert_eq!(image.fork(&two_terms(250).history()), None);
     assert_eq!(image.fork(&two_terms(180).history()), None);
@@ -41,12 +41,12 @@ fn t53_a_version_of_the_same_history_is_a_part_of_it() {
 }
 
 #[test]
-fn t53_restored_metadata_lacks_versions_that_a_broker_has_seen() {
+fn restored_metadata_lacks_versions_that_a_broker_has_seen() {
     assert_eq!(two_terms(200).fork(&two_terms(250).history()), Some(v(200)));
 }
 
 #[test]
-fn t53_restored_metadata_is_another_history_even_after_its_version_has_passed_the_brokers() {
+fn restored_metadata_is_another_history_even_after_its_version_has_passed_the_brokers() {
     let mut image = two_terms(200);
     begin_term(&mut image, 0xc);
     advance_to(&mut image, 300);
@@ -60,7 +60,7 @@ fn t53_restored_metadata_is_another_history_even_after_its_version_has_passed_th
 }
 
 #[test]
-fn t53_two_new_clusters_have_no_common_history() {
+fn two_new_clusters_have_no_common_history() {
     let mut one = ClusterImage::default();
     let mut other = ClusterImage::default();
     begin_term(&mut one, 1);
@@ -122,7 +122,7 @@ fn only_the_latest_deletions_are_remembered() {
 proptest! {
     /// Two histories share the terms in `shared`, and go on with different ones. They fork where the shared terms end.
     #[test]
-    fn t53_a_fork_is_found_wherever_it_is(
+    fn a_fork_is_found_wherever_it_is(
         shared in prop::collection::vec(1u64..20, 0..12),
         ours in prop::collection::vec(1u64..20, 0..12),
         theirs in prop::collection::vec(1u64..20, 1..12),

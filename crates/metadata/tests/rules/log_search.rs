@@ -31,7 +31,7 @@ fn restored_after_growth(policy: &str, first_knows_all: bool) -> ClusterWithData
 }
 
 #[test]
-fn t53_after_a_restore_the_longest_log_leads_although_the_metadata_does_not_name_its_broker() {
+fn after_a_restore_the_longest_log_leads_although_the_metadata_does_not_name_its_broker() {
     for (policy, first_knows_all) in [("none", true), ("none", false), ("balanced", true)] {
         let mut test = restored_after_growth(policy, first_knows_all);
         assert_eq!((test.cluster.leader(), test.cluster.partition().unheard_brokers()), (None, &ids(&[4, 5])[..]));
@@ -50,7 +50,7 @@ fn t53_after_a_restore_the_longest_log_leads_although_the_metadata_does_not_name
 }
 
 #[test]
-fn t52_after_a_restore_a_partition_whose_logs_are_not_found_has_no_leader() {
+fn after_a_restore_a_partition_whose_logs_are_not_found_has_no_leader() {
     let mut test = restored_after_growth("none", true);
     for id in [4, 5] {
         test.register(id);

@@ -7,7 +7,7 @@ use highwater_metadata::*;
 use highwater_types::*;
 
 #[test]
-fn t13_an_isr_change_is_compare_and_set_on_the_partition_epoch() {
+fn an_isr_change_is_compare_and_set_on_the_partition_epoch() {
     let mut cluster = Cluster::with_topic(3, &[]);
     let proposal = cluster.proposal(&[1, 2]);
     let altered = cluster.propose(proposal.clone()).unwrap();
@@ -18,7 +18,7 @@ fn t13_an_isr_change_is_compare_and_set_on_the_partition_epoch() {
 }
 
 #[test]
-fn each_kind_of_invalid_proposal_is_refused_with_its_own_error() {
+fn each_kind_of_invalid_proposal_is_rejected_with_its_own_error() {
     let mut cluster = Cluster::with_topic(3, &[]);
     cluster.register(4, None, false).unwrap();
     cluster.unfence(4);
@@ -56,7 +56,7 @@ fn a_member_that_has_not_fetched_yet_may_stay_without_its_broker_epoch() {
 }
 
 #[test]
-fn t15_min_insync_replicas_is_bounded_by_the_replication_factor() {
+fn min_insync_replicas_is_bounded_by_the_replication_factor() {
     let mut cluster = Cluster::with_topic(2, &[("min.insync.replicas", "5")]);
     cluster.set_isr(&[1]);
     assert_eq!(cluster.partition().elr, ids(&[2]), "below the effective minimum of 2");
@@ -65,7 +65,7 @@ fn t15_min_insync_replicas_is_bounded_by_the_replication_factor() {
 }
 
 #[test]
-fn t16_a_change_of_min_insync_replicas_invalidates_earlier_proposals() {
+fn a_change_of_min_insync_replicas_invalidates_earlier_proposals() {
     let mut cluster = Cluster::with_topic(2, &[("min.insync.replicas", "1")]);
     let old = cluster.proposal(&[1]);
     cluster.alter(&[("min.insync.replicas", "2")], 0).unwrap();
@@ -76,7 +76,7 @@ fn t16_a_change_of_min_insync_replicas_invalidates_earlier_proposals() {
 }
 
 #[test]
-fn t16_after_min_insync_replicas_is_lowered_replicas_outside_the_isr_are_not_eligible_any_more() {
+fn after_min_insync_replicas_is_lowered_replicas_outside_the_isr_are_not_eligible_any_more() {
     let mut cluster = Cluster::with_topic(2, &[]);
     cluster.set_isr(&[1]);
     cluster.alter(&[("min.insync.replicas", "1")], 0).unwrap();
@@ -86,7 +86,7 @@ fn t16_after_min_insync_replicas_is_lowered_replicas_outside_the_isr_are_not_eli
 }
 
 #[test]
-fn t21_a_topic_created_again_is_another_topic() {
+fn a_topic_created_again_is_another_topic() {
     let mut cluster = Cluster::with_topic(1, &[]);
     let first = cluster.topic_partition();
     cluster.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
@@ -104,7 +104,7 @@ fn t21_a_topic_created_again_is_another_topic() {
 }
 
 #[test]
-fn invalid_requests_for_topics_are_refused_with_their_own_errors_and_change_nothing() {
+fn invalid_requests_for_topics_are_rejected_with_their_own_errors_and_change_nothing() {
     let mut cluster = Cluster::with_topic(2, &[]);
     let version = cluster.image.version;
     let c = &mut cluster;
@@ -215,7 +215,7 @@ fn partitions_return_to_each_preferred_leader_a_few_at_a_time() {
 }
 
 #[test]
-fn t46_preferred_elections_skip_a_broker_whose_disk_is_full() {
+fn preferred_elections_skip_a_broker_whose_disk_is_full() {
     let mut cluster = Cluster::with_topic(3, &[]);
     // A broker with a full disk reports its copies as unusable if other replicas can take writes.
     cluster.report_unusable(1, true, false);
@@ -333,7 +333,7 @@ fn an_election_returns_an_outcome_for_each_partition() {
 }
 
 #[test]
-fn t19_an_unclean_election_that_an_operator_asks_for_chooses_the_longest_log_whatever_the_policy() {
+fn an_unclean_election_that_an_operator_asks_for_chooses_the_longest_log_whatever_the_policy() {
     let mut cluster = Cluster::with_topic(3, &[("min.insync.replicas", "1")]);
     cluster.set_isr(&[1]);
     cluster.fence(1);
@@ -436,8 +436,8 @@ fn new_partitions_can_have_given_replicas_and_validate_only_adds_nothing() {
         (0, &[&[3, 2, 9][..]]),
         (1, &[&[3, 2, 1][..]]),
     ] {
-        let refused = cluster.run(&grow(partitions, wrong, false)).unwrap_err().code();
-        assert_eq!(refused, ErrorCode::InvalidReplicaAssignment, "{partitions} {wrong:?}");
+        let rejected = cluster.run(&grow(partitions, wrong, false)).unwrap_err().code();
+        assert_eq!(rejected, ErrorCode::InvalidReplicaAssignment, "{partitions} {wrong:?}");
     }
     assert_eq!(cluster.image, before);
     cluster.run(&grow(0, &[&[3, 2, 1]], false)).unwrap();

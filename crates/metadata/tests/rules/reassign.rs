@@ -53,7 +53,7 @@ fn end_move_with(cluster: &mut Cluster, isr: &[u32]) {
 }
 
 #[test]
-pub fn t23_the_old_replicas_stay_until_all_new_ones_are_in_sync() {
+pub fn the_old_replicas_stay_until_all_new_ones_are_in_sync() {
     let mut cluster = cluster(4, &[1, 2]);
     let before = cluster.partition().clone();
     reassign(&mut cluster, Some(&[3, 4])).unwrap();
@@ -79,14 +79,14 @@ pub fn t23_the_old_replicas_stay_until_all_new_ones_are_in_sync() {
 }
 
 #[test]
-fn t13_a_replica_that_has_left_does_not_come_back_into_the_isr() {
+fn a_replica_that_has_left_does_not_come_back_into_the_isr() {
     let mut cluster = cluster(3, &[1, 2]);
     let of_former_leader = cluster.proposal(&[1, 2]);
     reassign(&mut cluster, Some(&[2, 3])).unwrap();
     end_move_with(&mut cluster, &[1, 2, 3]);
     assert_eq!(cluster.leader(), Some(2));
-    let refused = cluster.propose_as(1, of_former_leader).unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::FencedLeaderEpoch);
+    let rejected = cluster.propose_as(1, of_former_leader).unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::FencedLeaderEpoch);
     let with_former_replica = cluster.proposal(&[2, 3, 1]);
     assert!(matches!(cluster.propose(with_former_replica).unwrap_err(), CommandError::InvalidIsr { .. }));
 }
@@ -152,7 +152,7 @@ pub fn a_move_to_a_drained_broker_does_not_make_it_the_leader() {
 
 /// Otherwise two brokers that are removed at the same time would get each other's replicas.
 #[test]
-fn a_planned_move_to_a_broker_that_was_drained_since_is_refused() {
+fn a_planned_move_to_a_broker_that_was_drained_since_is_rejected() {
     let mut cluster = cluster(4, &[1, 2]);
     cluster.run(&AdminCommand::SetBrokerDrained { broker: b(2), drained: true }).unwrap();
     cluster.run(&AdminCommand::SetBrokerDrained { broker: b(3), drained: true }).unwrap();
@@ -385,13 +385,13 @@ fn a_new_replica_with_lost_storage_does_not_keep_the_only_full_copy_from_leading
 }
 
 #[test]
-fn replicas_that_make_no_sense_are_refused() {
+fn replicas_that_make_no_sense_are_rejected() {
     let mut cluster = cluster(3, &[1, 2]);
     for target in [&[][..], &[1, 1], &[1, 9]] {
         assert!(matches!(reassign(&mut cluster, Some(target)).unwrap_err(), CommandError::InvalidReplicas { .. }));
     }
-    let refused = reassign_with(&mut cluster, Some(&[1, 2, 3]), false).unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::InvalidReplicaAssignment);
+    let rejected = reassign_with(&mut cluster, Some(&[1, 2, 3]), false).unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::InvalidReplicaAssignment);
     assert!(!cluster.partition().is_moving());
     reassign_with(&mut cluster, Some(&[3, 1]), false).unwrap();
     // The number of replicas to come counts, and not that of the move.
@@ -400,7 +400,7 @@ fn replicas_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn a_broker_is_unregistered_only_once_it_is_out_of_service_and_has_no_replicas() {
+fn a_broker_is_unregistered_only_once_it_is_fenced_and_has_no_replicas() {
     let mut cluster = cluster(3, &[1, 2]);
     let unregister = |cluster: &mut Cluster, id| cluster.run(&AdminCommand::UnregisterBroker { broker: b(id) });
     assert!(matches!(unregister(&mut cluster, 3).unwrap_err(), CommandError::BrokerInUse { .. }));

@@ -65,7 +65,7 @@ impl ClusterWithDataDirs {
 }
 
 #[test]
-fn t53_a_running_broker_with_another_history_is_refused_whatever_its_version() {
+fn a_running_broker_with_another_history_is_rejected_whatever_its_version() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let copy = test.cluster.image.clone();
     let registration = test.cluster.registration(1, None, true);
@@ -95,7 +95,7 @@ fn t53_a_running_broker_with_another_history_is_refused_whatever_its_version() {
 }
 
 #[test]
-fn t53_the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice() {
+fn the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let copy = test.cluster.image.clone();
     // After the copy was made, broker 2 has led alone, in leader epochs that the copy does not know.
@@ -152,7 +152,7 @@ fn after_a_restore_a_shorter_log_of_a_compacted_topic_is_not_continued() {
 }
 
 #[test]
-fn t53_a_restore_is_detected_once_and_brokers_that_register_later_change_nothing() {
+fn a_restore_is_detected_once_and_brokers_that_register_later_change_nothing() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let copy = test.cluster.image.clone();
     test.begin_term();
@@ -186,7 +186,7 @@ fn t53_a_restore_is_detected_once_and_brokers_that_register_later_change_nothing
 }
 
 #[test]
-fn t53_a_second_restore_is_detected_even_if_one_broker_was_away_between_the_two() {
+fn a_second_restore_is_detected_even_if_one_broker_was_away_between_the_two() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let copy = test.cluster.image.clone();
     test.begin_term();
@@ -224,7 +224,7 @@ fn after_a_restore_the_election_does_not_wait_for_a_broker_without_a_log() {
 /// A newcomer deletes the log that it has. In a copy of the metadata from the time of the move, the replica is still
 /// one. But it may have the only log by now.
 #[test]
-fn t53_after_a_restore_a_replica_does_not_count_as_new_any_more() {
+fn after_a_restore_a_replica_does_not_count_as_new_any_more() {
     let mut test = ClusterWithDataDirs::new(&[]);
     let partition = test.cluster.topic_partition();
     let reassign = |replicas: &[u32]| AdminCommand::ReassignPartitions {
@@ -260,7 +260,7 @@ fn report_later_epoch(cluster: &mut Cluster, id: u32, epoch: i32) {
 /// No data dir remembers the metadata. The only sign of a restore is a log that can't be continued in the leader epoch
 /// of the metadata.
 #[test]
-fn t53_if_a_leaders_log_has_a_later_epoch_than_the_metadata_the_next_epoch_is_later_still() {
+fn if_a_leaders_log_has_a_later_epoch_than_the_metadata_the_next_epoch_is_later_still() {
     let mut cluster = Cluster::with_topic(3, &[]);
     report_later_epoch(&mut cluster, 2, 8);
     report_later_epoch(&mut cluster, 1, 0);
@@ -278,7 +278,7 @@ fn t53_if_a_leaders_log_has_a_later_epoch_than_the_metadata_the_next_epoch_is_la
 }
 
 #[test]
-fn t43_a_leader_epoch_that_never_existed_disqualifies_only_the_replica_that_has_it() {
+fn a_leader_epoch_that_never_existed_disqualifies_only_the_replica_that_has_it() {
     let mut cluster = Cluster::with_topic(2, &[]);
     report_later_epoch(&mut cluster, 1, 1 << 24);
     assert_eq!(
@@ -376,7 +376,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn t53_a_restore_loses_nothing_committed_in_whatever_order_brokers_return(
+    fn a_restore_loses_nothing_committed_in_whatever_order_brokers_return(
         before in steps(15),
         since in steps(25),
         order in Just(vec![1u32, 2, 3]).prop_shuffle(),
@@ -395,7 +395,7 @@ proptest! {
             written.report_ends();
         }
         let ClusterWithLogs { test, logs, committed, .. } = written;
-        let leader = test.cluster.leader().expect("all replicas are in service");
+        let leader = test.cluster.leader().expect("all replicas are online");
         prop_assert!(logs[&leader] >= committed, "{leader} of {logs:?} lacks {committed:?}");
         if !test.cluster.image.restored_at.is_empty() {
             prop_assert!(test.cluster.partition().leader_epoch > lost_epoch);

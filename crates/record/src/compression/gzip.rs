@@ -20,6 +20,6 @@ pub fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), D
     // first guess.
     out.reserve(input.len().saturating_mul(4).min(limit));
     let mut bounded = MultiGzDecoder::new(input).take((limit as u64).saturating_add(1));
-    bounded.read_to_end(out).map_err(DecompressError::damaged)?;
+    bounded.read_to_end(out).map_err(DecompressError::corrupt)?;
     if out.len() > limit { Err(DecompressError::TooLarge) } else { Ok(()) }
 }

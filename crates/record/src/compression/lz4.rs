@@ -65,7 +65,7 @@ struct Frame {
 impl<B: AsRef<[u8]>> Blocks<B> {
     pub fn new(input: B) -> Result<Self, DecompressError> {
         if input.as_ref().is_empty() {
-            return Err(DecompressError::damaged("the input is empty"));
+            return Err(DecompressError::corrupt("the input is empty"));
         }
         Ok(Self { input, position: 0, frame: None })
     }
@@ -102,7 +102,7 @@ impl Frame {
         }
         let block = reader.take((word & !STORED) as usize)?;
         if block.len() > self.block_len_max {
-            return Err(DecompressError::damaged("a block is larger than its frame allows"));
+            return Err(DecompressError::corrupt("a block is larger than its frame allows"));
         }
         if self.block_checksums {
             reader.take(4)?;
@@ -135,7 +135,7 @@ impl Frame {
             lz4_flex::block::DecompressError::OutputTooSmall { .. } if length_max < length_possible => {
                 DecompressError::TooLarge
             }
-            error => DecompressError::damaged(error),
+            error => DecompressError::corrupt(error),
         })
     }
 }
@@ -150,19 +150,19 @@ fn frame_header(reader: &mut Reader<'_>, left: usize) -> Result<Option<Frame>, D
         return Ok(None);
     }
     if magic != MAGIC {
-        return Err(DecompressError::damaged(format_args!("a frame can't start with {magic:#010x}")));
+        return Err(DecompressError::corrupt(format_args!("a frame can't start with {magic:#010x}")));
     }
     let flags = reader.take(1)?[0];
     let sizes = reader.take(1)?[0];
     if flags >> 6 != 1 {
-        return Err(DecompressError::damaged("the frame's version is not 1"));
+        return Err(DecompressError::corrupt("the frame's version is not 1"));
     }
     if flags & 0b1 != 0 {
-        return Err(DecompressError::damaged("the frame needs a dictionary, which is not supported"));
+        return Err(DecompressError::corrupt("the frame needs a dictionary, which is not supported"));
     }
     let block_len_max = match sizes >> 4 & 0b111 {
         size @ 4..=7 => 1usize << (8 + 2 * size),
-        _ => return Err(DecompressError::damaged("the frame's block size is none of 64 KiB to 4 MiB")),
+        _ => return Err(DecompressError::corrupt("the frame's block size is none of 64 KiB to 4 MiB")),
     };
     if flags & 1 << 3 != 0 {
         let mut stated = [0; 8];
@@ -188,7 +188,7 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], DecompressError> {
         let (taken, rest) =
-            self.rest.split_at_checked(length).ok_or_else(|| DecompressError::damaged("the frame is incomplete"))?;
+            self.rest.split_at_checked(length).ok_or_else(|| DecompressError::corrupt("the frame is incomplete"))?;
         self.rest = rest;
         Ok(taken)
     }
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn t47_a_short_frame_with_4_mib_blocks_reserves_little() {
+    fn a_short_frame_with_4_mib_blocks_reserves_little() {
         let info = FrameInfo::new().block_size(BlockSize::Max4MB);
         let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
         encoder.write_all(b"short").unwrap();

@@ -79,12 +79,12 @@ pub(crate) enum DecompressError {
     /// The output would be larger than the caller allows.
     TooLarge,
     /// The input is not valid. Contains the codec's message.
-    Damaged(String),
+    Corrupt(String),
 }
 
 impl DecompressError {
-    fn damaged(reason: impl fmt::Display) -> Self {
-        Self::Damaged(reason.to_string())
+    fn corrupt(reason: impl fmt::Display) -> Self {
+        Self::Corrupt(reason.to_string())
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn t47_a_bomb_stops_at_the_limit_and_reserves_no_more() {
+    fn a_bomb_stops_at_the_limit_and_reserves_no_more() {
         let zeros = vec![0; 64 << 20];
         let limit = 1 << 20;
         for codec in COMPRESSED {
@@ -196,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn truncated_input_is_reported_as_damaged() {
+    fn truncated_input_is_reported_as_corrupt() {
         let input: Vec<u8> = (0..5_000u32).flat_map(|n| (n * n).to_le_bytes()).collect();
         for codec in COMPRESSED {
             let packed = compressed(codec, &input);
             for cut in (1..packed.len()).step_by(97).chain([packed.len() - 1]) {
                 let mut out = Vec::new();
                 let result = decompress(codec, &packed[..cut], 1 << 20, &mut out);
-                assert!(matches!(result, Err(DecompressError::Damaged(_))), "{codec} cut at {cut}: {result:?}");
+                assert!(matches!(result, Err(DecompressError::Corrupt(_))), "{codec} cut at {cut}: {result:?}");
             }
         }
     }
@@ -239,7 +239,7 @@ mod tests {
         }
 
         #[test]
-        fn damaged_input_gives_an_error_or_bounded_bytes(
+        fn corrupt_input_gives_an_error_or_bounded_bytes(
             input in proptest::collection::vec(any::<u8>(), 1..500),
             hits in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..8),
             repeat in 1usize..100,

@@ -47,7 +47,7 @@ impl<B: AsRef<[u8]>> Blocks<B> {
             return Ok(Self { input, position: 0, is_raw: true });
         }
         if bytes.len() < FRAME_HEADER_LEN {
-            return Err(DecompressError::damaged("the header is incomplete"));
+            return Err(DecompressError::corrupt("the header is incomplete"));
         }
         Ok(Self { input, position: FRAME_HEADER_LEN, is_raw: false })
     }
@@ -65,11 +65,11 @@ impl<B: AsRef<[u8]>> Blocks<B> {
             return Ok(false);
         }
         let Some((length, after)) = rest.split_first_chunk::<4>() else {
-            return Err(DecompressError::damaged("the length of a block is incomplete"));
+            return Err(DecompressError::corrupt("the length of a block is incomplete"));
         };
         let length = u32::from_be_bytes(*length) as usize;
         let Some(block) = after.get(..length) else {
-            return Err(DecompressError::damaged("a block is incomplete"));
+            return Err(DecompressError::corrupt("a block is incomplete"));
         };
         self.position += 4 + length;
         decompress_block(block, left, out)?;
@@ -78,16 +78,16 @@ impl<B: AsRef<[u8]>> Blocks<B> {
 }
 
 fn decompress_block(block: &[u8], left: usize, out: &mut Output) -> Result<(), DecompressError> {
-    let stated = snap::raw::decompress_len(block).map_err(DecompressError::damaged)?;
+    let stated = snap::raw::decompress_len(block).map_err(DecompressError::corrupt)?;
     if stated > block.len().saturating_mul(RATIO_MAX) {
-        return Err(DecompressError::damaged("a block states more bytes than it can hold"));
+        return Err(DecompressError::corrupt("a block states more bytes than it can hold"));
     }
     if stated > left {
         return Err(DecompressError::TooLarge);
     }
     let (_, room) = out.free_space(stated);
     // The decoder fails unless the block yields exactly as many bytes as it states.
-    snap::raw::Decoder::new().decompress(block, room).map_err(DecompressError::damaged)?;
+    snap::raw::Decoder::new().decompress(block, room).map_err(DecompressError::corrupt)?;
     out.mark_filled(stated);
     Ok(())
 }
@@ -117,12 +117,12 @@ mod tests {
     }
 
     #[test]
-    fn t47_a_stated_length_beyond_the_bytes_is_not_believed() {
+    fn a_stated_length_beyond_the_bytes_is_not_believed() {
         // The length as a varint (1 GiB), and one literal byte.
         let mut out = Vec::new();
         let result =
             decompress(Compression::Snappy, &[0x80, 0x80, 0x80, 0x80, 0x04, 0x00, 0x41], usize::MAX >> 1, &mut out);
-        assert!(matches!(result, Err(DecompressError::Damaged(_))));
+        assert!(matches!(result, Err(DecompressError::Corrupt(_))));
         assert_eq!(out.capacity(), 0);
     }
 }

@@ -52,7 +52,7 @@ impl<B: AsRef<[u8]>> DecompressionStream<B> {
 
 fn read_piece(decoder: &mut impl Read, left: usize, out: &mut Output) -> Result<bool, DecompressError> {
     let (_, room) = out.free_space(PIECE_LEN.min(left.saturating_add(1)));
-    let length = decoder.read(room).map_err(DecompressError::damaged)?;
+    let length = decoder.read(room).map_err(DecompressError::corrupt)?;
     if length > left {
         return Err(DecompressError::TooLarge);
     }
@@ -125,7 +125,7 @@ mod tests {
                     continue;
                 }
                 let cut = in_pieces(codec, &packed[..packed.len() - 1], input.len());
-                prop_assert!(matches!(cut, Err(DecompressError::Damaged(_))), "{} cut", codec);
+                prop_assert!(matches!(cut, Err(DecompressError::Corrupt(_))), "{} cut", codec);
             }
         }
     }

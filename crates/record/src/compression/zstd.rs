@@ -30,7 +30,7 @@ pub fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), D
     // The size that the frames state. The codec refuses a frame that yields more. As a frame can state any
     // size, the memory reserved below is also limited to what its blocks can yield.
     let bound = Decompressor::upper_bound(input)
-        .ok_or_else(|| DecompressError::damaged("the input is not a sequence of complete frames"))?;
+        .ok_or_else(|| DecompressError::corrupt("the input is not a sequence of complete frames"))?;
     let blocks_max = input.len() / BLOCK_HEADER_LEN + 1;
     out.reserve(bound.min(limit).min(blocks_max.saturating_mul(BLOCK_LEN_MAX)));
     // The codec fills all of the reserved memory, which may be more than `limit`. So the length is checked
@@ -40,14 +40,14 @@ pub fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), D
         Ok(length) if length <= limit => Ok(()),
         Ok(_) => Err(DecompressError::TooLarge),
         Err(error) if error.to_string() == TOO_SMALL && bound > limit => Err(DecompressError::TooLarge),
-        Err(error) => Err(DecompressError::damaged(error)),
+        Err(error) => Err(DecompressError::corrupt(error)),
     }
 }
 
 pub type Pieces<B> = Decoder<'static, Cursor<B>>;
 
 pub fn pieces<B: AsRef<[u8]>>(input: B) -> Result<Pieces<B>, DecompressError> {
-    Decoder::with_buffer(Cursor::new(input)).map_err(DecompressError::damaged)
+    Decoder::with_buffer(Cursor::new(input)).map_err(DecompressError::corrupt)
 }
 
 /// The codec's message for an output buffer that is too small. This interface of the library returns no error

@@ -44,7 +44,7 @@ pub type ProduceResult = Result<Produced, PartitionError>;
 
 /// The answer to a produce request.
 #[derive(Debug)]
-pub struct ProduceAnswer {
+pub struct ProduceReply {
     /// The token of the request.
     pub token: u64,
     /// One result for each partition, in the order of the request.
@@ -55,7 +55,7 @@ pub struct ProduceAnswer {
 /// up.
 pub struct PendingProduce {
     token: u64,
-    answers: mpsc::UnboundedSender<ProduceAnswer>,
+    responses: mpsc::UnboundedSender<ProduceReply>,
     /// `None`: the request is not traced, whatever time it takes.
     trace: Option<Box<ProduceTrace>>,
     state: Mutex<PendingResults>,
@@ -71,20 +71,20 @@ struct PendingResults {
 }
 
 impl PendingProduce {
-    /// Makes a request for `partitions`, whose answer goes to `answers`. A request without partitions is answered at
+    /// Makes a request for `partitions`, whose answer goes to `responses`. A request without partitions is answered at
     /// once.
     pub fn new(
         token: u64,
         partitions: impl Iterator<Item = TopicPartition>,
         permit: Option<OwnedSemaphorePermit>,
-        answers: mpsc::UnboundedSender<ProduceAnswer>,
+        responses: mpsc::UnboundedSender<ProduceReply>,
         trace: Option<Box<ProduceTrace>>,
     ) -> Arc<Self> {
         let results: Vec<_> = partitions.map(|tp| (tp, None)).collect();
         let missing = results.len();
-        let this = Self { token, answers, trace, state: Mutex::new(PendingResults { results, missing, permit }) };
+        let this = Self { token, responses, trace, state: Mutex::new(PendingResults { results, missing, permit }) };
         if missing == 0 {
-            this.send_answer(&mut this.lock());
+            this.send_response(&mut this.lock());
         }
         Arc::new(this)
     }
@@ -121,13 +121,13 @@ impl PendingProduce {
     /// Takes the result of the partition with index `slot`. Ignores a result that arrives after the answer.
     pub fn complete(&self, slot: u32, result: ProduceResult) {
         let mut state = self.lock();
-        let Some((_, present)) = state.results.get_mut(slot as usize) else { return };
-        if present.is_none() {
+        let Some((_, current)) = state.results.get_mut(slot as usize) else { return };
+        if current.is_none() {
             self.note_result(slot, &result);
-            *present = Some(result);
+            *current = Some(result);
             state.missing -= 1;
             if state.missing == 0 {
-                self.send_answer(&mut state);
+                self.send_response(&mut state);
             }
         }
     }
@@ -145,21 +145,21 @@ impl PendingProduce {
                 }
             }
             state.missing = 0;
-            self.send_answer(&mut state);
+            self.send_response(&mut state);
         }
     }
 
     /// Returns whether the answer has been sent.
-    pub fn is_answered(&self) -> bool {
+    pub fn is_completed(&self) -> bool {
         self.lock().missing == 0
     }
 
-    fn send_answer(&self, state: &mut PendingResults) {
+    fn send_response(&self, state: &mut PendingResults) {
         state.permit = None;
         let results = std::mem::take(&mut state.results);
         let results = results.into_iter().filter_map(|(tp, result)| result.map(|result| (tp, result))).collect();
         // Sending fails if the caller is gone. Then nobody needs the answer.
-        let _ = self.answers.send(ProduceAnswer { token: self.token, results });
+        let _ = self.responses.send(ProduceReply { token: self.token, results });
         if let Some(trace) = &self.trace {
             trace.finish();
         }

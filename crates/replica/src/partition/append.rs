@@ -19,7 +19,7 @@ use highwater_types::{ErrorCode, LeaderEpoch, Offset, ProducerId, RequestError, 
 use tokio::time::Instant;
 
 use super::leader_append::{LeaderRecords, check_min_isr};
-use super::verifications::{NextStep, OutdatedAnswer, Writer};
+use super::verifications::{NextStep, OutdatedResponse, Writer};
 use super::{
     AckWaiter, Acks, DeferredWakeups, InTransaction, LockedState, Partition, PartitionError, PendingProduce,
     ProduceResult, Produced, Verification,
@@ -113,13 +113,13 @@ impl Partition {
             let none = "this broker can't reach transaction coordinators yet";
             let error = RequestError::new(ErrorCode::CoordinatorNotAvailable, none);
             // Another attempt would fail in the same way, so an outdated answer is delivered again at once.
-            while this.on_coordinator_answer(&writer, Err(error.clone())) == Err(OutdatedAnswer) {}
+            while this.on_coordinator_response(&writer, Err(error.clone())) == Err(OutdatedResponse) {}
             return;
         };
-        let answer = verifier.verify(question.clone());
+        let response = verifier.verify(question.clone());
         tokio::spawn(async move {
-            let answer = answer.await;
-            if this.on_coordinator_answer(&writer, answer) == Err(OutdatedAnswer) {
+            let response = response.await;
+            if this.on_coordinator_response(&writer, response) == Err(OutdatedResponse) {
                 this.ask_coordinator(question);
             }
         });
@@ -127,15 +127,15 @@ impl Partition {
 
     /// Delivers the coordinator's answer to all appends of `writer` that wait for it. Fails if the coordinator must
     /// be asked again.
-    fn on_coordinator_answer(
+    fn on_coordinator_response(
         self: &Arc<Self>,
         writer: &Writer,
-        answer: Result<(), RequestError>,
-    ) -> Result<(), OutdatedAnswer> {
+        response: Result<(), RequestError>,
+    ) -> Result<(), OutdatedResponse> {
         self.with_state(|state, wakeups| {
-            for to_append in state.awaiting_verification.take_waiters(writer, answer.is_ok())? {
-                to_append.note_time(|times, now| times.coordinator_answered = Some(now));
-                match &answer {
+            for to_append in state.awaiting_verification.take_waiters(writer, response.is_ok())? {
+                to_append.note_time(|times, now| times.coordinator_responded = Some(now));
+                match &response {
                     Ok(()) => state.append(self, to_append, wakeups),
                     Err(error) => state.reject(self, to_append, PartitionError::Coordinator(error.clone()), wakeups),
                 }
@@ -182,7 +182,7 @@ impl LockedState {
         wakeups: &mut DeferredWakeups,
     ) {
         self.note_rejection(partition, to_append.first_header(), &error);
-        wakeups.answer_produce(to_append, Err(error));
+        wakeups.respond_to_produce(to_append, Err(error));
     }
 
     /// Remembers the first batch of a rejected request, if its producer will send it again.
@@ -225,11 +225,11 @@ impl LockedState {
         // Takes the batches out of `to_append`, so that the log is their only owner and can reuse their memory.
         let batches = std::mem::take(&mut to_append.batches);
         match self.try_append(partition, &to_append, batches, wakeups) {
-            Ok(Some(produced)) => wakeups.answer_produce(to_append, Ok(produced)),
+            Ok(Some(produced)) => wakeups.respond_to_produce(to_append, Ok(produced)),
             Ok(None) => {}
             Err(error) => {
                 self.note_rejection(partition, first, &error);
-                wakeups.answer_produce(to_append, Err(error));
+                wakeups.respond_to_produce(to_append, Err(error));
             }
         }
     }
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_29_stored_batches_are_acknowledged_and_only_new_ones_are_appended() {
+    fn stored_batches_are_acknowledged_and_only_new_ones_are_appended() {
         let stored = StoredBatches { base: Offset::new(103), end: Offset::new(105), append_time: None };
         assert_eq!(planned(&[batch(3, 1), batch(4, 1)]).unwrap(), AppendPlan::AlreadyStored(stored));
         assert_eq!(planned(&[batch(5, 2), batch(7, 1)]).unwrap(), AppendPlan::Append { from: 0, stored: None });
@@ -433,10 +433,10 @@ mod tests {
     }
 
     #[test]
-    fn trap_31_a_gap_in_the_sequence_numbers_is_refused() {
+    fn a_gap_in_the_sequence_numbers_is_rejected() {
         for gap in [vec![batch(6, 1)], vec![batch(5, 2), batch(8, 1)], vec![batch(5, 2), batch(6, 1)]] {
-            let refused = planned(&gap).unwrap_err();
-            assert_eq!(refused.code(), highwater_types::ErrorCode::OutOfOrderSequence, "{refused}");
+            let rejected = planned(&gap).unwrap_err();
+            assert_eq!(rejected.code(), highwater_types::ErrorCode::OutOfOrderSequence, "{rejected}");
         }
         assert_eq!(sequence_after(batch(i32::MAX, 2).header()), Sequence::new(1));
     }

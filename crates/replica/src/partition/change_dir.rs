@@ -11,7 +11,7 @@ use highwater_storage::{AppendError, CopySource, DataDir, Flusher, Log, LogCopy}
 use highwater_types::Offset;
 use tokio::sync::oneshot;
 
-use super::{LogPlace, Partition};
+use super::{LogLocation, Partition};
 
 /// Time after which a replica without its log counts as unusable, so that other replicas take over.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ pub(crate) enum TakeOutcome {
     /// The copy lacks so much that the last step would take long. Copy more, and ask again.
     CopyIsBehind,
     /// The log can't be moved now.
-    Refused,
+    Rejected,
 }
 
 impl Partition {
@@ -55,7 +55,7 @@ impl Partition {
             if !state.log.can_be_moved() {
                 // Requests to sync may have been refused meanwhile.
                 wakeups.request_flush();
-                return Ok(TakeOutcome::Refused);
+                return Ok(TakeOutcome::Rejected);
             }
             if let Some(end) = state.log.end_of_sync() {
                 // Under load, each sync is followed by the next one at once.
@@ -63,20 +63,20 @@ impl Partition {
                 return Err(end);
             }
             let high_watermark = state.high_watermark();
-            let Some(log) = state.log.open_mut() else { return Ok(TakeOutcome::Refused) };
+            let Some(log) = state.log.open_mut() else { return Ok(TakeOutcome::Rejected) };
             if !copy.update(&log.copy_source()).can_be_finished {
                 wakeups.request_flush();
                 return Ok(TakeOutcome::CopyIsBehind);
             }
             let taken = state.log.take_to_move(self.context.clock.now() + PAUSE_MAX);
-            Ok(taken.map_or(TakeOutcome::Refused, |log| TakeOutcome::Taken(log, high_watermark)))
+            Ok(taken.map_or(TakeOutcome::Rejected, |log| TakeOutcome::Taken(log, high_watermark)))
         })
     }
 
     /// Notes that the log is in `dir` now. `None` for `flusher`: the broker stops.
     pub(crate) fn change_dir(self: &Arc<Self>, dir: Arc<DataDir>, flusher: Option<&Flusher>) {
         let flush = flusher.map(|flusher| flusher.handle(self));
-        *self.place.write() = LogPlace { dir, flush };
+        *self.place.write() = LogLocation { dir, flush };
     }
 
     /// Gives back the log that was closed and opened again, in the same data dir or in another one. The caller must then

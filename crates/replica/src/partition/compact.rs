@@ -40,7 +40,7 @@ impl Partition {
             // The partition was deleted meanwhile, and its files with it.
             let Some(log) = state.log.open_mut() else { return };
             log.finish_compaction(result);
-            if matches!(result, Err(CompactionError::Damaged(_) | CompactionError::Unsettled(_))) || log.is_failed() {
+            if matches!(result, Err(CompactionError::Corrupt(_) | CompactionError::Unsettled(_))) || log.is_failed() {
                 wakeups.report_unusable();
             }
         });

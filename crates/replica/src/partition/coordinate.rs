@@ -71,7 +71,7 @@ impl Partition {
         let (_, log) = state.as_leader(self.context.me, epoch)?;
         match log.read(from, log.end_offset(), max_bytes, true) {
             Ok(plan) => Ok(plan),
-            Err(ReadError::Damaged(range)) => Err(PartitionError::Damaged(range)),
+            Err(ReadError::Corrupt(range)) => Err(PartitionError::Corrupt(range)),
             Err(error) => Err(error.into()),
         }
     }
@@ -81,7 +81,7 @@ impl LockedState {
     fn check_append_own(&mut self, partition: &Partition, epoch: LeaderEpoch) -> Result<(), PartitionError> {
         let (leader, log) = self.as_leader(partition.context.me, epoch)?;
         check_min_isr(leader)?;
-        log.check_appendable().map_err(|error| partition.append_refused(error))
+        log.check_appendable().map_err(|error| partition.append_rejected(error))
     }
 
     fn append_own(

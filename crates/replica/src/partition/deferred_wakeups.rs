@@ -12,7 +12,7 @@ use super::{AckWaiter, FetchWaiter, Partition, PartitionChange, ProduceResult, S
 #[derive(Default)]
 pub(super) struct DeferredWakeups {
     acks: Vec<(AckWaiter, AckOutcome)>,
-    answers: Vec<(ToAppend, ProduceResult)>,
+    responses: Vec<(ToAppend, ProduceResult)>,
     fetches: Vec<Weak<FetchWaiter>>,
     subscriptions: Vec<(Arc<Subscription>, PartitionChange)>,
     flush: bool,
@@ -24,8 +24,8 @@ impl DeferredWakeups {
         self.acks.extend(completed);
     }
 
-    pub(super) fn answer_produce(&mut self, to_append: ToAppend, result: ProduceResult) {
-        self.answers.push((to_append, result));
+    pub(super) fn respond_to_produce(&mut self, to_append: ToAppend, result: ProduceResult) {
+        self.responses.push((to_append, result));
     }
 
     pub(super) fn wake_fetches(&mut self, waiters: Vec<Weak<FetchWaiter>>) {
@@ -66,7 +66,7 @@ impl DeferredWakeups {
         for (waiter, outcome) in self.acks {
             waiter.complete(outcome);
         }
-        for (to_append, result) in self.answers {
+        for (to_append, result) in self.responses {
             to_append.complete(result);
         }
         for waiter in self.fetches {

@@ -7,7 +7,7 @@ use highwater_coordination::ProducerIdentity;
 use highwater_metadata::ClusterImage;
 use highwater_record::BatchError;
 use highwater_replication::{AckOutcome, EpochEnd, FetchError};
-use highwater_storage::{AppendError, DamagedRange, LogError, ProducerStateError, ReadError};
+use highwater_storage::{AppendError, CorruptRange, LogError, ProducerStateError, ReadError};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{
     BrokerId, CurrentLeader, ErrorCode, LeaderEpoch, Offset, Outcome, ProducerEpoch, RequestError, Sequence,
@@ -72,7 +72,7 @@ pub enum PartitionError {
     #[error(transparent)]
     Append(#[from] AppendError),
     #[error(
-        "broker {broker} has no space left in {dir} and refuses writes, reads go on: free some space there, or \
+        "broker {broker} has no space left in {dir} and rejects writes, reads continue: free some space there, or \
          shorten the retention of topics", dir = .dir.display()
     )]
     DiskFull { broker: BrokerId, dir: PathBuf },
@@ -94,8 +94,8 @@ pub enum PartitionError {
     Fetch(#[from] FetchError),
     #[error("this replica's storage can't be used: {0}")]
     Unusable(Arc<str>),
-    #[error("{0} are damaged on this replica, and are fetched anew from its peers")]
-    Damaged(DamagedRange),
+    #[error("{0} are corrupt on this replica, and are fetched again from its peers")]
+    Corrupt(CorruptRange),
     #[error("this broker is shutting down; ask another one")]
     ShuttingDown,
 }
@@ -154,7 +154,7 @@ impl PartitionError {
             Self::LogTruncated { .. } => ErrorCode::LogTruncated,
             Self::Fetch(error) => error.code(),
             Self::Unusable(_) => ErrorCode::StorageOffline,
-            Self::Damaged(_) => ErrorCode::DamagedData,
+            Self::Corrupt(_) => ErrorCode::CorruptData,
             Self::ShuttingDown => ErrorCode::BrokerShuttingDown,
         }
     }
@@ -163,7 +163,7 @@ impl PartitionError {
     /// error code alone leaves it open.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Self::NotAcknowledged(AckOutcome::LeadershipLost) if mutation::is_on(Mutation::RefusalWhenDeposed) => {
+            Self::NotAcknowledged(AckOutcome::LeadershipLost) if mutation::is_on(Mutation::RejectionWhenDeposed) => {
                 Outcome::NotApplied
             }
             Self::NotAcknowledged(_) | Self::NotDeletedEverywhere { .. } => Outcome::Unknown,

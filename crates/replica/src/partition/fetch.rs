@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use highwater_storage::{AbortedTransaction, DamagedRange, Log, PageCacheUse, ReadError, ReadPlan};
+use highwater_storage::{AbortedTransaction, CorruptRange, Log, PageCacheUse, ReadError, ReadPlan};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartition};
 
@@ -22,7 +22,7 @@ pub struct FetchFrom {
     pub isolation: IsolationLevel,
     pub max_bytes: usize,
     /// Read from this broker, even if another replica is nearer.
-    pub not_elsewhere: bool,
+    pub no_redirect: bool,
 }
 
 /// The brokers in the rack of a reader, which may read from followers (KIP-392).
@@ -99,10 +99,10 @@ impl Partition {
 
     /// Notes damage that a read of a file has found. The replica is reported as unusable, and repaired from another
     /// one.
-    pub fn note_damage(&self, range: DamagedRange) {
+    pub fn note_corruption(&self, range: CorruptRange) {
         self.with_state(|state, wakeups| {
             if let Some(log) = state.log.open_mut() {
-                log.note_damage(range);
+                log.note_corruption(range);
                 wakeups.report_unusable();
             }
         });
@@ -157,7 +157,7 @@ impl LockedState {
         };
         let plan = match log.read(asked, readable, bounds.max_bytes, bounds.at_least_one) {
             Ok(plan) => plan,
-            Err(ReadError::Damaged(range)) => return Err(PartitionError::Damaged(range)),
+            Err(ReadError::Corrupt(range)) => return Err(PartitionError::Corrupt(range)),
             Err(error) => return Err(error.into()),
         };
         let aborted = match from.isolation {
@@ -183,7 +183,7 @@ impl LockedState {
             return self.readable_as_follower(me, from);
         }
         let (leader, log) = self.as_leader(me, from.leader_epoch)?;
-        let elsewhere = nearby.filter(|_| !from.not_elsewhere);
+        let elsewhere = nearby.filter(|_| !from.no_redirect);
         Ok(Readable {
             leader_epoch: leader.leader_epoch(),
             high_watermark: leader.high_watermark(),

@@ -82,7 +82,7 @@ impl Partition {
         let log_end = log.end_offset();
         let records = match log.read(fetch.fetch_offset, log_end, max_bytes, at_least_one) {
             Ok(plan) => plan,
-            Err(ReadError::Damaged(range)) => return Err(PartitionError::Damaged(range)),
+            Err(ReadError::Corrupt(range)) => return Err(PartitionError::Corrupt(range)),
             Err(error) => return Err(error.into()),
         };
         let can_wait = records.needs_io() && leader.can_copy_slowly(fetch.follower);
@@ -165,7 +165,7 @@ impl Partition {
                 tracing::warn!(
                     partition = %self.tp, %offset, end = %log.end_offset(),
                     "the leader can't continue this replica's log: the records there were deleted, or are others; \
-                     deleting the log, and starting it anew at the leader's log start"
+                     deleting the log, and starting a new one at the leader's log start"
                 );
                 state.apply_follower_effects(&[FollowerEffect::RestartAt(offset)], &[], wakeups)?;
             }

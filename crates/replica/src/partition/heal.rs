@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_record::Batch;
-use highwater_storage::{DamagedRange, HealJob, Healed};
+use highwater_storage::{CorruptRange, HealJob, Healed};
 use highwater_types::{BrokerId, LeaderEpoch, UncleanElection};
 
 use super::{Partition, PartitionError};
@@ -12,18 +12,18 @@ use super::{Partition, PartitionError};
 impl Partition {
     /// Returns the first damaged range, with the leader to fetch it from and its leader epoch. `None` if nothing is
     /// damaged, or if this replica follows nobody.
-    pub(crate) fn next_damage_to_heal(&self) -> Option<(DamagedRange, BrokerId, LeaderEpoch)> {
+    pub(crate) fn next_corruption_to_heal(&self) -> Option<(CorruptRange, BrokerId, LeaderEpoch)> {
         let state = self.lock();
         let follower = state.role.follower()?;
-        Some((state.log.open()?.damage()?, follower.leader()?, follower.view().leader_epoch))
+        Some((state.log.open()?.corruption()?, follower.leader()?, follower.view().leader_epoch))
     }
 
     /// Returns the first damaged range of a leader's log, with the leader epoch and the present time. `None` if the
     /// topic's policy for unclean elections forbids to go on without lost records.
-    pub fn damage_to_give_up(&self) -> Option<(DamagedRange, LeaderEpoch, Duration)> {
+    pub fn corruption_to_give_up(&self) -> Option<(CorruptRange, LeaderEpoch, Duration)> {
         let state = self.lock();
         let leader = state.role.leader().filter(|_| state.config.unclean_election != UncleanElection::None)?;
-        Some((state.log.open()?.damage()?, leader.leader_epoch(), self.context.clock.now()))
+        Some((state.log.open()?.corruption()?, leader.leader_epoch(), self.context.clock.now()))
     }
 
     /// Returns the empty batches (fillers) that replace a damaged range which no replica can repair. `None` unless
@@ -37,7 +37,7 @@ impl Partition {
     ///    exists.
     /// 3. Broker 1 puts one empty batch with the offsets 10 to 19 in their place. The followers copy it, and go on at
     ///    20.
-    pub fn fillers_if_only_copy(&self, range: DamagedRange, epoch: LeaderEpoch, noted: Duration) -> Option<Vec<Batch>> {
+    pub fn fillers_if_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> Option<Vec<Batch>> {
         let state = self.lock();
         state
             .role
@@ -47,7 +47,7 @@ impl Partition {
     }
 
     /// See [`highwater_storage::Log::begin_heal`].
-    pub(crate) fn begin_heal(&self, range: DamagedRange) -> Result<HealJob, PartitionError> {
+    pub(crate) fn begin_heal(&self, range: CorruptRange) -> Result<HealJob, PartitionError> {
         self.lock().log.get_mut()?.begin_heal(range).map_err(PartitionError::from)
     }
 
@@ -60,8 +60,7 @@ impl Partition {
             if mattered {
                 tracing::info!(
                     partition = %self.tp, %range,
-                    "repaired damaged records with a copy from another replica, or with empty batches if there was \
-                     none"
+                    "repaired corrupt records with a copy from another replica, or with empty batches if there was none"
                 );
                 wakeups.report_unusable();
             }
@@ -89,10 +88,10 @@ impl Partition {
         let state = self.lock();
         let Some(log) = state.log.open() else { return state.log.unopened_because(self.context.clock.now()) };
         let offline = log.config().status.offline_reason();
-        let damaged = || log.damage().map(|range| format!("{range} are damaged").into());
+        let corrupt = || log.corruption().map(|range| format!("{range} are corrupt").into());
         let incomplete = || log.lost_files().cloned();
         let steps_back = || state.step_back_reason(self).map(Arc::from);
-        offline.or_else(incomplete).or_else(|| log.failure()).or_else(damaged).or_else(steps_back)
+        offline.or_else(incomplete).or_else(|| log.failure()).or_else(corrupt).or_else(steps_back)
     }
 
     /// Returns whether the log can't be opened.

@@ -99,11 +99,11 @@ impl Partition {
         if matches!(error, AppendError::Io(_) | AppendError::Offline(_)) {
             wakeups.report_unusable();
         }
-        self.append_refused(error)
+        self.append_rejected(error)
     }
 
     /// Returns the error for a refused append. If the disk is full, it names the broker and the data dir.
-    pub(super) fn append_refused(&self, error: AppendError) -> PartitionError {
+    pub(super) fn append_rejected(&self, error: AppendError) -> PartitionError {
         match error {
             AppendError::DiskFull => {
                 PartitionError::DiskFull { broker: self.context.me, dir: self.dir().path().to_path_buf() }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_append_writes_nothing() {
+    async fn a_rejected_append_writes_nothing() {
         let mut test = TestReplicas::start().await;
         let tp = partition_of(test.create_topic(1, &[ME, 2], &[("min.insync.replicas", "2")]).await, 0);
         let partition = test.partition(tp);

@@ -159,7 +159,7 @@ impl LocalLog {
     /// Returns whether the log can be moved: it is open, and nothing is wrong with it.
     pub fn can_be_moved(&self) -> bool {
         self.open().is_some_and(|log| {
-            log.damage().is_none() && !log.is_failed() && log.config().status.offline_reason().is_none()
+            log.corruption().is_none() && !log.is_failed() && log.config().status.offline_reason().is_none()
         })
     }
 

@@ -52,13 +52,13 @@ pub struct TransactionEnd {
 impl Partition {
     /// Writes the marker, unless the log has it already. Returns once it is committed.
     pub async fn write_marker(&self, end: &TransactionEnd) -> Result<(), PartitionError> {
-        let (answers, mut answer) = mpsc::unbounded_channel();
-        let request = PendingProduce::new(0, std::iter::once(self.tp), None, answers, None);
+        let (responses, mut response) = mpsc::unbounded_channel();
+        let request = PendingProduce::new(0, std::iter::once(self.tp), None, responses, None);
         let appended = self.with_state(|state, wakeups| state.write_marker(self, end, &request, wakeups));
         if let Some(result) = appended.transpose() {
             request.complete(0, result);
         }
-        match answer.recv().await.and_then(|answer| answer.results.into_iter().next()) {
+        match response.recv().await.and_then(|response| response.results.into_iter().next()) {
             Some((_, result)) => result.map(|_| ()),
             None => Err(PartitionError::ShuttingDown),
         }
@@ -126,7 +126,7 @@ impl LockedState {
         if end.by == EndedBy::CoordinatorInEpoch {
             // Answers that the coordinator gave about the old transaction are outdated now. The producer epoch does
             // not show it, because the next transaction has the same one.
-            self.awaiting_verification.outdate_answer(end.producer);
+            self.awaiting_verification.outdate_response(end.producer);
         }
         self.awaiting_verification.on_transaction_end(end.producer.id);
         let (leader, log) = self.as_leader(partition.context.me, epoch)?;

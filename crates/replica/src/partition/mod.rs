@@ -59,7 +59,7 @@ use highwater_types::{BrokerId, LeaderEpoch, Offset, TimestampMs, TopicConfig, T
 use tokio::sync::{Notify, mpsc};
 
 pub(crate) use acks::AckWaiter;
-pub use acks::{Acks, PendingProduce, ProduceAnswer, ProduceResult, Produced};
+pub use acks::{Acks, PendingProduce, ProduceReply, ProduceResult, Produced};
 pub use append::ToAppend;
 pub(crate) use change_dir::{PAUSE_MAX, TakeOutcome};
 pub use coordinate::{LeaderPositions, OwnAppend};
@@ -128,7 +128,7 @@ pub struct Partition {
     tp: TopicPartition,
     context: Arc<PartitionContext>,
     /// May be locked while `state` is locked, but not the other way round.
-    place: RwLock<LogPlace>,
+    place: RwLock<LogLocation>,
     batch_bytes_max: AtomicU32,
     /// True for compacted topics: every record needs a key.
     keys_required: AtomicBool,
@@ -143,7 +143,7 @@ pub struct Partition {
 }
 
 /// The data dir that has the log, and the handle of the flusher there. `None`: the log is not open.
-struct LogPlace {
+struct LogLocation {
     dir: Arc<DataDir>,
     flush: Option<FlushHandle>,
 }
@@ -193,7 +193,7 @@ impl Partition {
         Self {
             tp,
             context,
-            place: RwLock::new(LogPlace { dir, flush: None }),
+            place: RwLock::new(LogLocation { dir, flush: None }),
             batch_bytes_max: AtomicU32::new(config.max_message_bytes),
             keys_required: AtomicBool::new(false),
             internal: AtomicBool::new(false),

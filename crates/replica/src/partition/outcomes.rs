@@ -26,9 +26,9 @@ impl LockedState {
     /// Ends the waits that only a leader in the present epoch can complete. Requests with `acks=all` go on waiting,
     /// for [`OUTCOME_WAIT`] at most after this broker last stopped leading.
     pub(super) fn release_waiters_of_role(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
-        self.refuse_unverified_appends(partition, wakeups);
+        self.reject_unverified_appends(partition, wakeups);
         self.waiting.on_role_ended(wakeups);
-        if mutation::is_on(Mutation::SuccessWhenDeposed) || mutation::is_on(Mutation::RefusalWhenDeposed) {
+        if mutation::is_on(Mutation::SuccessWhenDeposed) || mutation::is_on(Mutation::RejectionWhenDeposed) {
             return self.waiting.fail_all(wakeups);
         }
         let was_leader = self.role.leader().is_some();
@@ -39,7 +39,7 @@ impl LockedState {
 
     /// Refuses the records that waited for a transaction coordinator. None of them is written, so the producer can
     /// send them to the next leader.
-    fn refuse_unverified_appends(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
+    fn reject_unverified_appends(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         for to_append in self.awaiting_verification.take_all() {
             let error = self.not_leader_error(partition.context.me, LeaderEpoch::NONE);
             self.reject(partition, to_append, error, wakeups);

@@ -13,7 +13,7 @@ pub(super) struct RoleState {
     view: Option<PartitionView>,
     /// Time until which this replica stays in service although its disk is stalled, because the other replicas could
     /// not take writes without it.
-    in_service_until: Duration,
+    online_until: Duration,
 }
 
 #[derive(Default)]
@@ -83,11 +83,11 @@ impl RoleState {
     }
 
     /// Keeps the replica in service until the time `until`, although its disk is stalled.
-    pub fn stay_in_service(&mut self, until: Duration) {
-        self.in_service_until = until;
+    pub fn stay_online(&mut self, until: Duration) {
+        self.online_until = until;
     }
 
-    pub fn stays_in_service(&self, now: Duration) -> bool {
-        now < self.in_service_until
+    pub fn stays_online(&self, now: Duration) -> bool {
+        now < self.online_until
     }
 }

@@ -31,8 +31,8 @@ impl LockedState {
         if status.is_short_of_space() && self.role.view().is_some_and(leaves_full_disk) {
             return Some("the disk is full");
         }
-        let is_needed = self.role.stays_in_service(partition.context.clock.now());
-        (status.is_stalled() && !is_needed && self.is_spared(partition)).then_some("the disk does not answer")
+        let is_needed = self.role.stays_online(partition.context.clock.now());
+        (status.is_stalled() && !is_needed && self.is_spared(partition)).then_some("the disk does not respond")
     }
 
     /// Called with each decision of the controller. If the others can't do without this replica, it stays in service
@@ -43,7 +43,7 @@ impl LockedState {
         if view.unusable.contains(&me) && partition.dir().status().is_stalled() && !self.is_spared(partition) {
             let place = view.replicas.iter().position(|replica| *replica == me).unwrap_or(0);
             let turns = u32::try_from(place).unwrap_or(u32::MAX).saturating_add(1);
-            self.role.stay_in_service(partition.context.clock.now() + NEEDED_FOR.saturating_mul(turns));
+            self.role.stay_online(partition.context.clock.now() + NEEDED_FOR.saturating_mul(turns));
         }
     }
 

@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(taken, [(tp(), PartitionChange::LOG_END.and(PartitionChange::POSITIONS))]);
         assert!(set.take_changes().is_empty());
         entry.mark(PartitionChange::POSITIONS);
-        assert_eq!(set.take_changes(), [(tp(), PartitionChange::POSITIONS)], "a change after the take marks anew");
+        assert_eq!(set.take_changes(), [(tp(), PartitionChange::POSITIONS)], "a change after the take marks again");
     }
 
     #[test]

@@ -16,7 +16,7 @@
 //!    marker was not written yet, it follows the records and ends them, too.
 //! 3. Producers of older clients keep their epoch: the marker has epoch 3, and so has the next transaction. The log
 //!    would take the records, and they would open a transaction that nobody ends. So the marker makes the answer
-//!    outdated ([`Verifications::outdate_answer`]), and the leader asks again.
+//!    outdated ([`Verifications::outdate_response`]), and the leader asks again.
 //!
 //! A group coordinator asks by itself before it adds offsets to a transaction. It holds a [`TransactionGuard`]
 //! meanwhile, which shows whether a transaction of the producer has ended since.
@@ -97,7 +97,7 @@ impl TransactionGuard {
 
 /// The coordinator's answer may be about an earlier transaction of the same producer and epoch. Ask again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OutdatedAnswer;
+pub struct OutdatedResponse;
 
 /// What to do after a request was added to [`Verifications`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,11 +141,11 @@ impl<Waiter> Verifications<Waiter> {
 
     /// Removes and returns the requests that waited for the answer about `writer`, in their order. There are none if
     /// this broker has stopped leading the partition meanwhile.
-    pub fn take_waiters(&mut self, writer: &Writer, is_confirmed: bool) -> Result<Vec<Waiter>, OutdatedAnswer> {
+    pub fn take_waiters(&mut self, writer: &Writer, is_confirmed: bool) -> Result<Vec<Waiter>, OutdatedResponse> {
         if let Some(requests) = self.waiting.get_mut(writer)
             && std::mem::take(&mut requests.is_outdated)
         {
-            return Err(OutdatedAnswer);
+            return Err(OutdatedResponse);
         }
         let Some(requests) = self.waiting.remove(writer) else { return Ok(Vec::new()) };
         if is_confirmed {
@@ -156,7 +156,7 @@ impl<Waiter> Verifications<Waiter> {
 
     /// Call this when a transaction of `producer` ends, and the next one has the same producer epoch. An answer that is
     /// on its way counts no more.
-    pub fn outdate_answer(&mut self, producer: ProducerIdentity) {
+    pub fn outdate_response(&mut self, producer: ProducerIdentity) {
         for (_, requests) in self.waiting.iter_mut().filter(|((of, _), _)| *of == producer) {
             requests.is_outdated = true;
         }
@@ -231,23 +231,23 @@ mod tests {
         let mut left = verifications.take_all();
         left.sort_unstable();
         assert_eq!(left, ['c', 'd']);
-        assert_eq!(verifications.take_waiters(&writer(2, 0), true), Ok(vec![]), "the answer comes too late");
+        assert_eq!(verifications.take_waiters(&writer(2, 0), true), Ok(vec![]), "the response comes too late");
     }
 
     #[test]
-    fn t34_an_answer_from_before_the_end_of_a_transaction_does_not_count_for_the_next_one_in_the_same_epoch() {
+    fn a_response_from_before_the_end_of_a_transaction_does_not_count_for_the_next_one_in_the_same_epoch() {
         let mut verifications = Verifications::default();
-        verifications.outdate_answer(producer(1, 0));
+        verifications.outdate_response(producer(1, 0));
         assert_eq!(verifications.add_waiter(writer(1, 0), 'a'), NextStep::Ask, "nobody had asked");
-        verifications.outdate_answer(producer(1, 0));
+        verifications.outdate_response(producer(1, 0));
         assert_eq!(verifications.add_waiter(writer(1, 0), 'b'), NextStep::Wait);
-        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Err(OutdatedAnswer));
-        assert!(verifications.is_waiting(&writer(1, 0)), "the requests wait for the next answer");
+        assert_eq!(verifications.take_waiters(&writer(1, 0), true), Err(OutdatedResponse));
+        assert!(verifications.is_waiting(&writer(1, 0)), "the requests wait for the next response");
         assert_eq!(verifications.take_waiters(&writer(1, 0), true), Ok(vec!['a', 'b']));
     }
 
     #[test]
-    fn t33_a_guard_is_outdated_once_a_transaction_of_its_producer_or_the_leadership_ends() {
+    fn a_guard_is_outdated_once_a_transaction_of_its_producer_or_the_leadership_ends() {
         let mut verifications = Verifications::<char>::default();
         let before = verifications.guard(producer(1, 0));
         let other = verifications.guard(producer(2, 0));

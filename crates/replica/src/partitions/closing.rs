@@ -16,8 +16,8 @@ impl Partitions {
         self.remember_metadata().await;
         let map = self.all();
         map.values().for_each(|partition| partition.retire(false));
-        self.folder_work.close();
-        self.folder_work.wait().await;
+        self.directory_work.close();
+        self.directory_work.wait().await;
         for dir in &self.dirs {
             let flusher = dir.flusher.lock().take();
             if let Some(flusher) = flusher {

@@ -27,7 +27,7 @@ pub(super) struct FoundAtStart {
     /// out.
     pub(super) logs: FoundLogs,
     /// Partitions with a folder in a second data dir, and the index of that data dir. These folders are not open.
-    pub(super) second_folders: Vec<(TopicPartition, usize)>,
+    pub(super) second_directories: Vec<(TopicPartition, usize)>,
 }
 
 /// Changes to the copies on this broker that it still has to report to the controllers.
@@ -53,19 +53,19 @@ impl Partitions {
 
     /// Compares the copies with those that the controllers count on, and writes down that the data dirs are in
     /// service. Call it with the first metadata image, before a partition gets its role.
-    pub(super) async fn begin_service(&self, image: &ClusterImage) {
+    pub(super) async fn begin_run(&self, image: &ClusterImage) {
         let Some(me) = image.broker(self.context.me) else { return };
         let (served, dirs) = self.dirs_found(me.served_epoch);
         self.choose_among_two(image, dirs, &served).await;
         let Some(found) = self.found_at_start.lock().take() else { return };
         *self.copies.lock() = self.judge_copies(image, dirs, &served, &found.logs);
-        self.note_service(me.broker_epoch, me.served_epoch).await;
+        self.note_run(me.broker_epoch, me.served_epoch).await;
     }
 
     /// Returns the last run in which each data dir was in service. `broker_served` is the last run in which this
     /// broker was.
     fn dirs_found(&self, broker_served: BrokerEpoch) -> (Vec<ServiceRun>, DataDirsFound) {
-        let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_service(broker_served)).collect();
+        let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_use(broker_served)).collect();
         let current: Vec<&ServiceRun> = served.iter().filter(|run| run.broker_epoch == broker_served).collect();
         let are_complete = current.first().is_some_and(|run| current.len() >= run.data_dirs as usize);
         (served, DataDirsFound { broker_served, are_complete })
@@ -92,7 +92,7 @@ impl Partitions {
         if !report.lost.is_empty() {
             tracing::error!(
                 partitions = report.lost.len(), first = ?report.lost.first(), data_dir_missing = report.may_return,
-                "the data dirs lack records that this broker had when it was last in service. It does not lead these \
+                "the data dirs lack records that this broker had when it was last online. It does not lead these \
                  partitions, and fetches them from other replicas. If a disk is not mounted, or an older copy of a \
                  data dir was put back, stop the broker and put the right one in its place"
             );
@@ -117,14 +117,14 @@ impl Partitions {
     }
 
     /// Writes the present run into every data dir that is online.
-    async fn note_service(&self, broker_epoch: BrokerEpoch, served: BrokerEpoch) {
+    async fn note_run(&self, broker_epoch: BrokerEpoch, served: BrokerEpoch) {
         let run = ServiceRun { broker_epoch, data_dirs: self.dirs.len() as u32 };
         for DirWithFlusher { data_dir, .. } in
             self.dirs.iter().filter(|dir| dir.data_dir.status().offline_reason().is_none())
         {
             let dir = Arc::clone(data_dir);
             let path = data_dir.path().to_owned();
-            let noted = run_on(&**data_dir.disk(), move || dir.begin_service(run, served)).await;
+            let noted = run_on(&**data_dir.disk(), move || dir.begin_run(run, served)).await;
             let noted = noted.unwrap_or_else(|source| Err(DataDirError::Io { path, source }));
             if let Err(error) = noted {
                 data_dir.status().take_offline(&error.to_string());
@@ -140,9 +140,9 @@ impl Partitions {
         let found = |change: &mut dyn FnMut(&mut FoundAtStart)| {
             self.found_at_start.lock().as_mut().into_iter().for_each(change);
         };
-        let mut second_folders = Vec::new();
-        found(&mut |found| second_folders = std::mem::take(&mut found.second_folders));
-        for (tp, index) in second_folders {
+        let mut second_directories = Vec::new();
+        found(&mut |found| second_directories = std::mem::take(&mut found.second_directories));
+        for (tp, index) in second_directories {
             // A topic that is missing from this metadata may have been deleted, or may return with newer metadata.
             // Both folders stay.
             let (Some(state), Some(open)) = (image.partition(tp), self.all().get(&tp).cloned()) else { continue };
@@ -255,8 +255,10 @@ async fn set_aside(data_dir: &Arc<DataDir>, tp: TopicPartition) {
     match data_dir.set_aside(tp).await {
         Ok(path) => tracing::warn!(
             partition = %tp, path = %path.display(),
-            "a second folder of this partition was set aside: another data dir has the copy that counts"
+            "a second directory of this partition was set aside: another data dir has the copy that counts"
         ),
-        Err(error) => data_dir.status().take_offline(&format!("the second folder of {tp} can't be set aside: {error}")),
+        Err(error) => {
+            data_dir.status().take_offline(&format!("the second directory of {tp} can't be set aside: {error}"))
+        }
     }
 }

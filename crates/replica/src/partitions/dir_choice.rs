@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn new_logs_avoid_disks_that_do_not_answer_and_never_go_to_an_offline_one() {
+    fn new_logs_avoid_disks_that_do_not_respond_and_never_go_to_an_offline_one() {
         let stalled = DirState { is_stalled: true, ..dir(800, 0) };
         let offline = DirState { is_offline: true, ..dir(800, 0) };
         assert_eq!(dir_for_new_log(&[offline, stalled, dir(300, 9)]), Some(2));

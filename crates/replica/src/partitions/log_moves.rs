@@ -168,16 +168,16 @@ impl Partitions {
         let moves = self.log_moves.moves.lock().clone();
         let arriving = moves.iter().filter(|(_, log_move)| Arc::ptr_eq(&log_move.to, dir)).map(|(tp, _)| tp);
         let all = self.all();
-        let present = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir)).map(|(tp, _)| tp);
-        arriving.chain(present).collect::<BTreeSet<_>>().len() + self.count_kept_logs(dir) + dir.count_set_aside()
+        let current = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir)).map(|(tp, _)| tp);
+        arriving.chain(current).collect::<BTreeSet<_>>().len() + self.count_kept_logs(dir) + dir.count_set_aside()
     }
 
     /// Runs work that must end before the logs are closed.
-    pub(crate) fn spawn_folder_work<W>(&self, work: W) -> JoinHandle<()>
+    pub(crate) fn spawn_directory_work<W>(&self, work: W) -> JoinHandle<()>
     where
         W: Future<Output = ()> + Send + 'static,
     {
-        self.folder_work.spawn(work)
+        self.directory_work.spawn(work)
     }
 
     /// Returns whether either of two data dirs may have the copy of the partition that counts. No log of the partition
@@ -235,7 +235,7 @@ impl Partitions {
     fn leave_undecided(&self, partition: &Partition, error: &dyn std::fmt::Display) {
         self.log_moves.undecided.lock().insert(partition.tp());
         let why = format!("{UNDECIDED}: {error}");
-        tracing::error!(partition = %partition.tp(), why, "this replica is out of service");
+        tracing::error!(partition = %partition.tp(), why, "this replica is offline");
         partition.fail_move(&why);
     }
 
@@ -249,7 +249,7 @@ impl Partitions {
             Err(error) => {
                 tracing::error!(
                     partition = %partition.tp(), %error,
-                    "a log can't be opened after its move, so this replica is out of service"
+                    "a log can't be opened after its move, so this replica is offline"
                 );
                 if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
                     self.reopen_later(partition.tp());

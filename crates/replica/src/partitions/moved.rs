@@ -101,7 +101,7 @@ impl Partitions {
                 self.replaced.lock().push(log);
                 continue;
             }
-            self.folder_work.spawn(async move {
+            self.directory_work.spawn(async move {
                 let ReplacedLog { tp, dir, path, .. } = log;
                 if let Err(error) = dir.delete_set_aside(path.clone()).await {
                     let path = path.display();
@@ -137,13 +137,13 @@ impl Partitions {
             let being_deleted = Arc::clone(&self.being_deleted);
             let replaced = Arc::clone(&self.replaced);
             let context = Arc::clone(&self.context);
-            self.folder_work.spawn(async move {
+            self.directory_work.spawn(async move {
                 // Work that still writes to the old folder must not go on in a new one of the same name.
                 let _files = partition.lock_files().await;
                 if !partition.is_unopened() {
                     close_in_order(&partition).await;
                 }
-                if let Some(renamed) = remove_folder(&partition, disposal).await {
+                if let Some(renamed) = remove_directory(&partition, disposal).await {
                     replaced.lock().extend(renamed);
                     being_deleted.lock().remove(&tp);
                     // If this broker is a replica, its new log can be opened now.
@@ -156,9 +156,9 @@ impl Partitions {
 
 /// Removes the folder of a partition whose log is closed. Returns `None` if it is still there, and otherwise what is
 /// left to delete later.
-async fn remove_folder(partition: &Partition, disposal: Disposal) -> Option<Option<ReplacedLog>> {
+async fn remove_directory(partition: &Partition, disposal: Disposal) -> Option<Option<ReplacedLog>> {
     for attempt in 1..=DELETIONS_MAX {
-        match try_remove_folder(partition, disposal).await {
+        match try_remove_directory(partition, disposal).await {
             Ok(renamed) => return Some(renamed),
             Err(error) if attempt == DELETIONS_MAX => tracing::error!(
                 partition = %partition.tp(), %error,
@@ -171,7 +171,7 @@ async fn remove_folder(partition: &Partition, disposal: Disposal) -> Option<Opti
     None
 }
 
-async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
+async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
     let (tp, dir) = (partition.tp(), partition.dir());
     if let Disposal::Replace(extent) = disposal
         && dir.has_partition(tp)
@@ -193,7 +193,7 @@ async fn try_remove_folder(partition: &Partition, disposal: Disposal) -> Result<
         dir.delete_partition(tp).await?;
         tracing::info!(
             partition = %tp,
-            "deleted this broker's copy of a partition that was moved to other brokers, or whose log was outdated"
+            "deleted this broker's replica of a partition that was moved to other brokers, or whose log was outdated"
         );
     }
     Ok(None)

@@ -4,17 +4,17 @@ use highwater_storage::RecoveryReport;
 use highwater_types::TopicPartition;
 
 pub(super) fn log_recovery_report(tp: TopicPartition, report: &RecoveryReport) {
-    if !report.damage.is_empty() {
+    if !report.corruption.is_empty() {
         tracing::error!(
-            partition = %tp, damage = ?report.damage,
-            "records that were synced are damaged; they are fetched from another replica"
+            partition = %tp, corruption = ?report.corruption,
+            "records that were synced are corrupt; they are fetched from another replica"
         );
     } else if report.good_after_cut {
         tracing::error!(
             partition = %tp, cut_bytes = report.cut_bytes, cut_because = ?report.cut_because,
-            "the log was truncated at a damaged batch after an unclean stop, and sound batches followed it. Records \
-             that were synced may be missing, so this replica does not count as a full copy until it has caught up \
-             with the leader"
+            "the log was truncated at a corrupt batch after an unclean stop, and sound batches followed it. Records \
+             that were synced may be missing, so this replica does not count as a complete replica until it has caught \
+             up with the leader"
         );
     } else if report.cut_bytes > 0 {
         tracing::warn!(

@@ -102,7 +102,7 @@ impl Partitions {
         for log in kept {
             let partition = Arc::clone(&log.partition);
             self.kept.lock().insert(partition.tp(), log);
-            self.folder_work.spawn(async move { close_kept_log(&partition).await });
+            self.directory_work.spawn(async move { close_kept_log(&partition).await });
         }
     }
 
@@ -180,11 +180,11 @@ fn warn_of_kept_logs(logs: &[&KeptLog]) {
     let bytes: u64 = sizes.map(|size| size.bytes).sum();
     let data_dirs: BTreeSet<PathBuf> = logs.iter().map(|log| log.partition.dir().path().to_owned()).collect();
     tracing::warn!(
-        folders = logs.len(), bytes, ?data_dirs, first = %first.partition.tp(),
+        directories = logs.len(), bytes, ?data_dirs, first = %first.partition.tp(),
         "the metadata does not know these partitions or does not name this broker as their replica, and no leader is \
-         known to have their records: their folders stay. If the metadata was restored from an older copy, a newer \
+         known to have their records: their directories stay. If the metadata was restored from an older copy, a newer \
          copy brings them back at the next start of the broker. If nobody needs their records, stop the broker and \
-         remove the folders"
+         remove the directories"
     );
 }
 

@@ -34,7 +34,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 const RECONNECT_FIRST: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// Limit for the records in one response.
-const ANSWER_BYTES_MAX: u32 = 8 << 20;
+const RESPONSE_BYTES_MAX: u32 = 8 << 20;
 /// Requests that may wait for the connection.
 const REQUESTS_AHEAD: usize = 1;
 /// A partition that the leader can't serve is logged once in this interval, although it is retried more often.
@@ -181,10 +181,10 @@ impl Fetcher {
         let (requests, to_send) = mpsc::channel(REQUESTS_AHEAD);
         let opening =
             Inbound::<ReplicaFetchResponse>::call(channel, REPLICATE, ReceiverStream::new(to_send), MESSAGE_SIZE_MAX);
-        let mut answers = match self.wait_for_stream(tokio::time::timeout(OPEN_TIMEOUT, opening)).await {
-            Ok(Ok(answers)) => answers,
+        let mut responses = match self.wait_for_stream(tokio::time::timeout(OPEN_TIMEOUT, opening)).await {
+            Ok(Ok(responses)) => responses,
             Ok(Err(status)) => return StreamEnd::Broken(status.to_string()),
-            Err(_) => return StreamEnd::Broken(format!("{endpoint} has not answered for {OPEN_TIMEOUT:?}")),
+            Err(_) => return StreamEnd::Broken(format!("{endpoint} has not responded for {OPEN_TIMEOUT:?}")),
         };
         self.clear_unreachable();
         let dirty = Arc::clone(&self.followed.dirty);
@@ -200,10 +200,10 @@ impl Fetcher {
                     Some(change) => self.apply_change(change),
                     None => return StreamEnd::Over,
                 },
-                answer = answers.message() => match answer {
-                    Ok(Some(answer)) => {
+                response = responses.message() => match response {
+                    Ok(Some(response)) => {
                         self.reconnect.reset();
-                        if let Err(why) = self.on_response(answer) {
+                        if let Err(why) = self.on_response(response) {
                             return StreamEnd::Broken(why);
                         }
                     }
@@ -220,7 +220,7 @@ impl Fetcher {
                         if is_first {
                             request.broker_id = (self.context.partitions.me()).get();
                             request.broker_epoch = broker_epoch.get();
-                            request.max_bytes = ANSWER_BYTES_MAX;
+                            request.max_bytes = RESPONSE_BYTES_MAX;
                         }
                         is_first = false;
                         permit.send(request);
@@ -248,9 +248,9 @@ impl Fetcher {
             // The fetch offset and the last epoch in a response show which fetch it answers. If retention deletes all
             // records of the log, its last epoch changes, so the open fetch must be sent again.
             let position = FetchPosition::from(&fetch);
-            let wants = to_fetch.contains(&tp) || following.unanswered.is_some_and(|unanswered| unanswered != position);
+            let wants = to_fetch.contains(&tp) || following.pending.is_some_and(|pending| pending != position);
             if wants {
-                following.unanswered = Some(position);
+                following.pending = Some(position);
             }
             partitions.push(wire::entry_to_wire(tp, &fetch, wants));
         }
@@ -264,11 +264,11 @@ impl Fetcher {
     }
 
     /// Processes a response. Returns an error if the stream can't go on.
-    fn on_response(&mut self, answer: ReplicaFetchResponse) -> Result<(), String> {
-        if let Some(error) = answer.error {
+    fn on_response(&mut self, response: ReplicaFetchResponse) -> Result<(), String> {
+        if let Some(error) = response.error {
             return Err(error.message);
         }
-        for result in answer.partitions {
+        for result in response.partitions {
             self.on_partition_result(result)?;
         }
         Ok(())
@@ -278,12 +278,12 @@ impl Fetcher {
         let tp = result.topic_partition().map_err(|error| error.to_string())?;
         let Some(following) = self.followed.get(tp) else { return Ok(()) };
         let error = result.error.take();
-        if result.answers_fetch {
+        if result.completes_fetch {
             // The response is for an earlier leader epoch, or for the log before a truncation.
-            if following.unanswered != Some(wire::position_from_wire(&result)) {
+            if following.pending != Some(wire::position_from_wire(&result)) {
                 return Ok(());
             }
-            following.unanswered = None;
+            following.pending = None;
         }
         if let Some(error) = error {
             return self.on_partition_error(tp, &result, &error.into());
@@ -293,7 +293,7 @@ impl Fetcher {
             Err(error) => {
                 tracing::error!(
                     partition = %tp, leader = %self.leader, %error,
-                    "the leader sent damaged records; fetching them again"
+                    "the leader sent corrupt records; fetching them again"
                 );
                 self.retry_later(tp);
                 return Ok(());
@@ -301,7 +301,7 @@ impl Fetcher {
         };
         let response = wire::response_from_wire(&result, &batches);
         match following.partition.on_leader_response(&response, &batches) {
-            Ok(applied) if result.answers_fetch => {
+            Ok(applied) if result.completes_fetch => {
                 if applied.appended || applied.truncated {
                     following.disk_full = false;
                     following.backoff.reset();
@@ -328,7 +328,7 @@ impl Fetcher {
         let code = error.code;
         let leader = self.leader;
         match code {
-            ErrorCode::DamagedData | ErrorCode::StorageOffline | ErrorCode::Internal | ErrorCode::InvalidRequest => {
+            ErrorCode::CorruptData | ErrorCode::StorageOffline | ErrorCode::Internal | ErrorCode::InvalidRequest => {
                 if let Some(suppressed) = self.failure_warnings.admit(&tp) {
                     tracing::warn!(
                         partition = %tp, %leader, ?code, reason = error.message, suppressed,
@@ -339,7 +339,7 @@ impl Fetcher {
             _ => {
                 tracing::debug!(
                     partition = %tp, %leader, ?code, reason = error.message,
-                    "the leader refused the fetch of this partition"
+                    "the leader rejected the fetch of this partition"
                 )
             }
         }

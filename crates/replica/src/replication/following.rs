@@ -19,7 +19,7 @@ pub(super) struct FollowedPartition {
     pub partition: Arc<Partition>,
     subscription: Arc<Subscription>,
     /// The position in the fetch that the leader has yet to answer. A response to any other fetch is outdated.
-    pub unanswered: Option<FetchPosition>,
+    pub pending: Option<FetchPosition>,
     pub backoff: Backoff,
     /// The disk had no space for the last records. The leader is told, so that it does not wait for this replica.
     pub disk_full: bool,
@@ -69,10 +69,10 @@ impl FollowedPartitions {
         let subscription = self.dirty.subscription(tp, &[PartitionChange::DURABLE]);
         partition.subscribe(Arc::clone(&subscription));
         let backoff = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
-        let unanswered = None;
+        let pending = None;
         let retry_at = None;
         self.partitions
-            .insert(tp, FollowedPartition { partition, subscription, unanswered, backoff, disk_full: false, retry_at });
+            .insert(tp, FollowedPartition { partition, subscription, pending, backoff, disk_full: false, retry_at });
         self.to_fetch.insert(tp);
     }
 
@@ -133,7 +133,7 @@ impl FollowedPartitions {
         self.to_acknowledge.clear();
         self.forgotten.clear();
         for (tp, following) in &mut self.partitions {
-            following.unanswered = None;
+            following.pending = None;
             following.retry_at = None;
             self.to_fetch.insert(*tp);
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 use highwater_record::{Batch, split_prefix};
-use highwater_storage::{DamagedRange, HealError};
+use highwater_storage::{CorruptRange, HealError};
 use highwater_types::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::time::MissedTickBehavior;
 
@@ -38,11 +38,11 @@ pub(super) async fn run(context: Arc<FollowerContext>) {
         noted.retain(|tp, _| unusable.contains(tp));
         for tp in unusable {
             let Ok(partition) = context.partitions.find(tp) else { continue };
-            while let Some((range, leader, leader_epoch)) = partition.next_damage_to_heal() {
+            while let Some((range, leader, leader_epoch)) = partition.next_corruption_to_heal() {
                 if let Err(why) = heal_from_leader(&context, &partition, range, leader, leader_epoch).await {
                     tracing::warn!(
                         partition = %tp, %range, %leader, why,
-                        "damaged records could not be repaired yet; trying again"
+                        "corrupt records could not be repaired yet; trying again"
                     );
                     break;
                 }
@@ -54,12 +54,12 @@ pub(super) async fn run(context: Arc<FollowerContext>) {
 
 /// The damage of partitions that this broker leads, with the leader epoch and the time when it was first seen. Only
 /// what followers state after that time counts.
-type DamageOfLeaders = BTreeMap<TopicPartition, (DamagedRange, LeaderEpoch, Duration)>;
+type CorruptionOfLeaders = BTreeMap<TopicPartition, (CorruptRange, LeaderEpoch, Duration)>;
 
 /// Replaces a damaged range of a leader by empty batches, once every follower has shown that it has no copy.
-async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut DamageOfLeaders) {
+async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut CorruptionOfLeaders) {
     let tp = partition.tp();
-    let Some((range, epoch, now)) = partition.damage_to_give_up() else {
+    let Some((range, epoch, now)) = partition.corruption_to_give_up() else {
         noted.remove(&tp);
         return;
     };
@@ -75,14 +75,14 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut DamageOfLead
         Ok(()) => {
             tracing::error!(
                 partition = %tp, %range,
-                "these records are damaged, and no replica has another copy: they are lost, and replaced by empty \
+                "these records are corrupt, and no replica has another copy: they are lost, and replaced by empty \
                  batches"
             )
         }
         Err(why) => {
             tracing::warn!(
                 partition = %tp, %range, why,
-                "damaged records without another copy could not be replaced by empty batches yet; trying again"
+                "corrupt records without another copy could not be replaced by empty batches yet; trying again"
             )
         }
     }
@@ -92,7 +92,7 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut DamageOfLead
 async fn heal_from_leader(
     context: &FollowerContext,
     partition: &Arc<Partition>,
-    range: DamagedRange,
+    range: CorruptRange,
     leader: BrokerId,
     leader_epoch: LeaderEpoch,
 ) -> Result<(), String> {
@@ -101,7 +101,7 @@ async fn heal_from_leader(
 }
 
 /// Writes `batches` in the place of a damaged range.
-async fn write_range(partition: &Arc<Partition>, range: DamagedRange, batches: Vec<Batch>) -> Result<(), String> {
+async fn write_range(partition: &Arc<Partition>, range: CorruptRange, batches: Vec<Batch>) -> Result<(), String> {
     let _files = partition.lock_files().await;
     let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
     match job.run(batches).await {
@@ -112,7 +112,7 @@ async fn write_range(partition: &Arc<Partition>, range: DamagedRange, batches: V
         Err(error) => {
             partition.abandon_heal();
             if let HealError::BeginsEarlier { range, at } = error {
-                partition.note_damage(DamagedRange { start: at, end: range.start });
+                partition.note_corruption(CorruptRange { start: at, end: range.start });
             }
             Err(error.to_string())
         }
@@ -123,7 +123,7 @@ async fn write_range(partition: &Arc<Partition>, range: DamagedRange, batches: V
 async fn fetch_range(
     context: &FollowerContext,
     partition: &Partition,
-    range: DamagedRange,
+    range: CorruptRange,
     leader: BrokerId,
     leader_epoch: LeaderEpoch,
 ) -> Result<Vec<Batch>, String> {
@@ -143,18 +143,18 @@ async fn fetch_range(
             leader_epoch: leader_epoch.get(),
             last_fetched_epoch: LeaderEpoch::NONE.get(),
             max_bytes: BYTES_AT_ONCE,
-            not_elsewhere: true,
+            no_redirect: true,
         }],
         ..v1::FetchRequest::default()
     };
-    let answer = async {
-        let mut answers = client.fetch(tokio_stream::once(request)).await?.into_inner();
-        answers.message().await
+    let response = async {
+        let mut responses = client.fetch(tokio_stream::once(request)).await?.into_inner();
+        responses.message().await
     };
-    let answer = tokio::time::timeout(CALL_TIMEOUT, answer).await.map_err(|_| "the leader does not answer")?;
-    let answer = answer.map_err(|status| status.to_string())?.ok_or("the leader ended the stream")?;
-    let result = answer.partitions.into_iter().next();
-    if let Some(error) = answer.error.or_else(|| result.as_ref().and_then(|result| result.error.clone())) {
+    let response = tokio::time::timeout(CALL_TIMEOUT, response).await.map_err(|_| "the leader does not respond")?;
+    let response = response.map_err(|status| status.to_string())?.ok_or("the leader ended the stream")?;
+    let result = response.partitions.into_iter().next();
+    if let Some(error) = response.error.or_else(|| result.as_ref().and_then(|result| result.error.clone())) {
         return Err(error.message);
     }
     let records = result.map(|result| result.records).unwrap_or_default();

@@ -10,7 +10,7 @@ use crate::partition::{ChangedPartitions, Partition, PartitionChange, Subscripti
 
 /// The state of the answer to a fetch that asks for records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AnswerState {
+pub(super) enum ResponseState {
     /// No answer is due: the fetch was answered, or asked for no records.
     Idle,
     /// The follower has all records. The answer waits for new ones.
@@ -26,7 +26,7 @@ pub(super) struct ReplicaFetch {
     pub partition: Arc<Partition>,
     subscription: Arc<Subscription>,
     pub fetch: FollowerFetch,
-    pub answer: AnswerState,
+    pub response: ResponseState,
     /// True once the follower's log is known to be a prefix of this one. Before that the follower is told no high
     /// watermark, because records that it has below could be uncommitted ones (T4).
     pub matches: bool,
@@ -66,7 +66,7 @@ impl OpenFetches {
                 if entry.fetch.leader_epoch != fetch.leader_epoch {
                     entry.announced = None;
                     entry.matches = false;
-                    entry.answer = AnswerState::Idle;
+                    entry.response = ResponseState::Idle;
                 }
                 entry.fetch = fetch;
                 Ok(entry)
@@ -81,7 +81,7 @@ impl OpenFetches {
                     partition,
                     subscription,
                     fetch,
-                    answer: AnswerState::Idle,
+                    response: ResponseState::Idle,
                     matches: false,
                     announced: None,
                 }))
@@ -92,10 +92,10 @@ impl OpenFetches {
     /// Puts the partition into the queue for the next response.
     pub(super) fn make_ready(&mut self, tp: TopicPartition) {
         if let Some(entry) = self.entries.get_mut(&tp) {
-            if entry.answer != AnswerState::Ready {
+            if entry.response != ResponseState::Ready {
                 self.ready.push_back(tp);
             }
-            entry.answer = AnswerState::Ready;
+            entry.response = ResponseState::Ready;
         }
     }
 
@@ -106,7 +106,7 @@ impl OpenFetches {
     /// Returns the next partition that has records to send.
     pub(super) fn next_ready(&mut self) -> Option<TopicPartition> {
         while let Some(tp) = self.ready.pop_front() {
-            if self.entries.get(&tp).is_some_and(|entry| entry.answer == AnswerState::Ready) {
+            if self.entries.get(&tp).is_some_and(|entry| entry.response == ResponseState::Ready) {
                 return Some(tp);
             }
         }
@@ -122,7 +122,7 @@ impl OpenFetches {
     pub(super) fn forget(&mut self, tp: TopicPartition) -> bool {
         let Some(entry) = self.entries.remove(&tp) else { return false };
         entry.partition.unsubscribe(&entry.subscription);
-        entry.answer != AnswerState::Idle
+        entry.response != ResponseState::Idle
     }
 
     /// Removes all partitions, and returns them.

@@ -24,7 +24,7 @@ use super::context::LeaderContext;
 use super::session;
 
 /// Responses that may wait for the connection.
-const ANSWERS_AHEAD: usize = 1;
+const RESPONSES_AHEAD: usize = 1;
 
 /// Implements the HTTP call itself, because tonic's generated server copies every payload that it sends.
 #[derive(Clone)]
@@ -59,7 +59,7 @@ impl Service<http::Request<Body>> for ReplicationService {
             let status = Status::unimplemented("the Replication service has no such method");
             return ready(Ok(status.into_http()));
         }
-        let (answers, taken) = mpsc::channel(ANSWERS_AHEAD);
+        let (responses, taken) = mpsc::channel(RESPONSES_AHEAD);
         let peer = request
             .extensions()
             .get()
@@ -70,7 +70,7 @@ impl Service<http::Request<Body>> for ReplicationService {
             Arc::clone(&self.sessions),
             peer,
             Inbound::of_request(request.into_body(), MESSAGE_SIZE_MAX),
-            answers,
+            responses,
         ));
         ready(Ok(vectored::response(ReceiverStream::new(taken))))
     }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn t27_a_newer_session_ends_the_older_and_the_follower_is_gone_with_the_newest() {
+    fn a_newer_session_ends_the_older_and_the_follower_is_gone_with_the_newest() {
         let sessions = FollowerSessions::default();
         let follower = BrokerId::new(2);
         let first = sessions.begin(follower);

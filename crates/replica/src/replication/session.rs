@@ -27,7 +27,7 @@ use tonic::Status;
 
 use super::cold_reads::{ColdRead, ColdReads};
 use super::context::LeaderContext;
-use super::open_fetches::{AnswerState, OpenFetches};
+use super::open_fetches::{OpenFetches, ResponseState};
 use super::service::{FollowerSessions, SessionGuard};
 use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};
 use crate::partition::{Partition, PartitionChange, PartitionError, partition_error};
@@ -37,10 +37,10 @@ const PARTITION_BYTES_MAX: usize = 1 << 20;
 /// Limit for the old records of one partition in one response, if nobody waits for them.
 const PIECE_BYTES_MAX: usize = 256 << 10;
 /// Limit for the records in one response, whatever the follower asks for.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
-const ANSWER_BYTES_DEFAULT: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_DEFAULT: usize = 8 << 20;
 /// A response with less room than this is sent without further partitions.
-const ANSWER_BYTES_LEFT_MIN: usize = 64 << 10;
+const RESPONSE_BYTES_LEFT_MIN: usize = 64 << 10;
 /// Time for which new high watermarks wait for records to be sent with.
 const POSITIONS_DELAY: Duration = Duration::from_millis(25);
 /// Slowest connection that a follower may have. With less, it counts as silent.
@@ -52,13 +52,13 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Closes a stream whose first request does not arrive in time.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Answers = mpsc::Sender<Result<VectoredMessage, Status>>;
+type Responses = mpsc::Sender<Result<VectoredMessage, Status>>;
 
 struct ReplicaFetchSession {
     context: Arc<LeaderContext>,
     follower: BrokerId,
     broker_epoch: BrokerEpoch,
-    answer_bytes: usize,
+    response_bytes: usize,
     fetches: OpenFetches,
     reads: ColdReads,
     /// Finished reads from files, to be sent.
@@ -70,19 +70,19 @@ struct ReplicaFetchSession {
     /// Partitions whose high watermark or log start moved, and the time at which these are sent without records.
     positions_moved: BTreeSet<TopicPartition>,
     positions_due: Option<Instant>,
-    unanswered: Option<Unanswered>,
+    pending: Option<AwaitingResponse>,
     /// Time for which the follower owed an answer. Set when the session ends for that reason.
     silent_for: Duration,
 }
 
 /// Records that were sent, and not followed by any message from the follower.
 #[derive(Clone, Copy)]
-struct Unanswered {
+struct AwaitingResponse {
     since: Instant,
     bytes: usize,
 }
 
-impl Unanswered {
+impl AwaitingResponse {
     /// Returns the time by which a live follower has answered, even over a slow connection.
     ///
     /// Example: 320 KiB were sent, and `lag_time_max` is 10 s. At 32 KiB a second they take 10 s, so the follower has
@@ -128,7 +128,7 @@ pub(super) async fn run(
     sessions: Arc<FollowerSessions>,
     peer: Peer,
     mut inbound: Inbound<ReplicaFetchRequest>,
-    answers: Answers,
+    responses: Responses,
 ) {
     let first = tokio::select! {
         biased;
@@ -139,7 +139,7 @@ pub(super) async fn run(
     if first.broker_epoch < BrokerEpoch::FIRST.get() {
         let error =
             RequestError::invalid("the first request of a replication stream states broker_id and broker_epoch");
-        let _ = answers.send(Err(status_from_error(error))).await;
+        let _ = responses.send(Err(status_from_error(error))).await;
         return;
     }
     let follower = BrokerId::new(first.broker_id);
@@ -148,11 +148,11 @@ pub(super) async fn run(
         biased;
         () = context.stopping.cancelled() => return,
         // The follower may have opened a newer stream, which this one must not end.
-        () = answers.closed() => return,
+        () = responses.closed() => return,
         known = check_follower(&context, &peer, follower, broker_epoch) => known,
     };
     if let Err(error) = known {
-        let _ = answers.send(Err(status_from_error(error))).await;
+        let _ = responses.send(Err(status_from_error(error))).await;
         return;
     }
     let guard = sessions.begin(follower);
@@ -160,7 +160,7 @@ pub(super) async fn run(
         context,
         follower,
         broker_epoch,
-        answer_bytes: ANSWER_BYTES_DEFAULT,
+        response_bytes: RESPONSE_BYTES_DEFAULT,
         fetches: OpenFetches::new(),
         reads: ColdReads::default(),
         finished_reads: Vec::new(),
@@ -168,12 +168,12 @@ pub(super) async fn run(
         results: Vec::new(),
         positions_moved: BTreeSet::new(),
         positions_due: None,
-        unanswered: None,
+        pending: None,
         silent_for: Duration::ZERO,
     };
     tracing::debug!(%follower, epoch = %session.broker_epoch, "a follower has opened its replication stream");
     session.on_request(first);
-    let status = session.serve(&mut inbound, &answers, &guard).await;
+    let status = session.serve(&mut inbound, &responses, &guard).await;
     tracing::debug!(%follower, ?status, "the replication stream of a follower ended");
     let partitions = session.fetches.close();
     let is_gone = sessions.end(&guard);
@@ -182,9 +182,9 @@ pub(super) async fn run(
     }
     if let Some(status) = status {
         // Sending fails if the follower has closed the stream.
-        let _ = answers.try_send(Err(status));
+        let _ = responses.try_send(Err(status));
     }
-    drop((answers, inbound));
+    drop((responses, inbound));
     if is_gone {
         warn_if_missing(&session.context, follower, &partitions, &guard).await;
     }
@@ -210,7 +210,7 @@ async fn warn_if_missing(
     }
     tracing::warn!(
         %follower, partitions = missed, since = ?MISSED_AFTER,
-        "a follower does not fetch from this broker, though the controllers have it in service: the link between the \
+        "a follower does not fetch from this broker, though the controllers count it as online: the link between the \
          two brokers may be cut"
     );
     tokio::select! {
@@ -225,25 +225,25 @@ impl ReplicaFetchSession {
     async fn serve(
         &mut self,
         inbound: &mut Inbound<ReplicaFetchRequest>,
-        answers: &Answers,
+        responses: &Responses,
         guard: &SessionGuard,
     ) -> Option<Status> {
         let context = Arc::clone(&self.context);
         let dirty = Arc::clone(&self.fetches.dirty);
         loop {
-            let has_answer = self.has_answer();
+            let has_response = self.has_response();
             let due = self.positions_due;
-            let silent_until = self.unanswered.map(|unanswered| unanswered.deadline(context.replica_lag_time_max));
+            let silent_until = self.pending.map(|pending| pending.deadline(context.replica_lag_time_max));
             tokio::select! {
                 biased;
                 () = context.stopping.cancelled() => {
                     return Some(status_from_error(partition_error(&PartitionError::ShuttingDown, &context.partitions.image())));
                 }
                 () = guard.superseded.cancelled() => return Some(Status::aborted("a newer stream has taken over")),
-                () = answers.closed() => return None,
+                () = responses.closed() => return None,
                 request = inbound.message() => match request {
                     Ok(Some(request)) => {
-                        self.unanswered = None;
+                        self.pending = None;
                         self.on_request(request);
                     }
                     Ok(None) => return None,
@@ -257,19 +257,19 @@ impl ReplicaFetchSession {
                 },
                 () = dirty.changed() => self.on_partition_changes(),
                 read = self.reads.next() => self.on_cold_read(read),
-                permit = answers.reserve(), if has_answer => {
+                permit = responses.reserve(), if has_response => {
                     let Ok(permit) = permit else { return None };
-                    if let Some(answer) = self.build_answer() {
-                        permit.send(Ok(answer));
+                    if let Some(response) = self.build_response() {
+                        permit.send(Ok(response));
                     }
                 }
                 // The silence counts for all partitions on this stream. Otherwise each idle partition would wait for
                 // `lag_time_max` again.
                 () = tokio::time::sleep_until(silent_until.unwrap_or_else(Instant::now)), if silent_until.is_some() => {
-                    self.silent_for = self.unanswered.map_or(Duration::ZERO, |unanswered| unanswered.since.elapsed());
-                    return Some(Status::aborted("the follower has not answered for replica_lag_time_max_ms"));
+                    self.silent_for = self.pending.map_or(Duration::ZERO, |pending| pending.since.elapsed());
+                    return Some(Status::aborted("the follower has not responded for replica_lag_time_max_ms"));
                 }
-                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !has_answer => {}
+                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !has_response => {}
             }
         }
     }
@@ -277,7 +277,7 @@ impl ReplicaFetchSession {
     /// Processes a request: forgets partitions, and takes fetches.
     fn on_request(&mut self, request: ReplicaFetchRequest) {
         if request.max_bytes > 0 {
-            self.answer_bytes = (request.max_bytes as usize).min(ANSWER_BYTES_MAX);
+            self.response_bytes = (request.max_bytes as usize).min(RESPONSE_BYTES_MAX);
         }
         for forgotten in &request.forgotten {
             if let Ok(tp) = forgotten.topic_partition() {
@@ -312,12 +312,12 @@ impl ReplicaFetchSession {
             Ok((entry, acknowledged))
         });
         match noted {
-            Err(error) => self.refuse(tp, &fetch, &error, wants),
+            Err(error) => self.reject(tp, &fetch, &error, wants),
             Ok((entry, acknowledged)) => {
                 entry.matches = acknowledged.diverging.is_none();
                 if let Some(diverging) = acknowledged.diverging {
-                    if wants || entry.answer != AnswerState::Idle {
-                        entry.answer = AnswerState::Idle;
+                    if wants || entry.response != ResponseState::Idle {
+                        entry.response = ResponseState::Idle;
                         self.results.push(ReplicaFetchPartitionResult {
                             diverging: Some(wire::diverging_to_wire(diverging)),
                             high_watermark: acknowledged.high_watermark.get(),
@@ -328,10 +328,10 @@ impl ReplicaFetchSession {
                     return;
                 }
                 if wants {
-                    entry.answer = AnswerState::Waiting;
+                    entry.response = ResponseState::Waiting;
                 }
                 let has_news = entry.announced != Some((acknowledged.high_watermark, acknowledged.log_start));
-                if entry.answer == AnswerState::Waiting && acknowledged.log_end > fetch.fetch_offset {
+                if entry.response == ResponseState::Waiting && acknowledged.log_end > fetch.fetch_offset {
                     self.fetches.make_ready(tp);
                 } else if has_news {
                     self.announce_positions_soon(tp);
@@ -348,12 +348,12 @@ impl ReplicaFetchSession {
                 // T25: a fetch that waits must be answered with an error when the leader epoch ends.
                 let fetch = entry.fetch;
                 if let Err(error) = entry.partition.on_replica_fetch(&fetch) {
-                    self.refuse(tp, &fetch, &error, false);
+                    self.reject(tp, &fetch, &error, false);
                     continue;
                 }
             }
             let Some(entry) = self.fetches.get(tp) else { continue };
-            if changes.has(PartitionChange::LOG_END) && entry.answer == AnswerState::Waiting {
+            if changes.has(PartitionChange::LOG_END) && entry.response == ResponseState::Waiting {
                 self.fetches.make_ready(tp);
             }
             if changes.has(PartitionChange::POSITIONS) {
@@ -371,7 +371,7 @@ impl ReplicaFetchSession {
     /// Takes the result of a read from a file, if the follower still wants it.
     fn on_cold_read(&mut self, read: ColdRead) {
         let Some(entry) = self.fetches.get(read.tp) else { return };
-        if entry.answer != AnswerState::Reading || !is_same_fetch(&entry.fetch, &read.fetch) {
+        if entry.response != ResponseState::Reading || !is_same_fetch(&entry.fetch, &read.fetch) {
             return;
         }
         match read.found {
@@ -379,13 +379,13 @@ impl ReplicaFetchSession {
             Err(ReadError::Gone) => self.fetches.make_ready(read.tp),
             Err(error) => {
                 let error = match error {
-                    ReadError::Damaged(range) => {
-                        entry.partition.note_damage(range);
-                        PartitionError::Damaged(range)
+                    ReadError::Corrupt(range) => {
+                        entry.partition.note_corruption(range);
+                        PartitionError::Corrupt(range)
                     }
                     error => error.into(),
                 };
-                self.refuse(read.tp, &read.fetch, &error, true);
+                self.reject(read.tp, &read.fetch, &error, true);
             }
             Ok(_) if read.can_wait => self.finished_pieces.push_back(read),
             Ok(_) => self.finished_reads.push(read),
@@ -393,7 +393,7 @@ impl ReplicaFetchSession {
     }
 
     /// Ends the fetch with an error. Sends the error if the follower waits for an answer.
-    fn refuse(&mut self, tp: TopicPartition, fetch: &FollowerFetch, error: &PartitionError, wants: bool) {
+    fn reject(&mut self, tp: TopicPartition, fetch: &FollowerFetch, error: &PartitionError, wants: bool) {
         let was_open = self.forget(tp);
         if wants || was_open {
             let error = Some(partition_error(error, &self.context.partitions.image()).into());
@@ -406,7 +406,7 @@ impl ReplicaFetchSession {
         self.fetches.forget(tp)
     }
 
-    fn has_answer(&self) -> bool {
+    fn has_response(&self) -> bool {
         !self.results.is_empty()
             || !self.finished_reads.is_empty()
             || !self.finished_pieces.is_empty()
@@ -415,84 +415,84 @@ impl ReplicaFetchSession {
     }
 
     /// Puts a response together from all that is due and fits. `None` if nothing is due.
-    fn build_answer(&mut self) -> Option<VectoredMessage> {
-        let mut answer = AnswerBuilder::default();
+    fn build_response(&mut self) -> Option<VectoredMessage> {
+        let mut response = ResponseBuilder::default();
         for result in self.results.drain(..) {
-            answer.add(&result, &[]);
+            response.add(&result, &[]);
         }
         for read in std::mem::take(&mut self.finished_reads) {
-            self.add_cold_read(read, &mut answer);
+            self.add_cold_read(read, &mut response);
         }
-        while answer.record_bytes + ANSWER_BYTES_LEFT_MIN <= self.answer_bytes || answer.record_bytes == 0 {
+        while response.record_bytes + RESPONSE_BYTES_LEFT_MIN <= self.response_bytes || response.record_bytes == 0 {
             let Some(tp) = self.fetches.next_ready() else { break };
-            if !self.add_ready(tp, &mut answer) {
+            if !self.add_ready(tp, &mut response) {
                 self.fetches.put_back(tp);
                 break;
             }
         }
         if let Some(piece) = self.finished_pieces.pop_front() {
-            self.add_cold_read(piece, &mut answer);
+            self.add_cold_read(piece, &mut response);
         }
         // Reads that failed just now have added errors.
         for result in self.results.drain(..) {
-            answer.add(&result, &[]);
+            response.add(&result, &[]);
         }
-        self.add_positions(&mut answer);
-        if answer.record_bytes > 0 {
-            let unanswered = self.unanswered.get_or_insert_with(|| Unanswered { since: Instant::now(), bytes: 0 });
-            unanswered.bytes += answer.record_bytes;
+        self.add_positions(&mut response);
+        if response.record_bytes > 0 {
+            let pending = self.pending.get_or_insert_with(|| AwaitingResponse { since: Instant::now(), bytes: 0 });
+            pending.bytes += response.record_bytes;
         }
-        self.context.metrics.replica_bytes_out.add(answer.record_bytes as u64);
-        (answer.results > 0).then_some(answer.message)
+        self.context.metrics.replica_bytes_out.add(response.record_bytes as u64);
+        (response.results > 0).then_some(response.message)
     }
 
     /// Adds records that were read from a file.
-    fn add_cold_read(&mut self, read: ColdRead, answer: &mut AnswerBuilder) {
+    fn add_cold_read(&mut self, read: ColdRead, response: &mut ResponseBuilder) {
         let Some(entry) = self.fetches.get(read.tp) else { return };
-        let (AnswerState::Reading, Ok(pieces)) = (entry.answer, &read.found) else { return };
+        let (ResponseState::Reading, Ok(pieces)) = (entry.response, &read.found) else { return };
         if !is_same_fetch(&entry.fetch, &read.fetch) {
             return;
         }
         // T25: since the read began, another broker may lead the partition, or the leader epoch may have changed.
         let Some(positions) = entry.partition.replica_positions(read.fetch.leader_epoch) else {
             let error = PartitionError::NotLeader { leader: None, leader_epoch: read.fetch.leader_epoch };
-            return self.refuse(read.tp, &read.fetch, &error, true);
+            return self.reject(read.tp, &read.fetch, &error, true);
         };
-        entry.answer = AnswerState::Idle;
+        entry.response = ResponseState::Idle;
         entry.announced = Some(positions);
         let fetch = entry.fetch;
-        answer.add_records(read.tp, &fetch, positions, pieces);
+        response.add_records(read.tp, &fetch, positions, pieces);
     }
 
     /// Adds records of a ready partition, or starts to read them from a file. Returns false if they do not fit.
-    fn add_ready(&mut self, tp: TopicPartition, answer: &mut AnswerBuilder) -> bool {
-        let left = self.answer_bytes.saturating_sub(answer.record_bytes);
+    fn add_ready(&mut self, tp: TopicPartition, response: &mut ResponseBuilder) -> bool {
+        let left = self.response_bytes.saturating_sub(response.record_bytes);
         let max_bytes = PARTITION_BYTES_MAX.min(left);
-        let is_first = answer.record_bytes == 0;
+        let is_first = response.record_bytes == 0;
         let Some(entry) = self.fetches.get(tp) else { return true };
         let fetch = entry.fetch;
         let read = match entry.partition.replica_read(&fetch, max_bytes, is_first) {
             Ok(read) => read,
             Err(error) => {
-                self.refuse(tp, &fetch, &error, true);
+                self.reject(tp, &fetch, &error, true);
                 return true;
             }
         };
         let positions = (read.high_watermark, read.log_start);
         match read.records {
             ReadPlan::Cached(pieces) => {
-                entry.answer = AnswerState::Idle;
+                entry.response = ResponseState::Idle;
                 entry.announced = Some(positions);
-                answer.add_records(tp, &fetch, positions, &pieces);
+                response.add_records(tp, &fetch, positions, &pieces);
             }
             ReadPlan::Empty if read.log_end > fetch.fetch_offset => return false,
-            ReadPlan::Empty => entry.answer = AnswerState::Waiting,
+            ReadPlan::Empty => entry.response = ResponseState::Waiting,
             _ if read.can_wait => {
-                entry.answer = AnswerState::Reading;
+                entry.response = ResponseState::Reading;
                 self.reads.start_in_turn(&self.context, &entry.partition, fetch, PIECE_BYTES_MAX);
             }
             plan => {
-                entry.answer = AnswerState::Reading;
+                entry.response = ResponseState::Reading;
                 self.reads.start(&self.context, &entry.partition, fetch, plan, PARTITION_BYTES_MAX);
             }
         }
@@ -500,7 +500,7 @@ impl ReplicaFetchSession {
     }
 
     /// Adds the high watermarks and log starts that the follower was not told yet.
-    fn add_positions(&mut self, answer: &mut AnswerBuilder) {
+    fn add_positions(&mut self, response: &mut ResponseBuilder) {
         self.positions_due = None;
         for tp in std::mem::take(&mut self.positions_moved) {
             let Some(entry) = self.fetches.get(tp) else { continue };
@@ -513,10 +513,10 @@ impl ReplicaFetchSession {
                 let result = ReplicaFetchPartitionResult {
                     high_watermark: high_watermark.get(),
                     log_start_offset: log_start.get(),
-                    answers_fetch: false,
+                    completes_fetch: false,
                     ..wire::result_head(tp, &entry.fetch)
                 };
-                answer.add(&result, &[]);
+                response.add(&result, &[]);
             }
         }
     }
@@ -530,13 +530,13 @@ fn is_same_fetch(one: &FollowerFetch, other: &FollowerFetch) -> bool {
 
 /// Builds a response.
 #[derive(Default)]
-struct AnswerBuilder {
+struct ResponseBuilder {
     message: VectoredMessage,
     results: usize,
     record_bytes: usize,
 }
 
-impl AnswerBuilder {
+impl ResponseBuilder {
     fn add(&mut self, result: &ReplicaFetchPartitionResult, records: &[Bytes]) {
         self.results += 1;
         self.message.field_with_payload(PARTITIONS_FIELD, result, RECORDS_FIELD, records);

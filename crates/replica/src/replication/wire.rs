@@ -51,7 +51,7 @@ pub(super) fn result_head(tp: TopicPartition, fetch: &FollowerFetch) -> ReplicaF
         topic_id: topic_id_bytes(tp.topic),
         partition: tp.partition.get(),
         leader_epoch: fetch.leader_epoch.get(),
-        answers_fetch: true,
+        completes_fetch: true,
         fetch_offset: fetch.fetch_offset.get(),
         last_fetched_epoch: fetch.last_fetched_epoch.get(),
         ..ReplicaFetchPartitionResult::default()
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_decoded_as_it_was_encoded_and_a_negative_offset_is_refused() {
+    fn an_entry_is_decoded_as_it_was_encoded_and_a_negative_offset_is_rejected() {
         let tp = TopicPartition::new(TopicId::from_u128(9), PartitionId::new(3));
         let fetch = FollowerFetch {
             follower: BrokerId::new(2),

@@ -69,7 +69,7 @@ async fn compact(partition: &Partition, clock: &Clock, keys_max: usize, metrics:
         }
         Err(error @ CompactionError::Unsettled(_)) => {
             metrics.compactions_failed.inc();
-            tracing::error!(partition = %tp, %error, "compaction has left the log's folder in an unknown state");
+            tracing::error!(partition = %tp, %error, "compaction has left the log's directory in an unknown state");
             false
         }
         Err(error) => {

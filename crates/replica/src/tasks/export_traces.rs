@@ -55,13 +55,13 @@ async fn send(
 ) -> Result<(), String> {
     let mut client = TraceServiceClient::new(foreign_channel(net, collector));
     match timeout(CALL_TIMEOUT, client.export(request)).await {
-        Ok(Ok(answer)) => match answer.into_inner().partial_success {
-            Some(refused) if refused.rejected_spans > 0 => Err(refused.error_message),
+        Ok(Ok(response)) => match response.into_inner().partial_success {
+            Some(rejected) if rejected.rejected_spans > 0 => Err(rejected.error_message),
             _ => Ok(()),
         },
         Ok(Err(status)) => {
             Err(std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), innermost_cause))
         }
-        Err(_) => Err(format!("it has not answered for {CALL_TIMEOUT:?}")),
+        Err(_) => Err(format!("it has not responded for {CALL_TIMEOUT:?}")),
     }
 }

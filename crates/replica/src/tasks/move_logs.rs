@@ -40,7 +40,7 @@ pub(crate) async fn run(mover: LogMover) {
             let (owned, tp, new_dir) = (mover.clone(), partition.tp(), Arc::clone(&to));
             // If this task is stopped, the move must still come to an end.
             let moving =
-                mover.partitions.spawn_folder_work(async move { move_log(&owned, &partition, &new_dir).await });
+                mover.partitions.spawn_directory_work(async move { move_log(&owned, &partition, &new_dir).await });
             if let Err(error) = moving.await {
                 tracing::error!(partition = %tp, %error, "the move of a log to another data dir has failed");
             }
@@ -93,7 +93,7 @@ async fn copy_log<'p>(
         match partition.take_log_to_move(copy).await {
             TakeOutcome::Taken(log, high_watermark) => return Ok(Some(TakenLog { log, high_watermark, files })),
             TakeOutcome::CopyIsBehind => {}
-            TakeOutcome::Refused => break,
+            TakeOutcome::Rejected => break,
         }
     }
     Ok(None)
@@ -118,7 +118,7 @@ async fn copy_in_use(
         let may_copy = tokio::select! {
             biased;
             () = mover.stopping.cancelled() => return Ok(false),
-            may_copy = wait_for_turn(mover) => may_copy,
+            may_copy = acquire(mover) => may_copy,
         };
         if !may_copy {
             continue;
@@ -135,7 +135,7 @@ async fn copy_in_use(
 }
 
 /// Waits until a piece may be copied. Returns false if it may not be copied yet.
-async fn wait_for_turn(mover: &LogMover) -> bool {
+async fn acquire(mover: &LogMover) -> bool {
     let may_copy = mover.throttles.log_moves.wait().await;
     if may_copy {
         mover.throttles.copying.begin(PIECE_BYTES).await;

@@ -109,7 +109,7 @@ async fn check_data_dir(partitions: &Partitions, dir: &Arc<DataDir>, number: usi
         (false, true) => {
             tracing::error!(
                 path = %dir.path().display(),
-                "no space left in this data dir: writes are refused, and reads continue. Leadership moves to other \
+                "no space left in this data dir: writes are rejected, and reads continue. Leadership moves to other \
                  replicas where they can take the writes"
             )
         }
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn t46_a_disk_counts_as_short_of_space_until_it_has_had_space_for_a_while() {
+    fn a_disk_counts_as_short_of_space_until_it_has_had_space_for_a_while() {
         let mut shortages = Shortages::default();
         let dir = Path::new("/data");
         let start = Instant::now();

@@ -28,13 +28,16 @@ pub(crate) async fn run(partitions: Arc<Partitions>, bound: Duration) {
             let change = watch.look(oldest, now);
             let path = dir.path().display();
             match change {
-                Some(StallChange::Began { unanswered_for }) => tracing::error!(
-                    %path, ?unanswered_for,
-                    "the disk does not answer: a sync is still running. Partitions of this data dir are left to other \
+                Some(StallChange::Began { pending_for }) => tracing::error!(
+                    %path, ?pending_for,
+                    "the disk does not respond: a sync is still running. Partitions of this data dir are left to other \
                      replicas if enough of them are in sync. Writes to all other partitions wait for this disk"
                 ),
                 Some(StallChange::Ended { lasted }) => {
-                    tracing::warn!(%path, ?lasted, "the disk answers again: this broker can lead its partitions again");
+                    tracing::warn!(
+                        %path, ?lasted,
+                        "the disk responds again: this broker can lead its partitions again"
+                    );
                 }
                 None => {}
             }

@@ -1,5 +1,5 @@
 //! Decides how fast replicas that are not in sync get old records from this broker, so that producers do not notice.
-//! Pure code: [`CopyTurns`](super::CopyTurns) has the clock, and waits.
+//! Pure code: [`ReplicationThrottle`](super::ReplicationThrottle) has the clock, and waits.
 //!
 //! The rate is adaptive. It is halved whenever produce requests take longer than usual, and grows by a tenth while
 //! they do not. Example: produce requests usually take 4 ms, and copies get 64 MiB/s. Then the requests take 9 ms,
@@ -47,7 +47,7 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ProducerLoad {
     /// Number of produce requests that were answered.
-    pub answered: u64,
+    pub responded: u64,
     /// The time that these requests took together, in microseconds.
     pub took_micros: u64,
     /// The number of requests by the time that they took.
@@ -145,12 +145,12 @@ impl CopyRate {
         self.observed = (now, load);
         let seconds = elapsed.as_secs_f64();
         let copied = std::mem::take(&mut self.copied);
-        let is_slow = match load.answered.saturating_sub(before.answered) {
+        let is_slow = match load.responded.saturating_sub(before.responded) {
             0 => before.is_waiting && load.is_waiting,
-            answered => {
+            responded => {
                 // If copies have the least rate already, they are not the cause of a higher latency either.
                 let learns = copied <= 0.0 || self.adaptive <= self.least;
-                self.note_latencies(&load, &before, answered, learns)
+                self.note_latencies(&load, &before, responded, learns)
             }
         };
         let is_used = copied >= self.adaptive * seconds / 2.0;
@@ -167,8 +167,8 @@ impl CopyRate {
 
     /// Takes the latencies of the requests that were answered since `before`. Returns whether they are slower than usual.
     /// With `learns`, copies are not the cause if they are.
-    fn note_latencies(&mut self, load: &ProducerLoad, before: &ProducerLoad, answered: u64, learns: bool) -> bool {
-        let average = load.took_micros.saturating_sub(before.took_micros) as f64 / 1e6 / answered as f64;
+    fn note_latencies(&mut self, load: &ProducerLoad, before: &ProducerLoad, responded: u64, learns: bool) -> bool {
+        let average = load.took_micros.saturating_sub(before.took_micros) as f64 / 1e6 / responded as f64;
         // The first requests may have been slow because of copies. So a lower average always counts.
         let is_lower = self.latency.0.is_some_and(|usual| average < usual);
         let is_slow = self.latency.note(average, SLOWER_TIMES, learns || is_lower);
@@ -241,7 +241,7 @@ mod tests {
             for (count, latency_ms) in requests {
                 (0..*count).for_each(|_| self.took.record(Duration::from_millis(*latency_ms)));
             }
-            self.load.answered = self.took.count();
+            self.load.responded = self.took.count();
             self.load.took_micros = self.took.sum_micros();
             self.load.latencies = self.took.counts();
             self.rate.observe(self.load, self.observed);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_give_way_when_no_produce_request_is_answered() {
+    fn copies_give_way_when_no_produce_request_gets_a_response() {
         let mut broker = TestReplicas::new();
         broker.load.is_waiting = true;
         for _ in 0..3 {

@@ -23,7 +23,7 @@ impl LogMoveThrottle {
 
     /// Sets the limit, in bytes per second, or removes it.
     pub(crate) fn set_rate(&self, rate: Option<u64>) {
-        self.rate.send_if_modified(|present| std::mem::replace(present, rate) != rate);
+        self.rate.send_if_modified(|current| std::mem::replace(current, rate) != rate);
     }
 
     /// Returns true at once if more may be copied. Otherwise it waits for up to 30 s, and returns false. The caller then

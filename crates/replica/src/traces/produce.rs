@@ -56,7 +56,7 @@ pub struct PartitionTimes {
     pub checked: Option<Instant>,
     /// The coordinator of the transaction was asked whether the partition takes part.
     pub coordinator_asked: Option<Instant>,
-    pub coordinator_answered: Option<Instant>,
+    pub coordinator_responded: Option<Instant>,
     /// The records were in the leader's log.
     pub appended: Option<Instant>,
     /// The beginning and the end of the fsync after which the records were on the leader's disk.
@@ -172,10 +172,10 @@ impl PartitionTimes {
         let checked = self.checked.unwrap_or(ended);
         write.add("check", began, checked);
         if let Some(asked) = self.coordinator_asked {
-            write.add("transaction coordinator", asked, self.coordinator_answered.unwrap_or(ended));
+            write.add("transaction coordinator", asked, self.coordinator_responded.unwrap_or(ended));
         }
         if let Some(appended) = self.appended {
-            write.add("append", self.coordinator_answered.unwrap_or(checked), appended);
+            write.add("append", self.coordinator_responded.unwrap_or(checked), appended);
             if let Some((began, synced)) = self.synced {
                 write.add("fsync", began, synced);
             }

@@ -63,7 +63,7 @@ pub enum ProposalOutcome {
     /// This holds only for a proposal that was sent once. If it was sent twice, one attempt may be refused because a
     /// member is fenced, and the other accepted after the member was unfenced. The partition epoch does not show that.
     /// Then the outcome is [`Self::Unknown`].
-    Refused,
+    Rejected,
     /// The controller is at another partition epoch, leader epoch or leader. Newer metadata is on its way.
     Stale,
     /// No answer came. The proposal may have been accepted, or may still be.
@@ -80,7 +80,7 @@ pub const fn isr_error_outcome(code: ErrorCode) -> ProposalOutcome {
         | ErrorCode::UnknownTopicId
         | ErrorCode::UnknownPartition => ProposalOutcome::Stale,
         // The controller compares the epochs before it answers with one of these.
-        ErrorCode::IneligibleReplica | ErrorCode::InvalidRequest => ProposalOutcome::Refused,
+        ErrorCode::IneligibleReplica | ErrorCode::InvalidRequest => ProposalOutcome::Rejected,
         _ => ProposalOutcome::Unknown,
     }
 }
@@ -105,10 +105,10 @@ enum ProposalState {
 pub(super) struct IsrProposals {
     state: ProposalState,
     /// Members of proposals at the present partition epoch that were not answered.
-    unanswered: BTreeSet<BrokerId>,
+    pending: BTreeSet<BrokerId>,
     /// Unanswered proposals may still arrive at the controller until then. The answer to a proposal that is sent later
     /// settles them.
-    unanswered_until: Duration,
+    pending_until: Duration,
     /// The leader makes no proposal before this time.
     paused_until: Duration,
 }
@@ -125,7 +125,7 @@ impl IsrProposals {
                 members.contains(&broker)
             }
         };
-        in_state || self.unanswered.contains(&broker)
+        in_state || self.pending.contains(&broker)
     }
 
     /// Forgets all proposals: those made at an older partition epoch are either visible in the metadata now, or void
@@ -165,21 +165,21 @@ impl IsrProposals {
             // The controller is at the leader's partition epoch. So no proposal that arrived before this one was
             // accepted. That settles the unanswered proposals, if none of them can still arrive. (If a proposal without
             // a change is accepted, the pause keeps the leader from repeating it in a busy loop.)
-            ProposalOutcome::Accepted { .. } | ProposalOutcome::Refused => {
-                if sent >= self.unanswered_until {
-                    self.unanswered.clear();
+            ProposalOutcome::Accepted { .. } | ProposalOutcome::Rejected => {
+                if sent >= self.pending_until {
+                    self.pending.clear();
                 }
             }
             ProposalOutcome::Unknown => {
-                self.unanswered.extend(members);
-                self.unanswered_until = now + config.proposal_lifetime;
+                self.pending.extend(members);
+                self.pending_until = now + config.proposal_lifetime;
             }
         }
     }
 
     /// Returns whether it is time to ask the controller what became of unanswered proposals.
-    fn must_settle_unanswered(&self, now: Duration) -> bool {
-        !self.unanswered.is_empty() && now >= self.unanswered_until
+    fn must_settle_unconfirmed(&self, now: Duration) -> bool {
+        !self.pending.is_empty() && now >= self.pending_until
     }
 }
 
@@ -196,7 +196,7 @@ impl Leader {
         let joins = |broker: BrokerId| !self.view.isr.contains(&broker) && self.may_join(broker);
         // This runs for every fetch. So it allocates only if there is something to propose.
         let changes = self.view.isr.iter().any(|b| !stays(*b)) || self.followers.keys().any(|b| joins(*b));
-        if !changes && !self.view.recovering && !self.proposals.must_settle_unanswered(self.now) {
+        if !changes && !self.view.recovering && !self.proposals.must_settle_unconfirmed(self.now) {
             return None;
         }
         let isr = self.view.isr.iter().copied().filter(|b| stays(*b));

@@ -16,7 +16,7 @@ fn follower(log: LogOffsets, high_watermark: i64) -> Follower {
 fn position(end: i64, last_epoch: i32) -> FetchPosition {
     FetchPosition { leader_epoch: e(5), fetch_offset: o(end), last_fetched_epoch: e(last_epoch) }
 }
-fn answer(high_watermark: i64) -> LeaderResponse {
+fn reply(high_watermark: i64) -> LeaderResponse {
     LeaderResponse {
         position: position(50, 3),
         high_watermark: o(high_watermark),
@@ -30,7 +30,7 @@ fn diverging(epoch: i32, end: i64) -> LeaderResponse {
     LeaderResponse {
         position: position(120, 4),
         diverging: Some(EpochEnd { epoch: e(epoch), end: o(end) }),
-        ..answer(100)
+        ..reply(100)
     }
 }
 fn error(code: ErrorCode, valid_offsets: Option<(Offset, Offset)>) -> LeaderError {
@@ -38,7 +38,7 @@ fn error(code: ErrorCode, valid_offsets: Option<(Offset, Offset)>) -> LeaderErro
 }
 
 #[test]
-fn t7_a_fetch_states_where_the_log_ends_and_how_much_of_it_is_on_disk() {
+fn a_fetch_states_where_the_log_ends_and_how_much_of_it_is_on_disk() {
     let ends = LogOffsets::new(o(10), o(100), o(90));
     let entry = follower(ends, 50).fetch(BrokerEpoch::new(12), ends, &history(&[(3, 0), (4, 60)]));
     assert_eq!(
@@ -68,16 +68,16 @@ fn the_last_epoch_is_that_of_the_last_record_even_if_the_replica_led_later_witho
 }
 
 #[test]
-fn t4_records_are_appended_before_the_high_watermark_is_adopted() {
+fn records_are_appended_before_the_high_watermark_is_adopted() {
     let mut follower = follower(log(0, 50), 40);
-    let response = LeaderResponse { records: Some((o(50), o(70))), log_start_offset: o(5), ..answer(90) };
+    let response = LeaderResponse { records: Some((o(50), o(70))), log_start_offset: o(5), ..reply(90) };
     let effects = follower.on_response(&response, log(0, 50), &history(&[(3, 0)]));
     assert_eq!(effects, [Append, AdvanceStart(o(5)), AdoptHighWatermark(o(70))], "and never beyond the own log end");
     assert_eq!(follower.high_watermark(), o(70));
 }
 
 #[test]
-fn t1_t4_a_log_is_truncated_by_epoch_and_the_high_watermark_of_the_same_answer_is_ignored() {
+fn a_log_is_truncated_by_epoch_and_the_high_watermark_of_the_same_response_is_ignored() {
     // The high watermark of the follower, 40, is far below the cut: records from 40 to 80 may be the leader's. The
     // leader's high watermark, 100, is not adopted: only the next fetch shows whether the log still diverges.
     let mut follower = follower(log(0, 120), 40);
@@ -88,7 +88,7 @@ fn t1_t4_a_log_is_truncated_by_epoch_and_the_high_watermark_of_the_same_answer_i
 }
 
 #[test]
-fn t2_a_log_is_cut_to_the_smaller_of_the_ends_that_the_epoch_has_in_both_logs() {
+fn a_log_is_cut_to_the_smaller_of_the_ends_that_the_epoch_has_in_both_logs() {
     let own = history(&[(1, 0), (3, 60), (4, 100)]);
     let cut = |response: LeaderResponse| follower(log(0, 120), 0).on_response(&response, log(0, 120), &own)[0];
     assert_eq!(cut(diverging(3, 110)), TruncateTo(o(100)), "the own end is first");
@@ -97,7 +97,7 @@ fn t2_a_log_is_cut_to_the_smaller_of_the_ends_that_the_epoch_has_in_both_logs() 
 }
 
 #[test]
-fn t2_after_two_fast_failovers_two_truncations_make_the_logs_agree() {
+fn after_two_fast_failovers_two_truncations_make_the_logs_agree() {
     // The leader's log has epochs 0, 3 and 5. The follower has led in epochs 1 and 4.
     let leader_epochs = history(&[(0, 0), (3, 10), (5, 30)]);
     let leader_ends = log(0, 40);
@@ -107,7 +107,7 @@ fn t2_after_two_fast_failovers_two_truncations_make_the_logs_agree() {
     for _ in 0..5 {
         let entry = follower.fetch(BrokerEpoch::new(12), ends, &own);
         let Some(found) = crate::fetch::find_divergence(&entry, &leader_epochs, leader_ends).unwrap() else { break };
-        let response = LeaderResponse { position: FetchPosition::from(&entry), diverging: Some(found), ..answer(0) };
+        let response = LeaderResponse { position: FetchPosition::from(&entry), diverging: Some(found), ..reply(0) };
         let effects = follower.on_response(&response, ends, &own);
         let [TruncateTo(offset)] = effects[..] else { panic!("{effects:?}") };
         own.truncate_from(offset); // T3
@@ -118,14 +118,14 @@ fn t2_after_two_fast_failovers_two_truncations_make_the_logs_agree() {
 }
 
 #[test]
-fn t3_truncating_a_log_also_removes_its_later_epochs() {
+fn truncating_a_log_also_removes_its_later_epochs() {
     let mut epochs = history(&[(1, 0), (3, 60), (4, 100)]);
     epochs.truncate_from(o(100));
     assert_eq!(last_epoch(&epochs, log(0, 100)), e(3));
 }
 
 #[test]
-fn t5_a_full_truncation_moves_log_start_and_high_watermark_together() {
+fn a_full_truncation_moves_log_start_and_high_watermark_together() {
     let mut follower = follower(log(0, 50), 40);
     let reaction =
         follower.on_error(&error(ErrorCode::OffsetOutOfRange, Some((o(500), o(900)))), log(0, 50), &history(&[(3, 0)]));
@@ -134,7 +134,7 @@ fn t5_a_full_truncation_moves_log_start_and_high_watermark_together() {
 }
 
 #[test]
-fn t5_a_log_with_nothing_in_common_restarts_at_the_start_of_the_leaders_log() {
+fn a_log_with_nothing_in_common_restarts_at_the_start_of_the_leaders_log() {
     let mut follower = follower(log(70, 120), 100);
     let response = LeaderResponse { log_start_offset: o(30), ..diverging(1, 60) };
     let effects = follower.on_response(&response, log(70, 120), &history(&[(4, 70)]));
@@ -143,7 +143,7 @@ fn t5_a_log_with_nothing_in_common_restarts_at_the_start_of_the_leaders_log() {
 }
 
 #[test]
-fn t5_a_log_that_starts_where_it_diverges_is_emptied_but_does_not_go_back_to_an_older_start() {
+fn a_log_that_starts_where_it_diverges_is_emptied_but_does_not_go_back_to_an_older_start() {
     // The follower has deleted everything that was committed, up to 70. The leader has not, and has no record of epoch
     // 4.
     let mut follower = follower(log(70, 120), 70);
@@ -153,7 +153,7 @@ fn t5_a_log_that_starts_where_it_diverges_is_emptied_but_does_not_go_back_to_an_
 }
 
 #[test]
-fn t5_a_truncation_below_the_high_watermark_lowers_it() {
+fn a_truncation_below_the_high_watermark_lowers_it() {
     // This can only happen after an unclean election.
     let mut follower = follower(log(0, 120), 110);
     let response = LeaderResponse { high_watermark: o(70), ..diverging(3, 80) };
@@ -163,12 +163,12 @@ fn t5_a_truncation_below_the_high_watermark_lowers_it() {
 }
 
 #[test]
-fn an_answer_from_another_leader_epoch_changes_nothing() {
+fn a_response_from_another_leader_epoch_changes_nothing() {
     let mut follower = follower(log(0, 50), 40);
     let response = LeaderResponse {
         position: FetchPosition { leader_epoch: e(4), ..position(50, 3) },
         records: Some((o(50), o(70))),
-        ..answer(90)
+        ..reply(90)
     };
     assert_eq!(follower.on_response(&response, log(0, 50), &history(&[(3, 0)])), []);
 }
@@ -176,20 +176,20 @@ fn an_answer_from_another_leader_epoch_changes_nothing() {
 #[test]
 fn records_that_do_not_continue_the_log_are_ignored() {
     let mut follower = follower(log(0, 50), 40);
-    let response = LeaderResponse { records: Some((o(60), o(70))), ..answer(45) };
+    let response = LeaderResponse { records: Some((o(60), o(70))), ..reply(45) };
     let effects = follower.on_response(&response, log(0, 50), &history(&[(3, 0)]));
     assert_eq!(effects, [AdoptHighWatermark(o(45))]);
 }
 
 #[test]
-fn t27_an_answer_without_records_still_moves_the_high_watermark() {
+fn a_response_without_records_still_moves_the_high_watermark() {
     let mut follower = follower(log(0, 50), 40);
-    assert_eq!(follower.on_response(&answer(44), log(0, 50), &history(&[(3, 0)])), [AdoptHighWatermark(o(44))]);
-    assert_eq!(follower.on_response(&answer(44), log(0, 50), &history(&[(3, 0)])), []);
+    assert_eq!(follower.on_response(&reply(44), log(0, 50), &history(&[(3, 0)])), [AdoptHighWatermark(o(44))]);
+    assert_eq!(follower.on_response(&reply(44), log(0, 50), &history(&[(3, 0)])), []);
 }
 
 #[test]
-fn t26_only_a_member_of_the_isr_serves_reads_and_only_below_the_high_watermark_it_knows() {
+fn only_a_member_of_the_isr_serves_reads_and_only_below_the_high_watermark_it_knows() {
     let mut follower = follower(log(0, 50), 40);
     assert_eq!(follower.readable_below(), Some(o(40)));
     follower.on_view(&view(&[1], 8));
@@ -222,7 +222,7 @@ fn every_error_code_has_a_reaction() {
 }
 
 #[test]
-fn a_late_answer_does_not_truncate_records_that_were_acknowledged_since() {
+fn a_late_response_does_not_truncate_records_that_were_acknowledged_since() {
     // The answer to a fetch at 120 in epoch 4 arrives twice. After the first time the log was cut to 80, and has grown
     // with the leader's records since: to 120, where it had ended before, or to 130.
     for end in [120, 130] {
@@ -247,22 +247,22 @@ fn an_error_from_another_leader_epoch_deletes_nothing() {
 /// At the leader, compaction has merged offsets 30 to 59 into one empty batch. It answers a fetch from 50 with this
 /// batch.
 #[test]
-fn records_that_begin_before_the_end_of_the_log_are_appended_only_in_answer_to_the_latest_fetch() {
+fn records_that_begin_before_the_end_of_the_log_are_appended_only_in_response_to_the_latest_fetch() {
     let ends = log(0, 50);
     let epochs = history(&[(3, 0)]);
-    let merged = LeaderResponse { records: Some((o(30), o(60))), ..answer(60) };
+    let merged = LeaderResponse { records: Some((o(30), o(60))), ..reply(60) };
     assert_eq!(follower(ends, 50).on_response(&merged, ends, &epochs), [Append, AdoptHighWatermark(o(60))]);
     let older = LeaderResponse { position: position(30, 3), ..merged };
     assert_eq!(follower(ends, 50).on_response(&older, ends, &epochs), []);
-    let known = LeaderResponse { records: Some((o(30), o(50))), ..answer(50) };
+    let known = LeaderResponse { records: Some((o(30), o(50))), ..reply(50) };
     assert_eq!(follower(ends, 50).on_response(&known, ends, &epochs), []);
 }
 
 #[test]
-fn t26_a_follower_knows_which_committed_offsets_it_has_yet_to_receive() {
+fn a_follower_knows_which_committed_offsets_it_has_yet_to_receive() {
     let mut follower = follower(log(0, 50), 40);
     assert!(!follower.is_yet_to_come(o(51)));
-    let effects = follower.on_response(&answer(60), log(0, 50), &history(&[(3, 0)]));
+    let effects = follower.on_response(&reply(60), log(0, 50), &history(&[(3, 0)]));
     assert_eq!((effects, follower.readable_below()), (vec![AdoptHighWatermark(o(50))], Some(o(50))));
     assert_eq!((follower.is_yet_to_come(o(60)), follower.is_yet_to_come(o(61))), (true, false));
 }

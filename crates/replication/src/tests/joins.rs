@@ -15,27 +15,27 @@ fn proposes(effects: &Effects, broker: u32) -> bool {
 
 /// The controller refuses broker 3, which keeps up. All later fetches of broker 3 in the test are older ones that
 /// arrive late.
-fn refuse_proposal(test: &mut TestLeader) {
-    assert_eq!(test.answer_proposal(ProposalOutcome::Refused), no_effects());
+fn reject_proposal(test: &mut TestLeader) {
+    assert_eq!(test.respond_to_proposal(ProposalOutcome::Rejected), no_effects());
     test.at(test.now + test.leader.config().proposal_backoff);
 }
 
 #[test]
-fn t9_a_replica_that_keeps_up_joins_only_with_every_record_from_before_the_leader_epoch() {
+fn a_replica_that_keeps_up_joins_only_with_every_record_from_before_the_leader_epoch() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     assert!(proposes(&test.fetch(3, 100), 3));
-    refuse_proposal(&mut test);
+    reject_proposal(&mut test);
     // The high watermark is still 80.
     assert!(!proposes(&test.fetch(3, 90), 3));
     assert!(proposes(&test.fetch(3, 100), 3));
 }
 
 #[test]
-fn t9_a_replica_that_keeps_up_joins_only_with_every_committed_record() {
+fn a_replica_that_keeps_up_joins_only_with_every_committed_record() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.append(120);
     assert!(proposes(&test.fetch(3, 120), 3));
-    refuse_proposal(&mut test);
+    reject_proposal(&mut test);
     // The high watermark does not wait for broker 3 while that is fenced.
     let _ = test.on_view(&view(&[1, 2], 7), &[1, 2]);
     assert_eq!(test.fetch(2, 120), high_watermark(120));
@@ -45,7 +45,7 @@ fn t9_a_replica_that_keeps_up_joins_only_with_every_committed_record() {
 }
 
 #[test]
-fn t8_a_restarted_replica_does_not_join_because_it_kept_up_before() {
+fn a_restarted_replica_does_not_join_because_it_kept_up_before() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     assert_eq!(test.on_view(&view(&[1, 2], 8), &[1, 2]), no_effects());
     let restarted = BrokerEpoch::new(40);
@@ -61,7 +61,7 @@ fn t8_a_restarted_replica_does_not_join_because_it_kept_up_before() {
 }
 
 #[test]
-fn t14_a_replica_that_was_fenced_for_a_moment_joins_again_even_if_nothing_is_written() {
+fn a_replica_that_was_fenced_for_a_moment_joins_again_even_if_nothing_is_written() {
     // Both followers have the whole log. The controller does not hear from them, removes them, and then hears from them
     // again. Their streams never broke. Below `min.insync.replicas` nothing is written that they could acknowledge.
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
@@ -86,11 +86,11 @@ fn a_replica_whose_stream_broke_joins_only_after_it_has_fetched_again() {
 }
 
 #[test]
-fn t11_an_accepted_member_counts_before_the_metadata_shows_it() {
+fn an_accepted_member_counts_before_the_metadata_shows_it() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     assert!(proposes(&test.fetch(3, 100), 3));
     let accepted = ProposalOutcome::Accepted { partition_epoch: view(&[1, 2, 3], 8).partition_epoch };
-    assert_eq!(test.answer_proposal(accepted), no_effects());
+    assert_eq!(test.respond_to_proposal(accepted), no_effects());
     let _ = test.append(110);
     let _ = test.leader.on_session_closed(b(3), test.now);
     assert_eq!(test.fetch(2, 110).high_watermark, Some(o(100)), "broker 3 may lead from here on");
@@ -101,7 +101,7 @@ fn t11_an_accepted_member_counts_before_the_metadata_shows_it() {
 
 /// The high watermark does not wait for a replica that reports that it has no space.
 #[test]
-fn t46_a_replica_without_space_leaves_at_once_and_joins_again_once_it_has_caught_up() {
+fn a_replica_without_space_leaves_at_once_and_joins_again_once_it_has_caught_up() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     let full = |end| FollowerFetch { disk_full: true, ..TestLeader::fetch_at(3, end, end) };
     let idle = test.try_fetch(&full(100)).unwrap();

@@ -116,7 +116,7 @@ impl TestLeader {
         self.leader.on_append(o(end), self.now)
     }
     /// Sends the controller's answer to the proposal that was made at partition epoch 7.
-    pub(super) fn answer_proposal(&mut self, outcome: ProposalOutcome) -> Effects {
+    pub(super) fn respond_to_proposal(&mut self, outcome: ProposalOutcome) -> Effects {
         self.leader.on_proposal_result(PartitionEpoch::new(7), outcome, self.now)
     }
     pub(super) fn at(&mut self, now: Duration) -> &mut Self {
@@ -163,7 +163,7 @@ fn the_high_watermark_never_goes_back() {
 }
 
 #[test]
-fn t6_the_high_watermark_of_a_new_leader_is_uncertain_until_it_passes_the_start_of_its_epoch() {
+fn the_high_watermark_of_a_new_leader_is_uncertain_until_it_passes_the_start_of_its_epoch() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     assert_eq!(test.leader.high_watermark(), o(80));
     assert!(!test.leader.high_watermark_is_certain());
@@ -174,7 +174,7 @@ fn t6_the_high_watermark_of_a_new_leader_is_uncertain_until_it_passes_the_start_
 }
 
 #[test]
-fn t7_with_durability_sync_only_records_on_disk_count_as_acknowledged() {
+fn with_durability_sync_only_records_on_disk_count_as_acknowledged() {
     let mut test = TestLeader::new(&[1, 2], 2, Durability::Sync);
     assert_eq!(test.append(110), no_effects());
     let entry = TestLeader::fetch_at(2, 110, 105);
@@ -185,13 +185,13 @@ fn t7_with_durability_sync_only_records_on_disk_count_as_acknowledged() {
 }
 
 #[test]
-fn t7_a_durable_offset_beyond_the_log_end_counts_only_up_to_the_log_end() {
+fn a_durable_offset_beyond_the_log_end_counts_only_up_to_the_log_end() {
     let mut test = TestLeader::new(&[1, 2], 2, Durability::Sync);
     assert_eq!(test.try_fetch(&TestLeader::fetch_at(2, 90, 1000)).unwrap().effects, high_watermark(90));
 }
 
 #[test]
-fn t7_a_fetch_in_another_leader_epoch_acknowledges_nothing() {
+fn a_fetch_in_another_leader_epoch_acknowledges_nothing() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let older = FollowerFetch { leader_epoch: e(4), ..TestLeader::fetch_at(2, 100, 100) };
     let current = e(5);
@@ -204,7 +204,7 @@ fn t7_a_fetch_in_another_leader_epoch_acknowledges_nothing() {
 }
 
 #[test]
-fn t8_a_fetch_from_before_a_restart_acknowledges_nothing() {
+fn a_fetch_from_before_a_restart_acknowledges_nothing() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let old = FollowerFetch { broker_epoch: BrokerEpoch::new(11), ..TestLeader::fetch_at(2, 100, 100) };
     let asked = BrokerEpoch::new(11);
@@ -219,7 +219,7 @@ fn t8_a_fetch_from_before_a_restart_acknowledges_nothing() {
 }
 
 #[test]
-fn t8_what_a_follower_acknowledged_before_a_restart_does_not_count_after_it() {
+fn what_a_follower_acknowledged_before_a_restart_does_not_count_after_it() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.append(110);
     let _ = test.fetch(2, 105);
@@ -230,7 +230,7 @@ fn t8_what_a_follower_acknowledged_before_a_restart_does_not_count_after_it() {
 }
 
 #[test]
-fn t2_a_diverging_follower_gets_the_largest_epoch_not_above_its_own_and_acknowledges_nothing() {
+fn a_diverging_follower_gets_the_largest_epoch_not_above_its_own_and_acknowledges_nothing() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let diverging = |test: &mut TestLeader, epoch: i32, end: i64| {
         let entry = FollowerFetch { last_fetched_epoch: e(epoch), ..TestLeader::fetch_at(2, end, end) };
@@ -261,7 +261,7 @@ fn a_follower_whose_log_has_nothing_in_common_with_the_leaders_is_out_of_range()
 }
 
 #[test]
-fn t14_the_high_watermark_stands_still_below_min_insync_replicas() {
+fn the_high_watermark_is_stalled_below_min_insync_replicas() {
     let mut test = TestLeader::replicated(&[1], 2);
     assert!(!test.leader.has_min_isr());
     assert_eq!(test.append(120), no_effects());
@@ -275,7 +275,7 @@ fn t14_the_high_watermark_stands_still_below_min_insync_replicas() {
 }
 
 #[test]
-fn t16_a_raised_min_insync_replicas_takes_effect_together_with_the_isr_of_the_same_metadata_version() {
+fn a_raised_min_insync_replicas_takes_effect_together_with_the_isr_of_the_same_metadata_version() {
     let mut test = TestLeader::replicated(&[1, 2], 1);
     let _ = test.fetch(2, 100);
     let _ = test.append(110);
@@ -289,7 +289,7 @@ fn t16_a_raised_min_insync_replicas_takes_effect_together_with_the_isr_of_the_sa
 }
 
 #[test]
-fn t16_a_smaller_isr_that_was_accepted_counts_only_once_the_metadata_shows_it() {
+fn a_smaller_isr_that_was_accepted_counts_only_once_the_metadata_shows_it() {
     // `min.insync.replicas` was 1 when the leader proposed to remove broker 2. If the controller has raised it to 2
     // meanwhile, it keeps broker 2 eligible (ELR), because nothing may be committed without it.
     let mut test = TestLeader::replicated(&[1, 2], 1);
@@ -298,14 +298,14 @@ fn t16_a_smaller_isr_that_was_accepted_counts_only_once_the_metadata_shows_it() 
     let effects = test.leader.tick(LAG + ms(1));
     assert!(effects.propose_isr.is_some());
     let accepted = ProposalOutcome::Accepted { partition_epoch: PartitionEpoch::new(8) };
-    assert_eq!(test.at(LAG + ms(2)).answer_proposal(accepted), no_effects());
+    assert_eq!(test.at(LAG + ms(2)).respond_to_proposal(accepted), no_effects());
     assert_eq!(test.leader.high_watermark(), o(100));
     test.at(LAG + ms(3));
     assert_eq!(test.on_view(&view(&[1], 8), &[1, 2, 3]), high_watermark(110));
 }
 
 #[test]
-fn t12_the_high_watermark_waits_for_a_replica_that_keeps_up_until_it_can_join() {
+fn the_high_watermark_waits_for_a_replica_that_keeps_up_until_it_can_join() {
     let mut test = TestLeader::replicated(&[1], 1);
     // The proposal for broker 3 is not answered, so broker 2 can't be proposed.
     let _ = test.fetch(3, 100);
@@ -320,7 +320,7 @@ fn t12_the_high_watermark_waits_for_a_replica_that_keeps_up_until_it_can_join() 
 }
 
 #[test]
-fn t12_the_high_watermark_does_not_wait_for_a_replica_that_was_removed_from_the_isr() {
+fn the_high_watermark_does_not_wait_for_a_replica_that_was_removed_from_the_isr() {
     // The controller removes broker 2 from the ISR because its disk is offline. Its stream is open, and it was caught
     // up until now.
     let mut test = TestLeader::replicated(&[1, 2], 1);
@@ -332,7 +332,7 @@ fn t12_the_high_watermark_does_not_wait_for_a_replica_that_was_removed_from_the_
 }
 
 #[test]
-fn t12_the_high_watermark_does_not_wait_for_a_replica_that_has_fallen_behind() {
+fn the_high_watermark_does_not_wait_for_a_replica_that_has_fallen_behind() {
     let mut test = TestLeader::replicated(&[1], 1);
     let _ = test.fetch(3, 100);
     let _ = test.fetch(2, 100);
@@ -343,7 +343,7 @@ fn t12_the_high_watermark_does_not_wait_for_a_replica_that_has_fallen_behind() {
 }
 
 #[test]
-fn t13_an_older_decision_of_the_controller_changes_nothing() {
+fn an_older_decision_of_the_controller_changes_nothing() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     let _ = test.on_view(&view(&[1, 2], 9), &[1, 2, 3]);
     let _ = test.on_view(&view(&[1, 2, 3], 8), &[1, 2, 3]);
@@ -354,7 +354,7 @@ fn t13_an_older_decision_of_the_controller_changes_nothing() {
 }
 
 #[test]
-fn a_fetch_from_a_broker_that_is_no_replica_is_refused() {
+fn a_fetch_from_a_broker_that_is_no_replica_is_rejected() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     assert_eq!(test.try_fetch(&TestLeader::fetch_at(9, 100, 100)), Err(FetchError::NotReplica { follower: b(9) }));
 }
@@ -400,7 +400,7 @@ fn near(ids: &[u32]) -> std::collections::BTreeSet<BrokerId> {
 }
 
 #[test]
-fn t26_a_consumer_is_sent_to_a_near_replica_that_is_in_sync_in_service_and_has_the_offset() {
+fn a_consumer_is_sent_to_a_near_replica_that_is_in_sync_online_and_has_the_offset() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let to = |test: &TestLeader, offset, ids: &[u32]| test.leader.preferred_replica(o(offset), &near(ids), 0);
     assert_eq!(to(&test, 50, &[2]), None, "it has said nothing in this epoch");
@@ -420,7 +420,7 @@ fn t26_a_consumer_is_sent_to_a_near_replica_that_is_in_sync_in_service_and_has_t
 }
 
 #[test]
-fn t26_consumers_are_spread_over_the_replicas_near_them() {
+fn consumers_are_spread_over_the_replicas_near_them() {
     let mut test = TestLeader::new(&[1, 2, 3], 2, Durability::Sync);
     let _ = test.fetch(2, 100);
     let _ = test.fetch(3, 100);
@@ -429,18 +429,18 @@ fn t26_consumers_are_spread_over_the_replicas_near_them() {
 }
 
 #[test]
-fn trap_58_a_replica_on_a_slow_disk_can_leave_only_if_enough_others_are_in_sync_and_usable() {
+fn a_replica_on_a_slow_disk_can_leave_only_if_enough_others_are_in_sync_and_usable() {
     assert!(view(&[1, 2, 3], 1).can_spare(b(1), 2));
     assert!(view(&[2, 3], 1).can_spare(b(1), 2), "it has left the ISR already");
     assert!(!view(&[1, 2], 1).can_spare(b(1), 2));
     assert!(view(&[1, 2], 1).can_spare(b(1), 1));
     assert!(!view(&[1], 1).can_spare(b(1), 1), "nobody else has it");
-    let damaged = PartitionView { unusable: vec![b(3)], ..view(&[1, 2, 3], 1) };
-    assert!(!damaged.can_spare(b(1), 2));
+    let corrupt = PartitionView { unusable: vec![b(3)], ..view(&[1, 2, 3], 1) };
+    assert!(!corrupt.can_spare(b(1), 2));
 }
 
 #[test]
-fn t46_a_replica_on_a_full_disk_leaves_if_another_replica_leads_or_can_lead() {
+fn a_replica_on_a_full_disk_leaves_if_another_replica_leads_or_can_lead() {
     let led_by = |leader, isr: &[u32]| PartitionView { leader, ..view(isr, 1) };
     assert!(led_by(Some(b(1)), &[1, 2, 3]).can_leave_while_full(b(1), 2));
     assert!(!led_by(Some(b(1)), &[1, 2]).can_leave_while_full(b(1), 2), "the others could not take writes either");

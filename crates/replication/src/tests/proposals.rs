@@ -29,7 +29,7 @@ fn a_proposal_states_the_leader_epoch_the_partition_epoch_and_broker_epochs() {
 }
 
 #[test]
-fn t9_a_replica_joins_only_if_it_has_reached_the_high_watermark_and_the_start_of_the_epoch() {
+fn a_replica_joins_only_if_it_has_reached_the_high_watermark_and_the_start_of_the_epoch() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     assert_eq!(test.fetch(3, 85).propose_isr, None, "beyond the high watermark, 80, yet before the epoch, 100");
     assert_eq!(members(&test.fetch(3, 100)), [(1, -1), (2, -1), (3, 13)]);
@@ -41,7 +41,7 @@ fn t9_a_replica_joins_only_if_it_has_reached_the_high_watermark_and_the_start_of
 }
 
 #[test]
-fn t9_a_replica_that_was_in_sync_a_moment_ago_still_has_to_reach_the_high_watermark_and_the_epoch() {
+fn a_replica_that_was_in_sync_a_moment_ago_still_has_to_reach_the_high_watermark_and_the_epoch() {
     // Broker 3 was in the ISR when this leader began, and was fenced since.
     let fenced = || {
         let mut test = TestLeader::replicated(&[1, 2, 3], 2);
@@ -62,10 +62,10 @@ fn t9_a_replica_that_was_in_sync_a_moment_ago_still_has_to_reach_the_high_waterm
 }
 
 #[test]
-fn t8_a_replica_that_restarted_while_the_high_watermark_stands_still_has_to_catch_up_anew() {
+fn a_replica_that_restarted_while_the_high_watermark_is_stalled_has_to_catch_up_again() {
     let mut test = TestLeader::replicated(&[1], 2);
     let _ = test.fetch(2, 100);
-    let _ = test.answer_proposal(ProposalOutcome::Refused);
+    let _ = test.respond_to_proposal(ProposalOutcome::Rejected);
     let _ = test.at(ms(500)).append(5_000);
     let mut restarted = alive(&[1, 2, 3]).as_ref().clone();
     restarted.insert(b(2), BrokerEpoch::new(40));
@@ -78,7 +78,7 @@ fn t8_a_replica_that_restarted_while_the_high_watermark_stands_still_has_to_catc
 }
 
 #[test]
-fn t9_with_durability_sync_a_replica_joins_by_what_it_has_on_disk() {
+fn with_durability_sync_a_replica_joins_by_what_it_has_on_disk() {
     let mut test = TestLeader::new(&[1, 2], 2, Durability::Sync);
     assert_eq!(test.try_fetch(&TestLeader::fetch_at(3, 100, 99)).unwrap().effects, no_effects());
     assert_eq!(
@@ -88,7 +88,7 @@ fn t9_with_durability_sync_a_replica_joins_by_what_it_has_on_disk() {
 }
 
 #[test]
-fn t10_a_replica_that_is_fenced_or_shutting_down_does_not_join() {
+fn a_replica_that_is_fenced_or_shutting_down_does_not_join() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.on_view(&view(&[1, 2], 8), &[1, 2]);
     assert_eq!(test.fetch(3, 100), no_effects());
@@ -97,14 +97,14 @@ fn t10_a_replica_that_is_fenced_or_shutting_down_does_not_join() {
 }
 
 #[test]
-fn t8_a_replica_does_not_join_while_the_metadata_shows_another_broker_epoch() {
+fn a_replica_does_not_join_while_the_metadata_shows_another_broker_epoch() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let restarted = FollowerFetch { broker_epoch: BrokerEpoch::new(40), ..TestLeader::fetch_at(3, 100, 100) };
     assert_eq!(test.try_fetch(&restarted).unwrap().effects, no_effects());
 }
 
 #[test]
-fn t11_the_high_watermark_waits_for_a_proposed_member_until_the_proposal_is_refused() {
+fn the_high_watermark_waits_for_a_proposed_member_until_the_proposal_is_rejected() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.fetch(3, 100);
     assert_eq!(test.leader.maximal_isr().into_iter().collect::<Vec<_>>(), [b(1), b(2), b(3)]);
@@ -113,11 +113,11 @@ fn t11_the_high_watermark_waits_for_a_proposed_member_until_the_proposal_is_refu
     // Broker 3 does not keep up any more. So after the refusal the high watermark does not wait for it.
     let _ = test.leader.on_session_closed(b(3), test.now);
     assert_eq!(test.leader.high_watermark(), o(100), "it may be in the ISR by now");
-    assert_eq!(test.answer_proposal(ProposalOutcome::Refused), high_watermark(110));
+    assert_eq!(test.respond_to_proposal(ProposalOutcome::Rejected), high_watermark(110));
 }
 
 #[test]
-fn t11_the_high_watermark_waits_for_a_member_that_is_to_leave_until_it_has_left() {
+fn the_high_watermark_waits_for_a_member_that_is_to_leave_until_it_has_left() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     let _ = (test.fetch(2, 100), test.fetch(3, 100));
     let _ = test.append(110);
@@ -130,46 +130,46 @@ fn t11_the_high_watermark_waits_for_a_member_that_is_to_leave_until_it_has_left(
 
 /// The leader has proposed broker 3, and the answer was lost. The stream of broker 3 has broken, and broker 2 has the
 /// whole log.
-fn with_an_unanswered_proposal() -> TestLeader {
+fn with_an_unconfirmed_proposal() -> TestLeader {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.fetch(3, 100);
     let _ = test.append(110);
     let _ = test.fetch(2, 110);
     let _ = test.leader.on_session_closed(b(3), test.now);
-    assert_eq!(test.answer_proposal(ProposalOutcome::Unknown), no_effects());
+    assert_eq!(test.respond_to_proposal(ProposalOutcome::Unknown), no_effects());
     test
 }
 
 #[test]
-fn t11_an_unanswered_proposal_counts_until_the_controller_shows_that_it_changed_nothing() {
-    for no_change in [ProposalOutcome::Refused, accepted(7)] {
-        let mut test = with_an_unanswered_proposal();
+fn an_unconfirmed_proposal_counts_until_the_controller_shows_that_it_changed_nothing() {
+    for no_change in [ProposalOutcome::Rejected, accepted(7)] {
+        let mut test = with_an_unconfirmed_proposal();
         let lifetime = test.leader.config().proposal_lifetime;
         assert_eq!(test.leader.tick(lifetime - ms(1)), no_effects(), "it may yet be on its way");
         // There is nothing to change. But the answer shows what became of the first proposal.
         test.at(lifetime);
         let effects = test.leader.tick(lifetime);
         assert_eq!((members(&effects), effects.high_watermark), (vec![(1, -1), (2, 12)], None));
-        assert_eq!(test.answer_proposal(no_change), high_watermark(110));
+        assert_eq!(test.respond_to_proposal(no_change), high_watermark(110));
     }
 }
 
 #[test]
-fn t11_an_unanswered_proposal_counts_for_as_long_as_the_controller_does_not_answer() {
+fn an_unconfirmed_proposal_counts_for_as_long_as_the_controller_does_not_respond() {
     // The controller may have accepted the proposal while this leader was cut off, and broker 3 may lead by now.
-    let mut test = with_an_unanswered_proposal();
+    let mut test = with_an_unconfirmed_proposal();
     for seconds in 1..1000 {
         let effects = test.at(Duration::from_secs(seconds)).leader.tick(Duration::from_secs(seconds));
         assert_eq!(effects.high_watermark, None);
         if effects.propose_isr.is_some() {
-            assert_eq!(test.answer_proposal(ProposalOutcome::Unknown), no_effects());
+            assert_eq!(test.respond_to_proposal(ProposalOutcome::Unknown), no_effects());
         }
     }
 }
 
 #[test]
-fn t11_the_answer_to_a_proposal_that_was_sent_too_early_does_not_settle_an_unanswered_one() {
-    let mut test = with_an_unanswered_proposal();
+fn the_response_to_a_proposal_that_was_sent_too_early_does_not_settle_an_unconfirmed_one() {
+    let mut test = with_an_unconfirmed_proposal();
     // Broker 3 is proposed again, while the first proposal may still arrive after this one.
     let _ = test.at(ms(500)).fetch(3, 110);
     assert!(test.leader.maximal_isr().contains(&b(3)));
@@ -178,37 +178,37 @@ fn t11_the_answer_to_a_proposal_that_was_sent_too_early_does_not_settle_an_unans
     // proposals.
     let _ = test.leader.on_session_closed(b(3), test.now);
     let _ = test.fetch(2, 120);
-    let effects = test.answer_proposal(ProposalOutcome::Refused);
+    let effects = test.respond_to_proposal(ProposalOutcome::Rejected);
     assert_eq!(effects.high_watermark, None);
 }
 
 #[test]
-fn t11_a_stale_proposal_counts_until_the_newer_metadata_has_arrived() {
+fn a_stale_proposal_counts_until_the_newer_metadata_has_arrived() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.fetch(3, 100);
     let _ = test.append(110);
     let _ = test.fetch(2, 110);
     let _ = test.leader.on_session_closed(b(3), test.now);
-    assert_eq!(test.answer_proposal(ProposalOutcome::Stale), no_effects());
+    assert_eq!(test.respond_to_proposal(ProposalOutcome::Stale), no_effects());
     assert_eq!(test.leader.tick(ms(9_000)), no_effects(), "neither forgotten nor proposed again");
     test.at(ms(9_001));
     assert_eq!(test.on_view(&view(&[1, 2], 8), &[1, 2, 3]), high_watermark(110));
 }
 
 #[test]
-fn t13_one_proposal_is_in_flight_at_a_time_and_late_answers_are_ignored() {
+fn one_proposal_is_in_flight_at_a_time_and_late_responses_are_ignored() {
     let mut test = TestLeader::replicated(&[1], 1);
     assert_eq!(members(&test.fetch(2, 100)), [(1, -1), (2, 12)]);
     assert_eq!(test.fetch(3, 100).propose_isr, None, "one is in flight");
     let effects = test.on_view(&view(&[1, 2], 8), &[1, 2, 3]);
     assert_eq!(members(&effects), [(1, -1), (2, 12), (3, 13)]);
     // The answer to the first proposal arrives after the metadata.
-    let _ = test.answer_proposal(accepted(8));
+    let _ = test.respond_to_proposal(accepted(8));
     assert_eq!(test.leader.isr(), [b(1), b(2)]);
 }
 
 #[test]
-fn t13_a_late_answer_to_an_older_proposal_does_not_end_the_newer_one() {
+fn a_late_response_to_an_older_proposal_does_not_end_the_newer_one() {
     let mut test = TestLeader::replicated(&[1], 1);
     let _ = test.fetch(2, 100);
     let _ = test.fetch(3, 100);
@@ -216,12 +216,12 @@ fn t13_a_late_answer_to_an_older_proposal_does_not_end_the_newer_one() {
     let _ = test.append(110);
     let _ = test.fetch(2, 110);
     let _ = test.leader.on_session_closed(b(3), test.now);
-    let _ = test.answer_proposal(ProposalOutcome::Refused);
+    let _ = test.respond_to_proposal(ProposalOutcome::Rejected);
     assert_eq!(test.leader.high_watermark(), o(100), "broker 3 may be in the ISR by the proposal of epoch 8");
 }
 
 #[test]
-fn t14_a_replica_that_is_behind_does_not_join_because_the_high_watermark_stands_still() {
+fn a_replica_that_is_behind_does_not_join_because_the_high_watermark_is_stalled() {
     let mut test = TestLeader::replicated(&[1], 2);
     let _ = test.append(5_000);
     // Broker 2 is beyond the high watermark, which stands still at 80, and beyond the start of the epoch. But it was
@@ -233,7 +233,7 @@ fn t14_a_replica_that_is_behind_does_not_join_because_the_high_watermark_stands_
 }
 
 #[test]
-fn t22_lag_is_measured_in_time_and_not_in_records() {
+fn lag_is_measured_in_time_and_not_in_records() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     let _ = (test.fetch(2, 100), test.fetch(3, 100));
     let mut end = 100;
@@ -252,7 +252,7 @@ fn t22_lag_is_measured_in_time_and_not_in_records() {
 }
 
 #[test]
-fn t22_a_follower_whose_acknowledgements_come_faster_than_its_disk_syncs_is_not_behind() {
+fn a_follower_whose_acknowledgements_come_faster_than_its_disk_syncs_is_not_behind() {
     let mut test = TestLeader::new(&[1, 2], 2, Durability::Sync);
     let _ = test.fetch(2, 100);
     // The follower fetches every millisecond, and its disk is 4 ms behind. So it never has on disk what the leader had
@@ -269,7 +269,7 @@ fn t22_a_follower_whose_acknowledgements_come_faster_than_its_disk_syncs_is_not_
 }
 
 #[test]
-fn t22_a_follower_of_an_idle_partition_is_not_behind_when_a_record_comes() {
+fn a_follower_of_an_idle_partition_is_not_behind_when_a_record_comes() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.fetch(2, 100);
     test.at(Duration::from_secs(3600));
@@ -279,7 +279,7 @@ fn t22_a_follower_of_an_idle_partition_is_not_behind_when_a_record_comes() {
 }
 
 #[test]
-fn t22_the_isr_of_a_new_leader_has_the_whole_lag_time_for_its_first_fetch() {
+fn the_isr_of_a_new_leader_has_the_whole_lag_time_for_its_first_fetch() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     assert_eq!(test.leader.tick(LAG).propose_isr, None);
     assert_eq!(members(&test.leader.tick(LAG + ms(1))), [(1, -1)]);
@@ -294,20 +294,20 @@ fn a_member_of_the_isr_that_lacks_committed_records_is_removed_at_once() {
 }
 
 #[test]
-fn a_refused_proposal_is_repeated_after_a_pause() {
+fn a_rejected_proposal_is_repeated_after_a_pause() {
     let mut test = TestLeader::replicated(&[1, 2], 2);
     let _ = test.fetch(3, 100);
-    assert_eq!(test.at(ms(10)).answer_proposal(ProposalOutcome::Refused).propose_isr, None);
+    assert_eq!(test.at(ms(10)).respond_to_proposal(ProposalOutcome::Rejected).propose_isr, None);
     assert_eq!(test.at(ms(11)).fetch(3, 100).propose_isr, None);
     assert_eq!(members(&test.leader.tick(ms(10) + test.leader.config().proposal_backoff)).len(), 3);
 }
 
 #[test]
-fn a_replica_with_a_damaged_disk_does_not_keep_others_out_of_the_isr_and_joins_once_it_is_healed() {
+fn a_replica_with_a_corrupt_disk_does_not_keep_others_out_of_the_isr_and_joins_once_it_is_healed() {
     let mut test = TestLeader::replicated(&[1], 2);
-    let damaged = PartitionView { unusable: vec![b(2)], ..view(&[1], 8) };
-    let _ = test.on_view(&damaged, &[1, 2, 3]);
-    assert_eq!(test.fetch(2, 100), no_effects(), "the controller would refuse it, and whoever else is proposed");
+    let corrupt = PartitionView { unusable: vec![b(2)], ..view(&[1], 8) };
+    let _ = test.on_view(&corrupt, &[1, 2, 3]);
+    assert_eq!(test.fetch(2, 100), no_effects(), "the controller would reject it, and whoever else is proposed");
     assert_eq!(members(&test.fetch(3, 100)), [(1, -1), (3, 13)]);
     let joined = PartitionView { unusable: vec![b(2)], ..view(&[1, 3], 9) };
     assert_eq!(test.on_view(&joined, &[1, 2, 3]), high_watermark(100));
@@ -318,7 +318,7 @@ fn a_replica_with_a_damaged_disk_does_not_keep_others_out_of_the_isr_and_joins_o
 }
 
 #[test]
-fn t19_a_leader_that_was_elected_uncleanly_reports_that_it_has_recovered() {
+fn a_leader_that_was_elected_uncleanly_reports_that_it_has_recovered() {
     let recovering = PartitionView { recovering: true, ..view(&[1], 7) };
     let log = LogOffsets::new(o(0), o(100), o(100));
     let config = config(2, Durability::Sync);
@@ -331,14 +331,14 @@ fn t19_a_leader_that_was_elected_uncleanly_reports_that_it_has_recovered() {
 }
 
 #[test]
-fn errors_of_the_controller_that_leave_the_outcome_open_are_not_taken_for_refusals() {
+fn errors_of_the_controller_that_leave_the_outcome_open_are_not_taken_for_rejections() {
     for &code in ErrorCode::ALL {
         if code.outcome() == highwater_types::Outcome::Unknown {
             assert_eq!(isr_error_outcome(code), ProposalOutcome::Unknown, "{code:?}");
         }
     }
     assert_eq!(isr_error_outcome(ErrorCode::InvalidUpdateVersion), ProposalOutcome::Stale);
-    assert_eq!(isr_error_outcome(ErrorCode::IneligibleReplica), ProposalOutcome::Refused);
+    assert_eq!(isr_error_outcome(ErrorCode::IneligibleReplica), ProposalOutcome::Rejected);
     // These errors say nothing about the state of the partition.
     for code in [ErrorCode::NotController, ErrorCode::Throttled, ErrorCode::StaleBrokerEpoch] {
         assert_eq!(isr_error_outcome(code), ProposalOutcome::Unknown, "{code:?}");
@@ -346,7 +346,7 @@ fn errors_of_the_controller_that_leave_the_outcome_open_are_not_taken_for_refusa
 }
 
 #[test]
-fn trap_59_a_follower_whose_stream_broke_leaves_idle_partitions_too_so_the_next_write_does_not_wait() {
+fn a_follower_whose_stream_broke_leaves_idle_partitions_too_so_the_next_write_does_not_wait() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     let _ = (test.fetch(2, 100), test.fetch(3, 100));
     // Nothing is written for a minute, and both streams are open.
@@ -363,7 +363,7 @@ fn trap_59_a_follower_whose_stream_broke_leaves_idle_partitions_too_so_the_next_
 }
 
 #[test]
-fn trap_59_a_write_after_the_stream_broke_gives_the_follower_no_more_time() {
+fn a_write_after_the_stream_broke_gives_the_follower_no_more_time() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     let _ = (test.fetch(2, 100), test.fetch(3, 100));
     let _ = test.leader.on_session_closed(b(3), ms(0));

@@ -113,7 +113,7 @@ impl Controller {
             let stated = member.broker_epoch != BrokerEpoch::NONE;
             let matches = self.broker_epochs.get(&member.broker) == Some(&member.broker_epoch);
             if self.fenced.contains(&member.broker) || (stated && !matches) || (is_new && !stated) {
-                return ProposalOutcome::Refused;
+                return ProposalOutcome::Rejected;
             }
         }
         let isr: Vec<_> = proposal.new_isr.iter().map(|m| m.broker).collect();

@@ -119,7 +119,7 @@ impl Controller {
                 || stated && member.broker_epoch != registered.epoch
                 || is_new && (!stated || registered.shutting_down)
             {
-                return ProposalOutcome::Refused;
+                return ProposalOutcome::Rejected;
             }
         }
         self.decide_leadership(proposal.new_isr.iter().map(|m| m.broker).collect(), None, 0);

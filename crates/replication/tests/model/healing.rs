@@ -45,7 +45,7 @@ pub fn heal(world: &mut World) -> Result<(), String> {
         let before = world.nodes[leader].log.end();
         world.append(leader, 2, true);
         if world.nodes[leader].log.end() == before {
-            return Err("a converged leader refuses an append".to_owned());
+            return Err("a converged leader rejects an append".to_owned());
         }
         appended = true;
     }

@@ -166,10 +166,10 @@ impl Node {
     }
 
     /// Handles the leader's answer to a fetch of this node.
-    pub fn on_answer(&mut self, answer: &Result<(LeaderResponse, Vec<LogRecord>), LeaderError>) {
+    pub fn on_response(&mut self, reply: &Result<(LeaderResponse, Vec<LogRecord>), LeaderError>) {
         let Role::Follower(follower) = &mut self.role else { return };
         let ends = self.log.ends();
-        let (effects, records) = match answer {
+        let (effects, records) = match reply {
             Ok((response, records)) => (follower.on_response(response, ends, &self.log.epochs), records.as_slice()),
             Err(error) => match follower.on_error(error, ends, &self.log.epochs) {
                 FollowerReaction::RestartAt(offset) => (vec![FollowerEffect::RestartAt(offset)], &[][..]),

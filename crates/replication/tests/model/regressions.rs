@@ -15,7 +15,7 @@ const fn hear_metadata(node: usize) -> Step {
 /// After three fast failovers one truncation is not enough: when the log of broker 2 is cut to 3, it still diverges at
 /// offset 2. It must not adopt the high watermark of the same answer (T4).
 #[test]
-fn t4_a_log_that_may_still_diverge_does_not_adopt_the_high_watermark() {
+fn a_log_that_may_still_diverge_does_not_adopt_the_high_watermark() {
     let setup = Setup { nodes: 4, min_insync: 1, durability: Durability::Replicated, silent: None };
     let mut steps = vec![append(2), Step::Exchange(1), Step::Exchange(2), Step::Exchange(3)];
     // Only broker 2 has the last record of the first leader.
@@ -35,7 +35,7 @@ fn t4_a_log_that_may_still_diverge_does_not_adopt_the_high_watermark() {
 /// Broker 3 has deleted everything that is committed, and the rest of its log diverges. The rest is cut, but the log
 /// keeps its start: broker 3 is in the ELR and may have to lead, and must not write the deleted offsets again.
 #[test]
-fn t5_an_eligible_replica_does_not_go_back_below_what_it_deleted() {
+fn an_eligible_replica_does_not_go_back_below_what_it_deleted() {
     let setup = Setup { nodes: 3, min_insync: 2, durability: Durability::Replicated, silent: None };
     // Broker 1 writes three records. Broker 3 becomes the leader, commits them with broker 1, and deletes them.
     let mut steps = vec![Step::Fence { node: 1, choice: 0 }, append(3), Step::Exchange(2)];

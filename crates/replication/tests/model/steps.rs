@@ -14,7 +14,7 @@ pub struct Setup {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub enum Fate {
+pub enum Delivery {
     Arrives,
     /// The message arrives now, and once more later.
     Repeats,
@@ -24,7 +24,7 @@ pub enum Fate {
 #[derive(Debug, Clone, Copy)]
 pub enum MessageKind {
     Fetches,
-    Answers,
+    Responses,
     Proposals,
     Decisions,
 }
@@ -43,10 +43,10 @@ pub enum Step {
     Message {
         of: MessageKind,
         at: usize,
-        fate: Fate,
+        delivery: Delivery,
     },
     /// The sender of a proposal stops waiting for the answer. The proposal itself may still arrive.
-    Unanswered(usize),
+    AwaitingResponse(usize),
     Sync {
         node: usize,
         sixteenths: usize,
@@ -120,10 +120,10 @@ pub fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
 fn step() -> impl Strategy<Value = Step> {
     let node = || 0usize..60;
     let sixteenths = || 0usize..=16;
-    let fate = prop_oneof![6 => Just(Fate::Arrives), 2 => Just(Fate::Repeats), 1 => Just(Fate::Lost)];
+    let delivery = prop_oneof![6 => Just(Delivery::Arrives), 2 => Just(Delivery::Repeats), 1 => Just(Delivery::Lost)];
     let traffic = prop_oneof![
         4 => Just(MessageKind::Fetches),
-        4 => Just(MessageKind::Answers),
+        4 => Just(MessageKind::Responses),
         3 => Just(MessageKind::Proposals),
         2 => Just(MessageKind::Decisions),
     ];
@@ -132,8 +132,8 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(leader, count, acks_all)| Step::Append { leader, count, acks_all }),
         10 => node().prop_map(Step::Fetch),
         22 => node().prop_map(Step::Exchange),
-        30 => (traffic, node(), fate).prop_map(|(of, at, fate)| Step::Message { of, at, fate }),
-        2 => node().prop_map(Step::Unanswered),
+        30 => (traffic, node(), delivery).prop_map(|(of, at, delivery)| Step::Message { of, at, delivery }),
+        2 => node().prop_map(Step::AwaitingResponse),
         6 => (node(), sixteenths()).prop_map(|(node, sixteenths)| Step::Sync { node, sixteenths }),
         14 => (node(), any::<bool>()).prop_map(|(node, all)| Step::Metadata { node, all }),
         3 => (node(), 0usize..6).prop_map(|(node, back)| Step::OldMetadata { node, back }),

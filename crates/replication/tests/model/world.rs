@@ -11,12 +11,12 @@ use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, PartitionE
 use crate::controller::{Controller, Image};
 use crate::log::{LogRecord, index, offset};
 use crate::node::{Node, Role};
-use crate::steps::{Fate, MessageKind, Setup, Step};
+use crate::steps::{Delivery, MessageKind, Setup, Step};
 
 const IN_FLIGHT_MAX: usize = 24;
 
 #[derive(Debug, Clone)]
-pub struct FetchAnswer {
+pub struct FetchReply {
     to: BrokerId,
     to_epoch: BrokerEpoch,
     body: Result<(LeaderResponse, Vec<LogRecord>), LeaderError>,
@@ -49,7 +49,7 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub controller: Controller,
     fetches: Vec<(BrokerId, FollowerFetch)>,
-    answers: Vec<FetchAnswer>,
+    responses: Vec<FetchReply>,
     proposals: Vec<SentProposal>,
     decisions: Vec<(u64, ProposalOutcome)>,
     calls: Vec<ProposalCall>,
@@ -87,7 +87,7 @@ impl World {
             nodes,
             controller,
             fetches: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             proposals: Vec::new(),
             decisions: Vec::new(),
             calls: Vec::new(),
@@ -123,8 +123,8 @@ impl World {
             }
             Step::Fetch(node) => self.fetch(node % count),
             Step::Exchange(node) => self.exchange(node % count),
-            Step::Message { of, at, fate } => self.handle_message(of, at, fate),
-            Step::Unanswered(at) => {
+            Step::Message { of, at, delivery } => self.handle_message(of, at, delivery),
+            Step::AwaitingResponse(at) => {
                 if !self.calls.is_empty() {
                     let call = self.calls[at % self.calls.len()].id;
                     self.deliver_decision(call, ProposalOutcome::Unknown);
@@ -232,14 +232,14 @@ impl World {
 
     pub fn exchange(&mut self, node: usize) {
         if let Some((to, fetch)) = self.next_fetch(node)
-            && let Some(answer) = self.serve_fetch(to, &fetch)
+            && let Some(response) = self.serve_fetch(to, &fetch)
         {
-            self.deliver_answer(&answer);
+            self.deliver_response(&response);
         }
         self.sync(node, 16);
     }
 
-    fn serve_fetch(&mut self, to: BrokerId, fetch: &FollowerFetch) -> Option<FetchAnswer> {
+    fn serve_fetch(&mut self, to: BrokerId, fetch: &FollowerFetch) -> Option<FetchReply> {
         let now = self.now;
         let durability = self.setup.durability;
         let node = index_of(to);
@@ -248,34 +248,34 @@ impl World {
         }
         let (body, effects) = self.nodes[node].on_fetch(fetch, durability, now);
         self.carry_out(node, effects);
-        Some(FetchAnswer { to: fetch.follower, to_epoch: fetch.broker_epoch, body })
+        Some(FetchReply { to: fetch.follower, to_epoch: fetch.broker_epoch, body })
     }
 
-    fn deliver_answer(&mut self, answer: &FetchAnswer) {
-        let node = &mut self.nodes[index_of(answer.to)];
+    fn deliver_response(&mut self, response: &FetchReply) {
+        let node = &mut self.nodes[index_of(response.to)];
         // The answer is lost if the process that asked has ended.
-        if node.up && node.broker_epoch == answer.to_epoch {
-            node.on_answer(&answer.body);
+        if node.up && node.broker_epoch == response.to_epoch {
+            node.on_response(&response.body);
         }
     }
 
-    fn handle_message(&mut self, of: MessageKind, at: usize, fate: Fate) {
+    fn handle_message(&mut self, of: MessageKind, at: usize, delivery: Delivery) {
         match of {
             MessageKind::Fetches => {
-                if let Some((to, fetch)) = take_message(&mut self.fetches, at, fate)
-                    && let Some(answer) = self.serve_fetch(to, &fetch)
+                if let Some((to, fetch)) = take_message(&mut self.fetches, at, delivery)
+                    && let Some(response) = self.serve_fetch(to, &fetch)
                 {
-                    push_message(&mut self.answers, answer);
+                    push_message(&mut self.responses, response);
                 }
             }
-            MessageKind::Answers => {
-                if let Some(answer) = take_message(&mut self.answers, at, fate) {
-                    self.deliver_answer(&answer);
+            MessageKind::Responses => {
+                if let Some(response) = take_message(&mut self.responses, at, delivery) {
+                    self.deliver_response(&response);
                 }
             }
             MessageKind::Proposals => {
-                let sent = take_message(&mut self.proposals, at, fate);
-                if let (Some(sent), Fate::Repeats) = (&sent, fate) {
+                let sent = take_message(&mut self.proposals, at, delivery);
+                if let (Some(sent), Delivery::Repeats) = (&sent, delivery) {
                     self.repeated.insert(sent.call);
                 }
                 if let Some(sent) = sent
@@ -285,7 +285,7 @@ impl World {
                 }
             }
             MessageKind::Decisions => {
-                if let Some((call, outcome)) = take_message(&mut self.decisions, at, fate) {
+                if let Some((call, outcome)) = take_message(&mut self.decisions, at, delivery) {
                     self.deliver_decision(call, outcome);
                 }
             }
@@ -301,7 +301,7 @@ impl World {
         let outcome = self.controller.alter(sent.from, sent.from_epoch, &sent.proposal);
         self.joined.extend(self.controller.view.isr.iter().copied().filter(|b| !before.contains(b)));
         // If one attempt is refused, the other one may still be accepted when it arrives.
-        let is_open = outcome == ProposalOutcome::Refused && self.repeated.contains(&sent.call);
+        let is_open = outcome == ProposalOutcome::Rejected && self.repeated.contains(&sent.call);
         Some(if is_open { ProposalOutcome::Unknown } else { outcome })
     }
 
@@ -448,7 +448,7 @@ impl World {
     /// Loses all messages in flight. Leaders that wait for the answer to a proposal are told that none came.
     pub fn lose_all_messages(&mut self) {
         self.fetches.clear();
-        self.answers.clear();
+        self.responses.clear();
         self.proposals.clear();
         self.decisions.clear();
         for call in self.calls.clone() {
@@ -459,10 +459,10 @@ impl World {
     /// Delivers every proposal and every answer to it.
     pub fn deliver_all_decisions(&mut self) {
         while !self.proposals.is_empty() {
-            self.handle_message(MessageKind::Proposals, 0, Fate::Arrives);
+            self.handle_message(MessageKind::Proposals, 0, Delivery::Arrives);
         }
         while !self.decisions.is_empty() {
-            self.handle_message(MessageKind::Decisions, 0, Fate::Arrives);
+            self.handle_message(MessageKind::Decisions, 0, Delivery::Arrives);
         }
     }
 }
@@ -478,15 +478,15 @@ fn push_message<T>(messages: &mut Vec<T>, message: T) {
     messages.push(message);
 }
 
-fn take_message<T: Clone>(messages: &mut Vec<T>, at: usize, fate: Fate) -> Option<T> {
+fn take_message<T: Clone>(messages: &mut Vec<T>, at: usize, delivery: Delivery) -> Option<T> {
     if messages.is_empty() {
         return None;
     }
     let at = at % messages.len();
-    match fate {
-        Fate::Arrives => Some(messages.remove(at)),
-        Fate::Repeats => Some(messages[at].clone()),
-        Fate::Lost => {
+    match delivery {
+        Delivery::Arrives => Some(messages.remove(at)),
+        Delivery::Repeats => Some(messages[at].clone()),
+        Delivery::Lost => {
             messages.remove(at);
             None
         }

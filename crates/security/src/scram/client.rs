@@ -25,15 +25,15 @@ pub struct ScramClientFinal {
 pub enum ScramClientError {
     #[error("the server's SCRAM message is malformed: {0:?}")]
     Malformed(String),
-    #[error("the server's answer does not belong to this login")]
+    #[error("the server's response does not belong to this login")]
     OtherLogin,
     #[error(
         "the server asks for {0} iterations; {SCRAM_ITERATIONS_MIN} to {SCRAM_ITERATIONS_MAX} are accepted, because \
          fewer are not safe and more take too long"
     )]
     Iterations(u32),
-    #[error("the server refused the login: {0}")]
-    Refused(String),
+    #[error("the server rejected the login: {0}")]
+    Rejected(String),
     #[error("the server does not know the user's credential; it may be an impostor")]
     WrongServer,
 }
@@ -85,7 +85,7 @@ impl ScramClientFinal {
         let malformed = || ScramClientError::Malformed(String::from_utf8_lossy(message).into_owned());
         let message = std::str::from_utf8(message).map_err(|_| malformed())?;
         if let Some(reason) = message.strip_prefix("e=") {
-            return Err(ScramClientError::Refused(reason.to_owned()));
+            return Err(ScramClientError::Rejected(reason.to_owned()));
         }
         let signature = message.strip_prefix("v=").and_then(|rest| rest.split(',').next()).and_then(from_base64);
         if signature.ok_or_else(malformed)?.ct_eq(&self.server_signature).into() {

@@ -90,10 +90,10 @@ fn unknown_users_get_an_ordinary_challenge_and_fail_like_a_wrong_password() {
     };
     let salt = [7; SCRAM_SALT_BYTES];
     let known = ScramCredential::from_password(mechanism, "pencil", &salt, SCRAM_ITERATIONS_DEFAULT);
-    let (known_challenge, known_answer) = login("alice", Some(&known));
-    let (challenge, answer) = login("mallory", None);
-    assert_eq!(answer, Err(ScramError::WrongPassword));
-    assert_eq!(answer, known_answer);
+    let (known_challenge, test_vector) = login("alice", Some(&known));
+    let (challenge, response) = login("mallory", None);
+    assert_eq!(response, Err(ScramError::WrongPassword));
+    assert_eq!(response, test_vector);
     assert_eq!(challenge.len(), known_challenge.len());
     // The salt stays the same, as that of an existing user does, and each name has its own.
     assert_eq!(login("mallory", None).0, challenge);
@@ -119,7 +119,7 @@ fn names_can_have_commas_and_equals_signs() {
 }
 
 #[test]
-fn malformed_messages_are_refused() {
+fn malformed_messages_are_rejected() {
     for message in [
         "",
         "n",
@@ -140,17 +140,17 @@ fn malformed_messages_are_refused() {
         "n,,n=a\0,r=x",
         "n,,n=a,r=x y",
     ] {
-        let refused = ScramClientFirst::parse(message.as_bytes());
-        assert!(matches!(refused, Err(ScramError::Malformed(_))), "{message:?}: {refused:?}");
+        let rejected = ScramClientFirst::parse(message.as_bytes());
+        assert!(matches!(rejected, Err(ScramError::Malformed(_))), "{message:?}: {rejected:?}");
     }
     assert!(ScramClientFirst::parse(b"n,,n=\xff,r=x").is_err());
     for message in ["", "c=biws", "c=biws,r=x", "c=biws,r=x,p=?", "r=x,c=biws,p=AAAA", "c=biws,p=AAAA", ",p="] {
-        let refused = challenged(&SHA_256, "n,,n=user,r=x").verify(message.as_bytes());
-        assert!(matches!(refused, Err(ScramError::Malformed(_))), "{message:?}: {refused:?}");
+        let rejected = challenged(&SHA_256, "n,,n=user,r=x").verify(message.as_bytes());
+        assert!(matches!(rejected, Err(ScramError::Malformed(_))), "{message:?}: {rejected:?}");
     }
     let short = SHA_256.client_final.replace("dHzb", "");
-    let refused = challenged(&SHA_256, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO").verify(short.as_bytes());
-    assert_eq!(refused, Err(ScramError::Malformed("its proof has a wrong length")));
+    let rejected = challenged(&SHA_256, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO").verify(short.as_bytes());
+    assert_eq!(rejected, Err(ScramError::Malformed("its proof has a wrong length")));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_client_recognises_an_impostor() {
     assert!(matches!(error("e=other-error"), Some(ScramClientError::Malformed(_))));
     let verify = |message: &str| respond(SHA_256.server_first).map(|(_, client)| client.verify(message.as_bytes()));
     assert_eq!(verify("v=AAAA"), Ok(Err(ScramClientError::WrongServer)));
-    assert_eq!(verify("e=invalid-proof"), Ok(Err(ScramClientError::Refused("invalid-proof".to_owned()))));
+    assert_eq!(verify("e=invalid-proof"), Ok(Err(ScramClientError::Rejected("invalid-proof".to_owned()))));
 }
 
 #[test]

@@ -177,7 +177,7 @@ fn check_metrics_access(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         (false, false) => "node.metrics_tls = true and node.metrics_token_file",
     };
     let what = format!(
-        "is {at}, where strangers could read the names and rates of topics and groups. Set {missing} (`highwater \
+        "is {at}, where anybody could read the names and rates of topics and groups. Set {missing} (`highwater \
          certificates --metrics-token` makes a token), or listen on 127.0.0.1, or set security.insecure = true"
     );
     mistakes.push(("node.metrics_listen", what));
@@ -305,7 +305,7 @@ fn check_broker(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         wrong("broker.controllers", format!("has {at}, which nobody can connect to"));
     }
     if it.data_dirs.is_empty() {
-        wrong("broker.data_dirs", "must name a folder".to_owned());
+        wrong("broker.data_dirs", "must name a directory".to_owned());
     }
     for (index, dir) in it.data_dirs.iter().enumerate() {
         let mut others: Vec<&Path> = it.data_dirs[..index].iter().map(AsRef::as_ref).collect();
@@ -322,7 +322,7 @@ fn check_broker(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         let value = limits.streams_per_connection_max;
         wrong(
             "limits.streams_per_connection_max",
-            format!("must be 128 or more, not {value}: clients would wait for ever"),
+            format!("must be 128 or more, not {value}: clients would wait forever"),
         );
     }
 }
@@ -489,7 +489,7 @@ mod tests {
 
     #[test]
     fn metrics_are_open_to_other_machines_only_with_tls_and_a_token() {
-        let is_refused = |host: &str, tls: bool, token: Option<&str>| {
+        let is_rejected = |host: &str, tls: bool, token: Option<&str>| {
             mistakes(|c| {
                 c.security.insecure = false;
                 (c.security.certificate, c.security.certificate_key) = (Some("a.pem".into()), Some("a.key".into()));
@@ -498,9 +498,9 @@ mod tests {
             }) == ["node.metrics_listen"]
         };
         for (tls, token) in [(false, None), (true, None), (false, Some("token"))] {
-            assert!(is_refused("0.0.0.0", tls, token) && !is_refused("127.0.0.1", tls, token), "{tls} {token:?}");
+            assert!(is_rejected("0.0.0.0", tls, token) && !is_rejected("127.0.0.1", tls, token), "{tls} {token:?}");
         }
-        assert!(!is_refused("0.0.0.0", true, Some("token")));
+        assert!(!is_rejected("0.0.0.0", true, Some("token")));
     }
 
     #[test]
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn values_out_of_range_are_refused_where_the_section_is_used() {
+    fn values_out_of_range_are_rejected_where_the_section_is_used() {
         assert_eq!(mistakes(|c| c.limits.connections_max = 0), ["limits.connections_max"]);
         assert!(
             mistakes(|c| {
@@ -560,13 +560,13 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_timeouts_are_refused() {
+    fn conflicting_timeouts_are_rejected() {
         assert_eq!(mistakes(|c| c.controller.heartbeat_ms = 100), ["controller.heartbeat_ms"]);
         assert_eq!(mistakes(|c| c.controller.election_timeout_max_ms = 150), ["controller.election_timeout_max_ms"]);
     }
 
     #[test]
-    fn folders_do_not_overlap_and_a_lone_broker_knows_a_controller() {
+    fn directories_do_not_overlap_and_a_lone_broker_knows_a_controller() {
         assert_eq!(mistakes(|c| c.broker.data_dirs.push("highwater-data/broker/2".into())), ["broker.data_dirs"]);
         assert_eq!(mistakes(|c| c.broker.data_dirs = vec!["highwater-data".into()]), ["broker.data_dirs"]);
         assert_eq!(mistakes(|c| c.node.roles = Roles::from_text("broker").unwrap()), ["broker.controllers"]);

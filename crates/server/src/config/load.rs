@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_are_refused_with_their_line_and_the_nearest_known() {
+    fn unknown_keys_are_rejected_with_their_line_and_the_nearest_known() {
         let error = parse("[broker]\nid = 1\nrak = \"a\"\n").unwrap_err();
         assert_eq!(error, "h.toml:3: there is no setting broker.rak; did you mean rack?");
         let error = parse("[broker]\nfoo = 1\n").unwrap_err();
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_values_are_refused_with_their_line_all_at_once() {
+    fn wrong_values_are_rejected_with_their_line_all_at_once() {
         let error = parse("[broker]\nid = \"x\"\nlisten = \"here\"\ndata_dirs = [1]\n").unwrap_err();
         let lines: Vec<&str> = error.lines().collect();
         assert_eq!(lines.len(), 3, "{error}");

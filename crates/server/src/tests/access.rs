@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_broker::requests::Caller;
-use highwater_findings::TroubleKind;
+use highwater_findings::ClientErrorKind;
 use highwater_metadata::{AdminCommand, CredentialChange};
 use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::v1::insight_client::InsightClient;
@@ -70,10 +70,10 @@ async fn beat_until_assigned(
     let wanted: BTreeSet<Vec<u8>> = topics.iter().map(|tp| tp.topic.as_bytes().to_vec()).collect();
     soon(async {
         loop {
-            let answer = beat(node, &request).await.unwrap();
-            let assignment = answer.assignment.unwrap_or_default();
+            let response = beat(node, &request).await.unwrap();
+            let assignment = response.assignment.unwrap_or_default();
             let found: BTreeSet<Vec<u8>> = assignment.partitions.iter().map(|of| of.topic_id.to_vec()).collect();
-            request.member_epoch = answer.member_epoch;
+            request.member_epoch = response.member_epoch;
             request.owned = Some(assignment);
             if found == wanted {
                 return request;
@@ -91,16 +91,16 @@ async fn a_member_subscribes_only_to_topics_that_it_may_see() {
     let hidden = fake.create_topic("hidden", &[1], &[]);
     let seen = fake.create_topic("seen", &[1], &[]);
     let find = || v1::FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: "g".into() };
-    let refused = soon(coordinator(&node).find_coordinator(find())).await.unwrap_err();
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+    let rejected = soon(coordinator(&node).find_coordinator(find())).await.unwrap_err();
+    assert_eq!(rejected.code(), tonic::Code::PermissionDenied);
     allow(&fake, &node, Operation::Read, ResourceType::Group, "g").await;
     allow(&fake, &node, Operation::Describe, ResourceType::Topic, "seen").await;
     ask_until_ready(|| async { coordinator(&node).find_coordinator(find()).await }).await.unwrap();
 
-    let refused = beat(&node, &joining(&["seen", "hidden"], "")).await.unwrap_err();
-    assert_eq!(refused.error_code(), ErrorCode::TopicNotAuthorized);
-    let refused = beat(&node, &joining(&["missing"], "")).await.unwrap_err();
-    assert_eq!(refused.error_code(), ErrorCode::TopicNotAuthorized, "the answer does not tell which topics exist");
+    let rejected = beat(&node, &joining(&["seen", "hidden"], "")).await.unwrap_err();
+    assert_eq!(rejected.error_code(), ErrorCode::TopicNotAuthorized);
+    let rejected = beat(&node, &joining(&["missing"], "")).await.unwrap_err();
+    assert_eq!(rejected.error_code(), ErrorCode::TopicNotAuthorized, "the response does not tell which topics exist");
     let next = beat_until_assigned(&node, joining(&[], ".*"), &[seen]).await;
     allow(&fake, &node, Operation::Describe, ResourceType::Topic, "hidden").await;
     beat_until_assigned(&node, next, &[seen, hidden]).await;
@@ -108,7 +108,7 @@ async fn a_member_subscribes_only_to_topics_that_it_may_see() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_a_member_for_a_client_has_the_rights_of_that_client() {
+async fn a_node_that_is_a_member_for_a_client_has_the_permissions_of_that_client() {
     let fake = Fake::start(1).await;
     let node = start_secured(&fake).await;
     fake.create_topic("t", &[1], &[]);
@@ -130,19 +130,19 @@ async fn a_node_that_is_a_member_for_a_client_has_the_rights_of_that_client() {
 }
 
 #[tokio::test]
-async fn a_client_that_may_not_describe_the_cluster_is_refused_and_the_report_says_so() {
+async fn a_client_that_may_not_describe_the_cluster_is_rejected_and_the_report_says_so() {
     let fake = Fake::start(1).await;
     let node = start_secured(&fake).await;
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for _ in 0..2 {
         let explained = soon(InsightClient::new(node.channel()).explain(v1::ExplainRequest::default())).await;
-        refused.push(explained.unwrap_err());
+        rejected.push(explained.unwrap_err());
     }
-    assert_eq!(refused[0].code(), tonic::Code::PermissionDenied);
+    assert_eq!(rejected[0].code(), tonic::Code::PermissionDenied);
     let report = soon(node.handle.api().insight.report(&Caller::local())).await.unwrap();
-    let clients = &report.brokers[&node.handle.api().partitions.me()].troubled_clients;
+    let clients = &report.brokers[&node.handle.api().partitions.me()].client_errors;
     let found: Vec<_> = clients.iter().map(|it| (it.kind, &*it.address, it.requests, &*it.reason)).collect();
-    assert_eq!(found, [(TroubleKind::Denied, "127.0.0.1", 2, refused[0].message())]);
+    assert_eq!(found, [(ClientErrorKind::Denied, "127.0.0.1", 2, rejected[0].message())]);
     node.stop().await;
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_broker::requests::{Caller, CommitOffsets, CoordinatorRequests, JoinResult, names};
 use highwater_coordination::group::{
-    JoinAnswer, JoinRequest, JoinedMember, LeavingMember, OffsetCommit, Protocol, SyncRequest,
+    JoinReply, JoinRequest, JoinedMember, LeavingMember, OffsetCommit, Protocol, SyncRequest,
 };
 use highwater_protocol::status_from_error;
 use highwater_protocol::v1::{self, CoordinatorKind};
@@ -86,19 +86,15 @@ async fn try_join(node: &Node, request: JoinRequest) -> Result<JoinResult, Reque
     send_until_ready(|| requests(node).join_group(&CALLER, request.clone())).await
 }
 
-async fn join(node: &Node, request: JoinRequest) -> JoinAnswer {
+async fn join(node: &Node, request: JoinRequest) -> JoinReply {
     match try_join(node, request).await.unwrap() {
-        JoinResult::Joined(answer) => answer,
+        JoinResult::Joined(response) => response,
         other => panic!("{other:?}"),
     }
 }
 
 /// Fetches the member's assignment. `assignments`: those that the leader has made.
-async fn sync_with(
-    node: &Node,
-    of: &JoinAnswer,
-    assignments: BTreeMap<MemberId, Bytes>,
-) -> Result<Bytes, RequestError> {
+async fn sync_with(node: &Node, of: &JoinReply, assignments: BTreeMap<MemberId, Bytes>) -> Result<Bytes, RequestError> {
     let request = SyncRequest {
         group: group(),
         member: of.member.clone(),
@@ -113,12 +109,12 @@ async fn sync_with(
 }
 
 /// Every member is assigned its own id.
-async fn sync(node: &Node, of: &JoinAnswer) -> Result<Bytes, RequestError> {
+async fn sync(node: &Node, of: &JoinReply) -> Result<Bytes, RequestError> {
     let own = |it: &JoinedMember| (it.member.clone(), Bytes::copy_from_slice(it.member.as_str().as_bytes()));
     sync_with(node, of, of.members.iter().map(own).collect()).await
 }
 
-async fn heartbeat(node: &Node, of: &JoinAnswer) -> Result<(), RequestError> {
+async fn heartbeat(node: &Node, of: &JoinReply) -> Result<(), RequestError> {
     let member = &of.member;
     let generation = of.generation;
     send_until_ready(|| requests(node).classic_heartbeat(&CALLER, group(), member.clone(), generation, None)).await
@@ -126,7 +122,7 @@ async fn heartbeat(node: &Node, of: &JoinAnswer) -> Result<(), RequestError> {
 
 async fn commit(
     node: &Node,
-    of: &JoinAnswer,
+    of: &JoinReply,
     offsets: &[(TopicPartition, &str)],
 ) -> Result<Vec<Option<ErrorCode>>, RequestError> {
     let offset = |(tp, metadata): &(TopicPartition, &str)| OffsetCommit {
@@ -151,7 +147,7 @@ async fn describe(node: &Node) -> v1::DescribeGroupResponse {
 }
 
 /// Checks that both members get their assignments.
-async fn check_assignments(node: &Node, one: &JoinAnswer, two: &JoinAnswer) {
+async fn check_assignments(node: &Node, one: &JoinReply, two: &JoinReply) {
     let (first, second) = tokio::join!(sync(node, one), sync(node, two));
     assert_eq!(first.unwrap(), one.member.as_str());
     assert_eq!(second.unwrap(), two.member.as_str());
@@ -202,7 +198,7 @@ async fn a_classic_group_keeps_its_generation_when_its_coordinator_moves() {
     Box::pin(check_assignments(next, &one, &two)).await;
     heartbeat(next, &one).await.unwrap();
     assert_eq!(commit(next, &two, &[(data, "")]).await.unwrap(), [None]);
-    let old = JoinAnswer { generation: Generation::new(1), ..two.clone() };
+    let old = JoinReply { generation: Generation::new(1), ..two.clone() };
     assert_eq!(commit(next, &old, &[(data, "")]).await.unwrap_err().code, ErrorCode::IllegalGeneration);
 
     let leaving = |member: &MemberId| LeavingMember { member: Some(member.clone()), instance: None };
@@ -234,7 +230,7 @@ async fn a_classic_consumer_continues_while_its_group_changes_to_kip_848_and_bac
         protocols: protocols.clone(),
         ..joining(member)
     };
-    let sync_consumer = |of: &JoinAnswer, leads: bool| {
+    let sync_consumer = |of: &JoinReply, leads: bool| {
         let assignment = leads.then(|| (of.member.clone(), Bytes::from_static(assigned)));
         let node = &node;
         let of = of.clone();

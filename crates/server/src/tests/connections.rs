@@ -75,7 +75,7 @@ async fn a_connection_that_sends_nothing_or_too_little_is_closed() {
 /// The client has begun to speak HTTP/2. After that it sends nothing, not even answers to pings, and does not close
 /// the connection.
 #[tokio::test]
-async fn a_connection_that_does_not_answer_pings_is_closed() {
+async fn a_connection_that_does_not_respond_to_pings_is_closed() {
     let mut test = TestBroker::start_with(SimDisk::new(1), |config| config.limits.keepalive_ms = 100).await;
     let mut stream = connect(&test).await;
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -126,7 +126,7 @@ async fn connections_from_an_address_that_has_used_up_its_quota_are_closed_at_on
 }
 
 #[tokio::test]
-async fn trap_57_another_node_gets_in_where_clients_hold_all_connections() {
+async fn another_node_gets_in_where_clients_hold_all_connections() {
     let test = TestBroker::start_with(SimDisk::new(1), |config| config.limits.connections_max = 32).await;
     let mut clients = Vec::new();
     for _ in 0..16 {
@@ -139,7 +139,7 @@ async fn trap_57_another_node_gets_in_where_clients_hold_all_connections() {
 }
 
 #[tokio::test]
-async fn trap_57_another_node_gets_in_where_silent_connections_have_filled_the_port_for_nodes() {
+async fn another_node_gets_in_where_silent_connections_have_filled_the_port_for_nodes() {
     let test = TestBroker::start_with(SimDisk::new(1), |config| config.limits.connections_max = 32).await;
     let mut silent = Vec::new();
     for _ in 0..100 {
@@ -178,7 +178,7 @@ async fn a_message_that_is_too_large_ends_its_own_stream_only() {
     }
     let mut bystander = bystander;
     bystander.send(produce_request(2, Acks::All, &[(tp, batch(&["a"]))])).await;
-    assert_eq!(bystander.answer().await.request_id, 2);
+    assert_eq!(bystander.next_response().await.request_id, 2);
     still_serves(&mut test).await;
 }
 

@@ -168,10 +168,10 @@ async fn p1_internal_topics_are_created_only_once_there_are_enough_brokers_for_t
     let mut nodes = vec![start(&fake, 1, SimDisk::new(1)).await];
     let request = v1::FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: "g".into() };
     let status = soon(coordinator(&nodes[0]).find_coordinator(request)).await.unwrap_err();
-    let refused = error_from_status(&status);
-    assert_eq!(refused.error_code(), ErrorCode::CoordinatorNotAvailable);
+    let rejected = error_from_status(&status);
+    assert_eq!(rejected.error_code(), ErrorCode::CoordinatorNotAvailable);
     for part in ["__consumer_offsets", "needs as many brokers", "internal_topics_replication_factor"] {
-        assert!(refused.message.contains(part), "{part} in {}", refused.message);
+        assert!(rejected.message.contains(part), "{part} in {}", rejected.message);
     }
     for id in 2..=3 {
         nodes.push(start(&fake, id, SimDisk::new(id.into())).await);
@@ -197,7 +197,7 @@ async fn a_broker_names_the_coordinator_and_a_new_leader_continues_with_its_stat
     let producer = init_producer(&coordinating, "t").await.unwrap();
     // The other broker may not know the internal topic yet, and then answers with another error.
     let request = v1::DescribeTransactionRequest { transactional_id: "t".into() };
-    let refused = soon(async {
+    let rejected = soon(async {
         loop {
             let status = coordinator(&nodes[0]).describe_transaction(request.clone()).await.unwrap_err();
             let error = error_from_status(&status);
@@ -208,9 +208,9 @@ async fn a_broker_names_the_coordinator_and_a_new_leader_continues_with_its_stat
         }
     })
     .await;
-    let leader = refused.leader.unwrap();
+    let leader = rejected.leader.unwrap();
     assert_eq!((leader.node_id, leader.port), (found.broker_id.into(), u32::from(coordinating.handle.port())));
-    assert!(!refused.outcome_unknown);
+    assert!(!rejected.outcome_unknown);
 
     coordinating.stop().await;
     let next = find_coordinator(&nodes[0], "t").await.broker_id;
@@ -231,12 +231,12 @@ async fn clients_can_t_change_internal_topics() {
     let create = v1::CreateTopicRequest { name: GROUPS_TOPIC.into(), partitions: 1, ..Default::default() };
     let delete = v1::DeleteTopicRequest { name: TRANSACTIONS_TOPIC.into(), ..v1::DeleteTopicRequest::default() };
     let alter = v1::AlterTopicRequest { name: TRANSACTIONS_TOPIC.into(), partitions: 32, ..Default::default() };
-    let refused = [
+    let rejected = [
         soon(admin.create_topic(create)).await.unwrap_err(),
         soon(admin.delete_topic(delete)).await.unwrap_err(),
         soon(admin.alter_topic(alter)).await.unwrap_err(),
     ];
-    for status in refused {
+    for status in rejected {
         assert_eq!(error_from_status(&status).error_code(), ErrorCode::InvalidTopicName);
     }
     let topic = fake.image().topic_by_name(TRANSACTIONS_TOPIC).unwrap().id;

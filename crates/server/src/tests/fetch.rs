@@ -11,7 +11,7 @@ use super::harness::*;
 const LONG: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn t26_consumers_never_see_uncommitted_records() {
+async fn consumers_never_see_uncommitted_records() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     for value in ["a", "b", "c"] {
@@ -27,7 +27,7 @@ async fn t26_consumers_never_see_uncommitted_records() {
 }
 
 #[tokio::test]
-async fn an_offset_out_of_range_is_refused_with_the_valid_range() {
+async fn an_offset_out_of_range_is_rejected_with_the_valid_range() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["a", "b", "c"])).await;
@@ -48,11 +48,11 @@ async fn a_long_poll_ends_when_records_are_committed() {
     let mut consumer = test.consumer().await;
     consumer.send(fetch_request(9, LONG, &[(tp, 0)])).await;
     test.produce_to(tp, Acks::Leader, batch(&["a"])).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.acknowledge(tp, 2, 1);
-    let answer = consumer.answer().await;
-    assert_eq!(answer.request_id, 9);
-    assert_eq!(records(&answer.partitions[0], 0), [(0, "a".to_owned())]);
+    let response = consumer.next_response().await;
+    assert_eq!(response.request_id, 9);
+    assert_eq!(records(&response.partitions[0], 0), [(0, "a".to_owned())]);
 }
 
 #[tokio::test]
@@ -62,15 +62,15 @@ async fn a_long_poll_ends_empty_after_its_time() {
     let mut consumer = test.consumer().await;
     let start = Instant::now();
     consumer.send(fetch_request(1, Duration::from_millis(80), &[(tp, 0)])).await;
-    let answer = consumer.answer().await;
-    assert!(answer.partitions.is_empty() && answer.error.is_none());
+    let response = consumer.next_response().await;
+    assert!(response.partitions.is_empty() && response.error.is_none());
     assert!(start.elapsed() >= Duration::from_millis(80));
 }
 
 /// After `max_wait_ms`, a long poll is answered with the records that there are, even if they are fewer than
 /// `min_bytes`.
 #[tokio::test]
-async fn a_long_poll_waits_for_min_bytes_but_not_for_ever() {
+async fn a_long_poll_waits_for_min_bytes_but_not_forever() {
     let mut test = TestBroker::start().await;
     let topic = test.create_topic(2, &[ME], &[]).await;
     let a = partition_of(topic, 0);
@@ -81,43 +81,43 @@ async fn a_long_poll_waits_for_min_bytes_but_not_for_ever() {
     asked.min_bytes = 2 * size;
     consumer.send(asked.clone()).await;
     test.produce_to(a, Acks::All, batch(&["a"])).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.produce_to(b, Acks::All, batch(&["b"])).await;
-    assert_eq!(consumer.answer().await.partitions.len(), 2);
+    assert_eq!(consumer.next_response().await.partitions.len(), 2);
     asked.min_bytes = 100 * size;
     asked.max_wait_ms = 50;
     consumer.send(asked).await;
-    assert_eq!(consumer.answer().await.partitions.len(), 2);
+    assert_eq!(consumer.next_response().await.partitions.len(), 2);
 }
 
 #[tokio::test]
-async fn t25_a_long_poll_ends_when_leadership_moves_and_names_the_new_leader() {
+async fn a_long_poll_ends_when_leadership_moves_and_names_the_new_leader() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     let mut consumer = test.consumer().await;
     consumer.send(fetch_request(1, LONG, &[(tp, 0)])).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.change(tp, |state| state.leader = Some(broker(2))).await;
-    let answer = consumer.answer().await;
-    assert_eq!(error_code(&answer.partitions[0].error), ErrorCode::NotLeader);
-    assert_eq!(answer.partitions[0].error.clone().unwrap().leader.unwrap().node_id, 2);
+    let response = consumer.next_response().await;
+    assert_eq!(error_code(&response.partitions[0].error), ErrorCode::NotLeader);
+    assert_eq!(response.partitions[0].error.clone().unwrap().leader.unwrap().node_id, 2);
 }
 
 #[tokio::test]
-async fn t25_a_long_poll_in_an_old_leader_epoch_is_fenced_when_the_epoch_changes() {
+async fn a_long_poll_in_an_old_leader_epoch_is_fenced_when_the_epoch_changes() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     let mut consumer = test.consumer().await;
     let mut asked = fetch_request(1, LONG, &[(tp, 0)]);
     asked.partitions[0].leader_epoch = 0;
     consumer.send(asked).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     let mut state = test.image.partition(tp).unwrap().clone();
     state.leader_epoch = LeaderEpoch::new(2);
     state.partition_epoch = state.partition_epoch.next();
     test.replay(highwater_metadata::Record::PartitionChanged { partition: tp, state });
     test.apply().await;
-    assert_eq!(error_code(&consumer.answer().await.partitions[0].error), ErrorCode::FencedLeaderEpoch);
+    assert_eq!(error_code(&consumer.next_response().await.partitions[0].error), ErrorCode::FencedLeaderEpoch);
 }
 
 #[tokio::test]
@@ -126,10 +126,10 @@ async fn a_long_poll_ends_when_its_topic_is_deleted() {
     let topic = test.create_topic(1, &[ME], &[]).await;
     let mut consumer = test.consumer().await;
     consumer.send(fetch_request(1, LONG, &[(partition_of(topic, 0), 0)])).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.replay(highwater_metadata::Record::TopicDeleted { topic, at: TimestampMs::NONE });
     test.apply().await;
-    assert_eq!(error_code(&consumer.answer().await.partitions[0].error), ErrorCode::UnknownTopicId);
+    assert_eq!(error_code(&consumer.next_response().await.partitions[0].error), ErrorCode::UnknownTopicId);
 }
 
 #[tokio::test]
@@ -141,15 +141,15 @@ async fn several_requests_of_one_stream_can_be_open_at_the_same_time() {
     let mut consumer = test.consumer().await;
     consumer.send(fetch_request(1, LONG, &[(a, 0)])).await;
     consumer.send(fetch_request(2, LONG, &[(b, 0)])).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.produce_to(b, Acks::All, batch(&["b"])).await;
-    assert_eq!(consumer.answer().await.request_id, 2);
+    assert_eq!(consumer.next_response().await.request_id, 2);
     test.produce_to(a, Acks::All, batch(&["a"])).await;
-    assert_eq!(consumer.answer().await.request_id, 1);
+    assert_eq!(consumer.next_response().await.request_id, 1);
 }
 
 #[tokio::test]
-async fn answers_respect_max_bytes_except_for_the_first_batch() {
+async fn responses_respect_max_bytes_except_for_the_first_batch() {
     let mut test = TestBroker::start().await;
     let topic = test.create_topic(3, &[ME], &[]).await;
     let value = "x".repeat(1_000);
@@ -165,8 +165,8 @@ async fn answers_respect_max_bytes_except_for_the_first_batch() {
         let mut asked = fetch_request(1, LONG, &all);
         asked.max_bytes = max_bytes as u32;
         consumer.send(asked).await;
-        let answer = consumer.answer().await;
-        let bytes: usize = answer.partitions.iter().map(|result| result.records.len()).sum();
+        let response = consumer.next_response().await;
+        let bytes: usize = response.partitions.iter().map(|result| result.records.len()).sum();
         assert_eq!(bytes, batches * size, "max_bytes {max_bytes}");
     }
     // With room for one batch only, all partitions still get their turns.
@@ -175,7 +175,7 @@ async fn answers_respect_max_bytes_except_for_the_first_batch() {
         let mut asked = fetch_request(1, LONG, &all);
         asked.max_bytes = 1;
         consumer.send(asked).await;
-        seen.insert(consumer.answer().await.partitions[0].partition);
+        seen.insert(consumer.next_response().await.partitions[0].partition);
     }
     assert_eq!(seen.len(), 3);
 }
@@ -190,14 +190,14 @@ async fn records_that_are_not_cached_are_read_from_files() {
         assert_eq!(test.produce_to(tp, Acks::All, batch(&[&value])).await.error, None);
     }
     let mut next = 0;
-    let mut answers = 0;
+    let mut responses = 0;
     while next < 100 {
         let read = test.read(tp, next).await;
         assert_eq!(read[0].0, next);
         next = read.last().unwrap().0 + 1;
-        answers += 1;
+        responses += 1;
     }
-    assert!(answers > 1, "one answer has records of one segment only");
+    assert!(responses > 1, "one response has records of one segment only");
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn only_records_that_are_read_from_files_take_a_share_of_the_read_budget()
     (asked.partitions[0].max_bytes, asked.partitions[1].max_bytes) = (1 << 10, 1 << 20);
     asked.min_bytes = 1 << 10;
     consumer.send(asked).await;
-    assert_eq!(consumer.answer().await.partitions.len(), 2);
+    assert_eq!(consumer.next_response().await.partitions.len(), 2);
 }
 
 #[tokio::test]
@@ -234,28 +234,28 @@ async fn a_consumer_of_truncated_records_is_told_where_the_logs_diverge() {
     let mut asked = fetch_request(1, LONG, &[(tp, 3)]);
     asked.partitions[0].last_fetched_epoch = 1;
     consumer.send(asked.clone()).await;
-    let result = consumer.answer().await.partitions.remove(0);
+    let result = consumer.next_response().await.partitions.remove(0);
     assert_eq!(error_code(&result.error), ErrorCode::LogTruncated);
     let diverging = result.diverging.unwrap();
     assert_eq!((diverging.leader_epoch, diverging.end_offset), (0, 2));
     asked.partitions[0].last_fetched_epoch = 0;
     asked.partitions[0].fetch_offset = 2;
     consumer.send(asked).await;
-    assert_eq!(consumer.answer().await.partitions[0].error, None);
+    assert_eq!(consumer.next_response().await.partitions[0].error, None);
 }
 
 #[tokio::test]
-async fn malformed_requests_are_refused_and_the_stream_continues() {
+async fn malformed_requests_are_rejected_and_the_stream_continues() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     let mut consumer = test.consumer().await;
     let mut asked = fetch_request(4, LONG, &[(tp, 0)]);
     asked.partitions[0].topic_id = bytes::Bytes::from_static(b"?");
     consumer.send(asked).await;
-    let answer = consumer.answer().await;
-    assert_eq!((answer.request_id, error_code(&answer.error)), (4, ErrorCode::InvalidRequest));
+    let response = consumer.next_response().await;
+    assert_eq!((response.request_id, error_code(&response.error)), (4, ErrorCode::InvalidRequest));
     consumer.send(fetch_request(5, LONG, &[])).await;
-    assert_eq!(consumer.answer().await.request_id, 5);
+    assert_eq!(consumer.next_response().await.request_id, 5);
 }
 
 #[tokio::test]
@@ -264,9 +264,9 @@ async fn a_stopping_broker_ends_the_stream_with_the_reason() {
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     let mut consumer = test.consumer().await;
     consumer.send(fetch_request(1, LONG, &[(tp, 0)])).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.tasks.stopping.cancel();
-    let status = soon(consumer.answers.message()).await.unwrap_err();
+    let status = soon(consumer.responses.message()).await.unwrap_err();
     let error = highwater_protocol::error_from_status(&status);
     assert_eq!(error.error_code(), ErrorCode::BrokerShuttingDown);
 }

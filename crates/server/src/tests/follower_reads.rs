@@ -47,11 +47,11 @@ fn replicate(test: &TestBroker, tp: TopicPartition, base: i64, values: &[&str], 
 async fn fetch_one(test: &TestBroker, request: v1::FetchRequest) -> Option<v1::FetchPartitionResult> {
     let mut consumer = test.consumer().await;
     consumer.send(request).await;
-    consumer.answer().await.partitions.pop()
+    consumer.next_response().await.partitions.pop()
 }
 
 #[tokio::test]
-async fn t26_an_in_sync_follower_serves_committed_records_to_consumers_that_state_their_rack() {
+async fn an_in_sync_follower_serves_committed_records_to_consumers_that_state_their_rack() {
     let (test, tp) = start_follower(&["a", "b"], 0).await;
     assert_eq!(
         fetch_one(&test, fetch_from_rack_b(Duration::ZERO, tp, 0)).await,
@@ -68,13 +68,13 @@ async fn t26_an_in_sync_follower_serves_committed_records_to_consumers_that_stat
 }
 
 #[tokio::test]
-async fn t26_a_follower_outside_the_isr_serves_nothing() {
+async fn a_follower_outside_the_isr_serves_nothing() {
     let (mut test, tp) = start_follower(&["a"], 1).await;
     let mut consumer = test.consumer().await;
     consumer.send(fetch_from_rack_b(LONG, tp, 1)).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.change(tp, |state| state.isr = vec![broker(2), broker(3)]).await;
-    let waited = consumer.answer().await.partitions.remove(0);
+    let waited = consumer.next_response().await.partitions.remove(0);
     let error = waited.error.clone().unwrap();
     assert_eq!((error_code(&waited.error), error.leader.map(|hint| hint.node_id)), (ErrorCode::NotLeader, Some(2)));
     let now = fetch_one(&test, fetch_from_rack_b(Duration::ZERO, tp, 0)).await.unwrap();
@@ -82,24 +82,24 @@ async fn t26_a_follower_outside_the_isr_serves_nothing() {
 }
 
 #[tokio::test]
-async fn t25_a_long_poll_at_a_follower_ends_when_the_high_watermark_or_the_leader_epoch_changes() {
+async fn a_long_poll_at_a_follower_ends_when_the_high_watermark_or_the_leader_epoch_changes() {
     let (mut test, tp) = start_follower(&["a"], 0).await;
     let mut consumer = test.consumer().await;
     consumer.send(fetch_from_rack_b(LONG, tp, 0)).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     replicate(&test, tp, 1, &[], 1);
-    assert_eq!(records(&consumer.answer().await.partitions[0], 0), [(0, "a".to_owned())]);
+    assert_eq!(records(&consumer.next_response().await.partitions[0], 0), [(0, "a".to_owned())]);
     let mut asked = fetch_from_rack_b(LONG, tp, 1);
     asked.partitions[0].leader_epoch = 0;
     consumer.send(asked).await;
-    consumer.expect_no_answer().await;
+    consumer.expect_no_response().await;
     test.change(tp, |state| state.leader = Some(broker(3))).await;
-    let answer = consumer.answer().await;
-    assert_eq!(error_code(&answer.partitions[0].error), ErrorCode::FencedLeaderEpoch);
+    let response = consumer.next_response().await;
+    assert_eq!(error_code(&response.partitions[0].error), ErrorCode::FencedLeaderEpoch);
 }
 
 #[tokio::test]
-async fn t26_a_follower_distinguishes_offsets_that_it_may_still_get_from_offsets_out_of_range() {
+async fn a_follower_distinguishes_offsets_that_it_may_still_get_from_offsets_out_of_range() {
     let (test, tp) = start_follower(&["a", "b"], 1).await;
     // The follower's log ends at offset 2, and its high watermark is 1. So a consumer at offset 2 waits. That holds
     // even if the consumer's last epoch is unknown here, because epochs above the high watermark are not compared.
@@ -144,12 +144,12 @@ async fn start_in_racks(fake: &Fake) -> (Vec<Node>, TopicPartition) {
 async fn fetch_at(node: &Node, request: v1::FetchRequest) -> Option<v1::FetchPartitionResult> {
     let (requests, outbound) = tokio::sync::mpsc::channel(1);
     requests.send(request).await.unwrap();
-    let mut answers = soon(DataClient::new(node.channel()).fetch(ReceiverStream::new(outbound))).await.unwrap();
-    soon(answers.get_mut().message()).await.unwrap().unwrap().partitions.pop()
+    let mut responses = soon(DataClient::new(node.channel()).fetch(ReceiverStream::new(outbound))).await.unwrap();
+    soon(responses.get_mut().message()).await.unwrap().unwrap().partitions.pop()
 }
 
 #[tokio::test]
-async fn t26_the_leader_refers_a_consumer_to_the_replica_in_its_rack_which_gets_new_records_soon() {
+async fn the_leader_refers_a_consumer_to_the_replica_in_its_rack_which_gets_new_records_soon() {
     let fake = Fake::start(1).await;
     let (nodes, tp) = start_in_racks(&fake).await;
     assert_eq!(nodes[0].produce(tp, "first").await.error, None);
@@ -158,7 +158,7 @@ async fn t26_the_leader_refers_a_consumer_to_the_replica_in_its_rack_which_gets_
     // The leader serves the consumer itself if the consumer asks for that, is in the leader's rack, is in a rack
     // without a replica, or states no rack.
     let mut stays = fetch_from_rack_b(LONG, tp, 0);
-    stays.partitions[0].not_elsewhere = true;
+    stays.partitions[0].no_redirect = true;
     for request in [
         stays,
         v1::FetchRequest { rack: "a".into(), ..fetch_from_rack_b(LONG, tp, 0) },
@@ -182,7 +182,7 @@ async fn t26_the_leader_refers_a_consumer_to_the_replica_in_its_rack_which_gets_
 }
 
 #[tokio::test]
-async fn t32_read_committed_at_a_follower_ends_before_the_first_open_transaction() {
+async fn read_committed_at_a_follower_ends_before_the_first_open_transaction() {
     let fake = Fake::start(1).await;
     let (nodes, tp) = start_in_racks(&fake).await;
     find_coordinator(&nodes[0], "x").await;

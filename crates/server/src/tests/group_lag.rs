@@ -59,8 +59,8 @@ async fn lag_counts_from_the_first_record_until_the_group_commits_whichever_brok
     let node = &nodes[found.broker_id as usize - 1];
 
     let unknown = v1::DescribeGroupLagRequest { group_id: "g".into() };
-    let refused = ask_until_ready(|| async { coordinator(node).describe_group_lag(unknown.clone()).await }).await;
-    assert_eq!(refused.unwrap_err().error_code(), ErrorCode::GroupIdNotFound);
+    let rejected = ask_until_ready(|| async { coordinator(node).describe_group_lag(unknown.clone()).await }).await;
+    assert_eq!(rejected.unwrap_err().error_code(), ErrorCode::GroupIdNotFound);
     let subscription = v1::GroupSubscription { topics: vec!["one".into(), "two".into()], ..Default::default() };
     let mut beat = v1::GroupHeartbeatRequest {
         group_id: "g".into(),

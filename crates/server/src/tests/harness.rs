@@ -149,15 +149,15 @@ impl TestBroker {
 
     pub async fn producer(&self) -> Producer {
         let (requests, outbound) = mpsc::channel(64);
-        let answers = soon(self.client().produce(ReceiverStream::new(outbound))).await.unwrap().into_inner();
-        Producer { requests: Some(requests), answers }
+        let responses = soon(self.client().produce(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+        Producer { requests: Some(requests), responses }
     }
 
     /// Sends one request on a stream of its own, and returns the answer.
     pub async fn produce(&self, request: v1::ProduceRequest) -> v1::ProduceResponse {
         let mut producer = self.producer().await;
         producer.send(request).await;
-        producer.answer().await
+        producer.next_response().await
     }
 
     /// Appends `batch` to one partition, and returns the result.
@@ -170,15 +170,15 @@ impl TestBroker {
 
     pub async fn consumer(&self) -> Consumer {
         let (requests, outbound) = mpsc::channel(64);
-        let answers = soon(self.client().fetch(ReceiverStream::new(outbound))).await.unwrap().into_inner();
-        Consumer { requests: Some(requests), answers }
+        let responses = soon(self.client().fetch(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+        Consumer { requests: Some(requests), responses }
     }
 
     /// Fetches from one partition, without waiting for records.
     pub async fn fetch(&self, tp: TopicPartition, offset: i64) -> v1::FetchResponse {
         let mut consumer = self.consumer().await;
         consumer.send(fetch_request(1, Duration::ZERO, &[(tp, offset)])).await;
-        consumer.answer().await
+        consumer.next_response().await
     }
 
     /// Returns the offsets and values of a partition's records, from `offset` on.
@@ -201,52 +201,52 @@ pub(super) fn records(result: &v1::FetchPartitionResult, offset: i64) -> Vec<(i6
 /// A stream of produce requests.
 pub(crate) struct Producer {
     requests: Option<mpsc::Sender<v1::ProduceRequest>>,
-    answers: Streaming<v1::ProduceResponse>,
+    responses: Streaming<v1::ProduceResponse>,
 }
 
 impl Producer {
     pub async fn send(&self, request: v1::ProduceRequest) {
         soon(self.requests.as_ref().unwrap().send(request)).await.unwrap();
     }
-    pub async fn answer(&mut self) -> v1::ProduceResponse {
-        soon(self.answers.message()).await.unwrap().expect("an answer")
+    pub async fn next_response(&mut self) -> v1::ProduceResponse {
+        soon(self.responses.message()).await.unwrap().expect("a response")
     }
     /// Checks that no answer arrives for a while.
-    pub async fn expect_no_answer(&mut self) {
-        let answer = tokio::time::timeout(Duration::from_millis(100), self.answers.message()).await;
-        assert!(answer.is_err(), "{answer:?}");
+    pub async fn expect_no_response(&mut self) {
+        let response = tokio::time::timeout(Duration::from_millis(100), self.responses.message()).await;
+        assert!(response.is_err(), "{response:?}");
     }
     /// Returns the error of the stream. `None`: the next message is an answer, or the stream has ended without an
     /// error.
     pub async fn next_status(&mut self) -> Option<tonic::Status> {
-        soon(self.answers.message()).await.err()
+        soon(self.responses.message()).await.err()
     }
     pub fn end_requests(&mut self) {
         self.requests = None;
     }
     /// Returns whether the stream ends now, without an error.
     pub async fn ended(&mut self) -> bool {
-        soon(self.answers.message()).await.unwrap().is_none()
+        soon(self.responses.message()).await.unwrap().is_none()
     }
 }
 
 /// A stream of fetch requests.
 pub(crate) struct Consumer {
     requests: Option<mpsc::Sender<v1::FetchRequest>>,
-    pub answers: Streaming<v1::FetchResponse>,
+    pub responses: Streaming<v1::FetchResponse>,
 }
 
 impl Consumer {
     pub async fn send(&self, request: v1::FetchRequest) {
         soon(self.requests.as_ref().unwrap().send(request)).await.unwrap();
     }
-    pub async fn answer(&mut self) -> v1::FetchResponse {
-        soon(self.answers.message()).await.unwrap().expect("an answer")
+    pub async fn next_response(&mut self) -> v1::FetchResponse {
+        soon(self.responses.message()).await.unwrap().expect("a response")
     }
     /// Checks that no answer arrives for a while.
-    pub async fn expect_no_answer(&mut self) {
-        let answer = tokio::time::timeout(Duration::from_millis(100), self.answers.message()).await;
-        assert!(answer.is_err(), "{answer:?}");
+    pub async fn expect_no_response(&mut self) {
+        let response = tokio::time::timeout(Duration::from_millis(100), self.responses.message()).await;
+        assert!(response.is_err(), "{response:?}");
     }
 }
 
@@ -278,7 +278,7 @@ pub(super) fn fetch_request(
         leader_epoch: -1,
         last_fetched_epoch: -1,
         max_bytes: 0,
-        not_elsewhere: false,
+        no_redirect: false,
     };
     v1::FetchRequest {
         request_id,

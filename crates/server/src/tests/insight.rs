@@ -9,7 +9,7 @@ use highwater_metadata::NodeCommand;
 use highwater_protocol::error_from_status;
 use highwater_protocol::v1::explain_request::Subject;
 use highwater_protocol::v1::insight_client::InsightClient;
-use highwater_protocol::v1::{self, BrokerStanding};
+use highwater_protocol::v1::{self, BrokerStatus};
 use highwater_storage::sim::SimDisk;
 use highwater_types::{ControllerId, ErrorCode};
 use tonic::transport::Channel;
@@ -27,7 +27,7 @@ fn insight(node: &Node) -> InsightClient<Channel> {
 }
 
 #[tokio::test]
-async fn a_report_has_every_broker_that_answers_and_works_without_a_controller() {
+async fn a_report_has_every_broker_that_responds_and_works_without_a_controller() {
     let fake = Fake::start(1).await;
     let one = start(&fake, 1, SimDisk::new(1)).await;
     let two = start(&fake, 2, SimDisk::new(2)).await;
@@ -48,9 +48,9 @@ async fn a_report_has_every_broker_that_answers_and_works_without_a_controller()
     assert!(Arc::ptr_eq(&again, &same), "callers at the same time share a report");
 
     let activity = soon(insight(&one).describe_activity(v1::DescribeActivityRequest {})).await.unwrap().into_inner();
-    let standings: Vec<_> = activity.brokers.iter().map(|it| (it.standing(), it.leads, it.replicas)).collect();
-    let running = BrokerStanding::InService;
-    assert_eq!(standings, [(running, 0, 1), (running, 1, 1), (BrokerStanding::Unreachable, 0, 0)]);
+    let standings: Vec<_> = activity.brokers.iter().map(|it| (it.status(), it.leads, it.replicas)).collect();
+    let running = BrokerStatus::Online;
+    assert_eq!(standings, [(running, 0, 1), (running, 1, 1), (BrokerStatus::Unreachable, 0, 0)]);
     assert!(activity.topics.iter().any(|it| it.topic == "orders" && it.size_bytes > 0), "{activity:?}");
 
     fake.set_active(None);
@@ -60,11 +60,11 @@ async fn a_report_has_every_broker_that_answers_and_works_without_a_controller()
         }
     })
     .await;
-    assert!(report(&one).await.brokers.contains_key(&broker(2)), "the brokers answer all the same");
+    assert!(report(&one).await.brokers.contains_key(&broker(2)), "the brokers respond all the same");
 }
 
 #[tokio::test]
-async fn a_report_is_made_anew_once_something_has_happened() {
+async fn a_report_is_rebuilt_once_something_has_happened() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
     let insight = Arc::clone(&node.handle.api().insight);
@@ -82,7 +82,7 @@ async fn a_report_is_made_anew_once_something_has_happened() {
 }
 
 #[tokio::test]
-async fn a_report_of_a_moment_at_which_a_broker_dies_says_that_it_is_out_of_service() {
+async fn a_report_of_a_moment_at_which_a_broker_dies_says_that_it_is_fenced() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
     // No process listens at the address of broker 3, as if it had just been killed.

@@ -38,8 +38,8 @@ fn other_dir(test: &TestBroker, tp: TopicPartition) -> &'static str {
 fn dirs_with_files(test: &TestBroker, tp: TopicPartition) -> Vec<&'static str> {
     let files = test.disk.files();
     let has_files = |dir: &str| {
-        let mut folders = files.iter().filter(|path| path.starts_with(dir)).filter_map(|path| path.parent());
-        folders.any(|folder| folder.to_string_lossy().contains(&tp.to_string()))
+        let mut directories = files.iter().filter(|path| path.starts_with(dir)).filter_map(|path| path.parent());
+        directories.any(|directory| directory.to_string_lossy().contains(&tp.to_string()))
     };
     DIRS.into_iter().filter(|dir| has_files(dir)).collect()
 }
@@ -164,7 +164,7 @@ async fn a_log_comes_back_if_it_is_asked_to_stay_in_the_last_step_of_its_move() 
 
 /// Controllers that were restored from an older copy do not know the latest leader epochs.
 #[tokio::test]
-async fn t53_a_log_that_is_newer_than_the_metadata_is_not_deleted_while_it_moves() {
+async fn a_log_that_is_newer_than_the_metadata_is_not_deleted_while_it_moves() {
     let (mut test, tp) = start(&[ME]).await;
     test.change(tp, |state| state.leader = None).await;
     test.change(tp, |state| state.leader = Some(broker(ME))).await;
@@ -211,9 +211,9 @@ async fn after_a_failure_that_leaves_two_copies_no_new_log_of_the_partition_is_b
     test.partitions.request_log_move(tp, to).unwrap();
     eventually(|| test.partitions.unusable().contains(&tp)).await;
     test.change(tp, begin_return).await;
-    let is_refused = || test.partition(tp).unusable_because().is_some_and(|why| why.contains("half way"));
+    let is_rejected = || test.partition(tp).unusable_because().is_some_and(|why| why.contains("half way"));
     soon(async {
-        while !is_refused() {
+        while !is_rejected() {
             test.partitions.reopen().await;
             tokio::task::yield_now().await;
         }
@@ -234,7 +234,7 @@ async fn a_leader_without_records_knows_its_epoch_after_its_log_has_moved() {
 }
 
 #[tokio::test]
-async fn t21_nothing_is_left_of_a_partition_that_is_deleted_while_it_moves() {
+async fn nothing_is_left_of_a_partition_that_is_deleted_while_it_moves() {
     let (mut test, tp) = start(&[ME]).await;
     assert_eq!(test.produce_to(tp, Acks::All, batch(&["a"])).await.error, None);
     test.partitions.request_log_move(tp, other_dir(&test, tp)).unwrap();
@@ -248,8 +248,8 @@ async fn a_log_stays_where_it_is_if_the_request_names_no_other_data_dir() {
     let (test, tp) = start(&[ME]).await;
     let now = test.partition(tp).dir().path().display().to_string();
     test.partitions.request_log_move(tp, &now).unwrap();
-    let refused = test.partitions.request_log_move(tp, "/three").unwrap_err();
-    assert!(refused.code == ErrorCode::InvalidRequest && refused.message.contains("/one, /two"), "{refused:?}");
+    let rejected = test.partitions.request_log_move(tp, "/three").unwrap_err();
+    assert!(rejected.code == ErrorCode::InvalidRequest && rejected.message.contains("/one, /two"), "{rejected:?}");
     assert_eq!(test.produce_to(tp, Acks::All, batch(&["a"])).await.error, None);
     assert_eq!(dirs_with_files(&test, tp), [now]);
 }

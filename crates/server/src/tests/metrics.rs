@@ -30,7 +30,7 @@ async fn scrape_until(node: &Node, name: &str, value: f64) -> Exposition {
 }
 
 #[tokio::test]
-async fn a_scrape_counts_produced_consumed_and_refused_records_and_lost_replicas() {
+async fn a_scrape_counts_produced_consumed_and_rejected_records_and_lost_replicas() {
     let fake = Fake::start(1).await;
     let one = start(&fake, 1, SimDisk::new(1)).await;
     let two = start(&fake, 2, SimDisk::new(2)).await;
@@ -62,7 +62,7 @@ async fn a_scrape_counts_produced_consumed_and_refused_records_and_lost_replicas
     assert!(led.value("highwater_fsync_seconds_count", &[("dir", "/data")]).unwrap() >= 1.0);
     assert!(led.value("highwater_disk_free_bytes", &[("dir", "/data")]).unwrap() > 0.0);
     assert!(led.value("highwater_connections", &[]).unwrap() >= 1.0);
-    assert!(led.value("highwater_copy_rate_bytes_per_second", &[]).unwrap() >= f64::from(1 << 20));
+    assert!(led.value("highwater_replication_throttle_bytes_per_second", &[]).unwrap() >= f64::from(1 << 20));
     let followed = scrape_until(&two, "highwater_replica_bytes_in_total", bytes).await;
     assert_eq!(followed.value("highwater_partitions_led", &[]), Some(0.0));
     assert_eq!(followed.value("highwater_topic_log_bytes", &[("topic", "t")]), Some(bytes));
@@ -72,7 +72,7 @@ async fn a_scrape_counts_produced_consumed_and_refused_records_and_lost_replicas
     assert_eq!(one.produce(tp, "b").await.error, None);
     let alone = scrape_until(&one, "highwater_partitions_under_replicated", 1.0).await;
     let unknown = [("api", "produce"), ("reason", "UnknownPartition")];
-    assert_eq!(alone.value("highwater_requests_refused_total", &unknown), Some(1.0));
+    assert_eq!(alone.value("highwater_requests_rejected_total", &unknown), Some(1.0));
     assert_eq!(alone.value("highwater_isr_shrinks_total", &[]), Some(1.0));
     assert_eq!(alone.value("highwater_isr_expansions_total", &[]), Some(0.0));
     assert_eq!(alone.value("highwater_partitions_under_min_isr", &[]), Some(0.0));
@@ -83,7 +83,7 @@ async fn a_scrape_counts_produced_consumed_and_refused_records_and_lost_replicas
 }
 
 #[tokio::test]
-async fn only_the_first_broker_in_service_writes_what_is_wrong_with_the_cluster() {
+async fn only_the_first_online_broker_writes_what_is_wrong_with_the_cluster() {
     let fake = Fake::start(1).await;
     let one = start(&fake, 1, SimDisk::new(1)).await;
     let two = start(&fake, 2, SimDisk::new(2)).await;

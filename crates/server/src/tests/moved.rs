@@ -22,7 +22,7 @@ async fn start() -> (TestBroker, TopicPartition) {
     (test, tp)
 }
 
-fn has_folder(test: &TestBroker, tp: TopicPartition) -> bool {
+fn has_directory(test: &TestBroker, tp: TopicPartition) -> bool {
     test.partitions.data_dirs().any(|dir| dir.has_partition(tp))
 }
 
@@ -87,13 +87,13 @@ async fn a_log_that_has_moved_away_stays_until_the_new_replicas_have_fsynced_its
 }
 
 #[tokio::test]
-async fn t23_a_broker_deletes_its_copy_once_the_partition_has_moved_away() {
+async fn a_broker_deletes_its_copy_once_the_partition_has_moved_away() {
     let (mut test, tp) = start().await;
     test.change(tp, move_away).await;
     let error = test.partitions.find(tp).err().unwrap();
     assert!(matches!(error, PartitionError::NotLeader { leader: Some(leader), .. } if leader == broker(2)), "{error}");
     confirm_move(&test, tp, 1);
-    eventually(|| !has_folder(&test, tp)).await;
+    eventually(|| !has_directory(&test, tp)).await;
 }
 
 #[tokio::test]
@@ -102,12 +102,12 @@ async fn a_broker_that_was_away_when_its_partition_moved_deletes_the_copy_when_i
     let image = with_change(test.image.clone(), tp, move_away);
     let test = TestBroker::start_with_image(test.kill().await, image, |_| {}).await;
     confirm_move(&test, tp, 1);
-    eventually(|| !has_folder(&test, tp)).await;
+    eventually(|| !has_directory(&test, tp)).await;
 }
 
 /// The restored metadata may be from before the partition moved to this broker. Then nobody else has the records.
 #[tokio::test]
-async fn t53_after_a_restore_of_the_metadata_a_starting_broker_deletes_no_copy() {
+async fn after_a_restore_of_the_metadata_a_starting_broker_deletes_no_copy() {
     let (test, tp) = start().await;
     let before = test.image.clone();
     let mut restored = with_change(before.clone(), tp, move_away);
@@ -134,7 +134,7 @@ async fn a_partition_that_comes_back_begins_with_an_empty_log() {
     // Further metadata about the same move leaves the new log alone.
     let log = test.partition(tp);
     test.change(tp, |state| state.isr = vec![broker(2)]).await;
-    assert!(std::sync::Arc::ptr_eq(&log, &test.partition(tp)) && has_folder(&test, tp));
+    assert!(std::sync::Arc::ptr_eq(&log, &test.partition(tp)) && has_directory(&test, tp));
 }
 
 #[tokio::test]
@@ -161,7 +161,7 @@ async fn a_log_with_records_from_after_the_return_of_the_partition_stays() {
 
 /// Without the marker of a clean shutdown, all replicas of the broker would have to catch up before they can lead.
 #[tokio::test]
-async fn t17_a_shutdown_is_clean_although_a_partition_that_has_come_back_has_no_log_yet() {
+async fn a_shutdown_is_clean_although_a_partition_that_has_come_back_has_no_log_yet() {
     let (mut test, tp) = start().await;
     test.change(tp, begin_return).await;
     assert!(test.partitions.unopened().contains(&tp));
@@ -176,7 +176,7 @@ async fn a_topic_can_be_deleted_while_the_earlier_copy_of_a_partition_is_being_d
     test.change(tp, begin_return).await;
     test.replay(Record::TopicDeleted { topic: tp.topic, at: TimestampMs::NONE });
     test.apply().await;
-    eventually(|| !has_folder(&test, tp)).await;
+    eventually(|| !has_directory(&test, tp)).await;
     assert!(test.partitions.data_dirs().all(|dir| dir.status().offline_reason().is_none()));
     assert!(test.partitions.all().is_empty());
 }
@@ -289,7 +289,7 @@ async fn the_last_copy_is_opened_again_if_its_partition_comes_back_without_a_lea
 }
 
 #[tokio::test]
-async fn t53_a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_replica() {
+async fn a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_replica() {
     let (mut test, tp) = start_with_last_copy().await;
     let other = partition_of(TopicId::from_u128(7), 0);
     let partitions = vec![PartitionState::new(vec![broker(2)], vec![broker(2)])];
@@ -330,7 +330,7 @@ fn lost_after(served_epoch: i64) -> LostStorage {
 
 /// Compaction may have removed tombstones that the older log never had.
 #[tokio::test]
-async fn t52_a_log_from_an_older_disk_is_not_continued() {
+async fn a_log_from_an_older_disk_is_not_continued() {
     let (mut test, tp) = start_on_older_disk(|_| {}).await;
     wait_until_reopened(&test, tp).await;
     assert_eq!((test.log_end(tp), test.partitions.lost()), (0, [tp].into()));
@@ -342,7 +342,7 @@ async fn t52_a_log_from_an_older_disk_is_not_continued() {
 
 /// The leader that the metadata names may have died with its disk.
 #[tokio::test]
-async fn t52_a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_responded() {
+async fn a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_responded() {
     let (test, tp) = start_on_older_disk(|_| {}).await;
     wait_until_reopened(&test, tp).await;
     let dir = test.partition(tp).dir();
@@ -354,7 +354,7 @@ async fn t52_a_log_from_an_older_disk_is_deleted_only_once_the_leader_has_respon
 }
 
 #[tokio::test]
-async fn t52_a_log_from_an_older_disk_stays_until_another_broker_leads() {
+async fn a_log_from_an_older_disk_stays_until_another_broker_leads() {
     let (mut test, tp) = start_on_older_disk(lose_leader).await;
     test.change(tp, |state| state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(20))))
         .await;
@@ -366,7 +366,7 @@ async fn t52_a_log_from_an_older_disk_stays_until_another_broker_leads() {
 
 /// The replica has been in no ISR since its disk went missing, so compaction has waited for it.
 #[tokio::test]
-async fn t52_a_log_that_returns_with_all_that_it_had_is_continued() {
+async fn a_log_that_returns_with_all_that_it_had_is_continued() {
     let (test, tp) = start_on_older_disk(|state| {
         state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(11)))
     })

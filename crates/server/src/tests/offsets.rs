@@ -37,7 +37,7 @@ async fn offsets_are_found_by_position_and_by_time() {
 }
 
 #[tokio::test]
-async fn t6_a_new_leader_never_reports_a_smaller_end_than_clients_may_have_seen() {
+async fn a_new_leader_never_reports_a_smaller_end_than_clients_may_have_seen() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a", "b"])).await;
@@ -71,8 +71,8 @@ async fn the_end_offset_of_a_leader_epoch_can_be_looked_up() {
         leader_epoch,
     };
     let request = v1::OffsetsForLeaderEpochRequest { partitions: vec![asked(0), asked(1), asked(2)] };
-    let answer = soon(test.client().offsets_for_leader_epoch(request)).await.unwrap().into_inner();
-    let ends: Vec<_> = answer.partitions.iter().map(|p| p.end.unwrap()).collect();
+    let response = soon(test.client().offsets_for_leader_epoch(request)).await.unwrap().into_inner();
+    let ends: Vec<_> = response.partitions.iter().map(|p| p.end.unwrap()).collect();
     assert_eq!(ends.iter().map(|end| (end.leader_epoch, end.end_offset)).collect::<Vec<_>>(), [(0, 2), (0, 2), (2, 3)]);
 }
 

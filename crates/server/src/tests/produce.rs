@@ -34,11 +34,11 @@ async fn acks_all_waits_for_every_in_sync_replica() {
     producer.send(produce_request(5, Acks::All, &[(tp, batch(&["a"]))])).await;
     eventually(|| test.log_end(tp) == 1).await;
     test.acknowledge(tp, 2, 1);
-    producer.expect_no_answer().await;
+    producer.expect_no_response().await;
     assert_eq!(test.high_watermark(tp), 0);
     test.acknowledge(tp, 3, 1);
-    let answer = producer.answer().await;
-    assert_eq!((answer.request_id, answer.partitions[0].base_offset), (5, 0));
+    let response = producer.next_response().await;
+    assert_eq!((response.request_id, response.partitions[0].base_offset), (5, 0));
     assert_eq!(test.high_watermark(tp), 1);
 }
 
@@ -53,18 +53,18 @@ async fn acks_leader_waits_for_the_leaders_disk_only() {
 }
 
 #[tokio::test]
-async fn records_with_acks_none_are_appended_and_not_answered() {
+async fn records_with_acks_none_are_appended_and_get_no_response() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     let mut producer = test.producer().await;
     producer.send(produce_request(1, Acks::None, &[(tp, batch(&["a"]))])).await;
     producer.send(produce_request(2, Acks::All, &[(tp, batch(&["b"]))])).await;
-    assert_eq!(producer.answer().await.request_id, 2);
+    assert_eq!(producer.next_response().await.request_id, 2);
     assert_eq!(test.read(tp, 0).await.len(), 2);
 }
 
 #[tokio::test]
-async fn requests_of_one_stream_are_appended_in_their_order_and_answered_as_they_finish() {
+async fn requests_of_one_stream_are_appended_in_their_order_and_get_responses_as_they_finish() {
     let mut test = TestBroker::start().await;
     let slow = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     let fast = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
@@ -74,16 +74,16 @@ async fn requests_of_one_stream_are_appended_in_their_order_and_answered_as_they
         producer.send(produce_request(id, Acks::All, &[(fast, batch(&[&id.to_string()]))])).await;
     }
     for id in 2..20 {
-        assert_eq!(producer.answer().await.request_id, id);
+        assert_eq!(producer.next_response().await.request_id, id);
     }
     test.acknowledge(slow, 2, 1);
-    assert_eq!(producer.answer().await.request_id, 1);
+    assert_eq!(producer.next_response().await.request_id, 1);
     let values: Vec<String> = test.read(fast, 0).await.into_iter().map(|(_, value)| value).collect();
     assert_eq!(values, (2..20).map(|id| id.to_string()).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn a_request_for_several_partitions_is_answered_once_when_all_are_done() {
+async fn a_request_for_several_partitions_gets_one_response_when_all_are_done() {
     let mut test = TestBroker::start().await;
     let alone = test.create_topic(2, &[ME], &[]).await;
     let replicated = test.create_topic(1, &[ME, 2], &[]).await;
@@ -96,16 +96,16 @@ async fn a_request_for_several_partitions_is_answered_once_when_all_are_done() {
     ];
     let mut producer = test.producer().await;
     producer.send(produce_request(1, Acks::All, &partitions)).await;
-    producer.expect_no_answer().await;
+    producer.expect_no_response().await;
     test.acknowledge(partition_of(replicated, 0), 2, 1);
-    let answer = producer.answer().await;
-    let codes: Vec<_> = answer.partitions.iter().map(|p| p.error.as_ref().map(v1::Error::error_code)).collect();
+    let response = producer.next_response().await;
+    let codes: Vec<_> = response.partitions.iter().map(|p| p.error.as_ref().map(v1::Error::error_code)).collect();
     assert_eq!(codes, [None, None, Some(ErrorCode::UnknownTopicId), None]);
-    assert_eq!(answer.partitions[3].partition, 1);
+    assert_eq!(response.partitions[3].partition, 1);
 }
 
 #[tokio::test]
-async fn t15_with_too_few_in_sync_replicas_acks_all_is_refused_and_nothing_is_written() {
+async fn with_too_few_in_sync_replicas_acks_all_is_rejected_and_nothing_is_written() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2, 3], &[("min.insync.replicas", "2")]).await, 0);
     test.change(tp, |state| state.isr = vec![broker(ME)]).await;
@@ -119,7 +119,7 @@ async fn t15_with_too_few_in_sync_replicas_acks_all_is_refused_and_nothing_is_wr
 }
 
 #[tokio::test]
-async fn t15_in_sync_replicas_lost_after_the_append_leave_the_outcome_unknown() {
+async fn in_sync_replicas_lost_after_the_append_leave_the_outcome_unknown() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[("min.insync.replicas", "2")]).await, 0);
     let mut producer = test.producer().await;
@@ -128,8 +128,8 @@ async fn t15_in_sync_replicas_lost_after_the_append_leave_the_outcome_unknown() 
     producer.send(asked).await;
     eventually(|| test.log_end(tp) == 1).await;
     test.change(tp, |state| (state.isr, state.elr) = (vec![broker(ME)], vec![broker(2)])).await;
-    let answer = producer.answer().await;
-    let error = answer.partitions[0].error.clone().unwrap();
+    let response = producer.next_response().await;
+    let error = response.partitions[0].error.clone().unwrap();
     assert!(error.outcome_unknown, "{error:?}");
     // T14: nothing is committed while fewer than `min.insync.replicas` are in sync.
     assert_eq!(test.high_watermark(tp), 0);
@@ -143,13 +143,13 @@ async fn a_timeout_says_that_the_outcome_is_unknown_and_the_records_may_still_co
     let mut asked = produce_request(3, Acks::All, &[(tp, batch(&["a"]))]);
     asked.timeout_ms = 50;
     producer.send(asked).await;
-    let answer = producer.answer().await;
-    let error = answer.partitions[0].error.clone().unwrap();
-    assert_eq!(error_code(&answer.partitions[0].error), ErrorCode::RequestTimedOut);
+    let response = producer.next_response().await;
+    let error = response.partitions[0].error.clone().unwrap();
+    assert_eq!(error_code(&response.partitions[0].error), ErrorCode::RequestTimedOut);
     assert!(error.outcome_unknown && error.retriable);
     test.acknowledge(tp, 2, 1);
     assert_eq!(test.high_watermark(tp), 1);
-    producer.expect_no_answer().await;
+    producer.expect_no_response().await;
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn each_kind_of_invalid_request_has_its_own_error_code_and_writes_nothing(
 }
 
 #[tokio::test]
-async fn t60_a_refusal_names_the_batch_and_the_records_at_fault() {
+async fn a_rejection_names_the_batch_and_the_records_at_fault() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[("cleanup.policy", "compact")]).await, 0);
     let keyed = |keys: &[Option<&[u8]>]| {
@@ -220,13 +220,13 @@ async fn a_compressed_record_may_decompress_to_more_than_max_message_bytes() {
     let disk = highwater_storage::sim::SimDisk::new(1);
     let mut test = TestBroker::start_with(disk, |config| config.limits.decompressed_bytes_max = 8 << 20).await;
     let tp = partition_of(test.create_topic(1, &[ME], &[("max.message.bytes", "2000")]).await, 0);
-    for (length, refused) in [(10_000, None), (5 << 20, None), (9 << 20, Some(ErrorCode::RecordTooLarge))] {
+    for (length, rejected) in [(10_000, None), (5 << 20, None), (9 << 20, Some(ErrorCode::RecordTooLarge))] {
         let mut builder = BatchBuilder::new(Compression::Zstd, None);
         builder.append(TimestampMs::new(1), None, Some(&vec![0; length]), &[]).unwrap();
         let records = builder.build().unwrap();
         assert!(records.len() < 2_000);
         let result = test.produce_to(tp, Acks::All, records).await;
-        assert_eq!(result.error.as_ref().map(v1::Error::error_code), refused, "{length} bytes");
+        assert_eq!(result.error.as_ref().map(v1::Error::error_code), rejected, "{length} bytes");
     }
     assert_eq!(test.log_end(tp), 2);
 }
@@ -259,15 +259,15 @@ async fn large_request(test: &mut TestBroker, partitions: u32) -> highwater_brok
 }
 
 #[tokio::test]
-async fn t47_large_batches_are_decompressed_one_at_a_time_and_other_tasks_get_their_turns() {
+async fn large_batches_are_decompressed_one_at_a_time_and_other_tasks_get_their_turns() {
     let mut test = TestBroker::start().await;
     let one = large_request(&mut test, 2).await;
     let other = large_request(&mut test, 1).await;
     let tps: Vec<_> = one.partitions.iter().chain(&other.partitions).map(|to| to.partition).collect();
     let records = &test.parts.records;
-    let (answers, mut answered) = tokio::sync::mpsc::unbounded_channel();
-    let one = records.produce(one, None, &answers);
-    let other = records.produce(other, None, &answers);
+    let (responses, mut responded) = tokio::sync::mpsc::unbounded_channel();
+    let one = records.produce(one, None, &responses);
+    let other = records.produce(other, None, &responses);
     let mut others = pin!(async { tokio::join!(one, other) });
     let mut turns = 0;
     let mut done = Vec::new();
@@ -283,7 +283,7 @@ async fn t47_large_batches_are_decompressed_one_at_a_time_and_other_tasks_get_th
     assert!(turns >= 16, "only {turns} turns while 24 MB were decompressed");
     assert_eq!(done, [tps[0], tps[2]], "the requests take turns after each batch, so {:?} is last", tps[1]);
     for _ in 0..2 {
-        assert!(answered.recv().await.unwrap().results.iter().all(|(_, result)| result.is_ok()));
+        assert!(responded.recv().await.unwrap().results.iter().all(|(_, result)| result.is_ok()));
     }
     assert!(tps.iter().all(|&tp| test.log_end(tp) == 10));
 }
@@ -297,11 +297,11 @@ async fn many_large_batches_from_one_address_do_not_hold_up_that_of_another() {
         (request.token, request.caller.address) = (token, Some([10, 0, 0, host].into()));
         requests.push(request);
     }
-    let (answers, _answered) = tokio::sync::mpsc::unbounded_channel();
+    let (responses, _responded) = tokio::sync::mpsc::unbounded_channel();
     let checked = parking_lot::Mutex::new(Vec::new());
     let produce = async |request: highwater_broker::produce::ProduceRequest| {
         let token = request.token;
-        test.parts.records.produce(request, None, &answers).await;
+        test.parts.records.produce(request, None, &responses).await;
         checked.lock().push(token);
     };
     soon(futures::future::join_all(requests.into_iter().map(produce))).await;
@@ -313,16 +313,16 @@ async fn a_request_that_is_dropped_during_its_checks_writes_nothing_and_frees_it
     let mut test = TestBroker::start().await;
     let asked = large_request(&mut test, 1).await;
     let tp = asked.partitions[0].partition;
-    let (answers, mut answered) = tokio::sync::mpsc::unbounded_channel();
+    let (responses, mut responded) = tokio::sync::mpsc::unbounded_channel();
     let budget = std::sync::Arc::new(tokio::sync::Semaphore::new(1));
     let permit = budget.clone().try_acquire_owned().unwrap();
     {
-        let mut produced = pin!(test.parts.records.produce(asked, Some(permit), &answers));
+        let mut produced = pin!(test.parts.records.produce(asked, Some(permit), &responses));
         assert!(matches!(futures::poll!(produced.as_mut()), Poll::Pending));
         assert_eq!(budget.available_permits(), 0);
     }
     assert_eq!((budget.available_permits(), test.log_end(tp)), (1, 0));
-    assert!(answered.recv().await.unwrap().results[0].1.is_err(), "the outcome is unknown");
+    assert!(responded.recv().await.unwrap().results[0].1.is_err(), "the outcome is unknown");
 }
 
 #[tokio::test]
@@ -335,7 +335,7 @@ async fn a_broker_that_does_not_lead_names_the_leader_and_its_address() {
 }
 
 #[tokio::test]
-async fn requests_in_an_older_or_newer_leader_epoch_are_refused() {
+async fn requests_in_an_older_or_newer_leader_epoch_are_rejected() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.change(tp, |state| state.leader = Some(broker(2))).await;
@@ -351,23 +351,23 @@ async fn requests_in_an_older_or_newer_leader_epoch_are_refused() {
 }
 
 #[tokio::test]
-async fn a_malformed_request_is_refused_as_a_whole_and_the_stream_continues() {
+async fn a_malformed_request_is_rejected_as_a_whole_and_the_stream_continues() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     let mut producer = test.producer().await;
     let mut short_id = produce_request(1, Acks::All, &[(tp, batch(&["a"])), (tp, batch(&["b"]))]);
     short_id.partitions[1].topic_id = bytes::Bytes::from_static(b"short");
     producer.send(short_id).await;
-    let answer = producer.answer().await;
-    assert_eq!((answer.request_id, error_code(&answer.error)), (1, ErrorCode::InvalidRequest));
+    let response = producer.next_response().await;
+    assert_eq!((response.request_id, error_code(&response.error)), (1, ErrorCode::InvalidRequest));
     let mut unknown_acks = produce_request(2, Acks::All, &[(tp, batch(&["a"]))]);
     unknown_acks.acks = 77;
     producer.send(unknown_acks).await;
-    assert_eq!(error_code(&producer.answer().await.error), ErrorCode::InvalidRequest);
+    assert_eq!(error_code(&producer.next_response().await.error), ErrorCode::InvalidRequest);
     producer.send(produce_request(3, Acks::All, &[])).await;
-    assert_eq!(producer.answer().await, v1::ProduceResponse { request_id: 3, ..Default::default() });
+    assert_eq!(producer.next_response().await, v1::ProduceResponse { request_id: 3, ..Default::default() });
     producer.send(produce_request(4, Acks::All, &[(tp, batch(&["c"]))])).await;
-    assert_eq!(producer.answer().await.partitions[0].base_offset, 0, "nothing was written before");
+    assert_eq!(producer.next_response().await.partitions[0].base_offset, 0, "nothing was written before");
 }
 
 #[tokio::test]
@@ -383,7 +383,7 @@ async fn with_log_append_time_records_get_the_leaders_timestamp() {
 
 /// Beyond the limit, the broker does not read from the stream. It continues when answers make room.
 #[tokio::test]
-async fn the_unanswered_bytes_of_one_stream_are_limited() {
+async fn the_pending_bytes_of_one_stream_are_limited() {
     let disk = highwater_storage::sim::SimDisk::new(1);
     let mut test = TestBroker::start_with(disk, |config| config.limits.produce_stream_bytes_max = 4_000).await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
@@ -396,15 +396,15 @@ async fn the_unanswered_bytes_of_one_stream_are_limited() {
     for offset in 1..=8 {
         eventually(|| test.log_end(tp) >= offset).await;
         // Three requests fill the limit. So at most three are stored and not answered, whenever this is checked.
-        let answered = offset - 1;
-        assert!(test.log_end(tp) <= answered + 3, "{} stored and {answered} answered", test.log_end(tp));
+        let responded = offset - 1;
+        assert!(test.log_end(tp) <= responded + 3, "{} stored and {responded} responded", test.log_end(tp));
         test.acknowledge(tp, 2, offset);
-        assert_eq!(producer.answer().await.request_id, offset as u64 - 1);
+        assert_eq!(producer.next_response().await.request_id, offset as u64 - 1);
     }
 }
 
 #[tokio::test]
-async fn the_unanswered_bytes_of_all_streams_are_limited_and_one_larger_request_still_passes() {
+async fn the_pending_bytes_of_all_streams_are_limited_and_one_larger_request_still_passes() {
     let disk = highwater_storage::sim::SimDisk::new(1);
     let mut test = TestBroker::start_with(disk, |config| config.limits.produce_bytes_max = 4 << 10).await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
@@ -414,17 +414,17 @@ async fn the_unanswered_bytes_of_all_streams_are_limited_and_one_larger_request_
     first.send(produce_request(1, Acks::All, &[(tp, batch(&[&large]))])).await;
     eventually(|| test.log_end(tp) == 1).await;
     second.send(produce_request(2, Acks::All, &[(tp, batch(&["b"]))])).await;
-    second.expect_no_answer().await;
+    second.expect_no_response().await;
     assert_eq!(test.log_end(tp), 1, "the second request waits for its share of the budget");
     test.acknowledge(tp, 2, 1);
-    assert_eq!(first.answer().await.request_id, 1);
+    assert_eq!(first.next_response().await.request_id, 1);
     eventually(|| test.log_end(tp) == 2).await;
     test.acknowledge(tp, 2, 2);
-    assert_eq!(second.answer().await.request_id, 2);
+    assert_eq!(second.next_response().await.request_id, 2);
 }
 
 #[tokio::test]
-async fn a_client_that_ends_its_requests_still_gets_its_answers() {
+async fn a_client_that_ends_its_requests_still_gets_its_responses() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     let mut producer = test.producer().await;
@@ -432,6 +432,6 @@ async fn a_client_that_ends_its_requests_still_gets_its_answers() {
     producer.end_requests();
     eventually(|| test.log_end(tp) == 1).await;
     test.acknowledge(tp, 2, 1);
-    assert_eq!(producer.answer().await.request_id, 1);
+    assert_eq!(producer.next_response().await.request_id, 1);
     assert!(producer.ended().await);
 }

@@ -22,20 +22,20 @@ async fn produce(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> i64 {
 }
 
 /// Produces a batch, and checks that it is refused and not written.
-async fn refused(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> v1::Error {
+async fn rejected(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> v1::Error {
     let end = test.log_end(tp);
-    let error = test.produce_to(tp, Acks::All, batch).await.error.expect("a refusal");
+    let error = test.produce_to(tp, Acks::All, batch).await.error.expect("a rejection");
     assert_eq!(test.log_end(tp), end, "nothing is written");
     assert!(!error.outcome_unknown);
     error
 }
 
 async fn rejection(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> ErrorCode {
-    error_code(&Some(refused(test, tp, batch).await))
+    error_code(&Some(rejected(test, tp, batch).await))
 }
 
 #[tokio::test]
-async fn trap_29_a_repeated_batch_is_stored_once_and_answered_with_its_original_offset() {
+async fn a_repeated_batch_is_stored_once_and_gets_its_original_offset() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["plain"])).await;
@@ -53,7 +53,7 @@ async fn trap_29_a_repeated_batch_is_stored_once_and_answered_with_its_original_
 }
 
 #[tokio::test]
-async fn a_follower_describes_the_producers_in_its_own_log_only_if_any_replica_may_answer() {
+async fn a_follower_describes_the_producers_in_its_own_log_only_if_any_replica_may_respond() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, idempotent(0, 0, &["a"])).await;
@@ -64,7 +64,7 @@ async fn a_follower_describes_the_producers_in_its_own_log_only_if_any_replica_m
 }
 
 #[tokio::test]
-async fn trap_31_a_duplicate_of_an_uncommitted_batch_is_answered_once_the_batch_is_committed() {
+async fn a_duplicate_of_an_uncommitted_batch_gets_a_response_once_the_batch_is_committed() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     let mut first = test.producer().await;
@@ -73,33 +73,33 @@ async fn trap_31_a_duplicate_of_an_uncommitted_batch_is_answered_once_the_batch_
     first.send(batch()).await;
     eventually(|| test.log_end(tp) == 1).await;
     again.send(batch()).await;
-    again.expect_no_answer().await;
+    again.expect_no_response().await;
     test.acknowledge(tp, 2, 1);
     for producer in [&mut first, &mut again] {
-        let result = producer.answer().await.partitions.remove(0);
+        let result = producer.next_response().await.partitions.remove(0);
         assert_eq!((result.error, result.base_offset), (None, 0));
     }
     assert_eq!(test.log_end(tp), 1);
 }
 
 #[tokio::test]
-async fn trap_31_a_sequence_gap_and_an_old_producer_epoch_are_refused_and_nothing_is_written() {
+async fn a_sequence_gap_and_an_old_producer_epoch_are_rejected_and_nothing_is_written() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     produce(&test, tp, idempotent(0, 0, &["a"])).await;
-    let gap = refused(&test, tp, idempotent(0, 2, &["c"])).await;
+    let gap = rejected(&test, tp, idempotent(0, 2, &["c"])).await;
     assert_eq!(error_code(&Some(gap)), ErrorCode::OutOfOrderSequence);
     let gap = [idempotent(0, 1, &["b"]), idempotent(0, 3, &["d"])].concat();
-    assert_eq!(error_code(&Some(refused(&test, tp, gap.into()).await)), ErrorCode::OutOfOrderSequence);
+    assert_eq!(error_code(&Some(rejected(&test, tp, gap.into()).await)), ErrorCode::OutOfOrderSequence);
     assert_eq!(produce(&test, tp, idempotent(0, 1, &["b"])).await, 1);
 
     assert_eq!(produce(&test, tp, idempotent(1, 0, &["next"])).await, 2);
-    let fenced = refused(&test, tp, idempotent(0, 2, &["late"])).await;
+    let fenced = rejected(&test, tp, idempotent(0, 2, &["late"])).await;
     assert_eq!(error_code(&Some(fenced)), ErrorCode::InvalidProducerEpoch);
 }
 
 #[tokio::test]
-async fn trap_29_duplicates_are_recognized_after_a_change_of_leaders_and_after_a_restart() {
+async fn duplicates_are_recognized_after_a_change_of_leaders_and_after_a_restart() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     let mut producer = test.producer().await;
@@ -109,7 +109,7 @@ async fn trap_29_duplicates_are_recognized_after_a_change_of_leaders_and_after_a
     }
     test.acknowledge(tp, 2, 2);
     for offset in 0..2 {
-        assert_eq!(producer.answer().await.partitions[0].base_offset, offset);
+        assert_eq!(producer.next_response().await.partitions[0].base_offset, offset);
     }
     for leader in [2, ME] {
         test.change(tp, |state| state.leader = Some(BrokerId::new(leader))).await;
@@ -122,16 +122,16 @@ async fn trap_29_duplicates_are_recognized_after_a_change_of_leaders_and_after_a
         let mut producer = test.producer().await;
         producer.send(produce_request(1, Acks::All, &[(tp, idempotent(0, 0, &["x"]))])).await;
         test.acknowledge(tp, 2, 2);
-        let result = producer.answer().await.partitions.remove(0);
+        let result = producer.next_response().await.partitions.remove(0);
         assert_eq!((result.error, result.base_offset), (None, 0), "restarted: {restarted}");
         assert_eq!(test.log_end(tp), 2);
-        let gap = refused(&test, tp, idempotent(0, 3, &["x"])).await;
+        let gap = rejected(&test, tp, idempotent(0, 3, &["x"])).await;
         assert_eq!(error_code(&Some(gap)), ErrorCode::OutOfOrderSequence);
     }
 }
 
 #[tokio::test]
-async fn trap_30_a_producer_expires_once_its_records_are_old_and_it_has_long_been_silent() {
+async fn a_producer_expires_once_its_records_are_old_and_it_has_long_been_silent() {
     const DAY: Duration = Duration::from_secs(24 * 3600);
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);

@@ -8,7 +8,7 @@ use highwater_security::{QuotaEntity, QuotaKey};
 use super::harness::*;
 
 #[tokio::test]
-async fn a_producer_that_has_used_up_its_quota_gets_its_answer_and_is_not_read_any_more() {
+async fn a_producer_that_has_used_up_its_quota_gets_its_response_and_is_not_read_any_more() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.set_quota(QuotaEntity::User(None), QuotaKey::ProducerByteRate, Some(1.0)).await;
@@ -16,11 +16,11 @@ async fn a_producer_that_has_used_up_its_quota_gets_its_answer_and_is_not_read_a
     for id in [1, 2] {
         producer.send(produce_request(id, Acks::All, &[(tp, batch(&["a"]))])).await;
     }
-    assert_eq!(producer.answer().await.request_id, 1);
-    producer.expect_no_answer().await;
+    assert_eq!(producer.next_response().await.request_id, 1);
+    producer.expect_no_response().await;
     let mut second_stream = test.producer().await;
     second_stream.send(produce_request(3, Acks::All, &[(tp, batch(&["a"]))])).await;
-    second_stream.expect_no_answer().await;
+    second_stream.expect_no_response().await;
     assert_eq!(test.log_end(tp), 1);
 }
 
@@ -36,11 +36,11 @@ async fn a_consumer_that_has_used_up_its_quota_gets_its_records_and_is_not_read_
     for (id, offset) in [(1, 0), (2, 1)] {
         consumer.send(fetch_request(id, Duration::ZERO, &[(tp, offset)])).await;
     }
-    let answer = consumer.answer().await;
+    let response = consumer.next_response().await;
     // One batch is always sent, however small the quota is.
-    assert_eq!(records(&answer.partitions[0], 0), [(0, "a".to_owned())]);
-    consumer.expect_no_answer().await;
+    assert_eq!(records(&response.partitions[0], 0), [(0, "a".to_owned())]);
+    consumer.expect_no_response().await;
     let mut second_stream = test.consumer().await;
     second_stream.send(fetch_request(3, Duration::ZERO, &[(tp, 1)])).await;
-    second_stream.expect_no_answer().await;
+    second_stream.expect_no_response().await;
 }

@@ -12,7 +12,7 @@ use highwater_types::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TimestampMs, 
 use super::harness::*;
 
 #[tokio::test]
-async fn t25_after_losing_leadership_new_writes_are_refused_and_waiting_ones_have_an_unknown_outcome() {
+async fn after_losing_leadership_new_writes_are_rejected_and_waiting_ones_have_an_unknown_outcome() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     let mut producer = test.producer().await;
@@ -20,11 +20,11 @@ async fn t25_after_losing_leadership_new_writes_are_refused_and_waiting_ones_hav
     eventually(|| test.log_end(tp) == 1).await;
     test.change(tp, |state| state.leader = Some(broker(2))).await;
     producer.send(produce_request(2, Acks::All, &[(tp, batch(&["b"]))])).await;
-    let answer = producer.answer().await;
-    assert_eq!((answer.request_id, error_code(&answer.partitions[0].error)), (2, ErrorCode::NotLeader));
-    let answer = producer.answer().await;
-    let error = answer.partitions[0].error.clone().unwrap();
-    assert!(answer.request_id == 1 && error.outcome_unknown && error.retriable, "{error:?}");
+    let response = producer.next_response().await;
+    assert_eq!((response.request_id, error_code(&response.partitions[0].error)), (2, ErrorCode::NotLeader));
+    let response = producer.next_response().await;
+    let error = response.partitions[0].error.clone().unwrap();
+    assert!(response.request_id == 1 && error.outcome_unknown && error.retriable, "{error:?}");
 }
 
 /// Producers need not repeat their last writes when leadership moves.
@@ -39,12 +39,12 @@ async fn records_that_the_next_leader_commits_are_acknowledged_by_the_previous_o
     test.change(tp, |state| state.leader = Some(broker(2))).await;
     let response = leader_response(&test, tp, |response| response.high_watermark = Offset::new(1));
     test.partition(tp).on_leader_response(&response, &[]).unwrap();
-    let acknowledged = producer.answer().await;
+    let acknowledged = producer.next_response().await;
     assert_eq!((acknowledged.request_id, acknowledged.partitions[0].error.clone()), (1, None));
     // When this broker leads again, it can commit the second record itself.
     test.change(tp, |state| state.leader = Some(broker(ME))).await;
     test.acknowledge(tp, 2, 2);
-    let acknowledged = producer.answer().await;
+    let acknowledged = producer.next_response().await;
     assert_eq!((acknowledged.request_id, acknowledged.partitions[0].error.clone()), (2, None));
 }
 
@@ -60,18 +60,18 @@ async fn truncated_records_are_never_acknowledged() {
         response.diverging = Some(EpochEnd { epoch: LeaderEpoch::new(0), end: Offset::ZERO });
     });
     assert!(test.partition(tp).on_leader_response(&response, &[]).unwrap().truncated);
-    assert!(producer.answer().await.partitions[0].error.clone().unwrap().outcome_unknown);
+    assert!(producer.next_response().await.partitions[0].error.clone().unwrap().outcome_unknown);
     // The new leader has another record at that offset, and commits it.
     let response = leader_response(&test, tp, |response| {
         response.records = Some((Offset::ZERO, Offset::new(1)));
         response.high_watermark = Offset::new(1);
     });
     test.partition(tp).on_leader_response(&response, &replicated(&["x"], 0, 1)).unwrap();
-    producer.expect_no_answer().await;
+    producer.expect_no_response().await;
 }
 
 #[tokio::test]
-async fn writes_to_a_partition_without_a_leader_are_refused_and_can_be_retried() {
+async fn writes_to_a_partition_without_a_leader_are_rejected_and_can_be_retried() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.change(tp, |state| state.leader = None).await;
@@ -81,7 +81,7 @@ async fn writes_to_a_partition_without_a_leader_are_refused_and_can_be_retried()
 }
 
 #[tokio::test]
-async fn t21_a_new_topic_shares_nothing_with_a_deleted_one() {
+async fn a_new_topic_shares_nothing_with_a_deleted_one() {
     let mut test = TestBroker::start().await;
     let old = test.create_topic(1, &[ME], &[]).await;
     test.produce_to(partition_of(old, 0), Acks::All, batch(&["old"])).await;
@@ -92,12 +92,12 @@ async fn t21_a_new_topic_shares_nothing_with_a_deleted_one() {
     assert_eq!(error_code(&result.error), ErrorCode::UnknownTopicId);
     assert_eq!(test.produce_to(partition_of(new, 0), Acks::All, batch(&["new"])).await.base_offset, 0);
     assert_eq!(test.read(partition_of(new, 0), 0).await, [(0, "new".to_owned())]);
-    let folder = format!("/data/{}", partition_of(old, 0));
-    eventually(|| !test.disk.files().iter().any(|path| path.starts_with(&folder))).await;
+    let directory = format!("/data/{}", partition_of(old, 0));
+    eventually(|| !test.disk.files().iter().any(|path| path.starts_with(&directory))).await;
 }
 
 #[tokio::test]
-async fn t8_isr_proposals_state_the_broker_epoch_in_which_the_follower_fetched() {
+async fn isr_proposals_state_the_broker_epoch_in_which_the_follower_fetched() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2, 3], &[]).await, 0);
     test.change(tp, |state| state.isr = vec![broker(ME), broker(2)]).await;
@@ -111,7 +111,7 @@ async fn t8_isr_proposals_state_the_broker_epoch_in_which_the_follower_fetched()
 
 /// The leader checks its followers several times within `replica_lag_time_max_ms`.
 #[tokio::test]
-async fn t22_the_leader_proposes_to_remove_a_silent_follower_from_the_isr() {
+async fn the_leader_proposes_to_remove_a_silent_follower_from_the_isr() {
     let disk = highwater_storage::sim::SimDisk::new(1);
     let mut test = TestBroker::start_with(disk, |config| config.settings.replica_lag_time_max_ms = 200).await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
@@ -189,7 +189,7 @@ async fn a_follower_acknowledges_records_on_its_disk_and_has_them_when_it_leads(
 }
 
 #[tokio::test]
-async fn t1_t4_a_follower_truncates_where_the_logs_diverge_before_it_adopts_the_high_watermark() {
+async fn a_follower_truncates_where_the_logs_diverge_before_it_adopts_the_high_watermark() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[("min.insync.replicas", "1")]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a"])).await;
@@ -205,7 +205,7 @@ async fn t1_t4_a_follower_truncates_where_the_logs_diverge_before_it_adopts_the_
     assert_eq!(
         (test.log_end(tp), test.high_watermark(tp)),
         (1, 0),
-        "an answer with a divergence does not move the high watermark"
+        "a response with a divergence does not move the high watermark"
     );
 }
 

@@ -8,7 +8,7 @@ use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::v1::{Acks, FetchRequest, ListOffsetsRequest};
 use highwater_settings::SecurityProtocol;
 use highwater_storage::sim::SimDisk;
-use highwater_transport::{SMALL_ANSWER_BYTES, TooSlow};
+use highwater_transport::{SMALL_RESPONSE_BYTES, TooSlow};
 use highwater_types::TopicPartition;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -87,11 +87,11 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
         request.metadata_mut().insert("authorization", "Bearer alice".parse().unwrap());
         soon(DataClient::new(channel).list_offsets(request)).await.unwrap();
     };
-    let (user, stranger) = (connect(), connect());
+    let (user, outsider) = (connect(), connect());
     log_in(user.clone()).await;
     // The client that never logs in answers pings, calls the health check, and makes a call without a login.
-    let _ = soon(HealthClient::new(stranger.clone()).check(HealthCheckRequest::default())).await;
-    soon(DataClient::new(stranger.clone()).list_offsets(ListOffsetsRequest::default())).await.unwrap_err();
+    let _ = soon(HealthClient::new(outsider.clone()).check(HealthCheckRequest::default())).await;
+    soon(DataClient::new(outsider.clone()).list_offsets(ListOffsetsRequest::default())).await.unwrap_err();
     // Another client sends pings and does not read the answers, until the broker can't write.
     let mut flood = RawClient::connect(&test).await;
     let pings = RawClient::frame(PING, 0, &[0; 8]).repeat(1_000);
@@ -103,7 +103,7 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
     log_in(user).await;
     assert_eq!(metrics.accepted.get(), 3, "the user still has its first connection");
     // A channel whose connection was closed opens another one for its next call.
-    log_in(stranger).await;
+    log_in(outsider).await;
 }
 
 #[tokio::test]
@@ -134,9 +134,9 @@ async fn readers_that_do_not_read_hold_bounded_memory_delay_nobody_and_are_close
     let mut consumer = test.consumer().await;
     let mut read = async || {
         consumer.send(fetch_all(tp)).await;
-        consumer.answer().await.partitions[0].records.len()
+        consumer.next_response().await.partitions[0].records.len()
     };
-    assert!((1..=SMALL_ANSWER_BYTES).contains(&read().await));
+    assert!((1..=SMALL_RESPONSE_BYTES).contains(&read().await));
     assert!(budgets.unsent_bytes() < 3 * MIB);
     // Followers share this budget with consumers.
     drop(soon(test.read_budget.acquire(usize::MAX)).await);

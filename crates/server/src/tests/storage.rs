@@ -35,7 +35,7 @@ async fn acknowledged_records_survive_kill_and_power_loss() {
 }
 
 #[tokio::test]
-async fn t17_a_clean_shutdown_leaves_a_marker_with_the_broker_epoch_and_a_kill_leaves_none() {
+async fn a_clean_shutdown_leaves_a_marker_with_the_broker_epoch_and_a_kill_leaves_none() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[("durability", "replicated")]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["a"])).await;
@@ -54,7 +54,7 @@ async fn t17_a_clean_shutdown_leaves_a_marker_with_the_broker_epoch_and_a_kill_l
 }
 
 #[tokio::test]
-async fn t46_a_full_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
+async fn a_full_disk_rejects_writes_serves_reads_and_recovers_by_itself() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["a"])).await;
@@ -72,7 +72,7 @@ async fn t46_a_full_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
 }
 
 #[tokio::test]
-async fn t46_a_replica_on_a_full_disk_is_reported_as_unusable_if_another_replica_can_take_writes() {
+async fn a_replica_on_a_full_disk_is_reported_as_unusable_if_another_replica_can_take_writes() {
     let mut test = TestBroker::start().await;
     let shared = partition_of(test.create_topic(1, &[ME, 2, 3], &[]).await, 0);
     let alone = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
@@ -99,7 +99,7 @@ async fn t46_a_replica_on_a_full_disk_is_reported_as_unusable_if_another_replica
 }
 
 #[tokio::test]
-async fn t46_a_broker_that_starts_on_a_full_disk_reports_its_replicas_before_it_can_lead() {
+async fn a_broker_that_starts_on_a_full_disk_reports_its_replicas_before_it_can_lead() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[2, ME], &[]).await, 0);
     // Less than the reserve is free.
@@ -110,7 +110,7 @@ async fn t46_a_broker_that_starts_on_a_full_disk_reports_its_replicas_before_it_
 }
 
 #[tokio::test]
-async fn t44_a_failed_sync_acknowledges_nothing_and_takes_the_data_dir_offline() {
+async fn a_failed_sync_acknowledges_nothing_and_takes_the_data_dir_offline() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["a"])).await;
@@ -150,7 +150,7 @@ async fn a_failed_disk_affects_only_its_own_partitions() {
 }
 
 #[tokio::test]
-async fn damaged_records_are_reported_and_never_served() {
+async fn corrupt_records_are_reported_and_never_served() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     for _ in 0..20 {
@@ -163,14 +163,14 @@ async fn damaged_records_are_reported_and_never_served() {
     disk.flip_bit(&log, 300, 2).unwrap();
     let test = restart(disk, image).await;
     let response = test.fetch(tp, 0).await;
-    assert_eq!(error_code(&response.partitions[0].error), ErrorCode::DamagedData);
+    assert_eq!(error_code(&response.partitions[0].error), ErrorCode::CorruptData);
     assert_eq!(test.partitions.unusable(), [tp].into());
     assert!(test.partitions.unopened().is_empty(), "its log can say where it ends");
     assert_eq!(test.read(tp, 1).await.len(), 19, "the other records are served");
 }
 
 #[tokio::test]
-async fn t52_a_replica_without_its_folder_is_reported_as_lost() {
+async fn a_replica_without_its_directory_is_reported_as_lost() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a"])).await;
@@ -214,13 +214,13 @@ fn served_since(image: &mut ClusterImage) {
 }
 
 #[tokio::test]
-async fn t52_an_empty_partition_folder_does_not_pass_for_a_copy() {
+async fn an_empty_partition_directory_does_not_pass_for_a_copy() {
     for is_kept in [|_: &str| false, |name: &str| !name.ends_with(".log") && name != "checkpoint"] {
         let (test, tp) = restarted_after(|disk, tp, _| {
             let disk = disk.mount();
-            let folder = PathBuf::from(format!("/data/{tp}"));
-            for file in disk.read_dir(&folder).unwrap().into_iter().filter(|file| !is_kept(&file.name)) {
-                disk.remove_file(&folder.join(file.name)).unwrap();
+            let directory = PathBuf::from(format!("/data/{tp}"));
+            for file in disk.read_dir(&directory).unwrap().into_iter().filter(|file| !is_kept(&file.name)) {
+                disk.remove_file(&directory.join(file.name)).unwrap();
             }
         })
         .await;
@@ -230,14 +230,14 @@ async fn t52_an_empty_partition_folder_does_not_pass_for_a_copy() {
 }
 
 #[tokio::test]
-async fn t52_an_older_copy_of_a_data_dir_does_not_pass_for_the_newest() {
+async fn an_older_copy_of_a_data_dir_does_not_pass_for_the_newest() {
     let (test, tp) = restarted_after(|_, _, image| served_since(image)).await;
     assert_eq!(test.partitions.lost(), [tp].into());
     assert!(test.partitions.lost_may_return(), "the newer data dir may be put back");
 }
 
 #[tokio::test]
-async fn t52_lost_replicas_are_reported_as_returned_when_their_data_dir_is_back() {
+async fn lost_replicas_are_reported_as_returned_when_their_data_dir_is_back() {
     let (mut test, tp) = restarted_after(|_, tp, image| {
         let served_epoch = image.broker(broker(ME)).unwrap().broker_epoch;
         served_since(image);
@@ -293,7 +293,7 @@ fn next_run(image: &mut ClusterImage) {
 }
 
 #[tokio::test]
-async fn t52_of_two_copies_the_broker_uses_the_one_whose_disk_was_last_in_service() {
+async fn of_two_copies_the_broker_uses_the_one_whose_disk_was_last_in_use() {
     for first in ["/one", "/two"] {
         let (test, tp) = two_copies(first, false).await;
         assert_eq!((test.log_end(tp), test.partitions.lost()), (2, [].into()), "{first} first");
@@ -301,7 +301,7 @@ async fn t52_of_two_copies_the_broker_uses_the_one_whose_disk_was_last_in_servic
 }
 
 #[tokio::test]
-async fn t52_a_returned_copy_is_used_instead_of_the_one_that_was_begun_in_its_place() {
+async fn a_returned_copy_is_used_instead_of_the_one_that_was_begun_in_its_place() {
     for first in ["/one", "/two"] {
         let (test, tp) = two_copies(first, true).await;
         assert_eq!((test.log_end(tp), test.partitions.returned()), (1, [tp].into()), "{first} first");
@@ -322,7 +322,7 @@ fn eligible_behind_another(test: &TestBroker, tp: TopicPartition) -> ClusterImag
 }
 
 #[tokio::test]
-async fn t43_a_log_that_recovery_truncated_before_intact_batches_is_reported_as_doubtful() {
+async fn a_log_that_recovery_truncated_before_intact_batches_is_reported_as_doubtful() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     for value in ["a", "b", "c"] {
@@ -346,7 +346,7 @@ async fn t43_a_log_that_recovery_truncated_before_intact_batches_is_reported_as_
 }
 
 #[tokio::test]
-async fn t43_the_folder_of_a_topic_that_the_metadata_lacks_is_kept() {
+async fn the_directory_of_a_topic_that_the_metadata_lacks_is_kept() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["a"])).await;
@@ -360,13 +360,13 @@ async fn t43_the_folder_of_a_topic_that_the_metadata_lacks_is_kept() {
 }
 
 #[tokio::test]
-async fn t46_a_partition_created_while_the_disk_was_full_is_opened_once_there_is_space() {
+async fn a_partition_created_while_the_disk_was_full_is_opened_once_there_is_space() {
     let disk = SimDisk::new(7);
     let mut test = TestBroker::start_with(disk.clone(), |_| {}).await;
     disk.set_capacity(disk.used_bytes());
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
-    let refused = test.produce_to(tp, Acks::All, batch(&["a"])).await;
-    assert_eq!(error_code(&refused.error), ErrorCode::StorageOffline);
+    let rejected = test.produce_to(tp, Acks::All, batch(&["a"])).await;
+    assert_eq!(error_code(&rejected.error), ErrorCode::StorageOffline);
     assert_eq!(test.partitions.unusable(), [tp].into());
     // There is still no space, so the partition can't be opened.
     test.partitions.reopen().await;
@@ -381,7 +381,7 @@ async fn t46_a_partition_created_while_the_disk_was_full_is_opened_once_there_is
 
 /// A broker that was away when a topic was deleted, or was killed right after, frees the space at its next start.
 #[tokio::test]
-async fn t52_what_was_deleted_while_the_broker_was_away_is_deleted_when_it_starts() {
+async fn what_was_deleted_while_the_broker_was_away_is_deleted_when_it_starts() {
     let mut test = TestBroker::start().await;
     let deleted = partition_of(test.create_topic(2, &[ME], &[]).await, 0);
     let other = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
@@ -395,14 +395,14 @@ async fn t52_what_was_deleted_while_the_broker_was_away_is_deleted_when_it_start
     let slow = Duration::from_millis(100);
     disk.set_latency(SimLatency { sync: (slow, slow), ..SimLatency::default() });
     let test = restart(disk, image).await;
-    let folder = |test: &TestBroker, tp| test.partitions.data_dirs().any(|dir| dir.has_partition(tp));
-    eventually(|| !folder(&test, deleted) && !folder(&test, partition_of(deleted.topic, 1))).await;
-    assert!(folder(&test, other) && test.partitions.unusable().is_empty());
+    let directory = |test: &TestBroker, tp| test.partitions.data_dirs().any(|dir| dir.has_partition(tp));
+    eventually(|| !directory(&test, deleted) && !directory(&test, partition_of(deleted.topic, 1))).await;
+    assert!(directory(&test, other) && test.partitions.unusable().is_empty());
     eventually(|| test.high_watermark(other) == 1).await;
 }
 
 #[tokio::test]
-async fn t52_a_topic_that_metadata_lacks_without_a_deletion_keeps_its_folder_in_a_running_broker_too() {
+async fn a_topic_that_metadata_lacks_without_a_deletion_keeps_its_directory_in_a_running_broker_too() {
     let mut test = TestBroker::start().await;
     let before = test.image.clone();
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
@@ -419,7 +419,7 @@ async fn t52_a_topic_that_metadata_lacks_without_a_deletion_keeps_its_folder_in_
 }
 
 #[tokio::test]
-async fn t53_the_data_dirs_remember_the_metadata_that_was_applied() {
+async fn the_data_dirs_remember_the_metadata_that_was_applied() {
     let mut test = TestBroker::start_with(SimDisk::new(3), |config| {
         config.settings.data_dirs = vec![PathBuf::from("/one"), PathBuf::from("/two")];
     })
@@ -440,7 +440,7 @@ async fn t53_the_data_dirs_remember_the_metadata_that_was_applied() {
 /// A broker starts with the folder of a topic that its metadata lacks. It ignores the folder while the log in it is
 /// being synced. That must not look like a failure of the disk.
 #[tokio::test]
-async fn t43_a_folder_that_is_ignored_during_a_sync_takes_no_disk_offline() {
+async fn a_directory_that_is_ignored_during_a_sync_takes_no_disk_offline() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["a"])).await;
@@ -494,7 +494,7 @@ async fn a_wrong_clock_deletes_nothing_that_is_young_by_the_cluster_s_time() {
 }
 
 #[tokio::test]
-async fn trap_58_a_replica_whose_disk_does_not_answer_steps_back_where_the_others_suffice() {
+async fn a_replica_whose_disk_does_not_respond_steps_back_where_the_others_suffice() {
     let mut test = TestBroker::start_with(SimDisk::new(7), |config| config.settings.sync_time_max_ms = 200).await;
     let shared = partition_of(test.create_topic(1, &[ME, 2, 3], &[]).await, 0);
     let alone = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
@@ -519,8 +519,8 @@ async fn trap_58_a_replica_whose_disk_does_not_answer_steps_back_where_the_other
     assert!(test.partitions.unusable().is_empty(), "the broker does not report it as unusable again at once");
 
     test.disk.stall(false);
-    let answer = producer.answer().await;
-    assert_eq!(answer.partitions[1].error, None, "the write that waited for the disk succeeds");
+    let response = producer.next_response().await;
+    assert_eq!(response.partitions[1].error, None, "the write that waited for the disk succeeds");
     eventually(|| test.partitions.data_dirs().all(|dir| !dir.status().is_stalled())).await;
 }
 

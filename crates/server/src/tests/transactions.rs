@@ -60,8 +60,8 @@ async fn produce_with_acks(
     let request = v1::ProduceRequest { transactional_id: id.into(), ..produce_request(1, acks, &[(tp, batch)]) };
     requests.send(request).await.unwrap();
     let mut client = DataClient::new(node.channel());
-    let mut answers = soon(client.produce(ReceiverStream::new(outbound))).await.unwrap().into_inner();
-    soon(answers.message()).await.unwrap().unwrap().partitions.remove(0)
+    let mut responses = soon(client.produce(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+    soon(responses.message()).await.unwrap().unwrap().partitions.remove(0)
 }
 
 /// Commits or aborts a transaction. Returns the producer's identity for the next one.
@@ -83,8 +83,8 @@ async fn fetch_committed(node: &Node, tp: TopicPartition, from: i64) -> Option<v
     request.isolation_level = v1::IsolationLevel::ReadCommitted.into();
     requests.send(request).await.unwrap();
     let mut client = DataClient::new(node.channel());
-    let mut answers = soon(client.fetch(ReceiverStream::new(outbound))).await.unwrap().into_inner();
-    let result = soon(answers.message()).await.unwrap().unwrap().partitions.pop()?;
+    let mut responses = soon(client.fetch(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+    let result = soon(responses.message()).await.unwrap().unwrap().partitions.pop()?;
     assert_eq!(result.error, None);
     Some(result)
 }
@@ -168,7 +168,7 @@ async fn send_marker(node: &Node, tp: TopicPartition, of: Producer, coordinator_
 }
 
 #[tokio::test]
-async fn trap_32_transactional_records_and_all_records_behind_them_are_visible_only_after_the_commit() {
+async fn transactional_records_and_all_records_behind_them_are_visible_only_after_the_commit() {
     let (_fake, node, tp, [open, other]) = start_with_producers(["open", "other"]).await;
     assert_eq!(produce_in_transaction(&node, tp, "open", open, 0, "a").await.error, None);
     assert_eq!(node.produce(tp, "plain").await.error, None);
@@ -189,7 +189,7 @@ async fn trap_32_transactional_records_and_all_records_behind_them_are_visible_o
 }
 
 #[tokio::test]
-async fn trap_32_aborted_transactions_are_listed_to_consumers_also_after_a_restart() {
+async fn aborted_transactions_are_listed_to_consumers_also_after_a_restart() {
     let (fake, node, tp, [first]) = start_with_producers(["t"]).await;
     assert_eq!(produce_in_transaction(&node, tp, "t", first, 0, "wrong").await.error, None);
     assert_eq!(produce_in_transaction(&node, tp, "t", first, 1, "wrong too").await.error, None);
@@ -218,7 +218,7 @@ async fn trap_32_aborted_transactions_are_listed_to_consumers_also_after_a_resta
 }
 
 #[tokio::test]
-async fn trap_33_a_producer_can_t_write_after_its_transaction_has_ended_or_after_it_was_replaced() {
+async fn a_producer_can_t_write_after_its_transaction_has_ended_or_after_it_was_replaced() {
     let (_fake, node, tp, [old]) = start_with_producers(["t"]).await;
     assert_eq!(produce_in_transaction(&node, tp, "t", old, 0, "a").await.error, None);
     let next = end_transaction(&node, "t", old, true).await.unwrap();
@@ -246,7 +246,7 @@ async fn trap_33_a_producer_can_t_write_after_its_transaction_has_ended_or_after
 }
 
 #[tokio::test]
-async fn trap_34_a_repeated_marker_does_not_end_the_next_transaction_and_an_old_coordinator_is_refused() {
+async fn a_repeated_marker_does_not_end_the_next_transaction_and_an_old_coordinator_is_rejected() {
     let (_fake, node, tp, [first]) = start_with_producers(["t"]).await;
     assert_eq!(produce_in_transaction(&node, tp, "t", first, 0, "a").await.error, None);
     let second = end_transaction(&node, "t", first, true).await.unwrap();
@@ -281,14 +281,14 @@ async fn a_hanging_transaction_is_found_and_ended_without_its_coordinator() {
         producer_epoch,
         coordinator_epoch: i32::MAX,
     };
-    let refused = soon(coordinator(&node).abort_hanging_transaction(abort(of.producer_epoch + 1))).await.unwrap_err();
-    assert_eq!(error_from_status(&refused).error_code(), ErrorCode::InvalidTransactionState);
+    let rejected = soon(coordinator(&node).abort_hanging_transaction(abort(of.producer_epoch + 1))).await.unwrap_err();
+    assert_eq!(error_from_status(&rejected).error_code(), ErrorCode::InvalidTransactionState);
     soon(coordinator(&node).abort_hanging_transaction(abort(of.producer_epoch))).await.unwrap();
     let read = read_until(&node, tp, 2).await;
     assert!(committed_values(&read).is_empty());
     assert_eq!(producers(&node, tp).await[0].transaction_start_offset, -1);
-    let refused = soon(coordinator(&node).abort_hanging_transaction(abort(of.producer_epoch))).await.unwrap_err();
-    assert_eq!(error_from_status(&refused).error_code(), ErrorCode::InvalidTransactionState);
+    let rejected = soon(coordinator(&node).abort_hanging_transaction(abort(of.producer_epoch))).await.unwrap_err();
+    assert_eq!(error_from_status(&rejected).error_code(), ErrorCode::InvalidTransactionState);
 
     // The coordinator can still end the transaction, too.
     let next = end_transaction(&node, "t", of, false).await.unwrap();
@@ -334,8 +334,8 @@ async fn a_transaction_on_several_brokers_ends_on_all_of_them_although_its_coord
 #[tokio::test]
 async fn p4_transactional_records_need_acks_all() {
     let (_fake, node, tp, [producer]) = start_with_producers(["a"]).await;
-    let refused = produce_with_acks(Acks::Leader, &node, tp, "a", producer, (0, "x")).await;
-    assert_eq!(error_code(&refused.error), ErrorCode::InvalidRecord);
+    let rejected = produce_with_acks(Acks::Leader, &node, tp, "a", producer, (0, "x")).await;
+    assert_eq!(error_code(&rejected.error), ErrorCode::InvalidRecord);
     assert_eq!(produce_in_transaction(&node, tp, "a", producer, 0, "x").await.base_offset, 0, "nothing was written");
 }
 

@@ -76,17 +76,17 @@ impl Node {
         let (requests, outbound) = tokio::sync::mpsc::channel(1);
         requests.send(produce_request(1, Acks::All, &[(tp, batch)])).await.unwrap();
         let mut client = DataClient::new(self.channel());
-        let mut answers = soon(client.produce(ReceiverStream::new(outbound))).await.unwrap().into_inner();
-        soon(answers.message()).await.unwrap().unwrap().partitions.remove(0)
+        let mut responses = soon(client.produce(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+        soon(responses.message()).await.unwrap().unwrap().partitions.remove(0)
     }
 
     pub(super) async fn read(&self, tp: TopicPartition) -> Vec<String> {
         let (requests, outbound) = tokio::sync::mpsc::channel(1);
         requests.send(fetch_request(1, Duration::from_secs(5), &[(tp, 0)])).await.unwrap();
         let mut client = DataClient::new(self.channel());
-        let mut answers = soon(client.fetch(ReceiverStream::new(outbound))).await.unwrap().into_inner();
-        let answer = soon(answers.message()).await.unwrap().unwrap();
-        records(&answer.partitions[0], 0).into_iter().map(|(_, value)| value).collect()
+        let mut responses = soon(client.fetch(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+        let response = soon(responses.message()).await.unwrap().unwrap();
+        records(&response.partitions[0], 0).into_iter().map(|(_, value)| value).collect()
     }
 
     async fn health(&self) -> ServingStatus {
@@ -154,9 +154,11 @@ async fn reflection_lists_the_services() {
     let list = MessageRequest::ListServices(String::new());
     let ask = ServerReflectionRequest { host: String::new(), message_request: Some(list) };
     let mut client = ServerReflectionClient::new(node.channel());
-    let answers = soon(client.server_reflection_info(tokio_stream::once(ask))).await.unwrap();
-    let answer = soon(answers.into_inner().message()).await.unwrap().unwrap();
-    let Some(MessageResponse::ListServicesResponse(services)) = answer.message_response else { panic!("{answer:?}") };
+    let responses = soon(client.server_reflection_info(tokio_stream::once(ask))).await.unwrap();
+    let response = soon(responses.into_inner().message()).await.unwrap().unwrap();
+    let Some(MessageResponse::ListServicesResponse(services)) = response.message_response else {
+        panic!("{response:?}")
+    };
     let names: Vec<String> = services.service.into_iter().map(|ServiceResponse { name }| name).collect();
     for name in ["highwater.v1.Data", "highwater.v1.Metadata", "highwater.v1.Coordinator", "grpc.health.v1.Health"] {
         assert!(names.iter().any(|found| found == name), "{name} in {names:?}");
@@ -237,7 +239,7 @@ async fn after_an_unclean_restart_the_broker_reports_it_and_has_all_acknowledged
 }
 
 #[tokio::test]
-async fn t18_a_broker_that_was_replaced_stops_without_a_clean_shutdown_marker() {
+async fn a_broker_that_was_replaced_stops_without_a_clean_shutdown_marker() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
     let broker = BrokerId::new(1);
@@ -250,7 +252,7 @@ async fn t18_a_broker_that_was_replaced_stops_without_a_clean_shutdown_marker() 
 }
 
 #[tokio::test]
-async fn t19_log_ends_are_reported_for_an_unclean_election_and_the_chosen_replica_leads() {
+async fn log_ends_are_reported_for_an_unclean_election_and_the_chosen_replica_leads() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
     let epoch = fake.add_broker(2);
@@ -278,7 +280,7 @@ async fn t19_log_ends_are_reported_for_an_unclean_election_and_the_chosen_replic
 }
 
 #[tokio::test]
-async fn a_broker_without_a_replica_refuses_writes_as_not_the_leader() {
+async fn a_broker_without_a_replica_rejects_writes_as_not_the_leader() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
     fake.add_broker(2);

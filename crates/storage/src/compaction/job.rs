@@ -14,7 +14,7 @@ use super::key_map::KeyMap;
 use super::settle::{self, Settlement, TEMPORARY, mark_path};
 use super::{Compacted, CompactionError, CompactionLimits};
 use crate::disk::{self, Disk, DiskFile, OpenMode};
-use crate::error::{DamagedRange, LogError};
+use crate::error::{CorruptRange, LogError};
 use crate::index;
 use crate::log::remove_files;
 use crate::producers::{AbortedTransaction, ProducerStates, marker_of};
@@ -136,8 +136,8 @@ impl CompactionJob {
                         settlement.settle(disk).map_err(CompactionError::Unsettled)?;
                         true
                     }
-                    Err(refused) => {
-                        refused.discard(disk).map_err(CompactionError::Unsettled)?;
+                    Err(rejected) => {
+                        rejected.discard(disk).map_err(CompactionError::Unsettled)?;
                         false
                     }
                 };
@@ -337,13 +337,13 @@ impl<'a> SegmentReader<'a> {
                 Ok(Some(Batch::from_bytes_unchecked_crc(bytes)?))
             }
             Scanned::Batch { header, .. } => {
-                Err(CompactionError::Damaged(DamagedRange { start, end: header.next_offset() }))
+                Err(CompactionError::Corrupt(CorruptRange { start, end: header.next_offset() }))
             }
-            Scanned::End => Err(CompactionError::Damaged(DamagedRange { start, end: self.end })),
+            Scanned::End => Err(CompactionError::Corrupt(CorruptRange { start, end: self.end })),
             Scanned::Bad(_) => {
                 let next = self.scanner.find_next_good_batch(self.end).map_err(CompactionError::Io)?;
                 let end = next.map_or(self.end, |(_, offset)| offset).max(start.next());
-                Err(CompactionError::Damaged(DamagedRange { start, end }))
+                Err(CompactionError::Corrupt(CorruptRange { start, end }))
             }
         }
     }

@@ -46,7 +46,7 @@ pub(crate) use settle::{load_cleaned, recover_interrupted_swaps};
 
 use highwater_types::{Offset, TimestampMs};
 
-use crate::error::DamagedRange;
+use crate::error::CorruptRange;
 
 /// The limits of a pass that only the log's owner knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,8 +93,8 @@ pub struct Compacted {
 /// Why a pass has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CompactionError {
-    #[error("{0} are damaged on this replica, and must be healed first")]
-    Damaged(DamagedRange),
+    #[error("{0} are corrupt on this replica, and must be healed first")]
+    Corrupt(CorruptRange),
     #[error("a batch of the segment can't be read: {0}")]
     Batch(#[from] highwater_record::BatchError),
     /// Nothing has changed in the log.

@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use highwater_types::TopicPartition;
 
-use super::{DELETED_SUFFIX, DataDir, DataDirError, OpenedDataDir, set_folder_aside};
+use super::{DELETED_SUFFIX, DataDir, DataDirError, OpenedDataDir, set_directory_aside};
 use crate::disk::{self, Disk};
 
 /// An incomplete copy of a partition from another data dir.
@@ -71,7 +71,7 @@ impl DataDir {
         }
         self.disk.rename(&self.copying_path(partition), &copied).map_err(AdoptError::NotBegun)?;
         let undecided = |dir: &DataDir, source: io::Error| {
-            dir.status.take_offline(&format!("renaming a folder in {} failed: {source}", dir.path.display()));
+            dir.status.take_offline(&format!("renaming a directory in {} failed: {source}", dir.path.display()));
             AdoptError::Undecided(DataDirError::Io { path: dir.path.clone(), source })
         };
         self.disk.sync_dir_blocking(&self.path).map_err(|error| undecided(self, error))?;
@@ -86,13 +86,13 @@ impl DataDir {
         let deleted = self.marked_path(partition, DELETED_SUFFIX);
         let disk = Arc::clone(&self.disk);
         let path = deleted.clone();
-        let removed = disk::run_on(&*self.disk, move || remove_folder(&*disk, &path)).await;
+        let removed = disk::run_on(&*self.disk, move || remove_directory(&*disk, &path)).await;
         removed.and_then(|removed| removed).map_err(|source| DataDirError::Io { path: deleted, source })
     }
 }
 
 /// Removes a folder, if there is one.
-pub(crate) fn remove_folder(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+pub(crate) fn remove_directory(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -114,7 +114,7 @@ pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> 
             let copy = here.marked_path(partition, COPIED_SUFFIX);
             if here.has_partition(partition) {
                 // A copy is only begun where the partition has no folder. So that folder is newer.
-                let aside = set_folder_aside(&*here.disk, &here.path, partition, &copy).map_err(io)?;
+                let aside = set_directory_aside(&*here.disk, &here.path, partition, &copy).map_err(io)?;
                 tracing::warn!(%partition, path = %aside.display(), "set an older copy of a partition aside");
                 continue;
             }
@@ -127,7 +127,7 @@ pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> 
                 let renamed = dir.disk.rename(&dir.partition_path(partition), &deleted);
                 renamed
                     .and_then(|()| dir.disk.sync_dir_blocking(&dir.path))
-                    .and_then(|()| remove_folder(&*dir.disk, &deleted))
+                    .and_then(|()| remove_directory(&*dir.disk, &deleted))
                     .map_err(|source| DataDirError::Io { path: dir.path.clone(), source })?;
                 found.partitions.retain(|it| *it != partition);
             }

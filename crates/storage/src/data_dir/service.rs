@@ -45,13 +45,13 @@ impl Runs {
     ///
     /// If the latest run is newer than `served`, it ended before the controllers let the broker lead or join anything.
     /// So it changed nothing, and the run before it counts.
-    pub(super) fn last_in_service(&self, served: BrokerEpoch) -> ServiceRun {
+    pub(super) fn last_in_use(&self, served: BrokerEpoch) -> ServiceRun {
         if self.latest.broker_epoch > served { self.before } else { self.latest }
     }
 
     /// Returns what to write down before the broker goes into service in the run `next`.
     pub(super) fn with_next_run(&self, next: ServiceRun, served: BrokerEpoch) -> Self {
-        Self { latest: next, before: self.last_in_service(served) }
+        Self { latest: next, before: self.last_in_use(served) }
     }
 }
 
@@ -68,16 +68,16 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_never_in_service_does_not_make_a_data_dir_newer() {
+    fn a_run_that_was_never_in_use_does_not_make_a_data_dir_newer() {
         let full = Runs::default().with_next_run(run(5), BrokerEpoch::NONE);
-        assert_eq!(full.last_in_service(epoch(5)), run(5));
+        assert_eq!(full.last_in_use(epoch(5)), run(5));
         // An empty folder takes the place of the data dir, and the process dies before it is in service.
         let empty = Runs::default().with_next_run(run(6), epoch(5));
-        assert_eq!(empty.last_in_service(epoch(5)), ServiceRun::default());
+        assert_eq!(empty.last_in_use(epoch(5)), ServiceRun::default());
         // The same happens again and again.
         let empty = empty.with_next_run(run(7), epoch(5)).with_next_run(run(8), epoch(5));
-        assert_eq!(empty.last_in_service(epoch(5)), ServiceRun::default());
-        assert_eq!(empty.last_in_service(epoch(8)), run(8), "in service at last");
-        assert_eq!(full.last_in_service(epoch(8)), run(5), "the full folder missed that");
+        assert_eq!(empty.last_in_use(epoch(5)), ServiceRun::default());
+        assert_eq!(empty.last_in_use(epoch(8)), run(8), "in use at last");
+        assert_eq!(full.last_in_use(epoch(8)), run(5), "the full directory missed that");
     }
 }

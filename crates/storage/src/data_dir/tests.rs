@@ -106,7 +106,7 @@ fn a_data_dir_accepts_one_process_at_a_time_and_one_broker_of_one_cluster() {
 }
 
 #[test]
-fn t21_nothing_of_a_deleted_partition_comes_back_and_a_new_topic_starts_empty() {
+fn nothing_of_a_deleted_partition_comes_back_and_a_new_topic_starts_empty() {
     for seed in 0..40 {
         let hardware = SimDisk::new(seed);
         let (dir, _) = open(&hardware).unwrap();
@@ -126,7 +126,7 @@ fn t21_nothing_of_a_deleted_partition_comes_back_and_a_new_topic_starts_empty() 
 }
 
 #[test]
-fn t43_unknown_folders_in_a_data_dir_are_not_touched() {
+fn unknown_directories_in_a_data_dir_are_not_touched() {
     let hardware = SimDisk::new(1);
     let (dir, _) = open(&hardware).unwrap();
     for name in ["my-notes", "xyz.deleted", "00000000000000000000000000000001-07"] {
@@ -139,7 +139,7 @@ fn t43_unknown_folders_in_a_data_dir_are_not_touched() {
 }
 
 #[test]
-fn t46_appends_are_refused_while_the_free_space_is_below_the_reserve() {
+fn appends_are_rejected_while_the_free_space_is_below_the_reserve() {
     let hardware = SimDisk::new(1);
     let (dir, _) = open(&hardware).unwrap();
     let (mut log_a, _) = log(&dir, partition(1, 0));
@@ -159,7 +159,7 @@ fn t46_appends_are_refused_while_the_free_space_is_below_the_reserve() {
 }
 
 #[test]
-fn t44_a_failed_write_to_one_log_takes_the_whole_data_dir_offline() {
+fn a_failed_write_to_one_log_takes_the_whole_data_dir_offline() {
     let hardware = SimDisk::new(1);
     let (dir, _) = open(&hardware).unwrap();
     let (mut log_a, _) = log(&dir, partition(1, 0));

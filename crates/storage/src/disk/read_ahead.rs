@@ -343,21 +343,21 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_counts_against_the_bound_while_an_answer_refers_to_it() {
+    fn a_buffer_counts_against_the_bound_while_a_response_refers_to_it() {
         let (ahead, file) = (ReadAhead::default(), file_with(&content()));
         let announce = || {
             // The speed of this machine must not matter.
             *ahead.speed.lock() = DiskSpeed::default();
             matches!(ahead.announce(FILE, 0, || file.try_clone().ok()), Announced::New(_))
         };
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for _ in 0..LENT_MAX {
             assert!(announce());
-            answers.push(ahead.read(FILE, 0, 1, |_, _| Err(io::ErrorKind::Other.into())).unwrap());
+            responses.push(ahead.read(FILE, 0, 1, |_, _| Err(io::ErrorKind::Other.into())).unwrap());
             ahead.forget_from(FILE, 0);
         }
         assert!(!announce());
-        answers.pop();
+        responses.pop();
         assert!(announce());
     }
 

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_owner_can_open_new_folders_and_existing_ones_stay_as_they_are() {
+    fn only_the_owner_can_open_new_directories_and_existing_ones_stay_as_they_are() {
         let root = tempfile::tempdir().unwrap();
         let existing = root.path().join("existing");
         fs::create_dir(&existing).unwrap();

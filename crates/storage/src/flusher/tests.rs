@@ -115,7 +115,7 @@ async fn several_logs_are_synced_in_parallel_up_to_the_limit() {
     };
     let alone = time_of(1).await;
     let together = time_of(8).await;
-    assert!(alone > together * 3, "one at a time {alone:?}, side by side {together:?}");
+    assert!(alone > together * 3, "one at a time {alone:?}, concurrently {together:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,7 +138,7 @@ async fn syncs_that_nobody_waits_for_do_not_hold_up_others_and_run_all_the_same(
 }
 
 #[tokio::test(start_paused = true)]
-async fn t44_a_failed_sync_is_reported_and_not_retried() {
+async fn a_failed_sync_is_reported_and_not_retried() {
     let hardware = hardware();
     let config = LogConfig::default();
     let owner = Owner::new(&hardware, 0, &config);

@@ -13,7 +13,7 @@ use crate::compaction::{
     self, Compacted, CompactionError, CompactionJob, CompactionLimits, CompactionNeed, PassPlan, Rewritten, Settlement,
 };
 use crate::disk::Disk;
-use crate::error::{DamagedRange, LogError};
+use crate::error::{CorruptRange, LogError};
 use crate::segment::SealedSegment;
 
 /// The state of a log's compaction.
@@ -88,7 +88,7 @@ impl Log {
     fn compactable_segments(&self, limits: &CompactionLimits) -> Option<Vec<SealedSegment>> {
         let config = self.config.compaction?;
         let usable = self.check_open().is_ok() && !self.config.status.is_full();
-        if !usable || !self.damage.is_empty() || self.producers.has_gaps() || self.running_heal.is_some() {
+        if !usable || !self.corruption.is_empty() || self.producers.has_gaps() || self.running_heal.is_some() {
             return None;
         }
         if self.compaction.running.upgrade().is_some() {
@@ -164,9 +164,9 @@ impl Log {
     fn index_of_replaced(&self, rewritten: &Rewritten) -> Option<usize> {
         let first = rewritten.old.first()?;
         let end = rewritten.new.end;
-        let range = DamagedRange { start: first.base(), end };
-        let is_damaged = self.damage.iter().any(|known| known.start < range.end && range.start < known.end);
-        if is_damaged || self.running_heal.is_some() {
+        let range = CorruptRange { start: first.base(), end };
+        let is_corrupt = self.corruption.iter().any(|known| known.start < range.end && range.start < known.end);
+        if is_corrupt || self.running_heal.is_some() {
             return None;
         }
         let place = self.sealed.iter().position(|sealed| Arc::ptr_eq(&sealed.segment, &first.segment))?;
@@ -189,7 +189,7 @@ impl Log {
                 self.compaction.cleaned_to = self.compaction.cleaned_to.max(done.cleaned_to.min(cut));
             }
             Ok(_) | Err(CompactionError::Batch(_) | CompactionError::Io(_) | CompactionError::Log(_)) => {}
-            Err(CompactionError::Damaged(range)) => self.note_damage(*range),
+            Err(CompactionError::Corrupt(range)) => self.note_corruption(*range),
             Err(error @ CompactionError::Unsettled(_)) => {
                 self.fail(&format!("compacting {}: {error}", self.dir.display()));
             }

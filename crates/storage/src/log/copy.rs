@@ -22,10 +22,10 @@ use highwater_types::{Offset, TimestampMs, TopicPartition};
 use super::heal::copy_range;
 use super::{Log, remove_files};
 use crate::checkpoint;
-use crate::data_dir::{AdoptError, DataDir, DataDirError, remove_folder};
+use crate::data_dir::{AdoptError, DataDir, DataDirError, remove_directory};
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::error::OpenError;
-use crate::log_folder::segment_of;
+use crate::log_directory::segment_of;
 use crate::segment::{EXTENSION, SealedSegment, Segment};
 use crate::{index, time_index};
 
@@ -124,7 +124,7 @@ impl LogCopy {
         let (disk, path) = (Arc::clone(to.disk()), Arc::clone(&dir));
         let created = disk::run_on(&**to.disk(), move || {
             // An earlier attempt may have left something.
-            remove_folder(&*disk, &path)?;
+            remove_directory(&*disk, &path)?;
             disk.create_dir_all(&path)
         });
         created.await??;
@@ -136,7 +136,7 @@ impl LogCopy {
         let disk = Arc::clone(self.to.disk());
         let path = Arc::clone(&self.dir);
         // If this fails, the next start of the broker removes the folder.
-        let _ = disk::run_on(&**self.to.disk(), move || remove_folder(&*disk, &path)).await;
+        let _ = disk::run_on(&**self.to.disk(), move || remove_directory(&*disk, &path)).await;
     }
 
     /// Compares the copy with the log. Forgets segments that have changed since they were copied.
@@ -234,7 +234,7 @@ impl LogCopy {
             Err(AdoptError::Undecided(error)) => CopyEnd::Undecided(error),
             Err(AdoptError::NotBegun(error)) => {
                 // If this fails, the next start of the broker removes the folder.
-                let _ = remove_folder(&**self.to.disk(), &self.dir);
+                let _ = remove_directory(&**self.to.disk(), &self.dir);
                 log.undo_close();
                 CopyEnd::Stayed(log, error)
             }

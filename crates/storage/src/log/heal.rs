@@ -21,7 +21,7 @@ use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampM
 
 use super::Log;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
-use crate::error::{DamagedRange, HealError, LogError};
+use crate::error::{CorruptRange, HealError, LogError};
 use crate::index::{self, OffsetIndex};
 use crate::scan::{Scanner, for_each_header};
 use crate::segment::{Indexer, SealedSegment, Segment, locate_batch};
@@ -39,7 +39,7 @@ pub(super) struct RunningHeal {
 pub struct HealJob {
     disk: Arc<dyn Disk>,
     sealed: SealedSegment,
-    range: DamagedRange,
+    range: CorruptRange,
     /// The log's start offset. Records before it are not read any more.
     log_start: Offset,
     epochs: Arc<EpochHistory>,
@@ -49,7 +49,7 @@ pub struct HealJob {
 
 /// The result of a heal job, for [`Log::finish_heal`].
 pub struct Healed {
-    range: DamagedRange,
+    range: CorruptRange,
     base: Offset,
     /// The new state of the segment, if the length of its file has changed or the file was rewritten.
     changed: Option<SealedSegment>,
@@ -57,13 +57,13 @@ pub struct Healed {
 
 impl Healed {
     /// The offsets that are good now.
-    pub fn range(&self) -> DamagedRange {
+    pub fn range(&self) -> CorruptRange {
         self.range
     }
 }
 
 /// The damaged place in a segment's file: positions `start..end`, offsets `first..end_offset`.
-struct DamageLocation {
+struct CorruptionLocation {
     start: u64,
     end: u64,
     first: Offset,
@@ -74,7 +74,7 @@ struct DamageLocation {
 
 impl HealJob {
     /// The offsets to fetch from the leader. Batches for the first part of them are enough.
-    pub fn range(&self) -> DamagedRange {
+    pub fn range(&self) -> CorruptRange {
         self.range
     }
 
@@ -90,8 +90,8 @@ impl HealJob {
         let io = |source: io::Error| HealError::Io { path: self.sealed.segment.log_path(), source };
         let segment = &self.sealed.segment;
         let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite).map_err(io)?;
-        let place = self.locate_damage(&*file).map_err(io)?;
-        let batches = self.extend_to_damage_start(clip_fillers(batches, &place), &place)?;
+        let place = self.locate_corruption(&*file).map_err(io)?;
+        let batches = self.extend_to_corruption_start(clip_fillers(batches, &place), &place)?;
         let batches = self.check_batches(&batches, &place)?;
         let end = batches.last().map_or(place.first, |batch| batch.header().next_offset());
         let size: u64 = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
@@ -121,7 +121,7 @@ impl HealJob {
         } else {
             changed = Some(self.rewrite_segment(&*file, &place, batches).map_err(io)?);
         }
-        Ok(Healed { range: DamagedRange { start: self.range.start, end }, base: segment.base, changed })
+        Ok(Healed { range: CorruptRange { start: self.range.start, end }, base: segment.base, changed })
     }
 
     /// Runs `write`, and holds off truncations meanwhile. Fails if the log was truncated before.
@@ -130,7 +130,7 @@ impl HealJob {
         if *may_write { write() } else { Err(io::Error::other("the log was truncated meanwhile")) }
     }
 
-    fn locate_damage(&self, file: &dyn DiskFile) -> io::Result<DamageLocation> {
+    fn locate_corruption(&self, file: &dyn DiskFile) -> io::Result<CorruptionLocation> {
         let SealedSegment { segment, len, end, .. } = &self.sealed;
         let index = OffsetIndex::load(&*self.disk, &segment.path(index::EXTENSION), *len)?;
         let candidate = index.floor(segment.base, self.range.start);
@@ -139,9 +139,9 @@ impl HealJob {
         let mut scanner = Scanner::new(file, start, first, *len).with_end_offset(Some(*end));
         Ok(match scanner.find_next_good_batch(self.range.end.min(*end))? {
             Some((position, offset)) => {
-                DamageLocation { start, end: position, first, end_offset: offset, is_tail: false }
+                CorruptionLocation { start, end: position, first, end_offset: offset, is_tail: false }
             }
-            None => DamageLocation { start, end: *len, first, end_offset: *end, is_tail: true },
+            None => CorruptionLocation { start, end: *len, first, end_offset: *end, is_tail: true },
         })
     }
 
@@ -150,7 +150,11 @@ impl HealJob {
     /// If the batches before the range are damaged too, nothing tells where in the file the range begins. Then the
     /// earlier ones must be healed with it, and this fails with `BeginsEarlier`. Only offsets before the log's start
     /// are filled with empty batches: nobody reads them, and perhaps no replica has them any more.
-    fn extend_to_damage_start(&self, batches: Vec<Batch>, place: &DamageLocation) -> Result<Vec<Batch>, HealError> {
+    fn extend_to_corruption_start(
+        &self,
+        batches: Vec<Batch>,
+        place: &CorruptionLocation,
+    ) -> Result<Vec<Batch>, HealError> {
         let Some(first) = batches.first().map(|batch| *batch.header()) else { return Ok(batches) };
         if place.first >= self.range.start || first.base_offset <= place.first {
             return Ok(batches);
@@ -166,7 +170,7 @@ impl HealJob {
 
     /// Returns the batches that go into the damaged place: those before the next good batch, which may come before the
     /// range's end. Fails if they are not contiguous, or if their leader epochs are not those that this log knows.
-    fn check_batches<'a>(&self, batches: &'a [Batch], place: &DamageLocation) -> Result<&'a [Batch], HealError> {
+    fn check_batches<'a>(&self, batches: &'a [Batch], place: &CorruptionLocation) -> Result<&'a [Batch], HealError> {
         let range = self.range;
         let mut expected = place.first;
         let mut count = 0;
@@ -194,7 +198,7 @@ impl HealJob {
     fn rewrite_segment(
         &self,
         old: &dyn DiskFile,
-        place: &DamageLocation,
+        place: &CorruptionLocation,
         batches: &[Batch],
     ) -> io::Result<SealedSegment> {
         let segment = &self.sealed.segment;
@@ -247,7 +251,7 @@ impl HealJob {
 ///
 /// Example: offsets 10 to 19 are damaged, and the leader has a filler for offsets 5 to 29. The log is healed by a
 /// filler for offsets 10 to 19.
-fn clip_fillers(batches: &[Batch], place: &DamageLocation) -> Vec<Batch> {
+fn clip_fillers(batches: &[Batch], place: &CorruptionLocation) -> Vec<Batch> {
     let cut = |batch: &Batch| {
         let header = batch.header();
         let base = header.base_offset.max(place.first);
@@ -310,12 +314,12 @@ pub(super) fn copy_range(
 impl Log {
     /// Begins to heal a damaged range, or a part of it. One job runs at a time, so an earlier one is given up. Pass the
     /// job's result to [`Log::finish_heal`]. If it fails, call [`Log::abandon_heal`].
-    pub fn begin_heal(&mut self, range: DamagedRange) -> Result<HealJob, LogError> {
+    pub fn begin_heal(&mut self, range: CorruptRange) -> Result<HealJob, LogError> {
         self.check_open()?;
-        let known = self.damage.iter().find(|known| known.contains(range.start)).copied();
+        let known = self.corruption.iter().find(|known| known.contains(range.start)).copied();
         let range = match known {
-            Some(known) if !range.is_empty() => DamagedRange { end: range.end.min(known.end), ..range },
-            _ => return Err(LogError::NotDamaged(range)),
+            Some(known) if !range.is_empty() => CorruptRange { end: range.end.min(known.end), ..range },
+            _ => return Err(LogError::NotCorrupt(range)),
         };
         if self.segment_at(range.start).base() == self.active.base() {
             let rolled = self.roll();
@@ -341,7 +345,7 @@ impl Log {
     ///
     /// The batches are empty, except for abort markers, which are rebuilt from the list of aborted transactions. Without
     /// its marker, an aborted transaction would end with the producer's next commit, and its records would be visible.
-    pub fn fillers_for(&self, range: DamagedRange) -> Vec<Batch> {
+    pub fn fillers_for(&self, range: CorruptRange) -> Vec<Batch> {
         let mut all = Vec::new();
         let mut markers = self.producers.states.abort_markers(range.start, range.end).peekable();
         let mut base = range.start;
@@ -377,11 +381,11 @@ impl Log {
         let start = healed.range.start;
         let end = healed.range.end;
         self.note_healed_from(start);
-        self.damage = std::mem::take(&mut self.damage)
+        self.corruption = std::mem::take(&mut self.corruption)
             .into_iter()
             .flat_map(|range| {
-                let before = DamagedRange { start: range.start, end: range.end.min(start) };
-                let after = DamagedRange { start: range.start.max(end), end: range.end };
+                let before = CorruptRange { start: range.start, end: range.end.min(start) };
+                let after = CorruptRange { start: range.start.max(end), end: range.end };
                 [before, after]
             })
             .filter(|range| !range.is_empty())
@@ -390,7 +394,7 @@ impl Log {
             tracing::warn!(
                 partition = %self.partition,
                 %error,
-                "can't update the producer states after a damaged range was healed"
+                "can't update the producer states after a corrupt range was healed"
             );
         }
         true

@@ -8,7 +8,7 @@
 //! - start offset <= high watermark <= end offset, and durable offset <= end offset.
 //! - Each record below the durable offset was synced by a job that began after the record was written, and no
 //!   truncation removed the record while that job ran.
-//! - Segments are contiguous. Offsets that are missing or damaged inside them are listed in `damage`.
+//! - Segments are contiguous. Offsets that are missing or damaged inside them are listed in `corruption`.
 //! - After a failed write or sync nothing is written any more (T44).
 
 mod append;
@@ -47,8 +47,8 @@ use crate::checkpoint::CheckpointFile;
 use crate::config::LogConfig;
 use crate::disk::{self, Disk};
 use crate::epoch_file::{EpochFile, EpochRecord};
-use crate::error::{AppendError, DamagedRange, LogError, OpenError};
-use crate::log_folder::LogOrigin;
+use crate::error::{AppendError, CorruptRange, LogError, OpenError};
+use crate::log_directory::LogOrigin;
 use crate::recovery::{self, RecoveryReport};
 use crate::segment::{ActiveSegment, SealedSegment};
 use compact::CompactionState;
@@ -96,7 +96,7 @@ pub struct Log {
     checkpoint: CheckpointFile,
     cache: AppendCache,
     page_cache: PageCacheUse,
-    damage: Vec<DamagedRange>,
+    corruption: Vec<CorruptRange>,
     /// Recovery cut the log here although sound batches followed: see [`Log::doubt`].
     doubt: Option<Offset>,
     producers: LogProducers,
@@ -127,7 +127,7 @@ pub(crate) struct RecoveredLog {
     pub(crate) epochs: EpochHistory,
     pub(crate) epoch_file: EpochFile,
     pub(crate) checkpoint: CheckpointFile,
-    pub(crate) damage: Vec<DamagedRange>,
+    pub(crate) corruption: Vec<CorruptRange>,
     pub(crate) doubt: Option<Offset>,
     /// Index files that recovery wrote, and that are not synced yet.
     pub(crate) unsynced_indexes: Vec<PathBuf>,
@@ -166,7 +166,7 @@ impl Log {
             epochs: Arc::new(recovered.epochs),
             epoch_file: recovered.epoch_file,
             checkpoint: recovered.checkpoint,
-            damage: recovered.damage,
+            corruption: recovered.corruption,
             doubt: recovered.doubt,
             producers: LogProducers::default(),
             compaction: CompactionState::default(),
@@ -235,12 +235,12 @@ impl Log {
         self.sealed.len() + 1
     }
     /// The first damaged range, if there is any. Healing, truncation and retention remove ranges from the list.
-    pub fn damage(&self) -> Option<DamagedRange> {
-        self.damage.first().copied()
+    pub fn corruption(&self) -> Option<CorruptRange> {
+        self.corruption.first().copied()
     }
     /// All damaged ranges, in ascending order.
-    pub fn damaged_ranges(&self) -> &[DamagedRange] {
-        &self.damage
+    pub fn corrupt_ranges(&self) -> &[CorruptRange] {
+        &self.corruption
     }
     /// The offset at which recovery cut this log although sound batches followed. `None` if that has not happened.
     ///
@@ -263,10 +263,10 @@ impl Log {
         matches!(self.state, LogState::Failed(_) | LogState::FilesLost(_))
     }
 
-    /// Notes a damaged range that a read from the disk has found ([`crate::ReadError::Damaged`]), so that it gets
+    /// Notes a damaged range that a read from the disk has found ([`crate::ReadError::Corrupt`]), so that it gets
     /// healed.
-    pub fn note_damage(&mut self, range: DamagedRange) {
-        let range = DamagedRange { start: range.start.max(self.start), end: range.end.min(self.end_offset()) };
+    pub fn note_corruption(&mut self, range: CorruptRange) {
+        let range = CorruptRange { start: range.start.max(self.start), end: range.end.min(self.end_offset()) };
         if range.is_empty() {
             return;
         }
@@ -274,15 +274,15 @@ impl Log {
         let segment_of = |offset: Offset| self.sealed.partition_point(|sealed| sealed.end <= offset);
         let segment = segment_of(range.start);
         let mut joined = range;
-        self.damage.retain(|known| {
+        self.corruption.retain(|known| {
             let joins = known.start <= joined.end && joined.start <= known.end && segment_of(known.start) == segment;
             if joins {
-                joined = DamagedRange { start: joined.start.min(known.start), end: joined.end.max(known.end) };
+                joined = CorruptRange { start: joined.start.min(known.start), end: joined.end.max(known.end) };
             }
             !joins
         });
-        self.damage.push(joined);
-        self.damage.sort_unstable();
+        self.corruption.push(joined);
+        self.corruption.sort_unstable();
     }
 
     /// Notes the new high watermark. The next checkpoint stores it, and the recovery point follows it, so that recovery

@@ -8,7 +8,7 @@ use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampM
 
 use super::{Appended, Log, ReadPlan};
 use crate::disk::{Disk, OpenMode};
-use crate::error::{AppendError, DamagedRange};
+use crate::error::{AppendError, CorruptRange};
 use crate::index::{self, OffsetIndex};
 use crate::producers::{
     AbortedTransaction, OngoingTransaction, ProducerDescription, ProducerStateError, ProducerStates, SequenceCheck,
@@ -172,7 +172,7 @@ impl Log {
         let has_gaps = !gaps.is_empty();
         let last_removed_marker = self.producers.last_removed_marker;
         self.producers = LogProducers { states, snapshots, has_gaps, last_removed_marker };
-        gaps.into_iter().for_each(|gap| self.note_damage(gap));
+        gaps.into_iter().for_each(|gap| self.note_corruption(gap));
         Ok(())
     }
 
@@ -309,7 +309,7 @@ fn apply_segment(
     sealed: &SealedSegment,
     from: Offset,
     states: &mut ProducerStates,
-    gaps: &mut Vec<DamagedRange>,
+    gaps: &mut Vec<CorruptRange>,
 ) -> io::Result<()> {
     let file = disk.open(&sealed.segment.log_path(), OpenMode::Read)?;
     // CRCs are checked here. Otherwise a damaged header could be applied, or good batches beside it be taken for
@@ -331,13 +331,13 @@ fn apply_segment(
             }
             Scanned::End if scanner.expected_offset() == sealed.end => return Ok(()),
             Scanned::End => {
-                gaps.push(DamagedRange { start: scanner.expected_offset(), end: sealed.end });
+                gaps.push(CorruptRange { start: scanner.expected_offset(), end: sealed.end });
                 return Ok(());
             }
             Scanned::Bad(_) => {
                 let start = scanner.expected_offset();
                 let next = scanner.find_next_good_batch(sealed.end)?;
-                gaps.push(DamagedRange { start, end: next.map_or(sealed.end, |(_, offset)| offset) });
+                gaps.push(CorruptRange { start, end: next.map_or(sealed.end, |(_, offset)| offset) });
                 match next {
                     Some((position, offset)) => scanner.seek(position, offset),
                     None => return Ok(()),

@@ -11,7 +11,7 @@ use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
 use crate::disk::{self, Disk, DiskFile, READ_AHEAD_BYTES};
-use crate::error::{DamagedRange, ReadError};
+use crate::error::{CorruptRange, ReadError};
 use crate::index::{self, OffsetIndex};
 use crate::scan::{Scanned, Scanner};
 use crate::segment::{BatchPosition, SealedSegment, Segment, locate_batch};
@@ -120,7 +120,7 @@ impl FileRead {
         let place = self.find_start(&*file).map_err(io)??;
         match self.read_from(&*file, place).map_err(io)? {
             Some(bytes) => Ok(bytes),
-            None => Err(self.damage_from(&*file, place.0, place.1).map_err(io)?),
+            None => Err(self.corruption_from(&*file, place.0, place.1).map_err(io)?),
         }
     }
 
@@ -190,7 +190,7 @@ impl FileRead {
         };
         match locate_batch(file, (self.segment.base, self.end), self.len, &[start], self.from)? {
             Ok(found) => Ok(Ok(found)),
-            Err((expected, position)) => Ok(Err(self.damage_from(file, expected, position)?)),
+            Err((expected, position)) => Ok(Err(self.corruption_from(file, expected, position)?)),
         }
     }
 
@@ -212,18 +212,18 @@ impl FileRead {
     }
 
     /// Finds out how far the damage goes that starts at offset `expected`, and returns it as an error.
-    fn damage_from(&self, file: &dyn DiskFile, expected: Offset, position: u64) -> io::Result<ReadError> {
+    fn corruption_from(&self, file: &dyn DiskFile, expected: Offset, position: u64) -> io::Result<ReadError> {
         let mut scanner = Scanner::new(file, position, expected, self.len).with_end_offset(Some(self.end));
         let next = scanner.find_next_good_batch(self.end)?.map_or(self.end, |(_, offset)| offset);
         // A damaged range has one offset at least.
-        let range = DamagedRange { start: expected, end: next.max(expected.next()) };
+        let range = CorruptRange { start: expected, end: next.max(expected.next()) };
         tracing::warn!(
             file = %self.segment.log_path().display(),
             position,
             %range,
-            "found damage in a segment; it is to be healed from another replica"
+            "found corruption in a segment; it is to be healed from another replica"
         );
-        Ok(ReadError::Damaged(range))
+        Ok(ReadError::Corrupt(range))
     }
 }
 
@@ -374,8 +374,8 @@ impl Log {
         if let Some(pieces) = self.cache.read(from, below, max_bytes, at_least_one) {
             return Ok(if pieces.is_empty() { ReadPlan::Empty } else { ReadPlan::Cached(pieces) });
         }
-        if let Some(range) = self.damage.iter().find(|range| range.contains(from)) {
-            return Err(ReadError::Damaged(*range));
+        if let Some(range) = self.corruption.iter().find(|range| range.contains(from)) {
+            return Err(ReadError::Corrupt(*range));
         }
         let sealed = self.segment_at(from);
         Ok(ReadPlan::File(FileRead {

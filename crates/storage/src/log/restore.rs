@@ -19,9 +19,9 @@ use super::{Log, LogState};
 use crate::checkpoint::{self, CheckpointFile};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epoch_file::{self, EpochFile};
-use crate::error::{DamagedRange, LogError};
+use crate::error::{CorruptRange, LogError};
 use crate::log::remove_files;
-use crate::log_folder::{self, FolderOwner, TOPIC_ID_FILE};
+use crate::log_directory::{self, DirectoryOwner, TOPIC_ID_FILE};
 use crate::segment::Segment;
 use crate::status::DirStatus;
 
@@ -59,7 +59,7 @@ pub struct RestoredFiles {
     /// The number of segments that were copied from open files. Nothing of them is lost.
     pub copied: usize,
     /// Offsets whose records are lost on this replica, to be healed from a peer.
-    pub lost: Vec<DamagedRange>,
+    pub lost: Vec<CorruptRange>,
 }
 
 impl Log {
@@ -131,7 +131,7 @@ impl Log {
         unsynced.epochs = true;
         unsynced.checkpoint = true;
         unsynced.file_names = true;
-        unsynced.folder_name = true;
+        unsynced.directory_name = true;
         Ok(restored)
     }
 
@@ -144,9 +144,9 @@ impl Log {
         let state = self.state_to_checkpoint();
         self.checkpoint = CheckpointFile::open(&*disk, &dir)?.0;
         self.checkpoint.write_durably(&*disk, state)?;
-        restore_owner(&*disk, &dir, FolderOwner { partition: self.partition, origin: self.origin })?;
+        restore_owner(&*disk, &dir, DirectoryOwner { partition: self.partition, origin: self.origin })?;
         self.epoch_file = EpochFile::open(&*disk, &dir)?.0.rewrite(&*disk, &self.epochs)?;
-        sync_folder_and_parent(&*disk, &dir)?;
+        sync_directory_and_parent(&*disk, &dir)?;
         let mut restored = RestoredFiles::default();
         for index in 0..self.sealed.len() {
             self.restore_sealed(index, &mut restored)?;
@@ -157,7 +157,7 @@ impl Log {
             self.active.switch_file(file);
             restored.copied += 1;
         }
-        sync_folder_and_parent(&*disk, &dir)?;
+        sync_directory_and_parent(&*disk, &dir)?;
         Ok(restored)
     }
 
@@ -177,19 +177,19 @@ impl Log {
         remove_files(&*disk, &sealed.segment.paths())?;
         let segment = Segment::new(self.dir.clone(), sealed.base());
         disk.open(&segment.log_path(), OpenMode::Create)?.sync_blocking()?;
-        let lost = DamagedRange { start: sealed.base().max(self.start), end: sealed.end };
+        let lost = CorruptRange { start: sealed.base().max(self.start), end: sealed.end };
         if let Some(sealed) = self.sealed.get_mut(index) {
             sealed.segment = segment;
             sealed.len = 0;
         }
-        self.note_damage(lost);
+        self.note_corruption(lost);
         restored.lost.push(lost);
         Ok(())
     }
 }
 
-fn restore_owner(disk: &dyn Disk, dir: &Path, owner: FolderOwner) -> io::Result<()> {
-    log_folder::claim_folder(disk, dir, owner).map_err(io::Error::other)?;
+fn restore_owner(disk: &dyn Disk, dir: &Path, owner: DirectoryOwner) -> io::Result<()> {
+    log_directory::claim_directory(disk, dir, owner).map_err(io::Error::other)?;
     sync_file(disk, &dir.join(TOPIC_ID_FILE))
 }
 
@@ -198,7 +198,7 @@ fn sync_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 }
 
 /// Makes the names in a log's folder durable, and the name of the folder itself.
-fn sync_folder_and_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+fn sync_directory_and_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir_blocking(dir)?;
     dir.parent().map_or(Ok(()), |parent| disk.sync_dir_blocking(parent))
 }

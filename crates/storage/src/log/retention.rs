@@ -171,7 +171,7 @@ impl Log {
             // The removed records can't be read again, and the last snapshot of the producers may have failed (T30).
             self.write_producer_snapshot();
         }
-        self.damage.retain_mut(|range| {
+        self.corruption.retain_mut(|range| {
             range.start = range.start.max(start);
             !range.is_empty()
         });

@@ -16,7 +16,7 @@ use super::{Log, LogState, remove_files};
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::error::LogError;
 use crate::index;
-use crate::log_folder::TOPIC_ID_FILE;
+use crate::log_directory::TOPIC_ID_FILE;
 use crate::segment::SealedSegment;
 use crate::time_index;
 
@@ -51,14 +51,14 @@ pub(super) struct Unsynced {
     /// Files were created, renamed or removed in the log's folder.
     pub(super) file_names: bool,
     /// The log's folder is new, so that its name in the data dir must be synced.
-    pub(super) folder_name: bool,
+    pub(super) directory_name: bool,
     pub(super) epochs: bool,
     pub(super) checkpoint: bool,
 }
 
 impl Unsynced {
     fn is_empty(&self) -> bool {
-        let flags = self.active || self.file_names || self.folder_name || self.epochs || self.checkpoint;
+        let flags = self.active || self.file_names || self.directory_name || self.epochs || self.checkpoint;
         !flags && self.files.is_empty() && self.closed_files.is_empty()
     }
 
@@ -248,10 +248,10 @@ impl Log {
             flagged.into_iter().filter(|(flag, _)| *flag).map(|(_, path)| (path.to_owned(), true)).collect();
         paths.extend(unsynced.closed_files.into_iter().map(|path| (path, false)));
         let mut dirs = Vec::new();
-        if unsynced.file_names && !mutation::is_on(Mutation::FolderNotSynced) {
+        if unsynced.file_names && !mutation::is_on(Mutation::DirectoryNotSynced) {
             dirs.push(self.dir.to_path_buf());
         }
-        if let (true, Some(parent)) = (unsynced.folder_name, self.dir.parent()) {
+        if let (true, Some(parent)) = (unsynced.directory_name, self.dir.parent()) {
             dirs.push(parent.to_owned());
         }
         if covers_checkpoint {
@@ -266,7 +266,7 @@ impl Log {
             dirs,
             end: self.end_offset(),
             start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
-            covers_names: unsynced.folder_name,
+            covers_names: unsynced.directory_name,
             removals: covers_checkpoint.then(|| (self.removals.clone(), self.removals.next)),
             page_cache: self.page_cache,
         })
@@ -316,7 +316,7 @@ impl Log {
             active: true,
             epochs: true,
             file_names: true,
-            folder_name: true,
+            directory_name: true,
             checkpoint: true,
             closed_files: indexes,
             files: Vec::new(),

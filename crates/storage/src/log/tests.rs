@@ -2,7 +2,7 @@
 
 mod append;
 mod compaction;
-mod damage;
+mod corruption;
 mod doubt;
 mod producers;
 mod reading;
@@ -22,7 +22,7 @@ use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampTy
 
 use crate::disk::sim::{Crash, SimDisk};
 use crate::{
-    AppendError, DamagedRange, HealError, Log, LogConfig, LogOpenOptions, ReadError, ReadPlan, RecoveryReport,
+    AppendError, CorruptRange, HealError, Log, LogConfig, LogOpenOptions, ReadError, ReadPlan, RecoveryReport,
 };
 
 pub(super) const DIR: &str = "/data/p";
@@ -36,8 +36,8 @@ fn ms(value: i64) -> TimestampMs {
     TimestampMs::new(value)
 }
 
-fn range(start: i64, end: i64) -> DamagedRange {
-    DamagedRange { start: offset(start), end: offset(end) }
+fn range(start: i64, end: i64) -> CorruptRange {
+    CorruptRange { start: offset(start), end: offset(end) }
 }
 
 /// Returns a batch of `records` records, each with a value of `bytes` bytes. Their timestamps go up by 1 from `time`
@@ -191,8 +191,8 @@ impl Fixture {
     }
 
     fn heal_all(&mut self, source: &[Batch]) {
-        while let Some(damage) = self.log.damage() {
-            let job = self.log.begin_heal(damage).unwrap();
+        while let Some(corruption) = self.log.corruption() {
+            let job = self.log.begin_heal(corruption).unwrap();
             let wanted = job.range();
             let inside =
                 |batch: &&Batch| batch.header().base_offset < wanted.end && batch.header().next_offset() > wanted.start;
@@ -202,7 +202,7 @@ impl Fixture {
                 Err(HealError::BeginsEarlier { range, at }) => {
                     self.log.abandon_heal();
                     assert!(at < range.start, "{at} {range}");
-                    self.log.note_damage(DamagedRange { start: at, end: range.start });
+                    self.log.note_corruption(CorruptRange { start: at, end: range.start });
                 }
                 Err(error) => panic!("{error}"),
             }

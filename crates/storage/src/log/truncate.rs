@@ -96,7 +96,7 @@ impl Log {
         self.high_watermark = self.high_watermark.min(end);
         self.sync_valid_to = self.sync_valid_to.map(|cut| cut.min(end));
         self.cache.truncate_to(end);
-        self.damage.retain_mut(|range| {
+        self.corruption.retain_mut(|range| {
             range.end = range.end.min(end);
             !range.is_empty()
         });
@@ -134,7 +134,7 @@ impl Log {
         self.check_io(removed)?;
         self.sealed.clear();
         self.cache.clear();
-        self.damage.clear();
+        self.corruption.clear();
         let dir: Arc<_> = self.dir.clone();
         let created = ActiveSegment::create(&*self.disk, &dir, offset);
         self.active = self.check_io(created)?;

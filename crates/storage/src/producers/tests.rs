@@ -46,7 +46,7 @@ fn ten() -> ProducerStates {
 }
 
 #[test]
-fn t29_the_last_five_batches_are_recognized_if_they_are_sent_again() {
+fn the_last_five_batches_are_recognized_if_they_are_sent_again() {
     let states = ten();
     for n in 5..10 {
         let check = states.check(&header(99, 0, n * 2, 2, false)).unwrap();
@@ -59,7 +59,7 @@ fn t29_the_last_five_batches_are_recognized_if_they_are_sent_again() {
 }
 
 #[test]
-fn gaps_in_sequence_numbers_and_old_producer_epochs_are_refused() {
+fn gaps_in_sequence_numbers_and_old_producer_epochs_are_rejected() {
     let states = ten();
     let gap = states.check(&header(20, 0, 22, 1, false));
     assert_eq!(gap, Err(ProducerStateError::OutOfOrder { expected: Sequence::new(20), found: Sequence::new(22) }));
@@ -112,7 +112,7 @@ fn batches_outside_of_transactions_can_t_fence_a_transactional_producer() {
 }
 
 #[test]
-fn t32_a_transaction_is_unstable_until_its_marker_is_committed() {
+fn a_transaction_is_unstable_until_its_marker_is_committed() {
     let mut states = ProducerStates::default();
     states.apply(&header(10, 0, 0, 2, true), None);
     assert_eq!(states.ongoing_transaction(ID).map(|open| open.first_offset), Some(Offset::new(10)));
@@ -135,7 +135,7 @@ fn t32_a_transaction_is_unstable_until_its_marker_is_committed() {
 }
 
 #[test]
-fn markers_of_older_coordinators_are_refused_and_repeated_ones_have_no_effect() {
+fn markers_of_older_coordinators_are_rejected_and_repeated_ones_have_no_effect() {
     let mut states = ProducerStates::default();
     states.apply(&header(0, 0, 0, 1, true), None);
     end(&mut states, 1, 1, TransactionResult::Commit);
@@ -187,7 +187,7 @@ fn overlapping_aborted_transactions_are_all_found() {
 }
 
 #[test]
-fn t61_of_many_producers_those_that_were_silent_longest_are_forgotten() {
+fn of_many_producers_those_that_were_silent_longest_are_forgotten() {
     let mut states = ProducerStates::default();
     let of =
         |id: i64, transactional| BatchHeader { producer_id: ProducerId::new(id), ..header(id, 0, 0, 1, transactional) };
@@ -212,12 +212,12 @@ fn t61_of_many_producers_those_that_were_silent_longest_are_forgotten() {
 
 proptest! {
     #[test]
-    fn t47_decoding_any_bytes_as_a_snapshot_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn decoding_any_bytes_as_a_snapshot_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = decoded(&bytes);
     }
 
     #[test]
-    fn snapshots_round_trip_and_damaged_ones_are_refused(
+    fn snapshots_round_trip_and_corrupt_ones_are_rejected(
         ops in proptest::collection::vec((0..4_i64, 0..3_u8), 0..40),
         flip in any::<proptest::sample::Index>(),
     ) {

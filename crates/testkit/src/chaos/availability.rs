@@ -73,12 +73,12 @@ impl Availability {
     /// Finds the stalls of `topic` between `from` and `to`. Both moments count as acknowledgements, because nobody
     /// wrote before and after them.
     pub fn from_events(events: &[Timed], topic: &str, partitions: u32, from: Duration, to: Duration) -> Self {
-        let places = (0..partitions).map(|partition| (PartitionName::new(topic, partition), vec![from]));
-        let mut times: BTreeMap<PartitionName, Vec<Duration>> = places.collect();
+        let tps = (0..partitions).map(|partition| (PartitionName::new(topic, partition), vec![from]));
+        let mut times: BTreeMap<PartitionName, Vec<Duration>> = tps.collect();
         let mut all = vec![from];
         for timed in events.iter().filter(|timed| timed.at >= from && timed.at <= to) {
-            if let Event::Acknowledged { place, .. } = &timed.event
-                && let Some(times) = times.get_mut(place)
+            if let Event::Acknowledged { partition: tp, .. } = &timed.event
+                && let Some(times) = times.get_mut(tp)
             {
                 times.push(timed.at);
                 all.push(timed.at);
@@ -89,7 +89,7 @@ impl Availability {
             let gaps = times.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] });
             gaps.filter(|gap| gap.lasted() >= STALL_MIN).collect()
         };
-        Self { gaps: times.into_iter().map(|(place, times)| (place, gaps(times))).collect(), overall: gaps(all) }
+        Self { gaps: times.into_iter().map(|(tp, times)| (tp, gaps(times))).collect(), overall: gaps(all) }
     }
 
     /// Returns the effect of each fault on the writers.
@@ -219,15 +219,15 @@ mod tests {
         Duration::from_millis(n)
     }
 
-    /// Acknowledgements from partitions 0 and 1 every 10 ms, except during `standstills`.
-    fn events(standstills: [std::ops::Range<u64>; 2]) -> Vec<Timed> {
+    /// Acknowledgements from partitions 0 and 1 every 10 ms, except during `stalls`.
+    fn events(stalls: [std::ops::Range<u64>; 2]) -> Vec<Timed> {
         let mut events = Vec::new();
         for at in (0..10_000).step_by(10) {
-            for (partition, standstill) in standstills.iter().enumerate() {
-                if !standstill.contains(&at) {
-                    let place = PartitionName::new("t", partition as u32);
+            for (partition, stall) in stalls.iter().enumerate() {
+                if !stall.contains(&at) {
+                    let tp = PartitionName::new("t", partition as u32);
                     let id = RecordId { writer: 1, number: at };
-                    let event = Event::Acknowledged { id, place, offset: Offset::ZERO };
+                    let event = Event::Acknowledged { id, partition: tp, offset: Offset::ZERO };
                     events.push(Timed { at: ms(at), event });
                 }
             }

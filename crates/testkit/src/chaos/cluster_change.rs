@@ -54,7 +54,7 @@ impl ClusterChange {
     pub async fn carry_out(&self, client: &Client) -> Result<(), String> {
         match timeout(REQUEST_MAX, self.send(client)).await {
             Ok(result) => result.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no answer within {REQUEST_MAX:?}")),
+            Err(_) => Err(format!("no response within {REQUEST_MAX:?}")),
         }
     }
 

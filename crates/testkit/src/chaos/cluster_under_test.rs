@@ -15,7 +15,7 @@ pub enum ClusterUnderTest {
 
 impl ClusterUnderTest {
     /// Connects to the cluster that `highwater cluster up` runs in the folder `dir`.
-    pub async fn in_folder(dir: &Path) -> Result<Self, ClusterError> {
+    pub async fn in_directory(dir: &Path) -> Result<Self, ClusterError> {
         Ok(Self::Remote(RemoteCluster::connect(dir).await?))
     }
 

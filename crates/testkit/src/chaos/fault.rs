@@ -30,7 +30,7 @@ macro_rules! kinds {
 kinds! {
     Kill = "kill", "kill -9 of a node, which is started again";
     Hang = "hang", "SIGSTOP of a node, and SIGCONT";
-    Restart = "restart", "SIGTERM of a node, its end in good order, and its start";
+    Restart = "restart", "SIGTERM of a node, its clean shutdown, and its start";
     KillBrokers = "kill-brokers", "kill -9 of all brokers at once, and their start";
     KillControllers = "kill-controllers", "kill -9 of all controllers at once, and their start";
     KillAll = "kill-all", "kill -9 of every process at once, and their start";

@@ -34,8 +34,8 @@ impl Removal {
     ) -> Result<Option<String>, ChaosError> {
         let admin = client.admin();
         if self.was_unregistered {
-            let is_in_service = client.metadata().broker(self.broker).is_some_and(|broker| !broker.fenced);
-            if !is_in_service {
+            let is_online = client.metadata().broker(self.broker).is_some_and(|broker| !broker.fenced);
+            if !is_online {
                 return Ok(Some("the broker has not joined again".to_owned()));
             }
             return Ok(briefly(begin_balancing(&admin, self.broker)).await.err());
@@ -59,7 +59,7 @@ impl Removal {
 async fn briefly<T>(requests: impl Future<Output = Result<T, AdminError>>) -> Result<T, String> {
     match timeout(REQUEST_MAX, requests).await {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {REQUEST_MAX:?}")),
+        Err(_) => Err(format!("no response within {REQUEST_MAX:?}")),
     }
 }
 

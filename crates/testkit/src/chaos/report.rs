@@ -13,7 +13,7 @@ use super::verdict::ChaosFinding;
 pub struct Counts {
     pub sent: u64,
     pub acknowledged: u64,
-    pub refused: u64,
+    pub rejected: u64,
     pub unknown: u64,
     pub read: u64,
     /// The numbers of transactions that were committed, that were aborted, and whose outcome is unknown.
@@ -69,7 +69,7 @@ impl Report {
         let counts = Counts {
             sent: sum(|it| it.sent),
             acknowledged: sum(|it| it.acknowledged),
-            refused: sum(|it| it.refused),
+            rejected: sum(|it| it.rejected),
             unknown: sum(|it| it.unknown),
             read: sum(|it| it.read),
             transactions: [0, 1, 2].map(|index| all().map(|it| it.transactions[index]).sum()),
@@ -126,12 +126,12 @@ impl fmt::Display for Report {
         if skipped > 0 {
             writeln!(f, "{skipped} fault(s) found nobody to hit.")?;
         }
-        let Counts { sent, acknowledged, refused, unknown, read, transactions: [committed, aborted, unclear] } =
+        let Counts { sent, acknowledged, rejected, unknown, read, transactions: [committed, aborted, unclear] } =
             self.counts;
         writeln!(
             f,
-            "\n{:.0} s in {} round(s): {sent} records sent, {acknowledged} acknowledged, {refused} refused, {unknown} \
-             unknown, {read} read; transactions: {committed} committed, {aborted} aborted, {unclear} unknown",
+            "\n{:.0} s in {} round(s): {sent} records sent, {acknowledged} acknowledged, {rejected} rejected, \
+             {unknown} unknown, {read} read; transactions: {committed} committed, {aborted} aborted, {unclear} unknown",
             self.seconds,
             self.rounds.len()
         )?;

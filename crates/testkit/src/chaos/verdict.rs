@@ -67,7 +67,7 @@ pub async fn read_back_and_check(
     let counts = Counts {
         sent: report.sent,
         acknowledged: report.acknowledged,
-        refused: report.refused,
+        rejected: report.rejected,
         unknown: report.unknown,
         read: report.read,
         transactions: report.transactions,

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::ChaosFinding;
 use super::load::{Topics, until};
-use crate::history::{Event, History, PartitionName, RecordId, Told, member_of};
+use crate::history::{Event, History, PartitionName, RecordId, ReportedResult, member_of};
 
 /// The cluster may take this long to describe itself.
 const DESCRIBE_MAX: Duration = Duration::from_secs(2);
@@ -52,8 +52,8 @@ impl<'a> Watcher<'a> {
         self.seen += new.len();
         for timed in new {
             match timed.event {
-                Event::Acknowledged { id, place, .. } if *place.topic == *self.topics.events => {
-                    self.written.insert(place, timed.at);
+                Event::Acknowledged { id, partition, .. } if *partition.topic == *self.topics.events => {
+                    self.written.insert(partition, timed.at);
                     if !self.read.contains(&id) {
                         self.unread.insert(id);
                     }
@@ -62,16 +62,17 @@ impl<'a> Watcher<'a> {
                     self.unread.remove(&id);
                     self.read.insert(id);
                 }
-                Event::Ended { told: Told::Committed, .. } => self.transacted = timed.at,
-                Event::Committed { place, began, .. } => _ = self.committed.insert(place, began),
+                Event::Ended { reported: ReportedResult::Committed, .. } => self.transacted = timed.at,
+                Event::Committed { partition, began, .. } => _ = self.committed.insert(partition, began),
                 _ => {}
             }
         }
     }
 
     fn not_since(&self, times: &BTreeMap<PartitionName, Duration>, since: Duration) -> Vec<String> {
-        let places = (0..self.topics.partitions).map(|partition| PartitionName::new(&self.topics.events, partition));
-        places.filter(|place| times.get(place).is_none_or(|at| *at <= since)).map(|place| place.to_string()).collect()
+        let partitions =
+            (0..self.topics.partitions).map(|partition| PartitionName::new(&self.topics.events, partition));
+        partitions.filter(|tp| times.get(tp).is_none_or(|at| *at <= since)).map(|tp| tp.to_string()).collect()
     }
 
     pub fn all_written_since(&mut self, since: Duration) -> bool {

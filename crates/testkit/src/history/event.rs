@@ -60,7 +60,7 @@ impl std::fmt::Display for TransactionId {
 /// The end of a transaction, as far as its producer was told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Told {
+pub enum ReportedResult {
     Committed,
     Aborted,
     /// The producer was cut off or killed while it asked for the end, so it does not know the outcome.
@@ -92,22 +92,22 @@ pub enum Removal {
 /// Evidence that a part of the cluster works again after the faults.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "sign")]
-pub enum Sign {
+pub enum ProgressSignal {
     /// A write to this partition with `acks=all` was acknowledged, and the record was read back.
-    Written { place: PartitionName },
+    Written { partition: PartitionName },
     /// All replicas of this partition are in sync.
-    InSync { place: PartitionName },
+    InSync { partition: PartitionName },
     /// A transaction that wrote to all partitions of this topic was committed.
     Transacted { topic: Arc<str> },
     /// The group has committed offsets past records that were written after the last fault.
     Consumed { group: Arc<str> },
 }
 
-impl std::fmt::Display for Sign {
+impl std::fmt::Display for ProgressSignal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Written { place } => write!(f, "a write to {place} that is acknowledged and read"),
-            Self::InSync { place } => write!(f, "all replicas of {place} in sync"),
+            Self::Written { partition } => write!(f, "a write to {partition} that is acknowledged and read"),
+            Self::InSync { partition } => write!(f, "all replicas of {partition} in sync"),
             Self::Transacted { topic } => write!(f, "a committed transaction over {topic}"),
             Self::Consumed { group } => write!(f, "progress of group {group}"),
         }
@@ -184,9 +184,9 @@ pub enum Event {
         transaction: Option<TransactionId>,
     },
     /// The producer reported that the record is written, on as many replicas as the writer's `acks` ask for.
-    Acknowledged { id: RecordId, place: PartitionName, offset: Offset },
+    Acknowledged { id: RecordId, partition: PartitionName, offset: Offset },
     /// The producer reported a failure, and that nothing was written.
-    Refused { id: RecordId, why: String },
+    Rejected { id: RecordId, why: String },
     /// The producer reported a failure, and does not know whether the record was written.
     Unknown { id: RecordId, why: String },
     /// The coordinator accepted the `instance`-th producer with the transactional id `producer`. That fences the
@@ -195,49 +195,49 @@ pub enum Event {
     /// A producer began a transaction. `producer` and `instance` are those of [`Self::LetIn`].
     Began { transaction: TransactionId, producer: Arc<str>, instance: u32 },
     /// A producer learned how a transaction ended. `asked`: when it asked for the end.
-    Ended { transaction: TransactionId, told: Told, asked: Duration, why: String },
+    Ended { transaction: TransactionId, reported: ReportedResult, asked: Duration, why: String },
     /// The reader has the isolation level `read_committed`. A reader without this event reads everything.
     ReadsCommitted { reader: u32 },
     /// A reader was given this record. `id` is `None` if the record carries no id.
     Read {
         reader: u32,
-        place: PartitionName,
+        partition: PartitionName,
         offset: Offset,
         id: Option<RecordId>,
         checksum: u32,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         timestamp_ms: Option<i64>,
     },
-    /// A reader has read every record of `place` from `from` (inclusive) to `to` (exclusive). `began`: a time before
-    /// the reader asked for the log end offset.
-    ReadWhole { reader: u32, place: PartitionName, from: Offset, to: Offset, began: Duration },
+    /// A reader has read every record of `partition` from `from` (inclusive) to `to` (exclusive). `began`: a time
+    /// before the reader asked for the log end offset.
+    ReadWhole { reader: u32, partition: PartitionName, from: Offset, to: Offset, began: Duration },
     /// A reader continues at offset `to`. `None`: at an offset that the reader does not know, such as the group's
     /// committed offset.
-    Sought { reader: u32, place: PartitionName, to: Option<Offset> },
+    Sought { reader: u32, partition: PartitionName, to: Option<Offset> },
     /// A reader asked for `offset`, and was told that the log has only the offsets from `start` to `end` (exclusive).
-    OutOfRange { reader: u32, place: PartitionName, offset: Offset, start: Offset, end: Offset },
+    OutOfRange { reader: u32, partition: PartitionName, offset: Offset, start: Offset, end: Offset },
     /// A request failed. `what` says what was asked, and `why` is the error's text.
     Failed { what: String, why: String },
     /// A lookup by time returned `offset` as the first record with `timestamp_ms` or a later time. `None`: there is
     /// no such record. `asked`: when the lookup began.
-    FoundByTime { place: PartitionName, timestamp_ms: i64, offset: Option<Offset>, asked: Duration },
+    FoundByTime { partition: PartitionName, timestamp_ms: i64, offset: Option<Offset>, asked: Duration },
     /// A client asks to delete all records before the offset `before`.
-    DeleteRecords { place: PartitionName, before: Offset },
+    DeleteRecords { partition: PartitionName, before: Offset },
     /// A client was told that its delete-records is done. The partition begins at `start` from now on, whoever leads
     /// it.
-    Deleted { place: PartitionName, start: Offset },
+    Deleted { partition: PartitionName, start: Offset },
     /// The partition's leader reported `offset` as its log start offset. `asked`: when it was asked.
-    Starts { place: PartitionName, offset: Offset, asked: Duration },
+    Starts { partition: PartitionName, offset: Offset, asked: Duration },
     /// A member of a group was assigned the partition. A member that is started again has a new number.
-    Assigned { group: Arc<str>, member: u32, place: PartitionName },
+    Assigned { group: Arc<str>, member: u32, partition: PartitionName },
     /// The member gave the partition back, or learned that it has lost it.
-    Released { group: Arc<str>, member: u32, place: PartitionName },
+    Released { group: Arc<str>, member: u32, partition: PartitionName },
     /// The member was killed or paused. From now on others may be assigned its partitions without its knowledge.
     MemberGone { member: u32 },
     /// The coordinator accepted a committed offset. `began`: when the member asked for the commit.
-    Committed { group: Arc<str>, member: u32, place: PartitionName, offset: Offset, began: Duration },
+    Committed { group: Arc<str>, member: u32, partition: PartitionName, offset: Offset, began: Duration },
     /// The group's committed offset, as its coordinator reported it while no transaction could change it.
-    GroupIsAt { group: Arc<str>, place: PartitionName, offset: Offset },
+    GroupIsAt { group: Arc<str>, partition: PartitionName, offset: Offset },
     /// ACLs forbade this record: its user had no right to write to the topic when it was sent, and all brokers in
     /// service knew that.
     Forbidden { id: RecordId },
@@ -246,7 +246,7 @@ pub enum Event {
     WrongAccess { granted: bool, what: String },
     /// The controllers have committed a change of the partition. Changes that follow each other at once may appear as
     /// one.
-    Decided { place: PartitionName, roles: Box<ReplicaRoles> },
+    Decided { partition: PartitionName, roles: Box<ReplicaRoles> },
     /// A fault was injected, or ended.
     Fault { what: String },
     /// The node lost power, and with it everything that it had not fsynced.
@@ -256,7 +256,7 @@ pub enum Event {
     /// All injected faults are over.
     Healed,
     /// A part of the cluster was seen to work.
-    Works { sign: Sign },
+    Works { signal: ProgressSignal },
 }
 
 impl Event {

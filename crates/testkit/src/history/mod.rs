@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use event::{
-    AckedBy, Event, FIRST_MEMBER_READER, PartitionName, RecordId, Removal, ReplicaRoles, Sign, Timed, Told,
-    TransactionId, life_of, member_of, reader_of,
+    AckedBy, Event, FIRST_MEMBER_READER, PartitionName, ProgressSignal, RecordId, Removal, ReplicaRoles,
+    ReportedResult, Timed, TransactionId, life_of, member_of, reader_of,
 };
 pub use payload::{checksum, payload, record_id};
 
@@ -150,22 +150,26 @@ mod tests {
         let topic = Arc::from("t");
         let transaction = Some(TransactionId { writer: 1, number: 3 });
         let began = Duration::from_millis(1);
-        let place = PartitionName::new("t", 0);
+        let partition = PartitionName::new("t", 0);
         let events = [
             Event::sent(id, &topic, 7),
             Event::sent_in(transaction, id, &topic, 7),
-            Event::Acknowledged { id, place: place.clone(), offset: highwater_types::Offset::ZERO },
-            Event::Works { sign: Sign::Written { place } },
+            Event::Acknowledged { id, partition: partition.clone(), offset: highwater_types::Offset::ZERO },
+            Event::Works { signal: ProgressSignal::Written { partition } },
             Event::Topic { topic, synced: true, removal: Removal::Compaction, dense: false },
             Event::Ended {
                 transaction: TransactionId { writer: 1, number: 3 },
-                told: Told::Unknown,
+                reported: ReportedResult::Unknown,
                 asked: began,
                 why: "?".into(),
             },
             Event::Healed,
-            Event::Starts { place: PartitionName::new("t", 0), offset: highwater_types::Offset::ZERO, asked: began },
-            Event::Deleted { place: PartitionName::new("t", 0), start: highwater_types::Offset::ZERO },
+            Event::Starts {
+                partition: PartitionName::new("t", 0),
+                offset: highwater_types::Offset::ZERO,
+                asked: began,
+            },
+            Event::Deleted { partition: PartitionName::new("t", 0), start: highwater_types::Offset::ZERO },
         ];
         for event in events {
             let timed = Timed { at: began, event };

@@ -7,10 +7,10 @@ use std::time::Duration;
 use highwater_types::Offset;
 
 use super::Expectations;
-use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, Timed, Told, TransactionId};
+use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, ReportedResult, Timed, TransactionId};
 
 /// A record from its send on, with what became of it.
-pub struct Fate<'a> {
+pub struct RecordOutcome<'a> {
     pub sent_at: Duration,
     pub topic: &'a Arc<str>,
     pub checksum: u32,
@@ -18,12 +18,12 @@ pub struct Fate<'a> {
     pub tombstone: bool,
     pub transaction: Option<TransactionId>,
     pub acknowledged: Option<Ack<'a>>,
-    pub refused: Option<&'a str>,
+    pub rejected: Option<&'a str>,
     pub unknown: Option<&'a str>,
 }
 
 pub struct Ack<'a> {
-    pub place: &'a PartitionName,
+    pub partition: &'a PartitionName,
     pub offset: Offset,
     pub at: Duration,
 }
@@ -93,14 +93,14 @@ pub struct TransactionFacts<'a> {
 }
 
 pub struct Ended {
-    pub told: Told,
+    pub reported: ReportedResult,
     pub asked: Duration,
     pub at: Duration,
 }
 
 impl TransactionFacts<'_> {
-    pub fn told(&self) -> Option<Told> {
-        self.ended.as_ref().map(|ended| ended.told)
+    pub fn reported(&self) -> Option<ReportedResult> {
+        self.ended.as_ref().map(|ended| ended.reported)
     }
 }
 
@@ -118,8 +118,8 @@ pub struct Facts<'a> {
     topics: BTreeMap<&'a Arc<str>, TopicFacts>,
     pub kept: BTreeMap<&'a Arc<str>, RetentionRule>,
     committed_readers: BTreeSet<u32>,
-    pub fates: BTreeMap<RecordId, Fate<'a>>,
-    pub places: BTreeMap<&'a PartitionName, PartitionFacts>,
+    pub outcomes: BTreeMap<RecordId, RecordOutcome<'a>>,
+    pub partitions: BTreeMap<&'a PartitionName, PartitionFacts>,
     /// The offsets at which readers found each record.
     pub stored: BTreeMap<RecordId, Vec<(&'a PartitionName, Offset)>>,
     pub transactions: BTreeMap<TransactionId, TransactionFacts<'a>>,
@@ -139,8 +139,8 @@ impl<'a> Facts<'a> {
             topics: BTreeMap::new(),
             kept: BTreeMap::new(),
             committed_readers: BTreeSet::new(),
-            fates: BTreeMap::new(),
-            places: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             stored: BTreeMap::new(),
             transactions: BTreeMap::new(),
             copies: Vec::new(),
@@ -152,15 +152,15 @@ impl<'a> Facts<'a> {
         for timed in events {
             facts.add(timed);
         }
-        for (place, known) in &facts.places {
+        for (partition, known) in &facts.partitions {
             for (offset, seen) in &known.seen {
                 if let Some(id) = seen.id {
-                    facts.stored.entry(id).or_default().push((*place, *offset));
+                    facts.stored.entry(id).or_default().push((*partition, *offset));
                 }
             }
         }
-        for (place, start) in &expectations.starts {
-            if let Some(known) = facts.places.get_mut(place) {
+        for (partition, start) in &expectations.starts {
+            if let Some(known) = facts.partitions.get_mut(partition) {
                 known.start = known.start.max(*start);
             }
         }
@@ -182,9 +182,9 @@ impl<'a> Facts<'a> {
                 if let Some(transaction) = transaction {
                     self.transactions.entry(*transaction).or_default().records.push(*id);
                 }
-                self.fates.insert(
+                self.outcomes.insert(
                     *id,
-                    Fate {
+                    RecordOutcome {
                         sent_at: at,
                         topic,
                         checksum: *checksum,
@@ -192,24 +192,24 @@ impl<'a> Facts<'a> {
                         tombstone: *tombstone,
                         transaction: *transaction,
                         acknowledged: None,
-                        refused: None,
+                        rejected: None,
                         unknown: None,
                     },
                 );
             }
-            Event::Acknowledged { id, place, offset } => {
-                if let Some(fate) = self.fates.get_mut(id) {
-                    fate.acknowledged = Some(Ack { place, offset: *offset, at });
+            Event::Acknowledged { id, partition, offset } => {
+                if let Some(outcome) = self.outcomes.get_mut(id) {
+                    outcome.acknowledged = Some(Ack { partition, offset: *offset, at });
                 }
             }
-            Event::Refused { id, why } => {
-                if let Some(fate) = self.fates.get_mut(id) {
-                    fate.refused = Some(why);
+            Event::Rejected { id, why } => {
+                if let Some(outcome) = self.outcomes.get_mut(id) {
+                    outcome.rejected = Some(why);
                 }
             }
             Event::Unknown { id, why } => {
-                if let Some(fate) = self.fates.get_mut(id) {
-                    fate.unknown = Some(why);
+                if let Some(outcome) = self.outcomes.get_mut(id) {
+                    outcome.unknown = Some(why);
                 }
             }
             Event::Began { transaction, producer, instance } => {
@@ -217,14 +217,14 @@ impl<'a> Facts<'a> {
                 known.producer = Some((producer, *instance));
                 known.began_at = at;
             }
-            Event::Ended { transaction, told, asked, .. } => {
+            Event::Ended { transaction, reported, asked, .. } => {
                 self.transactions.entry(*transaction).or_default().ended =
-                    Some(Ended { told: *told, asked: *asked, at });
+                    Some(Ended { reported: *reported, asked: *asked, at });
             }
             Event::ReadsCommitted { reader } => _ = self.committed_readers.insert(*reader),
-            Event::Read { reader, place, offset, id, checksum, timestamp_ms } => {
+            Event::Read { reader, partition, offset, id, checksum, timestamp_ms } => {
                 let committed_at = self.committed_readers.contains(reader).then_some(at);
-                let known = self.places.entry(place).or_default();
+                let known = self.partitions.entry(partition).or_default();
                 known.by_reader.entry(*reader).or_default().insert(*offset);
                 let reader = *reader;
                 let id = *id;
@@ -240,18 +240,18 @@ impl<'a> Facts<'a> {
                 });
                 seen.committed_at = seen.committed_at.or(committed_at);
             }
-            Event::ReadWhole { reader, place, from, to, began } => {
+            Event::ReadWhole { reader, partition, from, to, began } => {
                 let whole = WholeRead { reader: *reader, from: *from, to: *to, began: *began, at };
-                self.places.entry(place).or_default().whole_reads.push(whole);
+                self.partitions.entry(partition).or_default().whole_reads.push(whole);
             }
-            Event::DeleteRecords { place, before } => {
-                let known = self.places.entry(place).or_default();
+            Event::DeleteRecords { partition, before } => {
+                let known = self.partitions.entry(partition).or_default();
                 known.start = known.start.max(*before);
             }
-            Event::Starts { place, offset: start, .. } | Event::OutOfRange { place, start, .. }
-                if self.removal(&place.topic) == Removal::Retention =>
+            Event::Starts { partition, offset: start, .. } | Event::OutOfRange { partition, start, .. }
+                if self.removal(&partition.topic) == Removal::Retention =>
             {
-                let known = self.places.entry(place).or_default();
+                let known = self.partitions.entry(partition).or_default();
                 known.start = known.start.max(*start);
             }
             Event::Fault { .. } => self.faults.push(at),
@@ -295,7 +295,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Returns whether no wall clock was wrong up to `at`.
-    pub fn are_clocks_right(&self, at: Duration) -> bool {
+    pub fn are_clocks_correct(&self, at: Duration) -> bool {
         self.clock_wrong.is_none_or(|wrong| at < wrong)
     }
 
@@ -308,11 +308,11 @@ impl<'a> Facts<'a> {
         self.copies.iter().any(|copies| copies.from == from && copies.to == to)
     }
 
-    /// The number of offsets at which the record was found in the topic that it was sent to. `places`: all offsets at
-    /// which it was found.
-    pub fn copies_of(&self, id: RecordId, places: &[(&PartitionName, Offset)]) -> usize {
-        let Some(fate) = self.fates.get(&id) else { return 0 };
-        places.iter().filter(|(place, _)| place.topic == *fate.topic).count()
+    /// The number of offsets at which the record was found in the topic that it was sent to. `partitions`: all offsets
+    /// at which it was found.
+    pub fn copies_of(&self, id: RecordId, partitions: &[(&PartitionName, Offset)]) -> usize {
+        let Some(outcome) = self.outcomes.get(&id) else { return 0 };
+        partitions.iter().filter(|(partition, _)| partition.topic == *outcome.topic).count()
     }
 
     /// When the last fault was over. If the history has no [`Event::Healed`], this is the last [`Event::Fault`].

@@ -20,7 +20,7 @@ pub fn sum(id: RecordId) -> u32 {
     100 * id.writer + u32::try_from(id.number).unwrap()
 }
 
-pub fn place() -> PartitionName {
+pub fn partition() -> PartitionName {
     PartitionName::new("t", 0)
 }
 
@@ -51,7 +51,7 @@ impl HistoryBuilder {
         self.event(Event::Sent { id, topic, checksum: sum(id), key, tombstone, transaction: None })
     }
     pub fn acked(self, id: RecordId, offset: i64) -> Self {
-        self.event(Event::Acknowledged { id, place: place(), offset: Offset::new(offset) })
+        self.event(Event::Acknowledged { id, partition: partition(), offset: Offset::new(offset) })
     }
     pub fn unknown(self, id: RecordId) -> Self {
         self.event(Event::Unknown { id, why: "timed out".to_owned() })
@@ -63,11 +63,11 @@ impl HistoryBuilder {
         self.event(Event::PowerLost { node: "broker-1".to_owned() })
     }
     pub fn read_by(self, reader: u32, id: RecordId, offset: i64) -> Self {
-        self.read_at(reader, place(), id, offset)
+        self.read_at(reader, partition(), id, offset)
     }
-    pub fn read_at(self, reader: u32, place: PartitionName, id: RecordId, offset: i64) -> Self {
+    pub fn read_at(self, reader: u32, partition: PartitionName, id: RecordId, offset: i64) -> Self {
         let offset = Offset::new(offset);
-        self.event(Event::Read { reader, place, offset, id: Some(id), checksum: sum(id), timestamp_ms: None })
+        self.event(Event::Read { reader, partition, offset, id: Some(id), checksum: sum(id), timestamp_ms: None })
     }
     pub fn read(self, id: RecordId, offset: i64) -> Self {
         self.read_by(0, id, offset)
@@ -78,15 +78,15 @@ impl HistoryBuilder {
     /// Reader `reader` has read the whole partition. Its read begins now.
     pub fn whole_by(self, reader: u32, from: i64, to: i64) -> Self {
         let began = self.1;
-        self.whole_at(reader, place(), from, to, began)
+        self.whole_at(reader, partition(), from, to, began)
     }
     /// Reader 0 has read the whole partition. Its read began `seconds` after the start of the history.
     pub fn whole_since(self, from: i64, to: i64, seconds: u64) -> Self {
-        self.whole_at(0, place(), from, to, Duration::from_secs(seconds))
+        self.whole_at(0, partition(), from, to, Duration::from_secs(seconds))
     }
-    pub fn whole_at(self, reader: u32, place: PartitionName, from: i64, to: i64, began: Duration) -> Self {
+    pub fn whole_at(self, reader: u32, partition: PartitionName, from: i64, to: i64, began: Duration) -> Self {
         let (from, to) = (Offset::new(from), Offset::new(to));
-        self.event(Event::ReadWhole { reader, place, from, to, began })
+        self.event(Event::ReadWhole { reader, partition, from, to, began })
     }
     /// A record is sent, acknowledged at `offset`, and read there by reader 0.
     pub fn stored(self, id: RecordId, offset: i64) -> Self {

@@ -10,8 +10,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let healed_at = facts.healed_at();
     let seen_since = |timed: &&crate::history::Timed| timed.at >= healed_at;
     let since: Vec<_> = facts.events.iter().filter(seen_since).collect();
-    for expected in &recovery.signs {
-        let found = since.iter().find(|timed| matches!(&timed.event, Event::Works { sign } if sign == expected));
+    for expected in &recovery.signals {
+        let found = since.iter().find(|timed| matches!(&timed.event, Event::Works { signal } if signal == expected));
         match found {
             None => {
                 let what = format!("{expected}: not seen after the last fault, at {healed_at:?}");
@@ -34,22 +34,22 @@ mod tests {
     use std::time::Duration;
 
     use super::super::Expectations;
-    use super::super::history_builder::{HistoryBuilder, id, place};
+    use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
-    use crate::history::Sign;
+    use crate::history::ProgressSignal;
 
     #[test]
     fn a_part_that_does_not_recover_in_time_is_found() {
-        let works = || Event::Works { sign: Sign::InSync { place: place() } };
+        let works = || Event::Works { signal: ProgressSignal::InSync { partition: partition() } };
         let all = [
-            Sign::Written { place: place() },
-            Sign::InSync { place: place() },
-            Sign::Transacted { topic: "t".into() },
-            Sign::Consumed { group: "g".into() },
+            ProgressSignal::Written { partition: partition() },
+            ProgressSignal::InSync { partition: partition() },
+            ProgressSignal::Transacted { topic: "t".into() },
+            ProgressSignal::Consumed { group: "g".into() },
         ];
-        for sign in all {
-            let rules = Expectations::default().recovers(Duration::from_secs(10), vec![sign.clone()]);
-            let works = || Event::Works { sign: sign.clone() };
+        for signal in all {
+            let rules = Expectations::default().recovers(Duration::from_secs(10), vec![signal.clone()]);
+            let works = || Event::Works { signal: signal.clone() };
             assert_eq!(HistoryBuilder::default().fault().event(works()).anomalies_under(&rules), []);
             assert_eq!(HistoryBuilder::default().fault().anomalies_under(&rules), [Anomaly::NotRecovered]);
             // A sign from before the last fault does not count.

@@ -17,13 +17,13 @@ use crate::history::{Event, ReplicaRoles};
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let mut newest = BTreeMap::new();
     for timed in facts.events {
-        let Event::Decided { place, roles } = &timed.event else { continue };
+        let Event::Decided { partition, roles } = &timed.event else { continue };
         for anomaly in check_state(roles) {
-            violations.push(Violation::new(anomaly, timed.at, format!("{place} has {roles}")));
+            violations.push(Violation::new(anomaly, timed.at, format!("{partition} has {roles}")));
         }
-        let Some(before) = newest.insert(place, roles) else { continue };
+        let Some(before) = newest.insert(partition, roles) else { continue };
         for anomaly in check_change(before, roles) {
-            violations.push(Violation::new(anomaly, timed.at, format!("{place} had {before}; now it has {roles}")));
+            violations.push(Violation::new(anomaly, timed.at, format!("{partition} had {before}; now it has {roles}")));
         }
     }
 }
@@ -59,7 +59,7 @@ fn broken<const N: usize>(rules: [(Anomaly, bool); N]) -> impl Iterator<Item = A
 mod tests {
     use highwater_types::LeaderEpoch;
 
-    use super::super::history_builder::{HistoryBuilder, place};
+    use super::super::history_builder::{HistoryBuilder, partition};
     use super::*;
 
     fn ids(ids: &[u32]) -> Vec<BrokerId> {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     fn anomalies<const N: usize>(states: [ReplicaRoles; N]) -> Vec<Anomaly> {
-        let events = states.map(|roles| Event::Decided { place: place(), roles: Box::new(roles) });
+        let events = states.map(|roles| Event::Decided { partition: partition(), roles: Box::new(roles) });
         events.into_iter().fold(HistoryBuilder::default(), HistoryBuilder::event).anomalies()
     }
 

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use highwater_types::Offset;
 
-use crate::history::{AckedBy, PartitionName, Sign, Timed};
+use crate::history::{AckedBy, PartitionName, ProgressSignal, Timed};
 use facts::Facts;
 pub use report::{Anomaly, Promise, Report, Stall, Violation};
 
@@ -48,11 +48,11 @@ pub struct Expectations {
     pub recovery: Option<Recovery>,
 }
 
-/// Everything in `signs` must be seen within `within` after the last fault.
+/// Everything in `signals` must be seen within `within` after the last fault.
 #[derive(Debug, Clone)]
 pub struct Recovery {
     pub within: Duration,
-    pub signs: Vec<Sign>,
+    pub signals: Vec<ProgressSignal>,
 }
 
 impl Default for Expectations {
@@ -74,10 +74,10 @@ impl Expectations {
         Self { idempotent: false, ..Self::default() }
     }
 
-    /// Also expects all `signs` within `within` after the last fault.
+    /// Also expects all `signals` within `within` after the last fault.
     #[must_use]
-    pub fn recovers(self, within: Duration, signs: Vec<Sign>) -> Self {
-        Self { recovery: Some(Recovery { within, signs }), ..self }
+    pub fn recovers(self, within: Duration, signals: Vec<ProgressSignal>) -> Self {
+        Self { recovery: Some(Recovery { within, signals }), ..self }
     }
 }
 

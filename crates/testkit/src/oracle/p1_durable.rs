@@ -11,22 +11,22 @@ use std::sync::Arc;
 
 use highwater_types::Offset;
 
-use super::facts::{Facts, Fate, PartitionFacts, WholeRead};
+use super::facts::{Facts, PartitionFacts, RecordOutcome, WholeRead};
 use super::{Anomaly, Violation};
 use crate::history::{AckedBy, PartitionName, RecordId, Removal};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
-    for (id, fate) in &facts.fates {
-        let Some(ack) = &fate.acknowledged else { continue };
-        if facts.removal(&ack.place.topic) == Removal::Compaction || !must_survive(facts, *id, fate) {
+    for (id, outcome) in &facts.outcomes {
+        let Some(ack) = &outcome.acknowledged else { continue };
+        if facts.removal(&ack.partition.topic) == Removal::Compaction || !must_survive(facts, *id, outcome) {
             continue;
         }
-        let Some(known) = facts.places.get(ack.place) else { continue };
-        let Some(whole) = decisive_read(facts, fate, known) else { continue };
+        let Some(known) = facts.partitions.get(ack.partition) else { continue };
+        let Some(whole) = decisive_read(facts, outcome, known) else { continue };
         let is_due = ack.at <= whole.began && ack.offset >= known.start.max(whole.from);
         let was_given = known.by_reader.get(&whole.reader).is_some_and(|read| read.contains(&ack.offset));
         if is_due && !was_given {
-            let place = ack.place;
+            let partition = ack.partition;
             let offset = ack.offset;
             let at = ack.at;
             let reader = whole.reader;
@@ -35,43 +35,47 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
                 None => "nobody was ever given it".to_owned(),
             };
             let what = format!(
-                "{id} was acknowledged at {place}@{offset} at {at:?}; reader {reader}, which read {} up to {}, was \
+                "{id} was acknowledged at {partition}@{offset} at {at:?}; reader {reader}, which read {} up to {}, was \
                  not given it ({seen})",
                 whole.from, whole.to
             );
             violations.push(Violation::new(Anomaly::Lost, whole.at, what));
         }
     }
-    for (place, known) in &facts.places {
-        if facts.removal(&place.topic) == Removal::Compaction
+    for (partition, known) in &facts.partitions {
+        if facts.removal(&partition.topic) == Removal::Compaction
             && let Some(whole) = facts.last_whole(known, false)
         {
-            check_compacted(facts, place, known, whole, violations);
+            check_compacted(facts, partition, known, whole, violations);
         }
     }
 }
 
 /// Returns whether the record's acknowledgement promised that it survives this history.
-fn must_survive(facts: &Facts<'_>, id: RecordId, fate: &Fate<'_>) -> bool {
+fn must_survive(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) -> bool {
     match facts.acks(id.writer) {
         AckedBy::Nobody => false,
-        AckedBy::Leader => facts.faults.iter().all(|fault| *fault + facts.expectations.settle < fate.sent_at),
-        AckedBy::All => facts.is_safe_from_power_loss(fate.topic, fate.sent_at),
+        AckedBy::Leader => facts.faults.iter().all(|fault| *fault + facts.expectations.settle < outcome.sent_at),
+        AckedBy::All => facts.is_safe_from_power_loss(outcome.topic, outcome.sent_at),
     }
 }
 
 /// The latest read of the whole partition that must have returned the record, if it is still there. For a record of a
 /// transaction that is a read of everything: what readers of committed records are given is checked with P4.
-fn decisive_read<'p>(facts: &Facts<'_>, fate: &Fate<'_>, known: &'p PartitionFacts) -> Option<&'p WholeRead> {
+fn decisive_read<'p>(
+    facts: &Facts<'_>,
+    outcome: &RecordOutcome<'_>,
+    known: &'p PartitionFacts,
+) -> Option<&'p WholeRead> {
     let of_all = facts.last_whole(known, false);
-    let of_committed = facts.last_whole(known, true).filter(|_| fate.transaction.is_none());
+    let of_committed = facts.last_whole(known, true).filter(|_| outcome.transaction.is_none());
     of_all.into_iter().chain(of_committed).max_by_key(|whole| whole.began)
 }
 
 /// Checks that a compacted partition has the newest acknowledged value of each key, or a newer one.
 fn check_compacted(
     facts: &Facts<'_>,
-    place: &PartitionName,
+    partition: &PartitionName,
     known: &PartitionFacts,
     whole: &WholeRead,
     violations: &mut Vec<Violation>,
@@ -79,15 +83,15 @@ fn check_compacted(
     // The newest acknowledged record of each key.
     let mut newest: BTreeMap<&Arc<str>, (Offset, RecordId)> = BTreeMap::new();
     // Records of each key whose outcome is unknown. They may be in the log at any offset.
-    let mut unknown: BTreeMap<&Arc<str>, Vec<&Fate<'_>>> = BTreeMap::new();
-    for (id, fate) in &facts.fates {
-        let Some(key) = fate.key.filter(|_| fate.topic == &place.topic) else { continue };
-        match &fate.acknowledged {
-            Some(ack) if ack.place == place && ack.at <= whole.began && must_survive(facts, *id, fate) => {
+    let mut unknown: BTreeMap<&Arc<str>, Vec<&RecordOutcome<'_>>> = BTreeMap::new();
+    for (id, outcome) in &facts.outcomes {
+        let Some(key) = outcome.key.filter(|_| outcome.topic == &partition.topic) else { continue };
+        match &outcome.acknowledged {
+            Some(ack) if ack.partition == partition && ack.at <= whole.began && must_survive(facts, *id, outcome) => {
                 let entry = newest.entry(key).or_insert((ack.offset, *id));
                 *entry = (*entry).max((ack.offset, *id));
             }
-            None if fate.unknown.is_some() => unknown.entry(key).or_default().push(fate),
+            None if outcome.unknown.is_some() => unknown.entry(key).or_default().push(outcome),
             _ => {}
         }
     }
@@ -95,7 +99,7 @@ fn check_compacted(
     let mut found: BTreeMap<&Arc<str>, Offset> = BTreeMap::new();
     for offset in read.into_iter().flatten() {
         let id = known.seen.get(offset).and_then(|seen| seen.id);
-        if let Some(key) = id.and_then(|id| facts.fates.get(&id)).and_then(|fate| fate.key) {
+        if let Some(key) = id.and_then(|id| facts.outcomes.get(&id)).and_then(|outcome| outcome.key) {
             found.insert(key, *offset);
         }
     }
@@ -104,18 +108,23 @@ fn check_compacted(
         if found.is_some_and(|found| found >= offset) {
             continue;
         }
-        let Some(fate) = facts.fates.get(&id) else { continue };
-        let anomaly = match (fate.tombstone, found) {
+        let Some(outcome) = facts.outcomes.get(&id) else { continue };
+        let anomaly = match (outcome.tombstone, found) {
             // The key was deleted, and compaction has removed the tombstone as well.
             (true, None) => continue,
             (true, Some(_)) => Anomaly::BackFromTheDead,
             // A tombstone whose outcome is unknown may have deleted the key.
-            (false, None) if unknown.get(key).is_some_and(|fates| fates.iter().any(|fate| fate.tombstone)) => continue,
+            (false, None)
+                if unknown.get(key).is_some_and(|outcomes| outcomes.iter().any(|outcome| outcome.tombstone)) =>
+            {
+                continue;
+            }
             (false, _) => Anomaly::ValueLost,
         };
         let found = found.map_or("nothing".to_owned(), |found| format!("what is at {found}"));
         let what = format!(
-            "the newest of key {key:?} that was acknowledged is {id} at {place}@{offset}; reader {} was given {found}",
+            "the newest of key {key:?} that was acknowledged is {id} at {partition}@{offset}; reader {} was given \
+             {found}",
             whole.reader
         );
         violations.push(Violation::new(anomaly, whole.at, what));
@@ -124,7 +133,7 @@ fn check_compacted(
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, id, place};
+    use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
     use crate::history::Event;
 
@@ -175,11 +184,11 @@ mod tests {
     fn records_that_a_client_deleted_may_be_gone() {
         let trimmed = HistoryBuilder::default().sent(id(1, 1)).acked(id(1, 1), 0).stored(id(1, 2), 1);
         let deleted =
-            trimmed.clone().event(Event::DeleteRecords { place: place(), before: Offset::new(1) }).whole(1, 2);
+            trimmed.clone().event(Event::DeleteRecords { partition: partition(), before: Offset::new(1) }).whole(1, 2);
         assert_eq!(deleted.anomalies(), []);
         let too_much = trimmed.stored(id(1, 3), 2);
         let too_much =
-            too_much.event(Event::DeleteRecords { place: place(), before: Offset::new(1) }).whole_by(9, 2, 3);
+            too_much.event(Event::DeleteRecords { partition: partition(), before: Offset::new(1) }).whole_by(9, 2, 3);
         assert!(too_much.anomalies().contains(&Anomaly::Lost) || too_much.anomalies().contains(&Anomaly::Disappeared));
     }
 

@@ -21,10 +21,10 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for timed in facts.events {
         readers.on_event(facts, timed, violations);
     }
-    for (place, known) in &facts.places {
+    for (partition, known) in &facts.partitions {
         for whole in &known.whole_reads {
-            check_disappeared(facts, place, known, whole, violations);
-            check_gaps(facts, place, known, whole, violations);
+            check_disappeared(facts, partition, known, whole, violations);
+            check_gaps(facts, partition, known, whole, violations);
         }
     }
     check_log_starts(facts, violations);
@@ -48,16 +48,16 @@ struct Position {
 impl<'a> Readers<'a> {
     fn on_event(&mut self, facts: &Facts<'_>, timed: &'a Timed, violations: &mut Vec<Violation>) {
         match &timed.event {
-            Event::Sought { reader, place, to } => {
-                let deleted = self.deleted.get(place).copied().unwrap_or(Offset::ZERO);
+            Event::Sought { reader, partition, to } => {
+                let deleted = self.deleted.get(partition).copied().unwrap_or(Offset::ZERO);
                 let position = Position { last: None, sought: Some((to.unwrap_or(Offset::ZERO), deleted)) };
-                self.positions.insert((*reader, place), position);
+                self.positions.insert((*reader, partition), position);
             }
-            Event::Deleted { place, start } => {
-                let deleted = self.deleted.entry(place).or_insert(*start);
+            Event::Deleted { partition, start } => {
+                let deleted = self.deleted.entry(partition).or_insert(*start);
                 *deleted = (*deleted).max(*start);
             }
-            Event::Read { reader, place, offset, id, checksum, .. } => {
+            Event::Read { reader, partition, offset, id, checksum, .. } => {
                 let reader = *reader;
                 let offset = *offset;
                 let seen = SeenRecord {
@@ -68,8 +68,8 @@ impl<'a> Readers<'a> {
                     committed_at: None,
                     timestamp_ms: None,
                 };
-                self.on_read(facts, place, offset, &seen, violations);
-                check_content(facts, place, offset, &seen, violations);
+                self.on_read(facts, partition, offset, &seen, violations);
+                check_content(facts, partition, offset, &seen, violations);
             }
             _ => {}
         }
@@ -79,17 +79,17 @@ impl<'a> Readers<'a> {
     fn on_read(
         &mut self,
         facts: &Facts<'_>,
-        place: &'a PartitionName,
+        partition: &'a PartitionName,
         offset: Offset,
         seen: &SeenRecord,
         violations: &mut Vec<Violation>,
     ) {
         let reader = seen.reader;
         let at = seen.at;
-        let entry = self.positions.entry((reader, place)).or_insert(Position { last: None, sought: None });
+        let entry = self.positions.entry((reader, partition)).or_insert(Position { last: None, sought: None });
         let next = match (entry.last, entry.sought.take()) {
             (Some(last), _) if last >= offset => {
-                let what = format!("reader {reader} of {place} was given offset {offset} after offset {last}");
+                let what = format!("reader {reader} of {partition} was given offset {offset} after offset {last}");
                 violations.push(Violation::new(Anomaly::WentBack, at, what));
                 offset
             }
@@ -97,12 +97,12 @@ impl<'a> Readers<'a> {
             (None, Some((sought, deleted))) => {
                 if offset < sought {
                     let what =
-                        format!("reader {reader} of {place} sought offset {sought}, and was given offset {offset}");
+                        format!("reader {reader} of {partition} sought offset {sought}, and was given offset {offset}");
                     violations.push(Violation::new(Anomaly::WentBack, at, what));
                 }
                 if offset < deleted {
                     let what = format!(
-                        "reader {reader} sought {place}@{sought} when everything before {deleted} was deleted, and \
+                        "reader {reader} sought {partition}@{sought} when everything before {deleted} was deleted, and \
                          was given {offset}"
                     );
                     violations.push(Violation::new(Anomaly::DeletedButServed, at, what));
@@ -112,14 +112,14 @@ impl<'a> Readers<'a> {
             (None, None) => offset,
         };
         entry.last = Some(offset);
-        let Some(known) = facts.places.get(place) else { return };
+        let Some(known) = facts.partitions.get(partition) else { return };
         for (passed, was) in records_due_between(facts, known, reader, next, offset) {
             let may_be_gone = passed < known.start
-                || facts.removal(&place.topic) == Removal::Compaction
-                || !facts.is_safe_from_power_loss(&place.topic, was.at);
+                || facts.removal(&partition.topic) == Removal::Compaction
+                || !facts.is_safe_from_power_loss(&partition.topic, was.at);
             if !may_be_gone {
                 let what = format!(
-                    "reader {reader} of {place} was given offset {offset} without {was} at offset {passed}, which \
+                    "reader {reader} of {partition} was given offset {offset} without {was} at offset {passed}, which \
                      reader {} had been given at {:?}",
                     was.reader, was.at
                 );
@@ -147,32 +147,33 @@ fn records_due_between(
 /// its offset.
 fn check_content(
     facts: &Facts<'_>,
-    place: &PartitionName,
+    partition: &PartitionName,
     offset: Offset,
     is: &SeenRecord,
     violations: &mut Vec<Violation>,
 ) {
     let reader = is.reader;
     let at = is.at;
-    let fate = is.id.and_then(|id| facts.fates.get(&id));
-    match fate {
-        Some(fate) if fate.checksum == is.checksum => {
-            if *fate.topic != place.topic && !facts.is_copied(fate.topic, &place.topic) {
-                let what = format!("reader {reader} was given {is} at {place}@{offset}; it was sent to {}", fate.topic);
+    let outcome = is.id.and_then(|id| facts.outcomes.get(&id));
+    match outcome {
+        Some(outcome) if outcome.checksum == is.checksum => {
+            if *outcome.topic != partition.topic && !facts.is_copied(outcome.topic, &partition.topic) {
+                let what =
+                    format!("reader {reader} was given {is} at {partition}@{offset}; it was sent to {}", outcome.topic);
                 violations.push(Violation::new(Anomaly::Foreign, at, what));
             }
         }
         _ => {
-            let what = format!("reader {reader} was given {is} at {place}@{offset}, which nobody sent");
+            let what = format!("reader {reader} was given {is} at {partition}@{offset}, which nobody sent");
             violations.push(Violation::new(Anomaly::NeverSent, at, what));
         }
     }
-    if let Some(was) = facts.places.get(place).and_then(|known| known.seen.get(&offset))
+    if let Some(was) = facts.partitions.get(partition).and_then(|known| known.seen.get(&offset))
         && (was.id, was.checksum) != (is.id, is.checksum)
-        && facts.is_safe_from_power_loss(&place.topic, was.at)
+        && facts.is_safe_from_power_loss(&partition.topic, was.at)
     {
         let what = format!(
-            "{place}@{offset} was {was} for reader {} at {:?}, and is {is} for reader {reader}",
+            "{partition}@{offset} was {was} for reader {} at {:?}, and is {is} for reader {reader}",
             was.reader, was.at
         );
         violations.push(Violation::new(Anomaly::Changed, at, what));
@@ -182,12 +183,12 @@ fn check_content(
 /// Finds records that some reader was given and that a later read of the whole partition does not have.
 fn check_disappeared(
     facts: &Facts<'_>,
-    place: &PartitionName,
+    partition: &PartitionName,
     known: &PartitionFacts,
     whole: &WholeRead,
     violations: &mut Vec<Violation>,
 ) {
-    if facts.removal(&place.topic) == Removal::Compaction {
+    if facts.removal(&partition.topic) == Removal::Compaction {
         return;
     }
     let from = whole.from.max(known.start);
@@ -197,10 +198,10 @@ fn check_disappeared(
             if facts.reads_committed(whole.reader) { seen.committed_at.unwrap_or(seen.at) } else { seen.at };
         if seen_before < whole.began
             && given.is_none_or(|given| !given.contains(&offset))
-            && facts.is_safe_from_power_loss(&place.topic, seen_before)
+            && facts.is_safe_from_power_loss(&partition.topic, seen_before)
         {
             let what = format!(
-                "reader {} was given {seen} at {place}@{offset} at {seen_before:?}; reader {}, which read {} up to \
+                "reader {} was given {seen} at {partition}@{offset} at {seen_before:?}; reader {}, which read {} up to \
                  {}, was not",
                 seen.reader, whole.reader, whole.from, whole.to
             );
@@ -212,12 +213,12 @@ fn check_disappeared(
 /// Finds offsets within a read of the whole partition at which no reader was given a record.
 fn check_gaps(
     facts: &Facts<'_>,
-    place: &PartitionName,
+    partition: &PartitionName,
     known: &PartitionFacts,
     whole: &WholeRead,
     violations: &mut Vec<Violation>,
 ) {
-    if !facts.is_dense(&place.topic) || facts.reads_committed(whole.reader) {
+    if !facts.is_dense(&partition.topic) || facts.reads_committed(whole.reader) {
         return;
     }
     let start = whole.from.max(known.start).min(whole.to);
@@ -234,7 +235,8 @@ fn check_gaps(
     }
     for (from, to) in gaps {
         let what = format!(
-            "no reader was given a record of {place} from offset {from} to {to} (exclusive), which reader {} has read",
+            "no reader was given a record of {partition} from offset {from} to {to} (exclusive), which reader {} has \
+             read",
             whole.reader
         );
         violations.push(Violation::new(Anomaly::Skipped, whole.at, what));
@@ -247,14 +249,17 @@ fn check_log_starts(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let mut deleted: BTreeMap<&PartitionName, (Offset, Duration)> = BTreeMap::new();
     for timed in facts.events {
         match &timed.event {
-            Event::Starts { place, offset: at, asked } => {
-                if let Some((was, told)) = deleted.get(place).filter(|(was, told)| was > at && told < asked) {
-                    let what = format!("{place} began at {was} for good, as was told at {told:?}, and at {at} later");
+            Event::Starts { partition, offset: at, asked } => {
+                if let Some((was, reported)) =
+                    deleted.get(partition).filter(|(was, reported)| was > at && reported < asked)
+                {
+                    let what =
+                        format!("{partition} began at {was} for good, as was told at {reported:?}, and at {at} later");
                     violations.push(Violation::new(Anomaly::StartWentBack, timed.at, what));
                 }
             }
-            Event::Deleted { place, start } => {
-                let known = deleted.entry(place).or_insert((*start, timed.at));
+            Event::Deleted { partition, start } => {
+                let known = deleted.entry(partition).or_insert((*start, timed.at));
                 if *start > known.0 {
                     *known = (*start, timed.at);
                 }
@@ -266,11 +271,11 @@ fn check_log_starts(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, id, place};
+    use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
 
     fn read_as(reader: u32, offset: i64, id: Option<crate::RecordId>, checksum: u32) -> Event {
-        Event::Read { reader, place: place(), offset: Offset::new(offset), id, checksum, timestamp_ms: None }
+        Event::Read { reader, partition: partition(), offset: Offset::new(offset), id, checksum, timestamp_ms: None }
     }
 
     #[test]
@@ -301,7 +306,7 @@ mod tests {
     fn a_reader_that_is_given_an_older_offset_is_found_unless_it_sought() {
         let made = HistoryBuilder::default().stored(id(1, 1), 0).stored(id(1, 2), 1);
         assert_eq!(made.clone().read(id(1, 1), 0).anomalies(), [Anomaly::WentBack]);
-        let sought = |to| Event::Sought { reader: 0, place: place(), to: Some(Offset::new(to)) };
+        let sought = |to| Event::Sought { reader: 0, partition: partition(), to: Some(Offset::new(to)) };
         assert_eq!(made.clone().event(sought(0)).read(id(1, 1), 0).anomalies(), []);
         assert_eq!(made.event(sought(1)).read(id(1, 1), 0).anomalies(), [Anomaly::WentBack]);
     }
@@ -347,9 +352,9 @@ mod tests {
     fn a_log_start_that_moves_back_and_deleted_records_that_are_served_are_found() {
         let starts = |at, asked| {
             let offset = Offset::new(at);
-            Event::Starts { place: place(), offset, asked: Duration::from_secs(asked) }
+            Event::Starts { partition: partition(), offset, asked: Duration::from_secs(asked) }
         };
-        let deleted = || Event::Deleted { place: place(), start: Offset::new(1) };
+        let deleted = || Event::Deleted { partition: partition(), start: Offset::new(1) };
         let made = || HistoryBuilder::default().stored(id(1, 1), 0).stored(id(1, 2), 1);
         assert_eq!(made().event(starts(0, 0)).event(deleted()).event(starts(1, 100)).anomalies(), []);
         assert_eq!(made().event(deleted()).event(starts(0, 100)).anomalies(), [Anomaly::StartWentBack]);
@@ -357,7 +362,7 @@ mod tests {
         assert_eq!(made().event(deleted()).event(starts(0, 1)).anomalies(), []);
         // No client was told that the records are deleted for good.
         assert_eq!(made().event(starts(1, 0)).event(starts(0, 100)).anomalies(), []);
-        let sought = Event::Sought { reader: 3, place: place(), to: None };
+        let sought = Event::Sought { reader: 3, partition: partition(), to: None };
         let served = made().event(deleted()).event(sought).read_by(3, id(1, 1), 0);
         assert_eq!(served.anomalies(), [Anomaly::DeletedButServed]);
     }

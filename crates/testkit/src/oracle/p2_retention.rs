@@ -23,27 +23,28 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     // Offsets up to which the ages of deleted records were checked.
     let mut checked_to: BTreeMap<&PartitionName, Offset> = BTreeMap::new();
     for timed in facts.events {
-        let (place, start, end) = match &timed.event {
-            Event::Starts { place, offset, .. } => (place, *offset, None),
-            Event::OutOfRange { place, start, end, .. } => (place, *start, Some(*end)),
+        let (partition, start, end) = match &timed.event {
+            Event::Starts { partition, offset, .. } => (partition, *offset, None),
+            Event::OutOfRange { partition, start, end, .. } => (partition, *start, Some(*end)),
             _ => continue,
         };
-        let Some(RetentionRule { records: least, age }) = facts.kept.get(&place.topic) else { continue };
+        let Some(RetentionRule { records: least, age }) = facts.kept.get(&partition.topic) else { continue };
         if let (Some(least), Some(end)) = (least, end)
             && start > Offset::ZERO
             && u64::try_from(end.get() - start.get()).is_ok_and(|left| left < *least)
         {
-            let what = format!("{place} began at {start} and ended at {end}: its last {least} offsets are to be kept");
+            let what =
+                format!("{partition} began at {start} and ended at {end}: its last {least} offsets are to be kept");
             violations.push(Violation::new(Anomaly::GoneTooSoon, timed.at, what));
         }
-        let from = checked_to.entry(place).or_insert(Offset::ZERO);
-        if let Some(age) = age.filter(|_| facts.are_clocks_right(timed.at) && *from < start) {
-            let known = records.get(place).map(|known| known.range(*from..start));
+        let from = checked_to.entry(partition).or_insert(Offset::ZERO);
+        if let Some(age) = age.filter(|_| facts.are_clocks_correct(timed.at) && *from < start) {
+            let known = records.get(partition).map(|known| known.range(*from..start));
             for (offset, (id, sent_at)) in known.into_iter().flatten() {
                 if *sent_at + age > timed.at + AGE_TOLERANCE {
                     let what = format!(
-                        "{place} began at {start}: {id}, at {offset}, was sent at {sent_at:?}, and is to be kept for \
-                         {age:?}"
+                        "{partition} began at {start}: {id}, at {offset}, was sent at {sent_at:?}, and is to be kept \
+                         for {age:?}"
                     );
                     violations.push(Violation::new(Anomaly::GoneTooSoon, timed.at, what));
                 }
@@ -57,11 +58,11 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 /// and from readers.
 fn records<'a>(facts: &Facts<'a>) -> BTreeMap<&'a PartitionName, BTreeMap<Offset, (RecordId, Duration)>> {
     let mut found: BTreeMap<&PartitionName, BTreeMap<Offset, (RecordId, Duration)>> = BTreeMap::new();
-    for (id, fate) in facts.fates.iter().filter(|(_, fate)| facts.kept.contains_key(fate.topic)) {
-        let told = fate.acknowledged.iter().map(|ack| (ack.place, ack.offset));
+    for (id, outcome) in facts.outcomes.iter().filter(|(_, outcome)| facts.kept.contains_key(outcome.topic)) {
+        let reported = outcome.acknowledged.iter().map(|ack| (ack.partition, ack.offset));
         let seen = facts.stored.get(id).into_iter().flatten().copied();
-        for (place, offset) in told.chain(seen) {
-            found.entry(place).or_default().insert(offset, (*id, fate.sent_at));
+        for (partition, offset) in reported.chain(seen) {
+            found.entry(partition).or_default().insert(offset, (*id, outcome.sent_at));
         }
     }
     found
@@ -69,7 +70,7 @@ fn records<'a>(facts: &Facts<'a>) -> BTreeMap<&'a PartitionName, BTreeMap<Offset
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, id, place};
+    use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
     use crate::history::Removal;
 
@@ -83,7 +84,7 @@ mod tests {
     }
 
     fn starts(at: i64) -> Event {
-        Event::Starts { place: place(), offset: Offset::new(at), asked: Duration::ZERO }
+        Event::Starts { partition: partition(), offset: Offset::new(at), asked: Duration::ZERO }
     }
 
     #[test]
@@ -101,12 +102,12 @@ mod tests {
 
     #[test]
     fn retention_by_size_keeps_the_last_records() {
-        let told = |start, end| {
+        let reported = |start, end| {
             let [offset, start, end] = [0, start, end].map(Offset::new);
-            Event::OutOfRange { reader: 1, place: place(), offset, start, end }
+            Event::OutOfRange { reader: 1, partition: partition(), offset, start, end }
         };
-        assert_eq!(keeps(Some(3), None).event(told(5, 8)).anomalies(), []);
-        assert_eq!(keeps(Some(3), None).event(told(6, 8)).anomalies(), [Anomaly::GoneTooSoon]);
+        assert_eq!(keeps(Some(3), None).event(reported(5, 8)).anomalies(), []);
+        assert_eq!(keeps(Some(3), None).event(reported(6, 8)).anomalies(), [Anomaly::GoneTooSoon]);
     }
 
     #[test]

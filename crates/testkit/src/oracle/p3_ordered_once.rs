@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use highwater_types::Offset;
 
-use super::facts::{Facts, Fate};
+use super::facts::{Facts, RecordOutcome};
 use super::{Anomaly, Violation};
 use crate::history::{AckedBy, PartitionName, RecordId};
 
@@ -18,28 +18,29 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     // Ids are sorted by writer, then by number. So the last record noted for a writer and a partition was sent before
     // this one.
     let mut last: BTreeMap<(u32, &PartitionName), (RecordId, Offset)> = BTreeMap::new();
-    for (id, places) in &facts.stored {
-        let Some(fate) = facts.fates.get(id) else { continue };
-        if facts.copies_of(*id, places) > 1 && !is_duplicate_allowed(facts, *id, fate) {
+    for (id, partitions) in &facts.stored {
+        let Some(outcome) = facts.outcomes.get(id) else { continue };
+        if facts.copies_of(*id, partitions) > 1 && !is_duplicate_allowed(facts, *id, outcome) {
             let mut what = format!("{id} is at");
-            places.iter().for_each(|(place, offset)| what.push_str(&format!(" {place}@{offset}")));
-            violations.push(Violation::new(Anomaly::Duplicated, seen_at(facts, places), what));
+            partitions.iter().for_each(|(partition, offset)| what.push_str(&format!(" {partition}@{offset}")));
+            violations.push(Violation::new(Anomaly::Duplicated, seen_at(facts, partitions), what));
         }
         // The first offset of each record counts. A duplicate may come after records that were sent later.
         let mut firsts: BTreeMap<&PartitionName, Offset> = BTreeMap::new();
-        for (place, offset) in places.iter().filter(|(place, _)| place.topic == *fate.topic) {
-            let first = firsts.entry(place).or_insert(*offset);
+        for (partition, offset) in partitions.iter().filter(|(partition, _)| partition.topic == *outcome.topic) {
+            let first = firsts.entry(partition).or_insert(*offset);
             *first = (*first).min(*offset);
         }
-        for (place, offset) in firsts {
-            match last.get(&(id.writer, place)) {
+        for (partition, offset) in firsts {
+            match last.get(&(id.writer, partition)) {
                 Some((before, at)) if *at > offset => {
-                    let what =
-                        format!("in {place}, {before} is at offset {at}, after {id} at {offset}, which was sent later");
-                    violations.push(Violation::new(Anomaly::Reordered, seen_at(facts, places), what));
+                    let what = format!(
+                        "in {partition}, {before} is at offset {at}, after {id} at {offset}, which was sent later"
+                    );
+                    violations.push(Violation::new(Anomaly::Reordered, seen_at(facts, partitions), what));
                 }
-                _ if facts.is_idempotent(id.writer) || fate.unknown.is_none() => {
-                    last.insert((id.writer, place), (*id, offset));
+                _ if facts.is_idempotent(id.writer) || outcome.unknown.is_none() => {
+                    last.insert((id.writer, partition), (*id, offset));
                 }
                 // The record may have arrived late, so its offset says nothing about the order of others.
                 _ => {}
@@ -49,13 +50,15 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 }
 
 /// When the last of the record's copies was read first.
-fn seen_at(facts: &Facts<'_>, places: &[(&PartitionName, Offset)]) -> Duration {
-    let at = |(place, offset): &(&PartitionName, Offset)| facts.places.get(place)?.seen.get(offset).map(|seen| seen.at);
-    places.iter().filter_map(at).max().unwrap_or_default()
+fn seen_at(facts: &Facts<'_>, partitions: &[(&PartitionName, Offset)]) -> Duration {
+    let at = |(partition, offset): &(&PartitionName, Offset)| {
+        facts.partitions.get(partition)?.seen.get(offset).map(|seen| seen.at)
+    };
+    partitions.iter().filter_map(at).max().unwrap_or_default()
 }
 
 /// Returns whether the settings of the record's writer allow a duplicate of it.
-fn is_duplicate_allowed(facts: &Facts<'_>, id: RecordId, fate: &Fate<'_>) -> bool {
+fn is_duplicate_allowed(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) -> bool {
     if facts.is_idempotent(id.writer) || facts.acks(id.writer) == AckedBy::Nobody {
         return false;
     }
@@ -63,7 +66,7 @@ fn is_duplicate_allowed(facts: &Facts<'_>, id: RecordId, fate: &Fate<'_>) -> boo
         let last = facts.faults.iter().rev().find(|fault| **fault <= at);
         last.is_some_and(|fault| at - *fault <= facts.expectations.settle)
     };
-    fate.unknown.is_some() || fate.acknowledged.as_ref().is_some_and(|ack| after_fault(ack.at))
+    outcome.unknown.is_some() || outcome.acknowledged.as_ref().is_some_and(|ack| after_fault(ack.at))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use highwater_types::Offset;
 
 use super::facts::{Copies, Facts, TransactionFacts};
 use super::{Anomaly, Violation};
-use crate::history::{Event, PartitionName, RecordId, Removal, Told, TransactionId};
+use crate::history::{Event, PartitionName, RecordId, Removal, ReportedResult, TransactionId};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let accepted = accepted_instances(facts);
@@ -32,11 +32,11 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 /// The offsets of `topic` at which readers of committed records were given the record, with the time of the first
 /// such read.
 fn committed_reads<'f>(facts: &'f Facts<'_>, id: RecordId, topic: &str) -> Vec<(&'f PartitionName, Offset, Duration)> {
-    let places = facts.stored.get(&id).map_or(&[][..], Vec::as_slice);
-    let of_topic = places.iter().filter(|(place, _)| &*place.topic == topic);
-    let seen = of_topic.filter_map(|(place, offset)| {
-        let committed_at = facts.places.get(place)?.seen.get(offset)?.committed_at?;
-        Some((*place, *offset, committed_at))
+    let partitions = facts.stored.get(&id).map_or(&[][..], Vec::as_slice);
+    let of_topic = partitions.iter().filter(|(partition, _)| &*partition.topic == topic);
+    let seen = of_topic.filter_map(|(partition, offset)| {
+        let committed_at = facts.partitions.get(partition)?.seen.get(offset)?.committed_at?;
+        Some((*partition, *offset, committed_at))
     });
     seen.collect()
 }
@@ -44,9 +44,9 @@ fn committed_reads<'f>(facts: &'f Facts<'_>, id: RecordId, topic: &str) -> Vec<(
 /// Returns whether a reader of committed records has read every partition of the topic whole, in reads that began at
 /// `since` or later.
 fn is_read_whole_since(facts: &Facts<'_>, topic: &Arc<str>, since: Duration) -> bool {
-    let mut places = facts.places.iter().filter(|(place, _)| &place.topic == topic).peekable();
-    places.peek().is_some()
-        && places.all(|(_, known)| facts.last_whole(known, true).is_some_and(|whole| whole.began >= since))
+    let mut partitions = facts.partitions.iter().filter(|(partition, _)| &partition.topic == topic).peekable();
+    partitions.peek().is_some()
+        && partitions.all(|(_, known)| facts.last_whole(known, true).is_some_and(|whole| whole.began >= since))
 }
 
 /// Checks that all records of an ended transaction are visible or none, as its producer was told.
@@ -57,41 +57,43 @@ fn check_atomicity(
     violations: &mut Vec<Violation>,
 ) {
     let Some(ended) = &transaction.ended else { return };
-    let fates: Vec<_> = transaction.records.iter().filter_map(|id| Some((*id, facts.fates.get(id)?))).collect();
-    let found: Vec<_> = fates
+    let outcomes: Vec<_> = transaction.records.iter().filter_map(|id| Some((*id, facts.outcomes.get(id)?))).collect();
+    let found: Vec<_> = outcomes
         .iter()
-        .filter_map(|(id, fate)| {
-            committed_reads(facts, *id, fate.topic).first().map(|(place, offset, at)| (*id, *place, *offset, *at))
+        .filter_map(|(id, outcome)| {
+            committed_reads(facts, *id, outcome.topic)
+                .first()
+                .map(|(partition, offset, at)| (*id, *partition, *offset, *at))
         })
         .collect();
-    if ended.told == Told::Aborted
-        && let Some((record, place, offset, at)) = found.first()
+    if ended.reported == ReportedResult::Aborted
+        && let Some((record, partition, offset, at)) = found.first()
     {
         let what = format!(
-            "{record} at {place}@{offset} was given to a reader of committed records; {id} was aborted, as its \
+            "{record} at {partition}@{offset} was given to a reader of committed records; {id} was aborted, as its \
              producer was told at {:?}",
             ended.at
         );
         violations.push(Violation::new(Anomaly::ReadOfAborted, *at, what));
     }
-    if !fates.iter().all(|(_, fate)| is_read_whole_since(facts, fate.topic, ended.at)) {
+    if !outcomes.iter().all(|(_, outcome)| is_read_whole_since(facts, outcome.topic, ended.at)) {
         return;
     }
-    if fates.iter().any(|(id, fate)| may_be_deleted(facts, *id, fate.topic)) {
+    if outcomes.iter().any(|(id, outcome)| may_be_deleted(facts, *id, outcome.topic)) {
         return;
     }
     let there = found.len();
-    let of = fates.len();
+    let of = outcomes.len();
     if there != 0 && there != of {
-        let missing = fates.iter().find(|(id, _)| found.iter().all(|(found, ..)| found != id)).map(|(id, _)| *id);
+        let missing = outcomes.iter().find(|(id, _)| found.iter().all(|(found, ..)| found != id)).map(|(id, _)| *id);
         let missing = missing.map_or(String::new(), |id| format!(", and not {id}"));
         let what = format!(
             "of {id}, of which its producer was told {:?} at {:?}, {there} of {of} records are there{missing}",
-            ended.told, ended.at
+            ended.reported, ended.at
         );
         violations.push(Violation::new(Anomaly::Torn, ended.at, what));
     }
-    if ended.told == Told::Committed && there == 0 && of > 0 {
+    if ended.reported == ReportedResult::Committed && there == 0 && of > 0 {
         let what =
             format!("{id} was committed, as its producer was told at {:?}, and nothing of it is there", ended.at);
         violations.push(Violation::new(Anomaly::CommitLost, ended.at, what));
@@ -101,13 +103,15 @@ fn check_atomicity(
 /// Returns whether retention may have deleted the record before a reader of committed records came to it. Nothing
 /// says at which offset such a record was, because records of a transaction are not acknowledged one by one.
 fn may_be_deleted(facts: &Facts<'_>, id: RecordId, topic: &Arc<str>) -> bool {
-    let is_there =
-        |(place, offset): &(&PartitionName, Offset)| facts.places.get(place).is_some_and(|it| *offset >= it.start);
-    let lets_go = || facts.places.iter().any(|(place, it)| &place.topic == topic && it.start > Offset::ZERO);
+    let is_there = |(partition, offset): &(&PartitionName, Offset)| {
+        facts.partitions.get(partition).is_some_and(|it| *offset >= it.start)
+    };
+    let lets_go =
+        || facts.partitions.iter().any(|(partition, it)| &partition.topic == topic && it.start > Offset::ZERO);
     facts.removal(topic) == Removal::Retention
         && committed_reads(facts, id, topic).is_empty()
         && lets_go()
-        && !facts.stored.get(&id).is_some_and(|places| places.iter().any(is_there))
+        && !facts.stored.get(&id).is_some_and(|partitions| partitions.iter().any(is_there))
 }
 
 /// For each transactional id: the instances that the coordinator accepted, and when.
@@ -142,14 +146,14 @@ fn check_fencing(
         return;
     };
     let is_visible = || {
-        let topic_of = |id: &RecordId| Some((*id, facts.fates.get(id)?.topic));
+        let topic_of = |id: &RecordId| Some((*id, facts.outcomes.get(id)?.topic));
         transaction.records.iter().filter_map(topic_of).any(|(id, topic)| !committed_reads(facts, id, topic).is_empty())
     };
-    if ended.told == Told::Committed || is_visible() {
+    if ended.reported == ReportedResult::Committed || is_visible() {
         let what = format!(
             "{id} is committed (its producer was told {:?}) although instance {instance} of {producer:?} was fenced: \
              it asked at {:?}, and instance {successor} had been accepted at {since:?}",
-            ended.told, ended.asked
+            ended.reported, ended.asked
         );
         violations.push(Violation::new(Anomaly::CommitOfFenced, ended.at, what));
     }
@@ -158,15 +162,17 @@ fn check_fencing(
 /// Each partition has the transactions of a producer in the order in which they began, and those of an older instance
 /// before those of a newer one.
 fn check_order(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
-    for (place, known) in &facts.places {
+    for (partition, known) in &facts.partitions {
         let mut newest: BTreeMap<u32, (TransactionId, Offset)> = BTreeMap::new();
         let mut instances: BTreeMap<&Arc<str>, (u32, TransactionId, Offset)> = BTreeMap::new();
         for (offset, seen) in &known.seen {
-            let fate = seen.id.and_then(|id| facts.fates.get(&id)).filter(|fate| *fate.topic == place.topic);
-            let Some(transaction) = fate.and_then(|fate| fate.transaction) else { continue };
+            let outcome =
+                seen.id.and_then(|id| facts.outcomes.get(&id)).filter(|outcome| *outcome.topic == partition.topic);
+            let Some(transaction) = outcome.and_then(|outcome| outcome.transaction) else { continue };
             let before = newest.entry(transaction.writer).or_insert((transaction, *offset));
             if before.0 > transaction {
-                let what = format!("in {place}, {transaction} has offset {offset}, after {} at {}", before.0, before.1);
+                let what =
+                    format!("in {partition}, {transaction} has offset {offset}, after {} at {}", before.0, before.1);
                 violations.push(Violation::new(Anomaly::Interleaved, seen.at, what));
             } else {
                 *before = (transaction, *offset);
@@ -176,8 +182,8 @@ fn check_order(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             let before = instances.entry(producer).or_insert((instance, transaction, *offset));
             if before.0 > instance {
                 let what = format!(
-                    "in {place}, {transaction} of instance {instance} of {producer:?} has offset {offset}, after {} \
-                     of its successor at {}",
+                    "in {partition}, {transaction} of instance {instance} of {producer:?} has offset {offset}, after \
+                     {} of its successor at {}",
                     before.1, before.2
                 );
                 violations.push(Violation::new(Anomaly::Interleaved, seen.at, what));
@@ -191,40 +197,43 @@ fn check_order(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 /// A pipeline copies each input record exactly once, and the group's committed offsets agree with what it copied.
 fn check_copies(facts: &Facts<'_>, copies: &Copies<'_>, violations: &mut Vec<Violation>) {
     let mut outputs: BTreeSet<RecordId> = BTreeSet::new();
-    for (place, known) in facts.places.iter().filter(|(place, _)| place.topic == *copies.to) {
+    for (partition, known) in facts.partitions.iter().filter(|(partition, _)| partition.topic == *copies.to) {
         for (offset, seen) in known.seen.iter().filter(|(_, seen)| seen.committed_at.is_some()) {
             let Some(id) = seen.id else { continue };
-            let went_in = facts.fates.get(&id).filter(|fate| fate.topic == copies.from && fate.refused.is_none());
+            let went_in =
+                facts.outcomes.get(&id).filter(|outcome| outcome.topic == copies.from && outcome.rejected.is_none());
             if went_in.is_none() {
-                let what = format!("{id} came out at {place}@{offset}, and never went into {}", copies.from);
+                let what = format!("{id} came out at {partition}@{offset}, and never went into {}", copies.from);
                 violations.push(Violation::new(Anomaly::CopiedFromNothing, seen.at, what));
             }
             if !outputs.insert(id) {
-                let places: Vec<_> = committed_reads(facts, id, copies.to)
+                let partitions: Vec<_> = committed_reads(facts, id, copies.to)
                     .iter()
-                    .map(|(place, offset, _)| format!("{place}@{offset}"))
+                    .map(|(partition, offset, _)| format!("{partition}@{offset}"))
                     .collect();
-                let what = format!("{id} came out more than once: at {}", places.join(" "));
+                let what = format!("{id} came out more than once: at {}", partitions.join(" "));
                 violations.push(Violation::new(Anomaly::CopiedTwice, seen.at, what));
             }
         }
     }
-    for (id, fate) in facts.fates.iter().filter(|(_, fate)| fate.topic == copies.from && fate.transaction.is_none()) {
-        let Some(ack) = &fate.acknowledged else { continue };
+    for (id, outcome) in
+        facts.outcomes.iter().filter(|(_, outcome)| outcome.topic == copies.from && outcome.transaction.is_none())
+    {
+        let Some(ack) = &outcome.acknowledged else { continue };
         if !outputs.contains(id) && is_read_whole_since(facts, copies.to, ack.at) {
             let what = format!(
                 "{id}, acknowledged at {}@{} at {:?}, did not come out in {}",
-                ack.place, ack.offset, ack.at, copies.to
+                ack.partition, ack.offset, ack.at, copies.to
             );
             violations.push(Violation::new(Anomaly::NotCopied, ack.at, what));
         }
     }
     for timed in facts.events {
-        if let Event::GroupIsAt { group, place, offset } = &timed.event
+        if let Event::GroupIsAt { group, partition, offset } = &timed.event
             && group == copies.group
-            && place.topic == *copies.from
+            && partition.topic == *copies.from
             && is_read_whole_since(facts, copies.to, timed.at)
-            && let Some(known) = facts.places.get(place)
+            && let Some(known) = facts.partitions.get(partition)
         {
             for (at, seen) in &known.seen {
                 let Some(id) = seen.id else { continue };
@@ -233,7 +242,7 @@ fn check_copies(facts: &Facts<'_>, copies: &Copies<'_>, violations: &mut Vec<Vio
                     (false, true) => (Anomaly::RecordsWithoutOffsets, "not past", "came out"),
                     _ => continue,
                 };
-                let what = format!("group {group} is at {place}@{offset}, {is} {id} at {at}, which {came_out}");
+                let what = format!("group {group} is at {partition}@{offset}, {is} {id} at {at}, which {came_out}");
                 violations.push(Violation::new(anomaly, timed.at, what));
             }
         }

@@ -50,35 +50,35 @@ impl<'a> Groups<'a> {
     fn on_event(&mut self, facts: &Facts<'_>, timed: &'a Timed, violations: &mut Vec<Violation>) {
         let at = timed.at;
         match &timed.event {
-            Event::Assigned { group, member, place } => {
+            Event::Assigned { group, member, partition: tp } => {
                 self.members.entry(*member).or_default().insert(group);
-                let partition = self.partitions.entry((group, place)).or_default();
+                let partition = self.partitions.entry((group, tp)).or_default();
                 if let Some(first) = partition.owner.filter(|first| first != member) {
                     let what =
-                        format!("{place} of group {group} was given to member {member} while member {first} had it");
+                        format!("{tp} of group {group} was given to member {member} while member {first} had it");
                     violations.push(Violation::new(Anomaly::TwoOwners, at, what));
                 }
                 partition.owner = Some(*member);
                 partition.given.push((at, *member));
                 partition.is_fresh = true;
             }
-            Event::Released { group, member, place } => {
-                let partition = self.partitions.entry((group, place)).or_default();
+            Event::Released { group, member, partition: tp } => {
+                let partition = self.partitions.entry((group, tp)).or_default();
                 partition.end_ownership(|owner| owner == *member);
             }
             Event::MemberGone { member } => {
                 self.partitions.values_mut().for_each(|partition| partition.end_ownership(|owner| owner == *member));
             }
-            Event::Read { reader, place, offset, .. } => {
+            Event::Read { reader, partition: tp, offset, .. } => {
                 let Some(member) = member_of(*reader) else { return };
                 let groups = self.members.get(&member).into_iter().flatten();
                 for group in groups {
-                    let Some(partition) = self.partitions.get_mut(&(*group, place)) else { continue };
+                    let Some(partition) = self.partitions.get_mut(&(*group, tp)) else { continue };
                     partition.read.insert(*offset);
                     let is_first = partition.owner == Some(member) && std::mem::take(&mut partition.is_fresh);
                     if is_first && *offset < partition.settled {
                         let what = format!(
-                            "member {member} of group {group} began {place} at {offset}, though {} was committed \
+                            "member {member} of group {group} began {tp} at {offset}, though {} was committed \
                              before",
                             partition.settled
                         );
@@ -86,12 +86,12 @@ impl<'a> Groups<'a> {
                     }
                 }
             }
-            Event::Committed { group, member, place, offset, began } => {
-                let partition = self.partitions.entry((group, place)).or_default();
-                if let Some(violation) = partition.check_committer(group, place, *member, *offset, *began, at) {
+            Event::Committed { group, member, partition: tp, offset, began } => {
+                let partition = self.partitions.entry((group, tp)).or_default();
+                if let Some(violation) = partition.check_committer(group, tp, *member, *offset, *began, at) {
                     violations.push(violation);
                 }
-                partition.check_committed_offset(facts, group, place, *member, *offset, *began, at, violations);
+                partition.check_committed_offset(facts, group, tp, *member, *offset, *began, at, violations);
             }
             _ => {}
         }
@@ -114,19 +114,20 @@ impl Partition {
     fn check_committer(
         &self,
         group: &Arc<str>,
-        place: &PartitionName,
+        partition: &PartitionName,
         member: u32,
         offset: Offset,
         began: Duration,
         at: Duration,
     ) -> Option<Violation> {
         let Some(own) = self.given.iter().rposition(|(_, owner)| *owner == member) else {
-            let what = format!("member {member} committed {place}@{offset} for group {group} without having had it");
-            return Some(Violation::new(Anomaly::CommitByStranger, at, what));
+            let what =
+                format!("member {member} committed {partition}@{offset} for group {group} without having had it");
+            return Some(Violation::new(Anomaly::CommitByNonOwner, at, what));
         };
         let (since, owner) = self.given[own + 1..].iter().find(|(since, _)| *since <= began)?;
         let what = format!(
-            "member {member} committed {place}@{offset} for group {group}, begun at {began:?}, when member {owner} \
+            "member {member} committed {partition}@{offset} for group {group}, begun at {began:?}, when member {owner} \
              had it already, since {since:?}"
         );
         Some(Violation::new(Anomaly::CommitByFormerOwner, at, what))
@@ -138,7 +139,7 @@ impl Partition {
         &mut self,
         facts: &Facts<'_>,
         group: &Arc<str>,
-        place: &PartitionName,
+        partition: &PartitionName,
         member: u32,
         offset: Offset,
         began: Duration,
@@ -146,16 +147,19 @@ impl Partition {
         violations: &mut Vec<Violation>,
     ) {
         let before = self.committed.map_or(Offset::ZERO, |(offset, _)| offset);
-        if let Some((was, told)) = self.committed.filter(|(was, told)| *was > offset && *told < began) {
-            let what =
-                format!("group {group} had committed {place}@{was} at {told:?}, and member {member} {offset} after it");
+        if let Some((was, reported)) = self.committed.filter(|(was, reported)| *was > offset && *reported < began) {
+            let what = format!(
+                "group {group} had committed {partition}@{was} at {reported:?}, and member {member} {offset} after it"
+            );
             violations.push(Violation::new(Anomaly::CommitWentBack, at, what));
         }
-        if let Some(known) = facts.places.get(place).filter(|_| facts.removal(&place.topic) == Removal::OnRequest) {
+        if let Some(known) =
+            facts.partitions.get(partition).filter(|_| facts.removal(&partition.topic) == Removal::OnRequest)
+        {
             let passed = known.seen.range(before.max(known.start).min(offset)..offset);
             for (skipped, seen) in passed.filter(|(offset, _)| !self.read.contains(offset)) {
                 let what = format!(
-                    "member {member} of group {group} committed {place}@{offset}; no member was given {seen} at \
+                    "member {member} of group {group} committed {partition}@{offset}; no member was given {seen} at \
                      {skipped}"
                 );
                 violations.push(Violation::new(Anomaly::PositionSkipped, at, what));
@@ -169,22 +173,22 @@ impl Partition {
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, id, place};
+    use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
     use crate::history::reader_of;
 
     fn assigned(member: u32) -> Event {
-        Event::Assigned { group: "g".into(), member, place: place() }
+        Event::Assigned { group: "g".into(), member, partition: partition() }
     }
 
     fn released(member: u32) -> Event {
-        Event::Released { group: "g".into(), member, place: place() }
+        Event::Released { group: "g".into(), member, partition: partition() }
     }
 
     fn committed(member: u32, offset: i64, began: u64) -> Event {
         let offset = Offset::new(offset);
         let began = Duration::from_secs(began);
-        Event::Committed { group: "g".into(), member, place: place(), offset, began }
+        Event::Committed { group: "g".into(), member, partition: partition(), offset, began }
     }
 
     /// The log has three records, which a reader outside of the group has seen. Then `events` happen, from second 100
@@ -237,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_commit_of_a_member_that_never_had_it_is_found() {
-        assert_eq!(made([assigned(1), reads(1, 0), committed(9, 1, 102)]).anomalies(), [Anomaly::CommitByStranger]);
+        assert_eq!(made([assigned(1), reads(1, 0), committed(9, 1, 102)]).anomalies(), [Anomaly::CommitByNonOwner]);
     }
 
     #[test]

@@ -5,63 +5,70 @@ use std::time::Duration;
 
 use highwater_types::Offset;
 
-use super::facts::{Facts, Fate};
+use super::facts::{Facts, RecordOutcome};
 use super::{Anomaly, Violation};
-use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, Told};
+use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, ReportedResult};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let mut acknowledged: BTreeMap<(&PartitionName, Offset), RecordId> = BTreeMap::new();
-    for (id, fate) in &facts.fates {
-        check_answered(facts, *id, fate, violations);
-        check_refused(facts, *id, fate, violations);
-        let Some(ack) = fate.acknowledged.as_ref().filter(|_| is_offset_final(facts, *id, fate)) else { continue };
-        let other = acknowledged.insert((ack.place, ack.offset), *id).filter(|other| other != id);
-        let found = facts.places.get(ack.place).and_then(|known| known.seen.get(&ack.offset));
+    for (id, outcome) in &facts.outcomes {
+        check_responded(facts, *id, outcome, violations);
+        check_rejected(facts, *id, outcome, violations);
+        let Some(ack) = outcome.acknowledged.as_ref().filter(|_| is_offset_final(facts, *id, outcome)) else {
+            continue;
+        };
+        let other = acknowledged.insert((ack.partition, ack.offset), *id).filter(|other| other != id);
+        let found = facts.partitions.get(ack.partition).and_then(|known| known.seen.get(&ack.offset));
         // If power was lost, a topic that does not fsync may have lost the record that was seen here and have another
         // one at its offset.
-        let found = found.filter(|seen| facts.is_safe_from_power_loss(&ack.place.topic, seen.at));
+        let found = found.filter(|seen| facts.is_safe_from_power_loss(&ack.partition.topic, seen.at));
         let instead = found.and_then(|seen| seen.id).filter(|found| found != id).or(other);
         if let Some(instead) = instead {
-            let elsewhere = facts.stored.get(id).and_then(|places| places.first());
-            let elsewhere =
-                elsewhere.map_or("nobody has seen it".to_owned(), |(place, at)| format!("it is at {place}@{at}"));
-            let place = ack.place;
+            let elsewhere = facts.stored.get(id).and_then(|partitions| partitions.first());
+            let elsewhere = elsewhere
+                .map_or("nobody has seen it".to_owned(), |(partition, at)| format!("it is at {partition}@{at}"));
+            let partition = ack.partition;
             let offset = ack.offset;
-            let what = format!("{id} was acknowledged at {place}@{offset}, where {instead} is; {elsewhere}");
+            let what = format!("{id} was acknowledged at {partition}@{offset}, where {instead} is; {elsewhere}");
             violations.push(Violation::new(Anomaly::AcknowledgedElsewhere, ack.at, what));
         }
     }
     for timed in facts.events {
-        check_answer(facts, timed.at, &timed.event, violations);
+        check_response(facts, timed.at, &timed.event, violations);
     }
 }
 
 /// Returns whether the record keeps the offset at which it was acknowledged.
-fn is_offset_final(facts: &Facts<'_>, id: RecordId, fate: &Fate<'_>) -> bool {
-    facts.acks(id.writer) == AckedBy::All && facts.is_safe_from_power_loss(fate.topic, fate.sent_at)
+fn is_offset_final(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) -> bool {
+    facts.acks(id.writer) == AckedBy::All && facts.is_safe_from_power_loss(outcome.topic, outcome.sent_at)
 }
 
-fn check_answered(facts: &Facts<'_>, id: RecordId, fate: &Fate<'_>, violations: &mut Vec<Violation>) {
+fn check_responded(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, violations: &mut Vec<Violation>) {
     // The answer to a transaction's end also answers for the records of the transaction.
-    let by_its_end = fate.transaction.and_then(|id| facts.transactions.get(&id)).is_some_and(|it| it.ended.is_some());
-    if fate.acknowledged.is_none() && fate.refused.is_none() && fate.unknown.is_none() && !by_its_end {
-        let what = format!("{id}, sent to {} at {:?}, was neither acknowledged nor failed", fate.topic, fate.sent_at);
-        violations.push(Violation::new(Anomaly::Unanswered, fate.sent_at, what));
+    let by_its_end =
+        outcome.transaction.and_then(|id| facts.transactions.get(&id)).is_some_and(|it| it.ended.is_some());
+    if outcome.acknowledged.is_none() && outcome.rejected.is_none() && outcome.unknown.is_none() && !by_its_end {
+        let what =
+            format!("{id}, sent to {} at {:?}, was neither acknowledged nor failed", outcome.topic, outcome.sent_at);
+        violations.push(Violation::new(Anomaly::AwaitingResponse, outcome.sent_at, what));
     }
 }
 
-fn check_refused(facts: &Facts<'_>, id: RecordId, fate: &Fate<'_>, violations: &mut Vec<Violation>) {
-    let Some(why) = fate.refused else { return };
-    let found = facts.stored.get(&id).and_then(|places| places.iter().find(|(place, _)| place.topic == *fate.topic));
-    if let Some((place, offset)) = found {
-        let seen = facts.places.get(place).and_then(|known| known.seen.get(offset));
-        let what = format!("{id} was refused ({why}), and is at {place}@{offset}");
-        violations.push(Violation::new(Anomaly::RefusedButStored, seen.map_or(fate.sent_at, |seen| seen.at), what));
+fn check_rejected(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, violations: &mut Vec<Violation>) {
+    let Some(why) = outcome.rejected else { return };
+    let found = facts
+        .stored
+        .get(&id)
+        .and_then(|partitions| partitions.iter().find(|(partition, _)| partition.topic == *outcome.topic));
+    if let Some((partition, offset)) = found {
+        let seen = facts.partitions.get(partition).and_then(|known| known.seen.get(offset));
+        let what = format!("{id} was rejected ({why}), and is at {partition}@{offset}");
+        violations.push(Violation::new(Anomaly::RejectedButStored, seen.map_or(outcome.sent_at, |seen| seen.at), what));
     }
 }
 
 /// Checks an event that is an answer to a client: errors must have a text, and claims about offsets must be true.
-fn check_answer(facts: &Facts<'_>, at: Duration, event: &Event, violations: &mut Vec<Violation>) {
+fn check_response(facts: &Facts<'_>, at: Duration, event: &Event, violations: &mut Vec<Violation>) {
     let mut silent = |of: &dyn std::fmt::Display, why: &str| {
         if why.trim().is_empty() {
             violations.push(Violation::new(
@@ -72,23 +79,26 @@ fn check_answer(facts: &Facts<'_>, at: Duration, event: &Event, violations: &mut
         }
     };
     match event {
-        Event::Refused { id, why } | Event::Unknown { id, why } => silent(id, why),
+        Event::Rejected { id, why } | Event::Unknown { id, why } => silent(id, why),
         Event::Failed { what, why } => silent(what, why),
-        Event::Ended { transaction, told, why, .. } if *told != Told::Committed => silent(transaction, why),
-        Event::OutOfRange { reader, place, offset, start, end } => {
-            if let Some(why_not) = why_in_range(facts, at, place, *offset, *start, *end) {
+        Event::Ended { transaction, reported, why, .. } if *reported != ReportedResult::Committed => {
+            silent(transaction, why)
+        }
+        Event::OutOfRange { reader, partition, offset, start, end } => {
+            if let Some(why_not) = why_in_range(facts, at, partition, *offset, *start, *end) {
                 let what = format!(
-                    "reader {reader} was told that {place}@{offset} is out of range, which was {start} to {end}: \
+                    "reader {reader} was told that {partition}@{offset} is out of range, which was {start} to {end}: \
                      {why_not}"
                 );
                 violations.push(Violation::new(Anomaly::FalselyOutOfRange, at, what));
             }
         }
-        Event::FoundByTime { place, timestamp_ms, offset, asked } => {
-            if let Some(why_not) = why_not_first(facts, place, *timestamp_ms, *offset, *asked) {
+        Event::FoundByTime { partition, timestamp_ms, offset, asked } => {
+            if let Some(why_not) = why_not_first(facts, partition, *timestamp_ms, *offset, *asked) {
                 let offset = offset.map_or("nothing".to_owned(), |offset| offset.to_string());
-                let what =
-                    format!("the first record of {place} from {timestamp_ms} ms on was said to be {offset}: {why_not}");
+                let what = format!(
+                    "the first record of {partition} from {timestamp_ms} ms on was said to be {offset}: {why_not}"
+                );
                 violations.push(Violation::new(Anomaly::WrongByTime, at, what));
             }
         }
@@ -100,7 +110,7 @@ fn check_answer(facts: &Facts<'_>, at: Duration, event: &Event, violations: &mut
 fn why_in_range(
     facts: &Facts<'_>,
     at: Duration,
-    place: &PartitionName,
+    partition: &PartitionName,
     offset: Offset,
     start: Offset,
     end: Offset,
@@ -109,16 +119,16 @@ fn why_in_range(
         return Some("it is within".to_owned());
     }
     // Clients have asked to delete only the records before this offset.
-    let allowed = facts.places.get(place).map_or(Offset::ZERO, |known| known.start);
-    if start > allowed && facts.removal(&place.topic) == Removal::OnRequest {
+    let allowed = facts.partitions.get(partition).map_or(Offset::ZERO, |known| known.start);
+    if start > allowed && facts.removal(&partition.topic) == Removal::OnRequest {
         return Some(format!("what lies from {allowed} on was not deleted"));
     }
     let seen = facts
-        .places
-        .get(place)?
+        .partitions
+        .get(partition)?
         .seen
         .get(&offset)
-        .filter(|seen| seen.at < at && offset > end && facts.is_safe_from_power_loss(&place.topic, seen.at))?;
+        .filter(|seen| seen.at < at && offset > end && facts.is_safe_from_power_loss(&partition.topic, seen.at))?;
     Some(format!("reader {} was given {seen} there at {:?}", seen.reader, seen.at))
 }
 
@@ -126,13 +136,13 @@ fn why_in_range(
 /// somebody had read before the lookup count.
 fn why_not_first(
     facts: &Facts<'_>,
-    place: &PartitionName,
+    partition: &PartitionName,
     timestamp_ms: i64,
     found: Option<Offset>,
     asked: Duration,
 ) -> Option<String> {
-    let known = facts.places.get(place)?;
-    if facts.removal(&place.topic) != Removal::OnRequest {
+    let known = facts.partitions.get(partition)?;
+    if facts.removal(&partition.topic) != Removal::OnRequest {
         return None;
     }
     let mut before = known.seen.range(known.start..found.unwrap_or(Offset::MAX).max(known.start));
@@ -147,24 +157,24 @@ fn why_not_first(
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, id, place};
+    use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
 
     #[test]
-    fn a_refused_record_that_is_read_is_found() {
-        let refused = HistoryBuilder::default()
+    fn a_rejected_record_that_is_read_is_found() {
+        let rejected = HistoryBuilder::default()
             .sent(id(1, 1))
-            .event(Event::Refused { id: id(1, 1), why: "too large".to_owned() });
-        assert_eq!(refused.anomalies(), []);
-        assert_eq!(refused.read(id(1, 1), 0).anomalies(), [Anomaly::RefusedButStored]);
+            .event(Event::Rejected { id: id(1, 1), why: "too large".to_owned() });
+        assert_eq!(rejected.anomalies(), []);
+        assert_eq!(rejected.read(id(1, 1), 0).anomalies(), [Anomaly::RejectedButStored]);
     }
 
     #[test]
-    fn a_send_without_an_answer_is_found() {
-        assert_eq!(HistoryBuilder::default().sent(id(1, 1)).anomalies(), [Anomaly::Unanswered]);
+    fn a_send_without_a_response_is_found() {
+        assert_eq!(HistoryBuilder::default().sent(id(1, 1)).anomalies(), [Anomaly::AwaitingResponse]);
         let transaction = Some(crate::history::TransactionId { writer: 1, number: 1 });
         let open = HistoryBuilder::default().event(Event::sent_in(transaction, id(1, 1), &"t".into(), 101));
-        assert_eq!(open.anomalies(), [Anomaly::Unanswered]);
+        assert_eq!(open.anomalies(), [Anomaly::AwaitingResponse]);
     }
 
     #[test]
@@ -174,7 +184,7 @@ mod tests {
                 HistoryBuilder::default().sent(id(1, 1)).event(Event::Unknown { id: id(1, 1), why: why.to_owned() });
             made.anomalies()
         };
-        assert_eq!(silent("the leader did not answer"), []);
+        assert_eq!(silent("the leader did not respond"), []);
         assert_eq!(silent(" "), [Anomaly::ErrorWithoutText]);
         let failed = Event::Failed { what: "deleting records".to_owned(), why: String::new() };
         assert_eq!(HistoryBuilder::default().event(failed).anomalies(), [Anomaly::ErrorWithoutText]);
@@ -205,21 +215,22 @@ mod tests {
 
     #[test]
     fn an_offset_that_is_falsely_reported_as_out_of_range_is_found() {
-        let told = |offset, start, end| {
+        let reported = |offset, start, end| {
             let [offset, start, end] = [offset, start, end].map(Offset::new);
-            Event::OutOfRange { reader: 1, place: place(), offset, start, end }
+            Event::OutOfRange { reader: 1, partition: partition(), offset, start, end }
         };
         let made = || HistoryBuilder::default().stored(id(1, 1), 0).stored(id(1, 2), 1);
-        let deleted = |before| made().event(Event::DeleteRecords { place: place(), before: Offset::new(before) });
-        assert_eq!(deleted(1).event(told(0, 1, 2)).anomalies(), []);
-        assert_eq!(made().event(told(5, 0, 2)).anomalies(), []);
-        assert_eq!(made().event(told(0, 1, 2)).anomalies(), [Anomaly::FalselyOutOfRange]);
-        assert_eq!(deleted(1).event(told(1, 1, 2)).anomalies(), [Anomaly::FalselyOutOfRange]);
-        assert_eq!(made().event(told(1, 0, 0)).anomalies(), [Anomaly::FalselyOutOfRange]);
+        let deleted =
+            |before| made().event(Event::DeleteRecords { partition: partition(), before: Offset::new(before) });
+        assert_eq!(deleted(1).event(reported(0, 1, 2)).anomalies(), []);
+        assert_eq!(made().event(reported(5, 0, 2)).anomalies(), []);
+        assert_eq!(made().event(reported(0, 1, 2)).anomalies(), [Anomaly::FalselyOutOfRange]);
+        assert_eq!(deleted(1).event(reported(1, 1, 2)).anomalies(), [Anomaly::FalselyOutOfRange]);
+        assert_eq!(made().event(reported(1, 0, 0)).anomalies(), [Anomaly::FalselyOutOfRange]);
         // A power loss may remove the end of a log whose replicas do not fsync.
         let unsynced = HistoryBuilder::default().topic(false, Removal::OnRequest).then(made());
-        assert_eq!(unsynced.clone().event(told(1, 0, 0)).anomalies(), [Anomaly::FalselyOutOfRange]);
-        assert_eq!(unsynced.power_loss().event(told(1, 0, 0)).anomalies(), []);
+        assert_eq!(unsynced.clone().event(reported(1, 0, 0)).anomalies(), [Anomaly::FalselyOutOfRange]);
+        assert_eq!(unsynced.power_loss().event(reported(1, 0, 0)).anomalies(), []);
     }
 
     #[test]
@@ -227,8 +238,8 @@ mod tests {
         let read = |offset: i64, timestamp_ms| {
             let made = HistoryBuilder::default().read(id(1, u64::try_from(offset).unwrap()), offset);
             match made.0[0].event.clone() {
-                Event::Read { reader, place, offset, id, checksum, .. } => {
-                    Event::Read { reader, place, offset, id, checksum, timestamp_ms: Some(timestamp_ms) }
+                Event::Read { reader, partition, offset, id, checksum, .. } => {
+                    Event::Read { reader, partition, offset, id, checksum, timestamp_ms: Some(timestamp_ms) }
                 }
                 other => other,
             }
@@ -238,7 +249,9 @@ mod tests {
         let found = |offset: Option<i64>| {
             let offset = offset.map(Offset::new);
             let asked = Duration::from_secs(1000);
-            all.clone().event(Event::FoundByTime { place: place(), timestamp_ms: 15, offset, asked }).anomalies()
+            all.clone()
+                .event(Event::FoundByTime { partition: partition(), timestamp_ms: 15, offset, asked })
+                .anomalies()
         };
         assert_eq!(found(Some(1)), []);
         for wrong in [Some(0), Some(2), None] {

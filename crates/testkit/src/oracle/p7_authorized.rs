@@ -10,14 +10,16 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             Event::Forbidden { id } => {
                 // A record with an unknown outcome may be in the log of a former leader that had old ACLs. P6 covers
                 // records that were refused.
-                if let Some(ack) = facts.fates.get(id).and_then(|fate| fate.acknowledged.as_ref()) {
-                    let (place, offset) = (ack.place, ack.offset);
-                    let what = format!("{id} was acknowledged at {place}@{offset}, and ACLs forbid its user to write");
-                    violations.push(Violation::new(Anomaly::GrantedWithoutRight, ack.at, what));
+                if let Some(ack) = facts.outcomes.get(id).and_then(|outcome| outcome.acknowledged.as_ref()) {
+                    let (partition, offset) = (ack.partition, ack.offset);
+                    let what =
+                        format!("{id} was acknowledged at {partition}@{offset}, and ACLs forbid its user to write");
+                    violations.push(Violation::new(Anomaly::GrantedWithoutPermission, ack.at, what));
                 }
             }
             Event::WrongAccess { granted, what } => {
-                let anomaly = if *granted { Anomaly::GrantedWithoutRight } else { Anomaly::RefusedDespiteRight };
+                let anomaly =
+                    if *granted { Anomaly::GrantedWithoutPermission } else { Anomaly::DeniedDespitePermission };
                 violations.push(Violation::new(anomaly, timed.at, what.clone()));
             }
             _ => {}
@@ -33,11 +35,11 @@ mod tests {
     #[test]
     fn a_forbidden_record_that_is_acknowledged_is_found() {
         let forbidden = || Event::Forbidden { id: id(1, 1) };
-        let refused = Event::Refused { id: id(1, 1), why: "no ACL allows it".to_owned() };
+        let rejected = Event::Rejected { id: id(1, 1), why: "no ACL allows it".to_owned() };
         let sent = HistoryBuilder::default().sent(id(1, 1));
-        assert_eq!(sent.clone().event(refused).event(forbidden()).anomalies(), []);
+        assert_eq!(sent.clone().event(rejected).event(forbidden()).anomalies(), []);
         assert_eq!(sent.clone().unknown(id(1, 1)).event(forbidden()).anomalies(), []);
-        assert_eq!(sent.acked(id(1, 1), 0).event(forbidden()).anomalies(), [Anomaly::GrantedWithoutRight]);
+        assert_eq!(sent.acked(id(1, 1), 0).event(forbidden()).anomalies(), [Anomaly::GrantedWithoutPermission]);
     }
 
     #[test]
@@ -46,7 +48,7 @@ mod tests {
             let event = Event::WrongAccess { granted, what: "broker 1 took a client for broker 2".to_owned() };
             HistoryBuilder::default().event(event).anomalies()
         };
-        assert_eq!(wrong(true), [Anomaly::GrantedWithoutRight]);
-        assert_eq!(wrong(false), [Anomaly::RefusedDespiteRight]);
+        assert_eq!(wrong(true), [Anomaly::GrantedWithoutPermission]);
+        assert_eq!(wrong(false), [Anomaly::DeniedDespitePermission]);
     }
 }

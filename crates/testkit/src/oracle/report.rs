@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::facts::Facts;
-use crate::history::{Event, PartitionName, Told};
+use crate::history::{Event, PartitionName, ReportedResult};
 
 /// A guarantee of `docs/concepts/guarantees.md`; or liveness, which means that everything works again after the last fault; or
 /// the rules of the committed metadata, on which the guarantees rest.
@@ -30,8 +30,8 @@ impl fmt::Display for Promise {
             Self::P3OrderedOnce => "P3 (ordered and once: no record is out of order or duplicated)",
             Self::P4Atomic => "P4 (atomic: a transaction is visible wholly or not at all)",
             Self::P5OneOwner => "P5 (one owner: a partition has one owner in a group)",
-            Self::P6Honest => "P6 (honest: every request is answered, and truthfully)",
-            Self::P7Authorized => "P7 (authorized: clients and nodes do what they have a right to, and nothing else)",
+            Self::P6Honest => "P6 (honest: every request gets a truthful response)",
+            Self::P7Authorized => "P7 (authorized: clients and nodes do what they are authorized to, and nothing else)",
             Self::Liveness => "liveness",
             Self::Metadata => "metadata (the controllers' decisions about replicas keep their rules)",
         })
@@ -98,7 +98,7 @@ pub enum Anomaly {
     /// A member's commit was accepted although another member had the partition when the commit began.
     CommitByFormerOwner,
     /// The commit of a member was accepted that never had the partition.
-    CommitByStranger,
+    CommitByNonOwner,
     /// A committed offset is past a record that no member was given.
     PositionSkipped,
     /// A committed offset is lower than one that was committed earlier.
@@ -107,9 +107,9 @@ pub enum Anomaly {
     CommitForgotten,
 
     /// A record is stored although its producer was told that it is not.
-    RefusedButStored,
+    RejectedButStored,
     /// A record was neither acknowledged nor reported as failed.
-    Unanswered,
+    AwaitingResponse,
     /// An error has no text.
     ErrorWithoutText,
     /// A record was acknowledged at an offset that has another record.
@@ -120,9 +120,9 @@ pub enum Anomaly {
     WrongByTime,
 
     /// A request was carried out that its sender had no right to.
-    GrantedWithoutRight,
+    GrantedWithoutPermission,
     /// A request was refused although its sender had the right to it.
-    RefusedDespiteRight,
+    DeniedDespitePermission,
 
     /// Something that worked before the faults does not work again.
     NotRecovered,
@@ -169,17 +169,17 @@ impl Anomaly {
             | Self::RecordsWithoutOffsets => Promise::P4Atomic,
             Self::TwoOwners
             | Self::CommitByFormerOwner
-            | Self::CommitByStranger
+            | Self::CommitByNonOwner
             | Self::PositionSkipped
             | Self::CommitWentBack
             | Self::CommitForgotten => Promise::P5OneOwner,
-            Self::RefusedButStored
-            | Self::Unanswered
+            Self::RejectedButStored
+            | Self::AwaitingResponse
             | Self::ErrorWithoutText
             | Self::AcknowledgedElsewhere
             | Self::FalselyOutOfRange
             | Self::WrongByTime => Promise::P6Honest,
-            Self::GrantedWithoutRight | Self::RefusedDespiteRight => Promise::P7Authorized,
+            Self::GrantedWithoutPermission | Self::DeniedDespitePermission => Promise::P7Authorized,
             Self::NotRecovered | Self::RecoveredLate => Promise::Liveness,
             Self::InSyncWithoutReplica
             | Self::LeaderOutsideIsr
@@ -216,7 +216,7 @@ impl fmt::Display for Violation {
 /// A time in which a partition acknowledged nothing although records waited to be written to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stall {
-    pub place: PartitionName,
+    pub partition: PartitionName,
     pub from: Duration,
     pub lasted: Duration,
 }
@@ -226,7 +226,7 @@ pub struct Stall {
 pub struct Report {
     pub sent: u64,
     pub acknowledged: u64,
-    pub refused: u64,
+    pub rejected: u64,
     pub unknown: u64,
     /// Offsets at which a reader was given a record.
     pub read: u64,
@@ -246,21 +246,28 @@ pub struct Report {
 
 impl Report {
     pub(super) fn from_facts(facts: &Facts<'_>) -> Self {
-        let fates = || facts.fates.values();
+        let outcomes = || facts.outcomes.values();
         let count = |number: usize| number as u64;
-        let told = |told| count(facts.transactions.values().filter(|one| one.told() == Some(told)).count());
+        let reported =
+            |reported| count(facts.transactions.values().filter(|one| one.reported() == Some(reported)).count());
         let recovered_after = facts.events.iter().rev().find_map(|timed| match timed.event {
             Event::Works { .. } => Some(timed.at.saturating_sub(facts.healed_at())),
             _ => None,
         });
         Self {
-            sent: count(facts.fates.len()),
-            acknowledged: count(fates().filter(|fate| fate.acknowledged.is_some()).count()),
-            refused: count(fates().filter(|fate| fate.refused.is_some()).count()),
-            unknown: count(fates().filter(|fate| fate.unknown.is_some()).count()),
-            read: facts.places.values().map(|place| count(place.seen.len())).sum(),
-            duplicated: count(facts.stored.iter().filter(|(id, places)| facts.copies_of(**id, places) > 1).count()),
-            transactions: [told(Told::Committed), told(Told::Aborted), told(Told::Unknown)],
+            sent: count(facts.outcomes.len()),
+            acknowledged: count(outcomes().filter(|outcome| outcome.acknowledged.is_some()).count()),
+            rejected: count(outcomes().filter(|outcome| outcome.rejected.is_some()).count()),
+            unknown: count(outcomes().filter(|outcome| outcome.unknown.is_some()).count()),
+            read: facts.partitions.values().map(|partition| count(partition.seen.len())).sum(),
+            duplicated: count(
+                facts.stored.iter().filter(|(id, partitions)| facts.copies_of(**id, partitions) > 1).count(),
+            ),
+            transactions: [
+                reported(ReportedResult::Committed),
+                reported(ReportedResult::Aborted),
+                reported(ReportedResult::Unknown),
+            ],
             commits: count(facts.events.iter().filter(|timed| matches!(timed.event, Event::Committed { .. })).count()),
             stalls: stalls(facts),
             recovered_after,
@@ -279,12 +286,12 @@ impl Report {
 /// waited.
 fn stalls(facts: &Facts<'_>) -> Vec<Stall> {
     let mut acknowledged: BTreeMap<&PartitionName, Vec<(Duration, Duration)>> = BTreeMap::new();
-    for fate in facts.fates.values() {
-        if let Some(ack) = &fate.acknowledged {
-            acknowledged.entry(ack.place).or_default().push((ack.at, fate.sent_at));
+    for outcome in facts.outcomes.values() {
+        if let Some(ack) = &outcome.acknowledged {
+            acknowledged.entry(ack.partition).or_default().push((ack.at, outcome.sent_at));
         }
     }
-    let longest = acknowledged.into_iter().filter_map(|(place, mut acks)| {
+    let longest = acknowledged.into_iter().filter_map(|(partition, mut acks)| {
         acks.sort_unstable();
         let mut last = Duration::ZERO;
         let waits = acks.into_iter().map(|(at, sent_at)| {
@@ -293,7 +300,7 @@ fn stalls(facts: &Facts<'_>) -> Vec<Stall> {
             (at.saturating_sub(from), from)
         });
         let (lasted, from) = waits.max()?;
-        Some(Stall { place: place.clone(), from, lasted })
+        Some(Stall { partition: partition.clone(), from, lasted })
     });
     longest.collect()
 }
@@ -302,10 +309,10 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} sent, {} acknowledged, {} refused, {} unknown, {} read, {} duplicated, {} violations",
+            "{} sent, {} acknowledged, {} rejected, {} unknown, {} read, {} duplicated, {} violations",
             self.sent,
             self.acknowledged,
-            self.refused,
+            self.rejected,
             self.unknown,
             self.read,
             self.duplicated,
@@ -318,7 +325,7 @@ impl fmt::Display for Report {
         if let Some(stall) = self.longest_stall() {
             let lasted = stall.lasted.as_secs_f64();
             let from = stall.from.as_secs_f64();
-            write!(f, "; longest stall {lasted:.3} s, of {} from {from:.3} s", stall.place)?;
+            write!(f, "; longest stall {lasted:.3} s, of {} from {from:.3} s", stall.partition)?;
         }
         if let Some(after) = self.recovered_after {
             write!(f, "; whole {:.3} s after the last fault", after.as_secs_f64())?;

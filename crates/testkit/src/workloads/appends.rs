@@ -151,14 +151,14 @@ pub fn record_outcome(
 ) {
     history.record(match result {
         Ok(at) => {
-            let place = PartitionName { topic, partition: at.partition };
+            let partition = PartitionName { topic, partition: at.partition };
             // With `acks=none` the producer does not learn the offset. The outcome is recorded as unknown.
             match at.offset {
-                Some(offset) => Event::Acknowledged { id, place, offset },
+                Some(offset) => Event::Acknowledged { id, partition, offset },
                 None => Event::Unknown { id, why: "acks=none".to_owned() },
             }
         }
-        Err(error) if error.outcome == Outcome::NotApplied => Event::Refused { id, why: error.to_string() },
+        Err(error) if error.outcome == Outcome::NotApplied => Event::Rejected { id, why: error.to_string() },
         Err(error) => Event::Unknown { id, why: error.to_string() },
     });
 }

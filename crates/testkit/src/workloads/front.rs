@@ -12,7 +12,7 @@ use super::sleep_unless_stopped;
 use crate::history::{Event, History, PartitionName};
 
 /// The reader waits this long for an answer to a read of a deleted record.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_MAX: Duration = Duration::from_secs(5);
 
 /// Tries to read deleted records of one partition after the other.
 pub struct FrontReader {
@@ -30,8 +30,8 @@ impl FrontReader {
     pub async fn read_deleted(self, mut stopping: watch::Receiver<bool>) {
         let mut turn = 0;
         while sleep_unless_stopped(&mut stopping, self.every).await {
-            if let Some((place, start, _)) = self.next_partition(&mut turn).await {
-                self.read_before(&place, start).await;
+            if let Some((partition, start, _)) = self.next_partition(&mut turn).await {
+                self.read_before(&partition, start).await;
             }
         }
     }
@@ -40,28 +40,28 @@ impl FrontReader {
     /// answer.
     pub(super) async fn next_partition(&self, turn: &mut u32) -> Option<(PartitionName, Offset, Offset)> {
         *turn += 1;
-        let place =
+        let partition =
             PartitionName { topic: Arc::clone(&self.topic), partition: PartitionId::new(*turn % self.partitions) };
         let admin = self.client.admin();
         let asked = self.history.now();
         let of = |found: Vec<(PartitionId, highwater_client::TimestampedOffset)>| {
-            found.into_iter().find(|(id, _)| *id == place.partition)?.1.offset
+            found.into_iter().find(|(id, _)| *id == partition.partition)?.1.offset
         };
         let start = of(admin.list_offsets(&self.topic, OffsetAt::Earliest).await.ok()?)?;
-        self.history.record(Event::Starts { place: place.clone(), offset: start, asked });
+        self.history.record(Event::Starts { partition: partition.clone(), offset: start, asked });
         let end = of(admin.list_offsets(&self.topic, OffsetAt::Latest).await.ok()?)?;
-        Some((place, start, end))
+        Some((partition, start, end))
     }
 
     /// Starts a new reader at the last offset before `start`, and records what it is told. Does nothing if `start` is
     /// 0.
-    pub(super) async fn read_before(&self, place: &PartitionName, start: Offset) {
+    pub(super) async fn read_before(&self, partition: &PartitionName, start: Offset) {
         let Some(at) = start.get().checked_sub(1).filter(|at| *at >= 0).map(Offset::new) else { return };
         let history = &self.history;
         let reader = self.reader;
-        let until = Instant::now() + ANSWER_MAX;
+        let until = Instant::now() + RESPONSE_MAX;
         let mut consumer = self.client.consumer(ConsumerConfig::default());
-        history.record(Event::Sought { reader, place: place.clone(), to: Some(at) });
+        history.record(Event::Sought { reader, partition: partition.clone(), to: Some(at) });
         let mut assigned = false;
         while Instant::now() < until {
             let result = if assigned {
@@ -70,13 +70,13 @@ impl FrontReader {
                     Err(_) => return,
                 }
             } else {
-                let begin = [(place.topic.as_ref(), place.partition.get(), StartAt::Offset(at))];
+                let begin = [(partition.topic.as_ref(), partition.partition.get(), StartAt::Offset(at))];
                 consumer.assign(begin).await.map(|()| Vec::new())
             };
             match result {
                 Ok(records) => {
                     assigned = true;
-                    records.iter().for_each(|record| history.record(read_event(reader, &place.topic, record)));
+                    records.iter().for_each(|record| history.record(read_event(reader, &partition.topic, record)));
                     if !records.is_empty() {
                         return;
                     }
@@ -84,9 +84,11 @@ impl FrontReader {
                 Err(error) if error.is_retriable() => {}
                 Err(error) => {
                     match &error {
-                        ConsumeError::OffsetOutOfRange { .. } => record_out_of_range(history, reader, place, &error),
+                        ConsumeError::OffsetOutOfRange { .. } => {
+                            record_out_of_range(history, reader, partition, &error)
+                        }
                         other => history.record(Event::Failed {
-                            what: format!("reader {reader} at {place}@{at}"),
+                            what: format!("reader {reader} at {partition}@{at}"),
                             why: other.to_string(),
                         }),
                     }

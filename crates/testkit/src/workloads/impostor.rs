@@ -19,7 +19,7 @@ use crate::history::{Event, History};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A controller may take this long to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_MAX: Duration = Duration::from_secs(2);
 /// The id of a broker that does not exist.
 const NEW_BROKER: u32 = 99;
 
@@ -63,7 +63,7 @@ impl Impostor {
             serde_json::json!({ "from": from, "to": to, "cluster": "", "body": { "vote": vote, "last_log_id": null } });
         let message = RaftMessage { payload: message.to_string().into(), feature_level: FeatureLevel::SUPPORTED.get() };
         let mut controller = RaftClient::new(channel(&self.net, &at.host, at.port));
-        matches!(timeout(ANSWER_MAX, controller.vote(message)).await, Ok(Ok(_)))
+        matches!(timeout(RESPONSE_MAX, controller.vote(message)).await, Ok(Ok(_)))
     }
 
     /// Registers a new broker. Returns whether the controller accepts it.
@@ -81,6 +81,6 @@ impl Impostor {
         let register = BrokerMessage { message: Some(Message::Register(register)) };
         let messages = stream::iter([register]).chain(stream::pending());
         let mut controller = ControllerClient::new(channel(&self.net, &at.host, at.port));
-        matches!(timeout(ANSWER_MAX, controller.broker_session(messages)).await, Ok(Ok(_)))
+        matches!(timeout(RESPONSE_MAX, controller.broker_session(messages)).await, Ok(Ok(_)))
     }
 }

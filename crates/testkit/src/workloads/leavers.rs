@@ -36,8 +36,8 @@ pub async fn commit_after_leaving(
         let offset = Offset::new(i64::from(member - first));
         if commit_as(&client, &was, &topic, offset).await.is_ok() {
             let group = group.as_str().into();
-            let place = PartitionName::new(&topic, 0);
-            history.record(Event::Committed { group, member, place, offset, began });
+            let partition = PartitionName::new(&topic, 0);
+            history.record(Event::Committed { group, member, partition, offset, began });
         }
     }
 }

@@ -49,7 +49,7 @@ pub async fn recreate_repeatedly(
                 match admin.delete_topic(&config.topic).await {
                     // An earlier attempt has deleted the topic, and its answer was lost.
                     Err(error) if error.code == ErrorCode::UnknownTopic => Ok(()),
-                    answer => answer,
+                    response => response,
                 }
             };
             retry(patience, delete).await?;

@@ -179,8 +179,8 @@ impl MemberRecorder {
 
     fn record_seek(&self, topic: &str, partition: PartitionId, to: Offset) {
         let reader = self.reader(self.lock().lives);
-        let place = PartitionName::new(topic, partition.get());
-        self.history.record(Event::Sought { reader, place, to: Some(to) });
+        let tp = PartitionName::new(topic, partition.get());
+        self.history.record(Event::Sought { reader, partition: tp, to: Some(to) });
     }
 
     fn uncommitted(&self) -> usize {
@@ -206,7 +206,7 @@ impl MemberRecorder {
             self.history.record(Event::Committed {
                 group: Arc::clone(&self.group),
                 member: self.number,
-                place: PartitionName::new(&offset.topic, offset.partition.get()),
+                partition: PartitionName::new(&offset.topic, offset.partition.get()),
                 offset: offset.position.offset,
                 began,
             });
@@ -227,8 +227,8 @@ impl MemberRecorder {
         for (topic, id) in partitions {
             self.lock().read.remove(&(topic.clone(), *id));
             let group = Arc::clone(&self.group);
-            let place = PartitionName::new(topic.as_str(), id.get());
-            self.history.record(Event::Released { group, member: self.number, place });
+            let partition = PartitionName::new(topic.as_str(), id.get());
+            self.history.record(Event::Released { group, member: self.number, partition });
         }
     }
 }
@@ -241,8 +241,8 @@ impl RebalanceListener for AssignmentRecorder {
         self.0.lock().lives += 1;
         for (topic, id) in partitions {
             let group = Arc::clone(&self.0.group);
-            let place = PartitionName::new(topic.as_str(), id.get());
-            self.0.history.record(Event::Assigned { group, member: self.0.number, place });
+            let partition = PartitionName::new(topic.as_str(), id.get());
+            self.0.history.record(Event::Assigned { group, member: self.0.number, partition });
         }
     }
 

@@ -7,11 +7,11 @@ pub mod impostor;
 pub mod leavers;
 pub mod lives;
 pub mod members;
+pub mod permissions;
 pub mod pipeline;
 pub mod probe;
 pub mod readers;
 pub mod retention;
-pub mod rights;
 pub mod shape;
 pub mod subscribers;
 pub mod table;
@@ -110,7 +110,7 @@ where
     let deadline = Instant::now() + patience;
     loop {
         match ask().await {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             Err(error) if Instant::now() >= deadline => return Err(error),
             Err(_) => sleep(PAUSE).await,
         }

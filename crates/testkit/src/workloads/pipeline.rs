@@ -197,10 +197,10 @@ pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> 
     let mut read_committed = BTreeSet::new();
     for timed in events {
         match &timed.event {
-            Event::Acknowledged { id, place, .. } if &*place.topic == from => _ = waiting.insert(*id),
+            Event::Acknowledged { id, partition, .. } if &*partition.topic == from => _ = waiting.insert(*id),
             Event::ReadsCommitted { reader } => _ = read_committed.insert(*reader),
-            Event::Read { reader, place, id: Some(id), .. }
-                if &*place.topic == to && read_committed.contains(reader) =>
+            Event::Read { reader, partition, id: Some(id), .. }
+                if &*partition.topic == to && read_committed.contains(reader) =>
             {
                 copied.insert(*id);
             }
@@ -229,7 +229,7 @@ pub async fn record_offsets(
         let at = retry(patience, || admin.stable_group_offset(group, topic, partition.id)).await?;
         history.record(Event::GroupIsAt {
             group: group.into(),
-            place: PartitionName::new(topic, partition.id.get()),
+            partition: PartitionName::new(topic, partition.id.get()),
             offset: at.map_or(Offset::ZERO, |at| at.position.offset),
         });
     }
@@ -246,11 +246,11 @@ mod tests {
         let id = RecordId { writer: 1, number: 1 };
         let at = |topic, offset| (PartitionName::new(topic, 0), Offset::new(offset));
         let read = |reader| {
-            let (place, offset) = at("out", 3);
-            Event::Read { reader, place, offset, id: Some(id), checksum: checksum(None, None), timestamp_ms: None }
+            let (partition, offset) = at("out", 3);
+            Event::Read { reader, partition, offset, id: Some(id), checksum: checksum(None, None), timestamp_ms: None }
         };
-        let (place, offset) = at("in", 0);
-        let acknowledged = Event::Acknowledged { id, place, offset };
+        let (partition, offset) = at("in", 0);
+        let acknowledged = Event::Acknowledged { id, partition, offset };
         let missing = |events: Vec<Event>| {
             let events: Vec<Timed> = events.into_iter().map(|event| Timed { at: Duration::ZERO, event }).collect();
             not_copied(&events, "in", "out").len()

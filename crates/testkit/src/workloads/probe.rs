@@ -12,7 +12,7 @@ use super::appends::{record_outcome, writer_event};
 use super::readers::{Reader, read_event, record_out_of_range};
 use super::transactors::{TransactionLoad, config};
 use super::{PAUSE, retry};
-use crate::history::{Event, History, PartitionName, RecordId, Sign, checksum, payload};
+use crate::history::{Event, History, PartitionName, ProgressSignal, RecordId, checksum, payload};
 
 /// Tries the parts of a cluster, each until it works or `patience` is over.
 pub struct Probe {
@@ -40,37 +40,40 @@ impl Probe {
     ///
     /// # Panics
     /// If the producer refuses its settings.
-    pub async fn check_all(&self, targets: &ProbeTargets) -> Vec<Sign> {
+    pub async fn check_all(&self, targets: &ProbeTargets) -> Vec<ProgressSignal> {
         let config = ProducerConfig::default().delivery_timeout(self.patience);
         self.history.record(writer_event(self.writer, &config));
         let producer = self.client.producer(config).expect("the settings of a probe are allowed");
         let admin = self.client.admin();
-        let mut places = Vec::new();
+        let mut partitions = Vec::new();
         for (topic, name) in &targets.topics {
             let found = retry(self.patience, || admin.describe_topic(topic)).await;
             let count = found.map_or(1, |found| found.partitions.len()) as u32;
-            places.extend((0..count).map(|partition| {
+            partitions.extend((0..count).map(|partition| {
                 (topic, PartitionName { topic: Arc::clone(name), partition: PartitionId::new(partition) })
             }));
         }
-        let looked = places.iter().zip(1..).map(|((topic, place), number)| {
+        let looked = partitions.iter().zip(1..).map(|((topic, tp), number)| {
             let producer = &producer;
             async move {
                 let (written, ()) =
-                    tokio::join!(self.check_write(producer, topic, place, number), self.check_in_sync(topic, place));
-                Some((place.clone(), written?))
+                    tokio::join!(self.check_write(producer, topic, tp, number), self.check_in_sync(topic, tp));
+                Some((tp.clone(), written?))
             }
         });
         let (ends, ()) = tokio::join!(join_all(looked), self.check_transaction(targets));
         let ends: Vec<_> = ends.into_iter().flatten().collect();
         join_all(targets.groups.iter().map(|(group, topic)| self.check_group(group, topic, &ends))).await;
-        let mut signs: Vec<Sign> = Vec::new();
-        for (_, place) in places {
-            signs.extend([Sign::Written { place: place.clone() }, Sign::InSync { place }]);
+        let mut signals: Vec<ProgressSignal> = Vec::new();
+        for (_, tp) in partitions {
+            signals
+                .extend([ProgressSignal::Written { partition: tp.clone() }, ProgressSignal::InSync { partition: tp }]);
         }
-        signs.extend(targets.transactional.iter().map(|(topic, _)| Sign::Transacted { topic: Arc::clone(topic) }));
-        signs.extend(targets.groups.iter().map(|(group, _)| Sign::Consumed { group: Arc::clone(group) }));
-        signs
+        signals.extend(
+            targets.transactional.iter().map(|(topic, _)| ProgressSignal::Transacted { topic: Arc::clone(topic) }),
+        );
+        signals.extend(targets.groups.iter().map(|(group, _)| ProgressSignal::Consumed { group: Arc::clone(group) }));
+        signals
     }
 
     /// Writes a record to the partition, and reads it back. Returns its offset.
@@ -78,7 +81,7 @@ impl Probe {
         &self,
         producer: &Producer,
         topic: &str,
-        place: &PartitionName,
+        partition: &PartitionName,
         number: u64,
     ) -> Option<Offset> {
         let until = Instant::now() + self.patience;
@@ -87,24 +90,24 @@ impl Probe {
         let value = payload(id, 64);
         self.history.record(Event::Sent {
             id,
-            topic: Arc::clone(&place.topic),
+            topic: Arc::clone(&partition.topic),
             checksum: checksum(Some(&key), Some(&value)),
             key: Some(String::from_utf8_lossy(&key).into()),
             tombstone: false,
             transaction: None,
         });
-        let record = ProducerRecord::new(topic).partition(place.partition).key(key).value(value);
+        let record = ProducerRecord::new(topic).partition(partition.partition).key(key).value(value);
         let result = match producer.send(record).await {
             Ok(delivery) => delivery.await,
             Err(error) => Err(error),
         };
         let offset = result.as_ref().ok().and_then(|at| at.offset);
-        record_outcome(&self.history, id, Arc::clone(&place.topic), result);
+        record_outcome(&self.history, id, Arc::clone(&partition.topic), result);
         let offset = offset?;
         let reader = Reader::of_all(self.reader);
         let mut consumer = reader.consumer(&self.client, &self.history);
-        self.history.record(Event::Sought { reader: self.reader, place: place.clone(), to: Some(offset) });
-        while consumer.assign([(topic, place.partition, StartAt::Offset(offset))]).await.is_err() {
+        self.history.record(Event::Sought { reader: self.reader, partition: partition.clone(), to: Some(offset) });
+        while consumer.assign([(topic, partition.partition, StartAt::Offset(offset))]).await.is_err() {
             if Instant::now() >= until {
                 return None;
             }
@@ -115,29 +118,29 @@ impl Probe {
                 Ok(Ok(records)) => records,
                 // Retention has already deleted the record.
                 Ok(Err(ref error @ ConsumeError::OffsetOutOfRange { position, start, .. })) if position < start => {
-                    record_out_of_range(&self.history, self.reader, place, error);
-                    self.history.record(Event::Works { sign: Sign::Written { place: place.clone() } });
+                    record_out_of_range(&self.history, self.reader, partition, error);
+                    self.history
+                        .record(Event::Works { signal: ProgressSignal::Written { partition: partition.clone() } });
                     return Some(offset);
                 }
                 _ => continue,
             };
-            records.iter().for_each(|record| self.history.record(read_event(self.reader, &place.topic, record)));
+            records.iter().for_each(|record| self.history.record(read_event(self.reader, &partition.topic, record)));
             if !records.is_empty() {
-                self.history.record(Event::Works { sign: Sign::Written { place: place.clone() } });
+                self.history.record(Event::Works { signal: ProgressSignal::Written { partition: partition.clone() } });
                 return Some(offset);
             }
         }
         None
     }
 
-    async fn check_in_sync(&self, topic: &str, place: &PartitionName) {
+    async fn check_in_sync(&self, topic: &str, tp: &PartitionName) {
         let until = Instant::now() + self.patience;
         while Instant::now() < until {
             let found = self.client.admin().describe_topic(topic).await;
-            let partition =
-                found.ok().and_then(|found| found.partitions.into_iter().find(|it| it.id == place.partition));
+            let partition = found.ok().and_then(|found| found.partitions.into_iter().find(|it| it.id == tp.partition));
             if partition.is_some_and(|it| it.leader.is_some() && it.isr.len() == it.replicas.len()) {
-                return self.history.record(Event::Works { sign: Sign::InSync { place: place.clone() } });
+                return self.history.record(Event::Works { signal: ProgressSignal::InSync { partition: tp.clone() } });
             }
             sleep(PAUSE).await;
         }
@@ -164,8 +167,8 @@ impl Probe {
             let instance = u32::try_from(turn).unwrap_or(u32::MAX) + 1;
             self.history.record(Event::LetIn { producer: Arc::clone(&producer), instance });
             if work.transact(&mut open, instance, turn, true).await.is_ok() {
-                let sign = Sign::Transacted { topic: Arc::clone(&work.topic) };
-                return self.history.record(Event::Works { sign });
+                let signal = ProgressSignal::Transacted { topic: Arc::clone(&work.topic) };
+                return self.history.record(Event::Works { signal });
             }
         }
     }
@@ -175,14 +178,16 @@ impl Probe {
         let until = Instant::now() + self.patience;
         while Instant::now() < until {
             let offsets = self.client.admin().group_offsets(group).await.unwrap_or_default();
-            let is_past = |(place, end): &(PartitionName, Offset)| {
-                let of_place = |at: &&highwater_client::CommittedOffset| {
-                    at.topic.as_str() == &*place.topic && at.partition == place.partition
+            let is_past = |(partition, end): &(PartitionName, Offset)| {
+                let of_partition = |at: &&highwater_client::CommittedOffset| {
+                    at.topic.as_str() == &*partition.topic && at.partition == partition.partition
                 };
-                offsets.iter().find(of_place).is_some_and(|at| at.position.offset > *end)
+                offsets.iter().find(of_partition).is_some_and(|at| at.position.offset > *end)
             };
-            if ends.iter().filter(|(place, _)| place.topic == *topic).all(is_past) {
-                return self.history.record(Event::Works { sign: Sign::Consumed { group: Arc::clone(group) } });
+            if ends.iter().filter(|(partition, _)| partition.topic == *topic).all(is_past) {
+                return self
+                    .history
+                    .record(Event::Works { signal: ProgressSignal::Consumed { group: Arc::clone(group) } });
             }
             sleep(PAUSE).await;
         }

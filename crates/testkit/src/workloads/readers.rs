@@ -27,7 +27,7 @@ pub fn id_of(record: &ConsumerRecord) -> Option<RecordId> {
 pub fn read_event(reader: u32, topic: &Arc<str>, record: &ConsumerRecord) -> Event {
     Event::Read {
         reader,
-        place: PartitionName { topic: Arc::clone(topic), partition: record.partition },
+        partition: PartitionName { topic: Arc::clone(topic), partition: record.partition },
         offset: record.offset,
         id: id_of(record),
         checksum: checksum(record.key.as_deref(), record.value.as_deref()),
@@ -36,9 +36,9 @@ pub fn read_event(reader: u32, topic: &Arc<str>, record: &ConsumerRecord) -> Eve
 }
 
 /// Records that a reader was told that its offset is out of range. Does nothing if `error` is another one.
-pub fn record_out_of_range(history: &History, reader: u32, place: &PartitionName, error: &ConsumeError) {
+pub fn record_out_of_range(history: &History, reader: u32, partition: &PartitionName, error: &ConsumeError) {
     if let ConsumeError::OffsetOutOfRange { position, start, end, .. } = *error {
-        history.record(Event::OutOfRange { reader, place: place.clone(), offset: position, start, end });
+        history.record(Event::OutOfRange { reader, partition: partition.clone(), offset: position, start, end });
     }
 }
 
@@ -108,9 +108,9 @@ pub async fn read_whole_as(
     let ends = offsets(super::retry(deadline, || admin.list_offsets(topic, OffsetAt::Latest)).await?);
     let mut consumer = reader.consumer(client, history);
     for (id, start) in &starts {
-        let place = PartitionName { topic: Arc::clone(name), partition: *id };
-        history.record(Event::Starts { place: place.clone(), offset: *start, asked: began });
-        history.record(Event::Sought { reader: reader.number, place, to: Some(*start) });
+        let tp = PartitionName { topic: Arc::clone(name), partition: *id };
+        history.record(Event::Starts { partition: tp.clone(), offset: *start, asked: began });
+        history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(*start) });
     }
     // Start at the offsets that were recorded above. The log may begin elsewhere by now.
     consumer.assign(starts.iter().map(|(id, start)| (topic, *id, StartAt::Offset(*start)))).await?;
@@ -138,9 +138,9 @@ pub async fn read_whole_as(
             Err(error) if error.is_retriable() => {}
             // The log start offset has moved since the leader was asked for it.
             Err(ref error @ ConsumeError::OffsetOutOfRange { partition, start, .. }) => {
-                let place = PartitionName { topic: Arc::clone(name), partition };
-                record_out_of_range(history, reader.number, &place, error);
-                history.record(Event::Sought { reader: reader.number, place, to: Some(start) });
+                let tp = PartitionName { topic: Arc::clone(name), partition };
+                record_out_of_range(history, reader.number, &tp, error);
+                history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(start) });
                 consumer.seek(topic, partition, StartAt::Offset(start)).await?;
             }
             Err(error) => return Err(error.into()),
@@ -150,9 +150,9 @@ pub async fn read_whole_as(
         }
     }
     for (partition, to) in ends {
-        let place = PartitionName { topic: Arc::clone(name), partition };
+        let tp = PartitionName { topic: Arc::clone(name), partition };
         let from = starts[&partition];
-        history.record(Event::ReadWhole { reader: reader.number, place, from, to, began });
+        history.record(Event::ReadWhole { reader: reader.number, partition: tp, from, to, began });
     }
     Ok(read)
 }
@@ -212,15 +212,15 @@ async fn follow(
             Err(error) if error.is_retriable() => {}
             // The records were deleted before they were read. The reader continues at the log start offset.
             Err(ref error @ ConsumeError::OffsetOutOfRange { partition, start, .. }) => {
-                let place = PartitionName { topic: Arc::clone(&topic), partition };
-                record_out_of_range(&history, reader.number, &place, error);
-                history.record(Event::Sought { reader: reader.number, place, to: Some(start) });
+                let tp = PartitionName { topic: Arc::clone(&topic), partition };
+                record_out_of_range(&history, reader.number, &tp, error);
+                history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(start) });
                 consumer.seek(&topic, partition, StartAt::Offset(start)).await?;
             }
             // The log was truncated below the position of this reader. The oracle decides whether that was allowed.
             Err(ConsumeError::LogTruncated { partition, diverged_at, .. }) => {
-                let place = PartitionName { topic: Arc::clone(&topic), partition };
-                history.record(Event::Sought { reader: reader.number, place, to: Some(diverged_at) });
+                let tp = PartitionName { topic: Arc::clone(&topic), partition };
+                history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(diverged_at) });
                 consumer.seek(&topic, partition, StartAt::Offset(diverged_at)).await?;
             }
             Err(error) => return Err(error),
@@ -264,21 +264,21 @@ pub async fn read_and_seek_back(
         else {
             continue;
         };
-        let place = PartitionName { topic: Arc::clone(&topic), partition };
+        let tp = PartitionName { topic: Arc::clone(&topic), partition };
         let to = if turn % 2 == 0 {
             Some(offset)
         } else {
             let asked = history.now();
             let found = client.admin().list_offsets(&topic, OffsetAt::Timestamp(TimestampMs::new(time))).await;
             let Some((_, found)) = found.into_iter().flatten().find(|(id, _)| *id == partition) else { continue };
-            let place = place.clone();
-            history.record(Event::FoundByTime { place, timestamp_ms: time, offset: found.offset, asked });
+            let tp = tp.clone();
+            history.record(Event::FoundByTime { partition: tp, timestamp_ms: time, offset: found.offset, asked });
             found.offset
         };
         if let Some(to) = to
             && consumer.seek(&topic, partition, StartAt::Offset(to)).await.is_ok()
         {
-            history.record(Event::Sought { reader: reader.number, place, to: Some(to) });
+            history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(to) });
         }
     }
 }
@@ -289,7 +289,7 @@ pub fn unread(history: &History, topic: &str, is_one: impl Fn(u32) -> bool) -> B
     let mut read = BTreeSet::new();
     for timed in history.events() {
         match timed.event {
-            Event::Acknowledged { id, place, .. } if &*place.topic == topic => _ = unread.insert(id),
+            Event::Acknowledged { id, partition, .. } if &*partition.topic == topic => _ = unread.insert(id),
             // A record may be read before its writer hears that it is acknowledged. So all reads are collected first.
             Event::Read { reader, id: Some(id), .. } if is_one(reader) => _ = read.insert(id),
             _ => {}

@@ -60,14 +60,14 @@ impl Subscriber {
         .await?;
         let sending = stream::unfold(to_send, |mut to_send| async { Some((to_send.recv().await?, to_send)) });
         let mut client = RecordsClient::new(channel(&self.net, host, port));
-        let mut answers = timeout(SILENCE_MAX, client.subscribe(sending)).await.ok()?.ok()?.into_inner();
+        let mut responses = timeout(SILENCE_MAX, client.subscribe(sending)).await.ok()?.ok()?.into_inner();
         loop {
-            let answer = tokio::select! {
+            let response = tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stop| *stop) => return Some(()),
-                answer = timeout(SILENCE_MAX, answers.message()) => answer.ok()?.ok()??,
+                response = timeout(SILENCE_MAX, responses.message()) => response.ok()?.ok()??,
             };
-            match answer.response? {
+            match response.response? {
                 Response::Delivery(delivery) => {
                     delivery.records.iter().for_each(|record| self.record_read(reader, record));
                     let up_to_delivery = delivery.delivery_id;
@@ -77,9 +77,9 @@ impl Subscriber {
                 }
                 Response::Change(change) => match change.kind() {
                     AssignmentChangeKind::Assigned => change.partitions.iter().for_each(|partition| {
-                        let place = self.place(partition.partition);
+                        let tp = self.partition(partition.partition);
                         // The reader starts at the group's committed offset, which it does not know.
-                        self.history.record(Event::Sought { reader, place, to: None });
+                        self.history.record(Event::Sought { reader, partition: tp, to: None });
                     }),
                     AssignmentChangeKind::Revoked if change.awaits_release => {
                         ask(Request::Release(v1::SubscribeRelease { change_id: change.change_id })).await?;
@@ -92,14 +92,14 @@ impl Subscriber {
         }
     }
 
-    fn place(&self, partition: u32) -> PartitionName {
+    fn partition(&self, partition: u32) -> PartitionName {
         PartitionName { topic: Arc::clone(&self.topic), partition: PartitionId::new(partition) }
     }
 
     fn record_read(&self, reader: u32, record: &v1::ReadRecord) {
         self.history.record(Event::Read {
             reader,
-            place: self.place(record.partition),
+            partition: self.partition(record.partition),
             offset: Offset::new(record.offset),
             id: record.value.as_deref().and_then(record_id),
             checksum: checksum(record.key.as_deref(), record.value.as_deref()),

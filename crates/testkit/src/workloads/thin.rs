@@ -14,7 +14,7 @@ use super::{PAUSE, sleep_unless_stopped};
 use crate::history::{AckedBy, Event, History, PartitionName, RecordId, checksum, payload};
 
 /// A broker may take this long to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_MAX: Duration = Duration::from_secs(5);
 const RECORDS: u64 = 3;
 
 /// A thin client that publishes to a topic.
@@ -41,7 +41,7 @@ impl Publisher {
                 (0..RECORDS).map(|n| RecordId { writer: self.writer, number: sequence * RECORDS + n }).collect();
             sequence += 1;
             let request = self.request(&ids, sequence);
-            if !self.send_until_answered(&ids, &request, sequence).await {
+            if !self.send_until_response(&ids, &request, sequence).await {
                 // The cluster may or may not have stored this request, so the next one can't be given a sequence
                 // number.
                 return;
@@ -66,16 +66,16 @@ impl Publisher {
     }
 
     /// Sends the request to one broker after the other until one answers. Returns whether the publisher can continue.
-    async fn send_until_answered(&self, ids: &[RecordId], request: &v1::PublishRequest, sequence: u64) -> bool {
+    async fn send_until_response(&self, ids: &[RecordId], request: &v1::PublishRequest, sequence: u64) -> bool {
         let until = Instant::now() + self.patience;
         let mut why = "not asked".to_owned();
         let mut is_unknown = false;
         for turn in sequence as usize.. {
             let (host, port) = &self.brokers[turn % self.brokers.len()];
             let mut client = RecordsClient::new(channel(&self.net, host, *port));
-            match timeout(ANSWER_MAX, client.publish(request.clone())).await {
-                Ok(Ok(answer)) => {
-                    for (id, result) in ids.iter().zip(answer.into_inner().results) {
+            match timeout(RESPONSE_MAX, client.publish(request.clone())).await {
+                Ok(Ok(response)) => {
+                    for (id, result) in ids.iter().zip(response.into_inner().results) {
                         self.record_result(*id, &result);
                     }
                     return true;
@@ -87,7 +87,7 @@ impl Publisher {
                 }
                 Err(_) => {
                     is_unknown = true;
-                    why = format!("{host} did not answer within {ANSWER_MAX:?}");
+                    why = format!("{host} did not respond within {RESPONSE_MAX:?}");
                 }
             }
             // Without a publisher id, a request that may be stored would be stored twice.
@@ -100,17 +100,17 @@ impl Publisher {
         for id in ids {
             let why = why.clone();
             let id = *id;
-            self.history.record(if is_unknown { Event::Unknown { id, why } } else { Event::Refused { id, why } });
+            self.history.record(if is_unknown { Event::Unknown { id, why } } else { Event::Rejected { id, why } });
         }
         self.name.is_none()
     }
 
     fn record_result(&self, id: RecordId, result: &v1::PublishResult) {
-        let place = PartitionName { topic: Arc::clone(&self.topic), partition: PartitionId::new(result.partition) };
+        let partition = PartitionName { topic: Arc::clone(&self.topic), partition: PartitionId::new(result.partition) };
         self.history.record(match (&result.error, result.offset) {
             (Some(error), _) if error.outcome_unknown => Event::Unknown { id, why: error.message.clone() },
-            (Some(error), _) => Event::Refused { id, why: error.message.clone() },
-            (None, Some(offset)) => Event::Acknowledged { id, place, offset: Offset::new(offset) },
+            (Some(error), _) => Event::Rejected { id, why: error.message.clone() },
+            (None, Some(offset)) => Event::Acknowledged { id, partition, offset: Offset::new(offset) },
             (None, None) => Event::Unknown { id, why: "stored, long ago: nobody knows where".to_owned() },
         });
     }

@@ -10,7 +10,7 @@ use highwater_client::{
 use tokio::sync::watch;
 
 use super::BackgroundTask;
-use crate::history::{Event, History, RecordId, Told, TransactionId, checksum, payload};
+use crate::history::{Event, History, RecordId, ReportedResult, TransactionId, checksum, payload};
 
 /// The number of records that a transaction appends to each partition.
 const PER_PARTITION: u64 = 2;
@@ -71,8 +71,8 @@ async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bo
             },
         };
         let ended = load.transact(open, instance, turn, turn % 3 != 2).await;
-        if let Err((told, error)) = ended
-            && (error.is_fatal() || told == Told::Unknown)
+        if let Err((reported, error)) = ended
+            && (error.is_fatal() || reported == ReportedResult::Unknown)
         {
             // The next producer with this transactional id ends the open transaction.
             producer = None;
@@ -124,11 +124,11 @@ impl TransactionLoad {
         instance: u32,
         turn: u64,
         commit: bool,
-    ) -> Result<(), (Told, TransactionError)> {
+    ) -> Result<(), (ReportedResult, TransactionError)> {
         match self.open(producer, instance, turn).await {
             Ok(open) => open.end(commit).await,
             // The transaction has no records.
-            Err(error) => Err((Told::Aborted, error)),
+            Err(error) => Err((ReportedResult::Aborted, error)),
         }
     }
 
@@ -169,22 +169,22 @@ impl TransactionLoad {
 
 impl RunningTransaction<'_, '_> {
     /// Commits or aborts the transaction, and records what the producer was told.
-    pub async fn end(self, commit: bool) -> Result<(), (Told, TransactionError)> {
+    pub async fn end(self, commit: bool) -> Result<(), (ReportedResult, TransactionError)> {
         let history = &self.load.history;
         let asked = history.now();
-        let (told, ended) = if commit {
+        let (reported, ended) = if commit {
             match self.open.commit().await {
-                Ok(()) => (Told::Committed, Ok(())),
-                Err(error @ TransactionError::Unavailable { .. }) => (Told::Unknown, Err(error)),
-                Err(error) => (Told::Aborted, Err(error)),
+                Ok(()) => (ReportedResult::Committed, Ok(())),
+                Err(error @ TransactionError::Unavailable { .. }) => (ReportedResult::Unknown, Err(error)),
+                Err(error) => (ReportedResult::Aborted, Err(error)),
             }
         } else {
             // The producer has not asked for a commit. So the transaction can't be committed, even if its abort is
             // not confirmed.
-            (Told::Aborted, self.open.abort().await)
+            (ReportedResult::Aborted, self.open.abort().await)
         };
         let why = ended.as_ref().err().map_or_else(|| "as asked".to_owned(), ToString::to_string);
-        history.record(Event::Ended { transaction: self.transaction, told, asked, why });
-        ended.map_err(|error| (told, error))
+        history.record(Event::Ended { transaction: self.transaction, reported, asked, why });
+        ended.map_err(|error| (reported, error))
     }
 }

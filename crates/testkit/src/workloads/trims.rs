@@ -13,16 +13,17 @@ pub async fn trim(reader: FrontReader, mut stopping: watch::Receiver<bool>) {
     let history = &reader.history;
     let mut turn = 0;
     while sleep_unless_stopped(&mut stopping, reader.every).await {
-        let Some((place, start, end)) = reader.next_partition(&mut turn).await else { continue };
+        let Some((partition, start, end)) = reader.next_partition(&mut turn).await else { continue };
         let before = Offset::new((start.get() + end.get()) / 2);
-        history.record(Event::DeleteRecords { place: place.clone(), before });
-        match reader.client.admin().delete_records(&place.topic, place.partition, Some(before)).await {
-            Ok(start) => history.record(Event::Deleted { place: place.clone(), start }),
+        history.record(Event::DeleteRecords { partition: partition.clone(), before });
+        match reader.client.admin().delete_records(&partition.topic, partition.partition, Some(before)).await {
+            Ok(start) => history.record(Event::Deleted { partition: partition.clone(), start }),
             Err(error) => {
-                history.record(Event::Failed { what: format!("delete records of {place}"), why: error.to_string() });
+                history
+                    .record(Event::Failed { what: format!("delete records of {partition}"), why: error.to_string() });
                 continue;
             }
         }
-        reader.read_before(&place, before).await;
+        reader.read_before(&partition, before).await;
     }
 }

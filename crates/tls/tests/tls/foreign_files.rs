@@ -53,7 +53,7 @@ impl Revoking {
     /// Loads these lists, and returns whether the client can connect. An error is that of the reload.
     async fn connects_with(&self, lists: &[&str]) -> Result<bool, String> {
         self.dir.write_text("revoked.pem", &lists.concat());
-        if let ReloadOutcome::Refused { error, .. } = self.server.reload() {
+        if let ReloadOutcome::Rejected { error, .. } = self.server.reload() {
             return Err(error.to_string());
         }
         let echo = Echo::start(&self.server, ListenerRole::Clients("SSL")).await;
@@ -96,9 +96,9 @@ async fn a_list_of_another_ca_with_the_same_name_is_rejected_and_locks_nobody_ou
     assert!(connect_and_ping(&scene.client, "localhost", echo.port).await.is_ok());
 
     // Each change that does not take effect is reported, also if the error stays the same.
-    assert!(matches!(scene.server.reload(), ReloadOutcome::Refused { repeated: true, .. }));
+    assert!(matches!(scene.server.reload(), ReloadOutcome::Rejected { repeated: true, .. }));
     scene.dir.write_text("revoked.pem", &[scene.signer.revoke(2, 3, &[7]), foreign].concat());
-    assert!(matches!(scene.server.reload(), ReloadOutcome::Refused { repeated: false, .. }));
+    assert!(matches!(scene.server.reload(), ReloadOutcome::Rejected { repeated: false, .. }));
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ pub const DAYS: u32 = 10;
 /// A CA whose files are in a temporary folder.
 pub struct Ca {
     pub authority: Authority,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Ca {
@@ -30,19 +30,19 @@ impl Ca {
     }
 
     pub fn named(name: &str) -> Self {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let (authority, issued) = Authority::create(name, DAYS).unwrap();
-        issued.write(&files(folder.path(), "ca")).unwrap();
-        Self { authority, folder }
+        issued.write(&files(directory.path(), "ca")).unwrap();
+        Self { authority, directory }
     }
 
     pub fn files(&self) -> CertificateFiles {
-        files(self.folder.path(), "ca")
+        files(self.directory.path(), "ca")
     }
 
     /// Writes a certificate into the folder, over an older one of that name.
     pub fn write(&self, name: &str, issued: &IssuedCertificate) -> CertificateFiles {
-        let files = files(self.folder.path(), name);
+        let files = files(self.directory.path(), name);
         std::fs::write(&files.certificate, &issued.certificate).unwrap();
         std::fs::write(&files.key, &issued.key).unwrap();
         files
@@ -59,7 +59,7 @@ impl Ca {
 
     /// Writes a text file, and returns its path.
     pub fn write_text(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
     }
@@ -69,8 +69,8 @@ pub fn broker(id: u32) -> NodeName {
     NodeName::Broker(BrokerId::new(id))
 }
 
-fn files(folder: &Path, name: &str) -> CertificateFiles {
-    CertificateFiles { certificate: folder.join(format!("{name}.pem")), key: folder.join(format!("{name}.key")) }
+fn files(directory: &Path, name: &str) -> CertificateFiles {
+    CertificateFiles { certificate: directory.join(format!("{name}.pem")), key: directory.join(format!("{name}.key")) }
 }
 
 /// The network of a node.
@@ -145,13 +145,13 @@ async fn echo(mut connection: BoxedIo, seen: mpsc::UnboundedSender<Seen>) {
 
 /// Sends a byte on an open connection, and waits until it comes back.
 pub async fn ping(connection: &mut BoxedIo) -> Result<(), String> {
-    let answer = async {
+    let response = async {
         connection.write_u8(7).await?;
         connection.flush().await?;
         connection.read_u8().await
     };
-    let answer = tokio::time::timeout(DEADLINE, answer).await.expect("an answer in time");
-    answer.map(|byte| assert_eq!(byte, 7)).map_err(|error| error.to_string())
+    let response = tokio::time::timeout(DEADLINE, response).await.expect("a response in time");
+    response.map(|byte| assert_eq!(byte, 7)).map_err(|error| error.to_string())
 }
 
 /// Connects, and sends a byte there and back.

@@ -8,7 +8,7 @@ mod harness;
 mod modes;
 mod open_connections;
 mod pki;
-mod refusals;
+mod rejections;
 mod reload;
 mod renewal;
 mod streams;

@@ -19,7 +19,7 @@ async fn certificates_are_renewed_while_connections_are_open() {
     let new = ca.authority.client_certificate("renewed", DAYS).unwrap();
     // A certificate that is only for clients can't be that of a node.
     ca.write("node-2", &new);
-    assert!(matches!(nodes[1].reload(), ReloadOutcome::Refused { repeated: false, .. }));
+    assert!(matches!(nodes[1].reload(), ReloadOutcome::Rejected { repeated: false, .. }));
     connect_and_ping(&nodes[1], "localhost", echo.port).await.unwrap();
     assert_eq!(subject(echo.seen().await), "CN=broker-2");
 
@@ -37,7 +37,7 @@ async fn certificates_are_renewed_while_connections_are_open() {
 
 /// The order of a change of the CA: all nodes trust both, then all get new certificates, then all trust the new one only.
 #[tokio::test]
-async fn the_ca_is_replaced_without_a_moment_in_which_nodes_refuse_each_other() {
+async fn the_ca_is_replaced_without_a_moment_in_which_nodes_reject_each_other() {
     let (old, new) = (Ca::new(), Ca::new());
     let trust = |cas: &[&Ca]| {
         let cas = cas.iter().map(|ca| std::fs::read_to_string(ca.files().certificate).unwrap());
@@ -82,19 +82,21 @@ async fn a_broken_file_changes_nothing_and_is_reported() {
     for (content, text) in broken {
         std::fs::write(&files.certificate, content).unwrap();
         for expected in [false, true] {
-            let ReloadOutcome::Refused { error, repeated } = server.reload() else { panic!("a broken file was taken") };
+            let ReloadOutcome::Rejected { error, repeated } = server.reload() else {
+                panic!("a broken file was taken")
+            };
             assert_eq!((error.to_string(), repeated), (text.clone(), expected));
         }
         connect_and_ping(&node(&ca, ca.node(2), ClusterTlsMode::Require), "localhost", echo.port).await.unwrap();
     }
     std::fs::remove_file(&files.certificate).unwrap();
-    assert!(matches!(server.reload(), ReloadOutcome::Refused { .. }));
+    assert!(matches!(server.reload(), ReloadOutcome::Rejected { .. }));
     std::fs::write(&files.certificate, good).unwrap();
     assert!(matches!(server.reload(), ReloadOutcome::Unchanged));
 }
 
 #[test]
-fn files_that_do_not_fit_together_are_refused_at_the_start() {
+fn files_that_do_not_fit_together_are_rejected_at_the_start() {
     let (ca, other) = (Ca::new(), Ca::named("Other CA"));
     let load = |own: CertificateFiles, list: Option<PathBuf>| {
         let (ca, mode) = (ca.files().certificate, ClusterTlsMode::Accept);

@@ -60,7 +60,7 @@ impl Node {
 
     async fn assert_rejects(&self, file: &str, renewed: &IssuedCertificate, problem: &str) {
         self.dir.write(file, renewed);
-        let ReloadOutcome::Refused { error, .. } = self.net.reload() else { panic!("accepted one that {problem}") };
+        let ReloadOutcome::Rejected { error, .. } = self.net.reload() else { panic!("accepted one that {problem}") };
         assert!(error.to_string().contains(&format!("{file}.pem {problem}")), "{error}");
         assert_eq!(self.net.tls_status().reload_error, Some(error.to_string()));
         self.assert_serves_clients().await;

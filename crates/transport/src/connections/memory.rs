@@ -7,8 +7,8 @@
 //! - Connections of other nodes do not count against these budgets, so clients can't hold up followers (T57).
 //!
 //! Example: the budget is 256 MiB, and a client asks for 56 MiB on each of ten connections, and reads nothing.
-//! 1. Four connections get their 56 MiB. The other six get [`SMALL_ANSWER_BYTES`].
-//! 2. A consumer asks for 50 MiB. It gets [`SMALL_ANSWER_BYTES`] at once, and so again with each request.
+//! 1. Four connections get their 56 MiB. The other six get [`SMALL_RESPONSE_BYTES`].
+//! 2. A consumer asks for 50 MiB. It gets [`SMALL_RESPONSE_BYTES`] at once, and so again with each request.
 //! 3. The [watchdog](super::watchdog) closes the connections that do not read. The consumer gets 50 MiB again.
 
 use std::sync::Arc;
@@ -23,16 +23,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::budget::Budget;
 
 /// The most bytes of records in an answer for which the budget has no room. The first batch may be larger.
-pub const SMALL_ANSWER_BYTES: usize = 256 << 10;
+pub const SMALL_RESPONSE_BYTES: usize = 256 << 10;
 /// The longest wait for the connection's previous small answer to be sent, before the budget is tried again.
-const SMALL_ANSWER_WAIT: Duration = Duration::from_secs(1);
+const SMALL_RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
 /// The budgets that the connections of all clients share.
 pub struct ClientBudgets {
     unsent_bytes: AtomicUsize,
     unsent_bytes_max: usize,
     /// The number of times that there was no room for an answer.
-    pub(super) answer_shortages: AtomicU64,
+    pub(super) response_shortages: AtomicU64,
     /// Limits the bytes of gRPC requests that are being received.
     pub requests: Budget,
     /// Limits the log lines about connections that are closed for being slow.
@@ -44,7 +44,7 @@ impl ClientBudgets {
         Arc::new(Self {
             unsent_bytes: AtomicUsize::new(0),
             unsent_bytes_max: limits.unsent_bytes_max,
-            answer_shortages: AtomicU64::new(0),
+            response_shortages: AtomicU64::new(0),
             requests: Budget::new(limits.produce_bytes_max),
             closings: LogLimiter::default(),
         })
@@ -64,7 +64,7 @@ pub struct ConnectionMemory {
     /// The part of `made_bytes` that is no longer in memory.
     pub(super) freed_bytes: AtomicU64,
     /// The single permit for an answer beyond the budget.
-    small_answer: Arc<Semaphore>,
+    small_response: Arc<Semaphore>,
     pub requests: RequestCounts,
 }
 
@@ -93,7 +93,7 @@ impl ConnectionMemory {
             budgets,
             made_bytes: AtomicU64::new(0),
             freed_bytes: AtomicU64::new(0),
-            small_answer: Arc::new(Semaphore::new(1)),
+            small_response: Arc::new(Semaphore::new(1)),
             requests: RequestCounts::default(),
         })
     }
@@ -103,44 +103,49 @@ impl ConnectionMemory {
         Self::new(ClientBudgets::new(&Limits { unsent_bytes_max: usize::MAX, ..Limits::default() }))
     }
 
-    /// Returns a share of no bytes, which [`AnswerShare::set_bytes`] can grow.
-    pub fn empty_share(self: &Arc<Self>) -> AnswerShare {
-        AnswerShare { memory: Arc::clone(self), reserved_bytes: 0, made_bytes: 0, _small_answer: None }
+    /// Returns a share of no bytes, which [`ResponseShare::set_bytes`] can grow.
+    pub fn empty_share(self: &Arc<Self>) -> ResponseShare {
+        ResponseShare { memory: Arc::clone(self), reserved_bytes: 0, made_bytes: 0, _small_response: None }
     }
 
     /// Reserves room for an answer of `bytes`. Returns `None` if there is none. An answer that is larger than the whole
     /// budget has room if it is alone.
-    pub fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<AnswerShare> {
+    pub fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<ResponseShare> {
         let budgets = &self.budgets;
         let add = |used: usize| used.checked_add(bytes).filter(|sum| used == 0 || *sum <= budgets.unsent_bytes_max);
         if bytes > 0 && budgets.unsent_bytes.fetch_update(Relaxed, Relaxed, add).is_err() {
-            budgets.answer_shortages.fetch_add(1, Relaxed);
+            budgets.response_shortages.fetch_add(1, Relaxed);
             return None;
         }
-        Some(AnswerShare { memory: Arc::clone(self), reserved_bytes: bytes, made_bytes: 0, _small_answer: None })
+        Some(ResponseShare { memory: Arc::clone(self), reserved_bytes: bytes, made_bytes: 0, _small_response: None })
     }
 
-    /// Waits until the connection may have an answer of [`SMALL_ANSWER_BYTES`] beyond the budget. Returns `None` if the
-    /// client has not read the previous one in time. The caller then tries the budget again.
-    pub async fn wait_for_small_answer(self: &Arc<Self>) -> Option<AnswerShare> {
-        let permit = Arc::clone(&self.small_answer).acquire_owned();
-        let permit = tokio::time::timeout(SMALL_ANSWER_WAIT, permit).await.ok()?.ok()?;
-        Some(AnswerShare { memory: Arc::clone(self), reserved_bytes: 0, made_bytes: 0, _small_answer: Some(permit) })
+    /// Waits until the connection may have an answer of [`SMALL_RESPONSE_BYTES`] beyond the budget. Returns `None` if
+    /// the client has not read the previous one in time. The caller then tries the budget again.
+    pub async fn wait_for_small_response(self: &Arc<Self>) -> Option<ResponseShare> {
+        let permit = Arc::clone(&self.small_response).acquire_owned();
+        let permit = tokio::time::timeout(SMALL_RESPONSE_WAIT, permit).await.ok()?.ok()?;
+        Some(ResponseShare {
+            memory: Arc::clone(self),
+            reserved_bytes: 0,
+            made_bytes: 0,
+            _small_response: Some(permit),
+        })
     }
 }
 
 /// An answer's part of `limits.unsent_bytes_max`. Drop it once the answer is sent.
 #[derive(Debug)]
-pub struct AnswerShare {
+pub struct ResponseShare {
     memory: Arc<ConnectionMemory>,
     /// The bytes that count against the budget.
     reserved_bytes: usize,
     /// The bytes that wait for the client. 0 while the records are being read.
     made_bytes: usize,
-    _small_answer: Option<OwnedSemaphorePermit>,
+    _small_response: Option<OwnedSemaphorePermit>,
 }
 
-impl AnswerShare {
+impl ResponseShare {
     /// Returns the bytes that count against the budget.
     pub fn bytes(&self) -> usize {
         self.reserved_bytes
@@ -164,7 +169,7 @@ impl AnswerShare {
     }
 }
 
-impl Drop for AnswerShare {
+impl Drop for ResponseShare {
     fn drop(&mut self) {
         self.set_bytes(0);
     }
@@ -175,20 +180,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn beyond_the_budget_each_connection_has_one_small_answer() {
+    async fn beyond_the_budget_each_connection_has_one_small_response() {
         let budgets = ClientBudgets::new(&Limits { unsent_bytes_max: 100, ..Limits::default() });
         let [slow, other] = [(); 2].map(|()| ConnectionMemory::new(Arc::clone(&budgets)));
-        let mut large = slow.try_reserve(150).expect("an answer that is alone has room");
+        let mut large = slow.try_reserve(150).expect("a single response fits the budget");
         large.set_bytes(80);
         assert!(other.try_reserve(21).is_none());
         assert!(other.try_reserve(20).is_some());
 
-        let mut small = slow.wait_for_small_answer().await.unwrap();
+        let mut small = slow.wait_for_small_response().await.unwrap();
         small.set_bytes(30);
         assert_eq!(budgets.unsent_bytes(), 110);
-        assert!(slow.wait_for_small_answer().await.is_none());
-        assert!(other.wait_for_small_answer().await.is_some());
-        assert!(other.try_reserve(0).is_some(), "an answer without records needs no room");
+        assert!(slow.wait_for_small_response().await.is_none());
+        assert!(other.wait_for_small_response().await.is_some());
+        assert!(other.try_reserve(0).is_some(), "a response without records needs no budget");
         drop((large, small));
         assert_eq!(budgets.unsent_bytes(), 0);
     }

@@ -6,8 +6,8 @@ use highwater_metadata::DEFAULT_LISTENER;
 
 use super::*;
 
-fn room(connections_max: usize, connections_per_address_max: usize) -> Arc<Room> {
-    Room::new(&Limits { connections_max, connections_per_address_max, ..Limits::default() })
+fn limiter(connections_max: usize, connections_per_address_max: usize) -> Arc<ConnectionLimiter> {
+    ConnectionLimiter::new(&Limits { connections_max, connections_per_address_max, ..Limits::default() })
 }
 
 fn host(number: u8) -> Option<IpAddr> {
@@ -15,101 +15,101 @@ fn host(number: u8) -> Option<IpAddr> {
 }
 
 /// Connects as a node that makes a call at once.
-fn admit_node(room: &Arc<Room>, address: Option<IpAddr>) -> Result<Place, Refusal> {
-    let place = room.admit(address, NODES_LISTENER)?;
-    place.slot.mark_authenticated();
-    Ok(place)
+fn admit_node(limiter: &Arc<ConnectionLimiter>, address: Option<IpAddr>) -> Result<AdmittedConnection, Rejection> {
+    let slot = limiter.admit(address, NODES_LISTENER)?;
+    slot.slot.mark_authenticated();
+    Ok(slot)
 }
 
 /// Connects as a client that authenticates at once.
-fn admit_client(room: &Arc<Room>, address: Option<IpAddr>) -> Result<Place, Refusal> {
-    room.admit(address, DEFAULT_LISTENER).inspect(|place| place.slot.mark_authenticated())
+fn admit_client(limiter: &Arc<ConnectionLimiter>, address: Option<IpAddr>) -> Result<AdmittedConnection, Rejection> {
+    limiter.admit(address, DEFAULT_LISTENER).inspect(|slot| slot.slot.mark_authenticated())
 }
 
-fn is_evicted(place: &mut Place) -> bool {
-    place.eviction.poll(&mut Context::from_waker(Waker::noop())).is_ready()
-}
-
-#[test]
-fn trap_57_clients_can_t_take_the_connections_reserved_for_nodes() {
-    let room = room(64, 64);
-    let _clients: Vec<_> = (0..48).map(|_| admit_client(&room, host(1)).unwrap()).collect();
-    assert_eq!(admit_client(&room, host(2)).err(), Some(Refusal::Full));
-    let _nodes: Vec<_> = (0..16).map(|_| admit_node(&room, host(3)).unwrap()).collect();
-    assert_eq!(room.admit(host(4), NODES_LISTENER).err(), Some(Refusal::Full));
+fn is_evicted(slot: &mut AdmittedConnection) -> bool {
+    slot.eviction.poll(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
 #[test]
-fn trap_57_connections_without_a_call_give_way_to_nodes_and_take_no_places_of_clients() {
-    let room = room(64, 64);
-    let mut node = admit_node(&room, host(1)).unwrap();
-    let mut silent: Vec<_> = (0..1_000).map(|_| room.admit(host(2), NODES_LISTENER).unwrap()).collect();
-    let mut second = room.admit(host(1), NODES_LISTENER).unwrap();
-    silent.extend((0..1_000).map(|_| room.admit(host(2), NODES_LISTENER).unwrap()));
+fn clients_can_t_take_the_connections_reserved_for_nodes() {
+    let limiter = limiter(64, 64);
+    let _clients: Vec<_> = (0..48).map(|_| admit_client(&limiter, host(1)).unwrap()).collect();
+    assert_eq!(admit_client(&limiter, host(2)).err(), Some(Rejection::Full));
+    let _nodes: Vec<_> = (0..16).map(|_| admit_node(&limiter, host(3)).unwrap()).collect();
+    assert_eq!(limiter.admit(host(4), NODES_LISTENER).err(), Some(Rejection::Full));
+}
+
+#[test]
+fn connections_without_a_call_give_way_to_nodes_and_take_no_places_of_clients() {
+    let limiter = limiter(64, 64);
+    let mut node = admit_node(&limiter, host(1)).unwrap();
+    let mut silent: Vec<_> = (0..1_000).map(|_| limiter.admit(host(2), NODES_LISTENER).unwrap()).collect();
+    let mut second = limiter.admit(host(1), NODES_LISTENER).unwrap();
+    silent.extend((0..1_000).map(|_| limiter.admit(host(2), NODES_LISTENER).unwrap()));
     assert!(!is_evicted(&mut node) && !is_evicted(&mut second), "only the address with many of them loses some");
     assert_eq!(silent.iter_mut().map(is_evicted).filter(|is_evicted| !is_evicted).count(), 15);
     // One of the silent connections has a place that clients have left free.
-    let _clients: Vec<_> = (0..47).map(|_| admit_client(&room, host(3)).unwrap()).collect();
-    assert_eq!(admit_client(&room, host(3)).err(), Some(Refusal::Full));
-    assert!(admit_node(&room, host(4)).is_ok());
+    let _clients: Vec<_> = (0..47).map(|_| admit_client(&limiter, host(3)).unwrap()).collect();
+    assert_eq!(admit_client(&limiter, host(3)).err(), Some(Rejection::Full));
+    assert!(admit_node(&limiter, host(4)).is_ok());
 }
 
 #[test]
 fn unauthenticated_connections_of_clients_are_limited_and_the_oldest_are_evicted() {
-    let room = Room::new(&Limits::default());
-    let mut client = admit_client(&room, host(1)).unwrap();
-    let mut authenticating = room.admit(host(3), DEFAULT_LISTENER).unwrap();
+    let limiter = ConnectionLimiter::new(&Limits::default());
+    let mut client = admit_client(&limiter, host(1)).unwrap();
+    let mut authenticating = limiter.admit(host(3), DEFAULT_LISTENER).unwrap();
     let mut silent: Vec<_> =
-        (1..=2).cycle().take(4_500).map(|number| room.admit(host(number), "OTHER").unwrap()).collect();
+        (1..=2).cycle().take(4_500).map(|number| limiter.admit(host(number), "OTHER").unwrap()).collect();
     assert!(!is_evicted(&mut client) && !is_evicted(&mut authenticating));
     let evicted: Vec<bool> = silent.iter_mut().map(is_evicted).collect();
     assert_eq!(evicted, [vec![true; 4_500 - 511], vec![false; 511]].concat());
-    assert_eq!(room.count_clients(), 1 + 512);
+    assert_eq!(limiter.count_clients(), 1 + 512);
     drop((silent, authenticating, client));
-    assert_eq!(room.count_clients(), 0);
+    assert_eq!(limiter.count_clients(), 0);
 }
 
 #[test]
 fn a_full_broker_evicts_an_unauthenticated_connection_for_a_new_client() {
-    let room = room(64, 64);
-    let _clients: Vec<_> = (0..47).map(|_| admit_client(&room, host(1)).unwrap()).collect();
-    let mut silent = room.admit(host(2), DEFAULT_LISTENER).unwrap();
-    let _last = admit_client(&room, host(3)).unwrap();
+    let limiter = limiter(64, 64);
+    let _clients: Vec<_> = (0..47).map(|_| admit_client(&limiter, host(1)).unwrap()).collect();
+    let mut silent = limiter.admit(host(2), DEFAULT_LISTENER).unwrap();
+    let _last = admit_client(&limiter, host(3)).unwrap();
     assert!(is_evicted(&mut silent));
     silent.slot.mark_authenticated();
-    assert_eq!(admit_client(&room, host(3)).err(), Some(Refusal::Full));
+    assert_eq!(admit_client(&limiter, host(3)).err(), Some(Rejection::Full));
 }
 
 #[test]
 fn nodes_also_use_the_connections_that_clients_leave_free() {
-    let room = room(64, 64);
-    let client = admit_client(&room, host(1)).unwrap();
-    let _nodes: Vec<_> = (0..63).map(|_| admit_node(&room, host(2)).unwrap()).collect();
-    assert_eq!(room.admit(host(2), NODES_LISTENER).err(), Some(Refusal::Full));
+    let limiter = limiter(64, 64);
+    let client = admit_client(&limiter, host(1)).unwrap();
+    let _nodes: Vec<_> = (0..63).map(|_| admit_node(&limiter, host(2)).unwrap()).collect();
+    assert_eq!(limiter.admit(host(2), NODES_LISTENER).err(), Some(Rejection::Full));
     drop(client);
-    assert!(room.admit(host(2), NODES_LISTENER).is_ok());
+    assert!(limiter.admit(host(2), NODES_LISTENER).is_ok());
 }
 
 #[test]
-fn trap_57_a_broker_with_few_connections_reserves_half_of_them_for_nodes() {
+fn a_broker_with_few_connections_reserves_half_of_them_for_nodes() {
     for connections_max in [1, 2, 3, 16, 31] {
-        let room = room(connections_max, 32);
-        let admitted = || admit_client(&room, host(1)).ok();
+        let limiter = limiter(connections_max, 32);
+        let admitted = || admit_client(&limiter, host(1)).ok();
         let clients: Vec<_> = std::iter::from_fn(admitted).collect();
         assert_eq!(clients.len(), connections_max.div_ceil(2));
-        assert!(room.admit(host(2), NODES_LISTENER).is_ok());
+        assert!(limiter.admit(host(2), NODES_LISTENER).is_ok());
     }
 }
 
 #[test]
 fn one_address_can_open_only_its_share_of_connections() {
-    let room = room(32, 2);
-    let first = admit_client(&room, host(1)).unwrap();
-    let _second = admit_client(&room, host(1)).unwrap();
-    assert_eq!(admit_client(&room, host(1)).err(), Some(Refusal::Address));
-    assert!(admit_client(&room, host(2)).is_ok());
+    let limiter = limiter(32, 2);
+    let first = admit_client(&limiter, host(1)).unwrap();
+    let _second = admit_client(&limiter, host(1)).unwrap();
+    assert_eq!(admit_client(&limiter, host(1)).err(), Some(Rejection::Address));
+    assert!(admit_client(&limiter, host(2)).is_ok());
     // A node can share its address with many clients, for example if all run on one machine.
-    assert!(room.admit(host(1), NODES_LISTENER).is_ok());
+    assert!(limiter.admit(host(1), NODES_LISTENER).is_ok());
     drop(first);
-    assert!(admit_client(&room, host(1)).is_ok());
+    assert!(admit_client(&limiter, host(1)).is_ok());
 }

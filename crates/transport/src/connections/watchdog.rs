@@ -28,16 +28,16 @@ const SEND_BYTES_MIN: u64 = (64 << 10) * SAMPLE_INTERVAL.as_secs();
 
 /// Why a connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Offence {
-    #[error("no client has logged in, and no node has made a call, within limits.handshake_ms")]
+pub(super) enum TimeoutReason {
+    #[error("no client has authenticated, and no node has made a call, within limits.handshake_ms")]
     NoCaller,
-    #[error("the client read its answers too slowly while other clients needed the memory (limits.unsent_bytes_max)")]
+    #[error("the client read its responses too slowly while other clients needed the memory (limits.unsent_bytes_max)")]
     SlowReader,
     #[error("a request arrived too slowly while others waited for the memory that it takes (limits.produce_bytes_max)")]
     SlowSender,
 }
 
-impl Offence {
+impl TimeoutReason {
     /// Returns the reason under which the metrics count the connection.
     pub(super) const fn reason(self) -> TooSlow {
         match self {
@@ -55,7 +55,7 @@ struct Sample {
     sent_bytes: u64,
     made_bytes: u64,
     freed_bytes: u64,
-    answer_shortages: u64,
+    response_shortages: u64,
     /// True if a request of this connection has a share of the budget, and does not wait for more of it.
     holds_request: bool,
     request_waits: u64,
@@ -65,17 +65,17 @@ struct Sample {
 
 impl Sample {
     /// Returns a reason to close the connection, if the peer was too slow between `before` and this sample.
-    fn offence_since(&self, before: &Self) -> Option<Offence> {
+    fn timeout_reason_since(&self, before: &Self) -> Option<TimeoutReason> {
         let unsent_before = before.made_bytes.saturating_sub(before.freed_bytes);
-        let has_old_answers = self.freed_bytes < before.made_bytes;
+        let has_old_responses = self.freed_bytes < before.made_bytes;
         let reads_slowly = self.sent_bytes - before.sent_bytes < unsent_before / READ_INTERVALS_MAX;
-        if has_old_answers && reads_slowly && self.answer_shortages > before.answer_shortages {
-            return Some(Offence::SlowReader);
+        if has_old_responses && reads_slowly && self.response_shortages > before.response_shortages {
+            return Some(TimeoutReason::SlowReader);
         }
         // A wait for the budget is not the client's fault.
         let could_send = before.holds_request && self.holds_request && self.request_waits == before.request_waits;
         let sends_slowly = self.received_bytes - before.received_bytes < SEND_BYTES_MIN;
-        (could_send && sends_slowly && self.requests_wait).then_some(Offence::SlowSender)
+        (could_send && sends_slowly && self.requests_wait).then_some(TimeoutReason::SlowSender)
     }
 }
 
@@ -114,23 +114,23 @@ impl Watchdog {
 
     /// Returns why the connection from `peer` has to close now. Otherwise arranges for the task to be woken for the
     /// next check.
-    pub(super) fn poll_offence(&mut self, cx: &mut Context<'_>, peer: Option<IpAddr>) -> Option<Offence> {
+    pub(super) fn poll_timeout_reason(&mut self, cx: &mut Context<'_>, peer: Option<IpAddr>) -> Option<TimeoutReason> {
         if let Some(timer) = &mut self.caller_timer {
             if self.has_caller.load(Relaxed) {
                 self.caller_timer = None;
             } else if timer.as_mut().poll(cx).is_ready() {
-                tracing::debug!(?peer, "closed a connection: {}", Offence::NoCaller);
-                return Some(Offence::NoCaller);
+                tracing::debug!(?peer, "closed a connection: {}", TimeoutReason::NoCaller);
+                return Some(TimeoutReason::NoCaller);
             }
         }
         while self.sample_timer.as_mut().poll(cx).is_ready() {
             self.sample_timer.as_mut().reset(Instant::now() + SAMPLE_INTERVAL);
             let sample = self.sample();
-            if let Some(offence) = sample.offence_since(&self.last_sample) {
+            if let Some(timeout_reason) = sample.timeout_reason_since(&self.last_sample) {
                 if let Some(held_back) = self.memory.budgets.closings.admit() {
-                    tracing::warn!(?peer, held_back, "closed a connection: {offence}");
+                    tracing::warn!(?peer, held_back, "closed a connection: {timeout_reason}");
                 }
-                return Some(offence);
+                return Some(timeout_reason);
             }
             self.last_sample = sample;
         }
@@ -145,7 +145,7 @@ impl Watchdog {
             sent_bytes: self.sent_bytes,
             made_bytes: memory.made_bytes.load(Relaxed),
             freed_bytes: memory.freed_bytes.load(Relaxed),
-            answer_shortages: memory.budgets.answer_shortages.load(Relaxed),
+            response_shortages: memory.budgets.response_shortages.load(Relaxed),
             holds_request: requests.streams_in_budget.load(Relaxed) > requests.streams_waiting.load(Relaxed),
             request_waits: requests.waits.load(Relaxed),
             requests_wait: memory.budgets.requests.is_short(),
@@ -160,27 +160,27 @@ mod tests {
     #[test]
     fn a_slow_reader_is_closed_only_while_others_lack_memory() {
         let before = Sample { made_bytes: 900, freed_bytes: 100, ..Sample::default() };
-        let slow = Sample { sent_bytes: 99, answer_shortages: 1, ..before };
-        assert_eq!(slow.offence_since(&before), Some(Offence::SlowReader));
-        assert_eq!(Sample { answer_shortages: 0, ..slow }.offence_since(&before), None);
-        assert_eq!(Sample { sent_bytes: 100, ..slow }.offence_since(&before), None);
+        let slow = Sample { sent_bytes: 99, response_shortages: 1, ..before };
+        assert_eq!(slow.timeout_reason_since(&before), Some(TimeoutReason::SlowReader));
+        assert_eq!(Sample { response_shortages: 0, ..slow }.timeout_reason_since(&before), None);
+        assert_eq!(Sample { sent_bytes: 100, ..slow }.timeout_reason_since(&before), None);
         // The client has taken the last bytes of its answer, and has a new one.
-        assert_eq!(Sample { made_bytes: 2_000, freed_bytes: 900, ..slow }.offence_since(&before), None);
+        assert_eq!(Sample { made_bytes: 2_000, freed_bytes: 900, ..slow }.timeout_reason_since(&before), None);
     }
 
     #[test]
     fn a_slow_sender_is_closed_only_while_others_wait_and_if_it_could_have_sent() {
         let before = Sample { holds_request: true, ..Sample::default() };
         let slow = Sample { received_bytes: SEND_BYTES_MIN - 1, requests_wait: true, ..before };
-        assert_eq!(slow.offence_since(&before), Some(Offence::SlowSender));
-        assert_eq!(slow.offence_since(&Sample::default()), None, "the request is new");
+        assert_eq!(slow.timeout_reason_since(&before), Some(TimeoutReason::SlowSender));
+        assert_eq!(slow.timeout_reason_since(&Sample::default()), None, "the request is new");
         for innocent in [
             Sample { requests_wait: false, ..slow },
             Sample { received_bytes: SEND_BYTES_MIN, ..slow },
             Sample { request_waits: 1, ..slow },
             Sample { holds_request: false, ..slow },
         ] {
-            assert_eq!(innocent.offence_since(&before), None, "{innocent:?}");
+            assert_eq!(innocent.timeout_reason_since(&before), None, "{innocent:?}");
         }
     }
 }

@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_values_are_refused_and_values_without_effect_are_not_stored() {
+    fn unsupported_values_are_rejected_and_values_without_effect_are_not_stored() {
         assert_eq!(from_kafka(&[("compression.type", "producer"), ("flush.ms", LARGEST)]), Ok(vec![]));
         let error = from_kafka(&[("compression.type", "zstd")]).unwrap_err().to_string();
         assert!(error.contains("compression.type can't be \"zstd\", only producer"), "{error}");
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_that_is_set_twice_to_different_values_is_refused() {
+    fn a_config_that_is_set_twice_to_different_values_is_rejected() {
         for (key, one, other) in [
             ("retention.ms", "5", "7"),
             ("cleanup.policy", "delete", "compact"),
@@ -499,8 +499,8 @@ mod tests {
             ("unclean.leader.election", "balanced", "proactive"),
             ("unclean.leader.election.enable", "true", "false"),
         ] {
-            let refused = from_kafka(&[(key, one), (key, other)]);
-            assert!(matches!(refused, Err(KafkaConfigError::Twice { .. })), "{key}: {refused:?}");
+            let rejected = from_kafka(&[(key, one), (key, other)]);
+            assert!(matches!(rejected, Err(KafkaConfigError::Twice { .. })), "{key}: {rejected:?}");
             assert_eq!(from_kafka(&[(key, one), (key, one)]), from_kafka(&[(key, one)]));
         }
     }

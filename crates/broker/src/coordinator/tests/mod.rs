@@ -17,13 +17,13 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::register::{Refusal, Register, Request};
+use self::register::{Register, Rejection, Request};
 use super::{CallError, CoordinatorAction, CoordinatorRuntime, RuntimeConfig};
 use crate::access::AccessControl;
 
 const TOPIC: &str = GROUPS_TOPIC;
 const P: PartitionId = PartitionId::new(0);
-type Answer = Result<Option<String>, CallError<Refusal>>;
+type Response = Result<Option<String>, CallError<Rejection>>;
 
 /// A broker that leads the only partition of an internal topic, and runs its coordinator.
 struct TestCoordinator {
@@ -66,16 +66,16 @@ impl TestCoordinator {
         eventually(|| self.runtime.loaded_partitions() == [P]).await;
     }
 
-    fn ask(&self, request: Request) -> JoinHandle<Answer> {
+    fn ask(&self, request: Request) -> JoinHandle<Response> {
         let runtime = Arc::clone(&self.runtime);
         tokio::spawn(async move { runtime.call(P, request).await })
     }
 
-    fn set(&self, key: &str, value: &str) -> JoinHandle<Answer> {
+    fn set(&self, key: &str, value: &str) -> JoinHandle<Response> {
         self.ask(Request::Set(key.into(), value.into()))
     }
 
-    fn get(&self, key: &str) -> JoinHandle<Answer> {
+    fn get(&self, key: &str) -> JoinHandle<Response> {
         self.ask(Request::Get(key.into()))
     }
 
@@ -120,26 +120,26 @@ async fn settle() {
     }
 }
 
-fn is_lost(answer: &Answer) -> bool {
-    let Err(error @ CallError::Lost { .. }) = answer else { return false };
+fn is_lost(response: &Response) -> bool {
+    let Err(error @ CallError::Lost { .. }) = response else { return false };
     error.code() == Ok(ErrorCode::NotCoordinator) && error.outcome_is_unknown()
 }
 
 #[tokio::test]
-async fn answers_and_actions_are_held_back_until_their_state_is_committed_reads_included() {
+async fn responses_and_actions_are_held_back_until_their_state_is_committed_reads_included() {
     let mut test = TestCoordinator::start().await;
     test.wait_until_loaded().await;
     let set = test.set("a", "1");
     test.wait_for_log_end(1).await;
     let get = test.get("a");
-    let refused = test.ask(Request::Refuse);
+    let rejected = test.ask(Request::Reject);
     settle().await;
-    assert!(!set.is_finished() && !get.is_finished() && !refused.is_finished());
+    assert!(!set.is_finished() && !get.is_finished() && !rejected.is_finished());
     assert!(test.actions.try_recv().is_err());
     test.commit();
     assert_eq!(soon(set).await.unwrap(), Ok(None));
     assert_eq!(soon(get).await.unwrap(), Ok(Some("1".into())));
-    assert_eq!(soon(refused).await.unwrap(), Err(CallError::Shard(Refusal)));
+    assert_eq!(soon(rejected).await.unwrap(), Err(CallError::Shard(Rejection)));
     assert_eq!(soon(test.actions.recv()).await.unwrap().action, "set a");
     // Everything is committed, so a read returns at once.
     assert_eq!(soon(test.get("a")).await.unwrap(), Ok(Some("1".into())));
@@ -148,7 +148,7 @@ async fn answers_and_actions_are_held_back_until_their_state_is_committed_reads_
 
 /// A broker with newer metadata may have sent the client here. librdkafka would not repeat its request for offsets.
 #[tokio::test]
-async fn a_request_waits_for_newer_metadata_before_it_is_refused() {
+async fn a_request_waits_for_newer_metadata_before_it_is_rejected() {
     let mut test = TestCoordinator::start().await;
     test.wait_until_loaded().await;
     test.change_leader(2).await;
@@ -164,7 +164,7 @@ async fn a_request_waits_for_newer_metadata_before_it_is_refused() {
 }
 
 #[tokio::test]
-async fn t38_a_replaced_coordinator_answers_nobody_and_reloads_its_log_when_it_leads_again() {
+async fn a_replaced_coordinator_responds_to_nobody_and_reloads_its_log_when_it_leads_again() {
     let mut test = TestCoordinator::start().await;
     test.wait_until_loaded().await;
     test.set_and_commit("a", "1").await;
@@ -180,9 +180,9 @@ async fn t38_a_replaced_coordinator_answers_nobody_and_reloads_its_log_when_it_l
     assert!(is_lost(&soon(waits).await.unwrap()));
     soon(action.unloaded.cancelled()).await;
     eventually(|| test.runtime.loaded_partitions().is_empty()).await;
-    let refused = soon(test.get("a")).await.unwrap().unwrap_err();
-    assert_eq!(refused.leader().map(|(leader, _)| leader), Some(BrokerId::new(2)));
-    assert!(matches!(refused, CallError::NotCoordinator { .. }) && !refused.outcome_is_unknown());
+    let rejected = soon(test.get("a")).await.unwrap().unwrap_err();
+    assert_eq!(rejected.leader().map(|(leader, _)| leader), Some(BrokerId::new(2)));
+    assert!(matches!(rejected, CallError::NotCoordinator { .. }) && !rejected.outcome_is_unknown());
 
     test.change_leader(1).await;
     settle().await;
@@ -241,7 +241,7 @@ async fn after_a_kill_the_coordinator_has_the_same_state_transactions_included()
 }
 
 #[tokio::test]
-async fn t33_a_request_that_was_verified_before_its_transaction_ended_is_not_written_afterwards() {
+async fn a_request_that_was_verified_before_its_transaction_ended_is_not_written_afterwards() {
     let test = TestCoordinator::start().await;
     test.wait_until_loaded().await;
     let of = producer(7);
@@ -279,8 +279,8 @@ async fn a_request_that_can_t_be_appended_does_not_reach_the_shard() {
     test.set_and_commit("a", "1").await;
     let tp = test.tp;
     test.broker.change(tp, |state| state.isr.retain(|id| id.get() == 1)).await;
-    let refused = soon(test.set("a", "2")).await.unwrap().unwrap_err();
-    assert_eq!(refused.code(), Ok(ErrorCode::CoordinatorNotAvailable));
+    let rejected = soon(test.set("a", "2")).await.unwrap().unwrap_err();
+    assert_eq!(rejected.code(), Ok(ErrorCode::CoordinatorNotAvailable));
     assert_eq!(test.log_end(), 1);
     test.broker.change(tp, |state| state.isr = state.replicas.clone()).await;
     test.commit();
@@ -308,7 +308,7 @@ async fn after_a_failed_append_the_shard_is_reloaded_and_waiting_callers_get_an_
 }
 
 #[tokio::test]
-async fn a_shard_with_an_unreadable_record_refuses_requests() {
+async fn a_shard_with_an_unreadable_record_rejects_requests() {
     let mut test = TestCoordinator::start().await;
     test.wait_until_loaded().await;
     test.set_and_commit(register::POISON, "1").await;
@@ -329,7 +329,7 @@ async fn a_shard_with_an_unreadable_record_refuses_requests() {
 }
 
 #[tokio::test]
-async fn calls_that_get_into_the_queue_after_a_discard_are_answered_if_the_shard_can_t_be_loaded_again() {
+async fn calls_that_get_into_the_queue_after_a_discard_get_responses_if_the_shard_can_t_be_loaded_again() {
     let test = TestCoordinator::start().await;
     test.wait_until_loaded().await;
     // The shard can write this record, and can't read it when it loads.
@@ -340,8 +340,8 @@ async fn calls_that_get_into_the_queue_after_a_discard_are_answered_if_the_shard
     // discarded the shard.
     let behind: Vec<_> = (0..2_000).map(|_| test.get("a")).collect();
     assert!(is_lost(&soon(set).await.unwrap()));
-    for answer in behind {
-        soon(answer).await.unwrap().unwrap_err();
+    for response in behind {
+        soon(response).await.unwrap().unwrap_err();
     }
     test.end().await;
 }
@@ -356,8 +356,8 @@ async fn a_deleted_topic_unloads_its_coordinators() {
     test.broker.apply().await;
     assert!(is_lost(&soon(waits).await.unwrap()));
     eventually(|| test.runtime.loaded_partitions().is_empty()).await;
-    let refused = soon(test.get("a")).await.unwrap().unwrap_err();
-    assert_eq!(refused.code(), Ok(ErrorCode::CoordinatorNotAvailable));
+    let rejected = soon(test.get("a")).await.unwrap().unwrap_err();
+    assert_eq!(rejected.code(), Ok(ErrorCode::CoordinatorNotAvailable));
     test.end().await;
 }
 

@@ -19,7 +19,7 @@ pub(super) enum Request {
     /// Returns all keys and values.
     Dump,
     /// Fails.
-    Refuse,
+    Reject,
     /// Answered once the key is set.
     AwaitChange(String),
     /// Removes the key after this time.
@@ -29,8 +29,8 @@ pub(super) enum Request {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("refused")]
-pub(super) struct Refusal;
+#[error("rejected")]
+pub(super) struct Rejection;
 
 #[derive(Default)]
 pub(super) struct Register {
@@ -43,7 +43,7 @@ pub(super) struct Register {
     is_loaded: bool,
 }
 
-type RegisterEffects = Effects<Option<String>, Refusal, String>;
+type RegisterEffects = Effects<Option<String>, Rejection, String>;
 
 fn text(bytes: &Bytes) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
@@ -70,7 +70,7 @@ impl Register {
 impl Shard for Register {
     type Request = Request;
     type Response = Option<String>;
-    type Error = Refusal;
+    type Error = Rejection;
     type Action = String;
 
     fn replay(
@@ -103,7 +103,7 @@ impl Shard for Register {
     }
 
     fn handle(&mut self, now: Now, request_id: RequestId, request: Request) -> RegisterEffects {
-        let answer = |value| RegisterEffects { replies: vec![(request_id, Ok(value))], ..RegisterEffects::default() };
+        let response = |value| RegisterEffects { replies: vec![(request_id, Ok(value))], ..RegisterEffects::default() };
         match request {
             Request::Set(key, value) => {
                 let woken = self.waiting.extract_if(.., |(wanted, _)| *wanted == key);
@@ -116,15 +116,15 @@ impl Shard for Register {
                 }
             }
             Request::SetInTransaction(producer, key, value) => {
-                RegisterEffects { write: write(Some(producer), record(&key, Some(&value))), ..answer(None) }
+                RegisterEffects { write: write(Some(producer), record(&key, Some(&value))), ..response(None) }
             }
-            Request::Get(key) => answer(self.values.get(&key).cloned()),
+            Request::Get(key) => response(self.values.get(&key).cloned()),
             Request::Dump => {
                 let all: Vec<_> = self.values.iter().map(|(key, value)| format!("{key}={value}")).collect();
-                answer(Some(all.join(" ")))
+                response(Some(all.join(" ")))
             }
-            Request::Refuse => {
-                RegisterEffects { replies: vec![(request_id, Err(Refusal))], ..RegisterEffects::default() }
+            Request::Reject => {
+                RegisterEffects { replies: vec![(request_id, Err(Rejection))], ..RegisterEffects::default() }
             }
             Request::AwaitChange(key) => {
                 self.waiting.push((key, request_id));
@@ -132,11 +132,11 @@ impl Shard for Register {
             }
             Request::ExpireAfter(key, after) => {
                 self.expiries.push((now.elapsed + after, key));
-                answer(None)
+                response(None)
             }
             Request::Topics => {
                 let names: Vec<_> = self.topics.iter().map(|(_, topic)| topic.name.to_string()).collect();
-                answer(Some(names.join(" ")))
+                response(Some(names.join(" ")))
             }
         }
     }

@@ -55,7 +55,7 @@ impl CoordinatorReport {
             ("benchmark", self.what.to_owned()),
             ("group", format!("{} commits over {} partitions", format_thousands(self.commits), self.partitions)),
             ("commits", format!("{} offsets/s", format_thousands(self.commits_per_second as u64))),
-            ("taken over", format!("{:.2} s from kill -9 to the next coordinator's first answer", self.taken_over)),
+            ("taken over", format!("{:.2} s from kill -9 to the next coordinator's first response", self.taken_over)),
         ])
     }
 }

@@ -174,10 +174,10 @@ impl Report {
         if self.failed > 0 {
             lines.push(("failed", format!("{} records", format_thousands(self.failed))));
         }
-        lines.push(("client", format!("{:.1} s of processor time", self.client_cpu_seconds)));
+        lines.push(("client", format!("{:.1} s of CPU time", self.client_cpu_seconds)));
         if let Some(per_million) = self.servers_cpu_seconds_per_million_records {
             let cpu: f64 = self.servers.iter().map(|it| it.cpu_seconds).sum();
-            lines.push(("servers", format!("{cpu:.1} s of processor time, {per_million:.2} s per million records")));
+            lines.push(("servers", format!("{cpu:.1} s of CPU time, {per_million:.2} s per million records")));
             let memory = self.servers.iter().map(|it| format!("{} {}", it.node, format_bytes(it.resident_bytes_max)));
             lines.push(("memory", format!("at most: {}", memory.collect::<Vec<_>>().join(", "))));
         }

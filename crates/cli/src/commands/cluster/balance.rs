@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{Admin, BrokerId, BrokerStanding, ErrorCode, ReplicaMove};
+use highwater_client::{Admin, BrokerId, BrokerStatus, ErrorCode, ReplicaMove};
 
 use super::carry_out::{AtOnceArgs, MoveGoal, carry_out};
 use super::moves::plan_table;
@@ -166,7 +166,7 @@ enum RemovalProgress {
 async fn find_progress(admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgress> {
     let Some(found) = find_drained_broker(admin, broker).await? else { return Ok(RemovalProgress::Unregistered) };
     // A broker counts as unreachable a moment before it is fenced, and can't be removed until then.
-    let has_stopped = matches!(found.standing, BrokerStanding::Stopped | BrokerStanding::Unreachable)
+    let has_stopped = matches!(found.status, BrokerStatus::Stopped | BrokerStatus::Unreachable)
         && admin.describe_cluster().await?.brokers.iter().any(|it| it.id == broker && it.fenced);
     Ok(if has_stopped { RemovalProgress::Stopped } else { RemovalProgress::Running })
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{BrokerId, BrokerStanding, Client, ClusterCheck, ControllerId, DataDirCheck};
+use highwater_client::{BrokerId, BrokerStatus, Client, ClusterCheck, ControllerId, DataDirCheck};
 use serde::Serialize;
 
 use crate::args::ConnectArgs;
@@ -83,19 +83,19 @@ impl From<DataDirCheck> for DataDirOut {
 }
 
 /// Returns the words for the state of a broker.
-pub const fn broker_state(standing: BrokerStanding, is_drained: bool) -> &'static str {
-    match standing {
-        BrokerStanding::InService if is_drained => "drained, in service",
-        BrokerStanding::InService => "in service",
-        BrokerStanding::Starting => "starting",
-        BrokerStanding::ShuttingDown => "shutting down",
-        BrokerStanding::Stopped => "stopped in good order",
-        BrokerStanding::Unreachable => "unreachable",
+pub const fn broker_state(status: BrokerStatus, is_drained: bool) -> &'static str {
+    match status {
+        BrokerStatus::Online if is_drained => "drained, online",
+        BrokerStatus::Online => "online",
+        BrokerStatus::Starting => "starting",
+        BrokerStatus::ShuttingDown => "shutting down",
+        BrokerStatus::Stopped => "stopped cleanly",
+        BrokerStatus::Unreachable => "unreachable",
         _ => "unknown",
     }
 }
 
-/// Adds the time to a state, as in `unreachable for 16 s` and `stopped in good order 3 min ago`.
+/// Adds the time to a state, as in `unreachable for 16 s` and `stopped cleanly 3 min ago`.
 fn with_time(state: &str, seconds: Option<u64>) -> String {
     match seconds.map(|seconds| format_duration(Duration::from_secs(seconds))) {
         None => state.to_owned(),
@@ -141,13 +141,13 @@ impl ClusterOut {
             let (leads, replicas) = partition_counts(it.id);
             let check = broker_checks.iter().position(|check| check.id == it.id);
             let check = check.map(|at| broker_checks.swap_remove(at));
-            let state = check.as_ref().map(|check| broker_state(check.standing, check.is_drained));
+            let state = check.as_ref().map(|check| broker_state(check.status, check.is_drained));
             BrokerOut {
                 id: it.id.get(),
                 address: it.address.to_string(),
                 rack: it.rack,
-                state: state.unwrap_or(broker_state(BrokerStanding::Unreachable, false)),
-                state_seconds: check.as_ref().and_then(|check| check.standing_for).map(|time| time.as_secs()),
+                state: state.unwrap_or(broker_state(BrokerStatus::Unreachable, false)),
+                state_seconds: check.as_ref().and_then(|check| check.status_for).map(|time| time.as_secs()),
                 leads,
                 replicas,
                 data_dirs: check.into_iter().flat_map(|check| check.data_dirs).map(DataDirOut::from).collect(),
@@ -258,20 +258,20 @@ mod tests {
             offline_partitions: 0,
             controllers: Vec::new(),
             brokers: vec![
-                broker(1, broker_state(BrokerStanding::InService, false), Some(7200), vec![dir(false), dir(true)]),
-                broker(2, broker_state(BrokerStanding::Unreachable, false), Some(16), vec![]),
-                broker(3, broker_state(BrokerStanding::Stopped, false), Some(180), vec![]),
-                broker(4, broker_state(BrokerStanding::Unreachable, false), None, vec![]),
+                broker(1, broker_state(BrokerStatus::Online, false), Some(7200), vec![dir(false), dir(true)]),
+                broker(2, broker_state(BrokerStatus::Unreachable, false), Some(16), vec![]),
+                broker(3, broker_state(BrokerStatus::Stopped, false), Some(180), vec![]),
+                broker(4, broker_state(BrokerStatus::Unreachable, false), None, vec![]),
             ],
         };
         let text = cluster.to_text();
         let first = text.lines().next().unwrap();
         assert!(first.ends_with("WRONG: Broker 2 is down. `orders` can't be written."), "{first}");
         for expected in [
-            "in service for 2 h",
+            "online for 2 h",
             "1.0 GiB of 50.0 GiB, 1.0 GiB of 50.0 GiB (full)",
             "unreachable for 16 s",
-            "stopped in good order 3 min ago",
+            "stopped cleanly 3 min ago",
         ] {
             assert!(text.contains(expected), "{expected} in {text}");
         }

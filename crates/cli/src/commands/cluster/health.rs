@@ -71,9 +71,8 @@ impl Health {
                 Err(error) => return Err(error.into()),
             }
             if self.wait && is_late() {
-                let unanswered =
-                    || Err(Failure::unreachable("no broker has said in time whether the cluster is healthy"));
-                return last.as_ref().map_or_else(unanswered, report);
+                let pending = || Err(Failure::unreachable("no broker has said in time whether the cluster is healthy"));
+                return last.as_ref().map_or_else(pending, report);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -129,12 +128,12 @@ mod tests {
         let well = state(&[]);
         assert_eq!(changes(None, &well), ["All is well."]);
         assert!(changes(Some(&well), &well).is_empty());
-        let refused = state(&[("refused", Severity::Outage, "4 refuse"), ("moves", Severity::Notice, "2 move")]);
-        assert_eq!(changes(Some(&well), &refused), ["OUTAGE: 4 refuse", "NOTICE: 2 move"]);
-        let fewer = state(&[("refused", Severity::Outage, "3 refuse"), ("moves", Severity::Notice, "1 moves")]);
-        assert!(changes(Some(&refused), &fewer).is_empty(), "only the numbers have changed");
+        let rejected = state(&[("rejected", Severity::Outage, "4 reject"), ("moves", Severity::Notice, "2 move")]);
+        assert_eq!(changes(Some(&well), &rejected), ["OUTAGE: 4 reject", "NOTICE: 2 move"]);
+        let fewer = state(&[("rejected", Severity::Outage, "3 reject"), ("moves", Severity::Notice, "1 moves")]);
+        assert!(changes(Some(&rejected), &fewer).is_empty(), "only the numbers have changed");
         let moves = state(&[("moves", Severity::Notice, "2 move")]);
         let healthy = "the cluster is healthy; `highwater explain` shows 1 more finding(s)";
-        assert_eq!(changes(Some(&refused), &moves), ["over: 4 refuse", healthy]);
+        assert_eq!(changes(Some(&rejected), &moves), ["over: 4 reject", healthy]);
     }
 }

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn if_a_topic_does_not_move_the_answer_says_nothing_about_other_topics() {
+    fn if_a_topic_does_not_move_the_response_says_nothing_about_other_topics() {
         assert_eq!(nothing_to_cancel(Some("t")), "no replicas of topic t are being moved; nothing was cancelled");
         assert_eq!(nothing_to_cancel(None), "no replicas are being moved; nothing was cancelled");
     }

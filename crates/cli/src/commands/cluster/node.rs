@@ -12,7 +12,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
 
 /// Time limit for an answer of the process that runs the cluster. It answers at once, unless it serves another client.
-pub const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub const RESPONSE_MAX: Duration = Duration::from_secs(10);
 
 /// A node of a cluster that `highwater cluster up` runs on this machine.
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ pub struct Start {
 impl Kill {
     pub async fn run(self) -> Outcome {
         let done = if self.node.act(Action::Kill).await? { "killed" } else { "is off already" };
-        let node = self.node.node.folder_name();
+        let node = self.node.node.directory_name();
         print_line(format!(
             "{node} {done}; `highwater cluster start {node} -d {}` starts it",
             self.node.data_dir.display()
@@ -59,8 +59,8 @@ impl Start {
     pub async fn run(self) -> Outcome {
         let done = if self.node.act(Action::Start).await? { "runs already" } else { "started" };
         print_line(format!(
-            "{} {done}; `highwater cluster describe` shows when it is in service",
-            self.node.node.folder_name()
+            "{} {done}; `highwater cluster describe` shows when it is online",
+            self.node.node.directory_name()
         ))
     }
 }
@@ -71,17 +71,17 @@ impl LocalNode {
         let told = async {
             let mut cluster = RemoteCluster::connect(&self.data_dir).await?;
             if !cluster.nodes().contains(&self.node) {
-                let nodes: Vec<String> = cluster.nodes().iter().map(|node| node.folder_name()).collect();
-                let node = self.node.folder_name();
+                let nodes: Vec<String> = cluster.nodes().iter().map(|node| node.directory_name()).collect();
+                let node = self.node.directory_name();
                 let dir = self.data_dir.display();
                 return Err(Failure::usage(format!("the cluster in {dir} has no {node}, only {}", nodes.join(", "))));
             }
             cluster.act(self.node, action).await?;
             Ok(cluster.was_running(self.node))
         };
-        tokio::time::timeout(ANSWER_MAX, told).await.unwrap_or_else(|_| {
+        tokio::time::timeout(RESPONSE_MAX, told).await.unwrap_or_else(|_| {
             let dir = self.data_dir.display();
-            Err(Failure::failed(format!("the cluster in {dir} does not answer: does `highwater-chaos` run on it?")))
+            Err(Failure::failed(format!("the cluster in {dir} does not respond: does `highwater-chaos` run on it?")))
         })
     }
 }

@@ -73,8 +73,8 @@ async fn check_plan(admin: &Admin, broker: BrokerId, plan: MovePlan) -> Outcome<
 fn impossible_text(broker: BrokerId, partitions: &[String]) -> String {
     format!(
         "broker {broker} can't be removed: too few other brokers can take its replicas of {}; start another broker, or \
-         give these topics fewer replicas with `highwater topic move`. Brokers take no replicas while they are drained or \
-         out of service, if one of their disks is more than 85 % full, or if their limit of open files is reached",
+         give these topics fewer replicas with `highwater topic move`. Brokers take no replicas while they are drained \
+         or fenced, if one of their disks is more than 85 % full, or if their limit of open files is reached",
         name_some(partitions)
     )
 }

@@ -47,7 +47,7 @@ fn find_lacks_of_space(moves: &[ReplicaMove], sizes: &ReplicaSizes, brokers: &[B
 
 #[cfg(test)]
 mod tests {
-    use highwater_client::{BrokerStanding, DataDirCheck, MoveReason, PartitionId, TopicId, TopicPartition};
+    use highwater_client::{BrokerStatus, DataDirCheck, MoveReason, PartitionId, TopicId, TopicPartition};
 
     use super::*;
 
@@ -62,8 +62,8 @@ mod tests {
         };
         BrokerCheck {
             id: BrokerId::new(id),
-            standing: BrokerStanding::InService,
-            standing_for: None,
+            status: BrokerStatus::Online,
+            status_for: None,
             is_drained: false,
             data_dirs: vec![dir],
         }

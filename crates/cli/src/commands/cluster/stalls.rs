@@ -148,14 +148,14 @@ fn explain(cause: StallCause, moves: &[&MovingPartition]) -> String {
     let choose = "Choose one of these, and run the command again:";
     match cause {
         StallCause::NoLeader => format!(
-            "no broker in service has the records of {names}, so they can't be copied to other brokers. {choose}\n\
+            "no online broker has the records of {names}, so they can't be copied to other brokers. {choose}\n\
              - bring back one of the brokers that have the records, with its disks: {}\n\
              - give the records up, and go on with empty partitions: `highwater topic elect-leaders {topic} --unclean`\n\
              - delete the topic: `highwater topic delete {topic}`",
             brokers(MovingPartition::original)
         ),
         StallCause::Blocked => format!(
-            "the moves of {names} need brokers that are out of service, or can't use their disks. {choose}\n\
+            "the moves of {names} need brokers that are fenced, or can't use their disks. {choose}\n\
              - start or repair these brokers: {}\n\
              - move their replicas to other brokers: `highwater cluster remove-broker ID`\n\
              - cancel the moves: `highwater cluster moves --cancel {topic}`",

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_local_cluster::{ControlSocket, NodeEvent, RESTART_PAUSE, RemoteCluster, Supervisor};
-use highwater_local_cluster::{Folder, LocalCluster, LocalClusterConfig, NodeId};
+use highwater_local_cluster::{Directory, LocalCluster, LocalClusterConfig, NodeId};
 use highwater_server::EndSignal;
 use highwater_settings::CONSOLE_PORT;
 
-use super::node::ANSWER_MAX;
+use super::node::RESPONSE_MAX;
 use crate::args::{DEFAULT_BOOTSTRAP, block_on, parse_setting};
 use crate::failure::{Failure, Outcome};
 use crate::output::{print_line, print_message};
@@ -60,7 +60,7 @@ impl Up {
         let config = LocalClusterConfig {
             controllers: self.controllers.unwrap_or(controllers),
             brokers: self.brokers.unwrap_or(brokers),
-            folder: self.data_dir.map_or(Folder::Temporary, Folder::At),
+            directory: self.data_dir.map_or(Directory::Temporary, Directory::At),
             first_port: Some(self.port),
             console_port: Some(console_port(self.port)),
             settings: self.set,
@@ -130,13 +130,13 @@ fn describe_event(event: &NodeEvent, cluster: &LocalCluster) -> String {
             format!("{node} ended ({status}). {means} It starts again in {} s.", RESTART_PAUSE.as_secs())
         }
         NodeEvent::ShutDown { node } => {
-            let name = node.folder_name();
+            let name = node.directory_name();
             let dir = cluster.dir().display();
             format!("{node} has shut down, and stays off. `highwater cluster start {name} --data-dir {dir}` starts it.")
         }
         NodeEvent::GivenUp { node, status } => {
             let log = cluster.node(*node).map(|it| it.log_tail(5)).unwrap_or_default();
-            let name = node.folder_name();
+            let name = node.directory_name();
             let dir = cluster.dir().display();
             format!(
                 "{node} ended again right after its start ({status}), and stays off. \
@@ -179,12 +179,12 @@ async fn serve_control(
 /// Fails if a cluster runs in `dir`. A second one there would replace the configuration files and the control socket of
 /// the first.
 async fn check_not_running(dir: &Path) -> Outcome {
-    match tokio::time::timeout(ANSWER_MAX, RemoteCluster::connect(dir)).await {
+    match tokio::time::timeout(RESPONSE_MAX, RemoteCluster::connect(dir)).await {
         Ok(Err(_)) => Ok(()),
         // The socket is there, but nobody answers in time: the cluster serves `highwater-chaos`, or is shutting down.
         Ok(Ok(_)) | Err(_) => {
             let dir = dir.display();
-            Err(Failure::usage(format!("a cluster runs in {dir} already; end it first, or use another folder")))
+            Err(Failure::usage(format!("a cluster runs in {dir} already; end it first, or use another directory")))
         }
     }
 }
@@ -207,7 +207,7 @@ pub fn this_binary() -> Outcome<PathBuf> {
 pub fn print_cluster(cluster: &LocalCluster) -> Outcome {
     let rows = cluster.nodes().map(|(id, node)| {
         let pid = node.pid().map_or("-".to_owned(), |pid| pid.to_string());
-        vec![id.folder_name(), format!("127.0.0.1:{}", node.port()), pid, node.log_path().display().to_string()]
+        vec![id.directory_name(), format!("127.0.0.1:{}", node.port()), pid, node.log_path().display().to_string()]
     });
     print_line(crate::output::format_table(&["node", "address", "#pid", "log"], rows))?;
     let bootstrap = cluster.bootstrap();

@@ -17,8 +17,8 @@ use crate::output::print_message;
 const FLUSH_AFTER: Duration = Duration::from_millis(20);
 
 /// Follows a refusal. The broker names only the first right that is missing, and a member needs several.
-const RIGHTS_OF_MEMBERS: &str = "all that a member of a group needs: highwater acl create --allow User:NAME --consumer \
-                                 --topic TOPIC --group GROUP";
+const PERMISSIONS_OF_MEMBERS: &str = "all that a member of a group needs: highwater acl create --allow User:NAME \
+                                 --consumer --topic TOPIC --group GROUP";
 
 /// Prints which partitions the member gets and loses. This goes to standard error, because standard output is for
 /// records.
@@ -68,9 +68,9 @@ pub async fn consume(args: &Consume, client: &Client, group: &str) -> Outcome {
     // This request fails if the group has no coordinator within the time limit. The consumer alone would wait for one
     // without a limit.
     client.admin().group_coordinator(group).await.map_err(|error| {
-        let is_refused = error.code == ErrorCode::GroupNotAuthorized;
+        let is_rejected = error.code == ErrorCode::GroupNotAuthorized;
         let failure = Failure::from(error);
-        if is_refused { failure.with_note(RIGHTS_OF_MEMBERS) } else { failure }
+        if is_rejected { failure.with_note(PERMISSIONS_OF_MEMBERS) } else { failure }
     })?;
     if args.from.is_some() && has_committed(args, client, group).await {
         print_message(

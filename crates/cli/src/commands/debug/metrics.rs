@@ -21,7 +21,7 @@ use crate::failure::{Failure, Outcome};
 /// The port of `node.metrics_listen` in all examples of configurations.
 const USUAL_PORT: u16 = 9644;
 /// The longest time that a node may take to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The most bytes that are read from a node. The metrics of 10,000 topics fit in.
 const PAGE_BYTES_MAX: usize = 64 << 20;
 
@@ -56,7 +56,7 @@ pub async fn fetch_all(
         let mut last = Err(Failure::unreachable("there is no network"));
         for (index, net) in nets.iter().enumerate() {
             let token = token.filter(|_| index + 1 == nets.len() || address.is_loopback());
-            let asked = tokio::time::timeout(ANSWER_TIME_MAX, fetch(net, &address, token)).await;
+            let asked = tokio::time::timeout(RESPONSE_TIME_MAX, fetch(net, &address, token)).await;
             last = match asked {
                 Ok(Ok(None)) => {
                     let why = "the node needs the token of its node.metrics_token_file; name it with \
@@ -67,7 +67,7 @@ pub async fn fetch_all(
                 Ok(Err(error)) => Err(Failure::unreachable(format!(
                     "{error}. Nodes serve metrics only if node.metrics_listen is set"
                 ))),
-                Err(_) => Err(Failure::unreachable(format!("no answer within {ANSWER_TIME_MAX:?}"))),
+                Err(_) => Err(Failure::unreachable(format!("no response within {RESPONSE_TIME_MAX:?}"))),
             };
             if last.is_ok() {
                 break;
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nodes_that_do_not_answer_are_reported_beside_those_that_do() {
+    async fn nodes_that_do_not_respond_are_reported_beside_those_that_do() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let here = HostPort::new("127.0.0.1", listener.local_addr().unwrap().port());
         tokio::spawn(async move {
@@ -111,8 +111,8 @@ mod tests {
             stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nup 1\n").await.unwrap();
         });
         let nets = networks(&Context::default()).unwrap();
-        let answers = fetch_all(&nets, vec![here.clone(), HostPort::new("127.0.0.1", 1)], None).await;
-        assert_eq!((&answers[0].0, answers[0].1.as_deref().ok()), (&here, Some("up 1\n")));
-        assert!(answers[1].1.is_err());
+        let responses = fetch_all(&nets, vec![here.clone(), HostPort::new("127.0.0.1", 1)], None).await;
+        assert_eq!((&responses[0].0, responses[0].1.as_deref().ok()), (&here, Some("up 1\n")));
+        assert!(responses[1].1.is_err());
     }
 }

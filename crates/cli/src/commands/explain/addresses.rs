@@ -51,7 +51,7 @@ fn matters(broker: BrokerId, subject: &Subject, metadata: &ClusterMetadata) -> b
 async fn connect(broker: &BrokerMetadata) -> Result<(), String> {
     match tokio::time::timeout(CONNECT_TIMEOUT, TcpNet.connect(&broker.address.host, broker.address.port)).await {
         Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
-        Err(_) => Err(format!("there was no answer within {} s", CONNECT_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("there was no response within {} s", CONNECT_TIMEOUT.as_secs())),
     }
 }
 

@@ -25,7 +25,7 @@ pub struct LagRow {
     pub lag: Option<u64>,
     pub metadata: String,
     pub member: Option<String>,
-    pub stands_still: bool,
+    pub is_stalled: bool,
 }
 
 impl From<PartitionLag> for LagRow {
@@ -42,7 +42,7 @@ impl From<PartitionLag> for LagRow {
             lag: of.lag,
             metadata: of.committed.map(|it| it.metadata).unwrap_or_default(),
             member: of.member,
-            stands_still: of.stands_still,
+            is_stalled: of.is_stalled,
         }
     }
 }
@@ -59,7 +59,7 @@ pub fn summary(rows: &[LagRow]) -> String {
     let uncommitted = rows.iter().filter(|row| row.committed.is_none()).count();
     let mut text = format_thousands(known);
     if unknown > 0 {
-        text.push_str(&format!(", without {unknown} partition(s) whose leader does not answer"));
+        text.push_str(&format!(", without {unknown} partition(s) whose leader does not respond"));
     }
     if uncommitted > 0 {
         text.push_str(&format!(
@@ -72,7 +72,7 @@ pub fn summary(rows: &[LagRow]) -> String {
 /// Returns a message for each member that reads nothing although there are records for it.
 pub fn stalled_members(rows: &[LagRow], now_ms: i64) -> Vec<String> {
     let mut by_member: BTreeMap<&str, Vec<&LagRow>> = BTreeMap::new();
-    for row in rows.iter().filter(|row| row.stands_still) {
+    for row in rows.iter().filter(|row| row.is_stalled) {
         by_member.entry(row.member.as_deref().unwrap_or_default()).or_default().push(row);
     }
     let one = |(member, rows): (&str, Vec<&LagRow>)| {
@@ -129,7 +129,7 @@ mod tests {
             lag,
             metadata: String::new(),
             member: Some("m".to_owned()),
-            stands_still: lag.is_some_and(|lag| lag > 0),
+            is_stalled: lag.is_some_and(|lag| lag > 0),
         }
     }
 

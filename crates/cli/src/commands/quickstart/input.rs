@@ -32,7 +32,7 @@ impl Input {
     pub fn flights(key_field: Option<&str>) -> Outcome<Self> {
         let mut text = Vec::new();
         let read = GzDecoder::new(FLIGHTS).read_to_end(&mut text);
-        read.map_err(|error| Failure::failed(format!("the data in this program is damaged: {error}")))?;
+        read.map_err(|error| Failure::failed(format!("the data in this program is corrupt: {error}")))?;
         let key = Some(key_field.unwrap_or("tailnum"));
         Self::new("flights from New York, January 2013".to_owned(), "flights", Bytes::from(text), key)
     }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_taken_from_json_and_other_text_is_refused_with_its_line() {
+    fn keys_are_taken_from_json_and_other_text_is_rejected_with_its_line() {
         let records = input("{\"k\":1}\n{\"k\":\"b\"}\n{\"k\":null}\n{}", Some("k")).unwrap().records;
         let keys: Vec<_> = records.iter().map(|it| it.key.as_deref()).collect();
         assert_eq!(keys, [Some(&b"1"[..]), Some(b"b"), None, None]);

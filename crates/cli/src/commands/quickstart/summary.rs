@@ -53,7 +53,7 @@ pub fn print(run: &QuickstartRun, input: &Input, streamed: &StreamSummary, verif
             (
                 "failover",
                 format!(
-                    "broker {} was killed (kill -9) half way; its partitions ({}) stood still for {:.2} s",
+                    "broker {} was killed (kill -9) half way; its partitions ({}) stalled for {:.2} s",
                     streamed.killed,
                     join_or_dash(&streamed.killed_led),
                     streamed.paused_for.as_secs_f64()

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use highwater_client::{Activity, BrokerActivity, BrokerStanding, GroupActivity, TopicActivity};
+use highwater_client::{Activity, BrokerActivity, BrokerStatus, GroupActivity, TopicActivity};
 use highwater_types::utc;
 use serde::Serialize;
 
@@ -23,7 +23,7 @@ pub struct BrokerActivityOut {
     pub broker: u32,
     pub state: &'static str,
     #[serde(skip)]
-    pub is_in_service: bool,
+    pub is_online: bool,
     pub leads: u32,
     pub replicas: u32,
     pub bytes_in_per_second: f64,
@@ -56,7 +56,7 @@ pub struct GroupActivityOut {
     /// `None`: not known.
     pub lag: Option<u64>,
     /// The number of records by which the lag shrinks in a second. Negative: it grows. `None`: not known yet.
-    pub closing_per_second: Option<f64>,
+    pub catch_up_rate: Option<f64>,
     pub last_commit: Option<String>,
     pub topics: Vec<String>,
 }
@@ -76,8 +76,8 @@ impl From<BrokerActivity> for BrokerActivityOut {
         let milliseconds = |time: Duration| time.as_secs_f64() * 1000.0;
         Self {
             broker: broker.broker.get(),
-            state: broker_state(broker.standing, false),
-            is_in_service: broker.standing == BrokerStanding::InService,
+            state: broker_state(broker.status, false),
+            is_online: broker.status == BrokerStatus::Online,
             leads: broker.leads,
             replicas: broker.replicas,
             bytes_in_per_second: broker.bytes_in_per_second,
@@ -112,7 +112,7 @@ impl From<GroupActivity> for GroupActivityOut {
             state: group.state,
             members: group.members,
             lag: group.lag,
-            closing_per_second: group.closing_per_second,
+            catch_up_rate: group.catch_up_rate,
             last_commit: group.last_commit.map(|at| utc::format(at.get())),
             topics: group.topics,
         }

@@ -125,7 +125,7 @@ impl ClusterView {
                 "#free disk",
             ],
             rows: self.activity.brokers.iter().map(row).collect(),
-            wrong: self.activity.brokers.iter().map(|it| !it.is_in_service).collect(),
+            wrong: self.activity.brokers.iter().map(|it| !it.is_online).collect(),
         }
     }
 
@@ -156,7 +156,7 @@ impl ClusterView {
                 it.state.clone(),
                 it.members.to_string(),
                 it.lag.map_or_else(|| "-".to_owned(), format_thousands),
-                trend(it.lag, it.closing_per_second),
+                trend(it.lag, it.catch_up_rate),
                 join_or_dash(&it.topics),
             ]
         };
@@ -182,8 +182,8 @@ impl ViewTable {
 }
 
 /// Says whether the lag of a group grows or shrinks.
-fn trend(lag: Option<u64>, closing_per_second: Option<f64>) -> String {
-    match (lag, closing_per_second) {
+fn trend(lag: Option<u64>, catch_up_rate: Option<f64>) -> String {
+    match (lag, catch_up_rate) {
         (Some(0), _) | (None, _) | (_, None) => "-".to_owned(),
         (Some(lag), Some(closing)) if closing >= 1.0 => {
             format!("read in {}", format_duration(Duration::from_secs((lag as f64 / closing) as u64)))
@@ -214,18 +214,16 @@ fn share_rows(lengths: &[usize], mut rows: usize) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
-    use highwater_client::{
-        Activity, BrokerActivity, BrokerId, BrokerStanding, GroupActivity, Severity, TopicActivity,
-    };
+    use highwater_client::{Activity, BrokerActivity, BrokerId, BrokerStatus, GroupActivity, Severity, TopicActivity};
 
     use super::*;
     use crate::commands::explain::tests::{explanation, finding};
 
-    fn broker(id: u32, standing: BrokerStanding) -> BrokerActivity {
-        let disk_gib = if standing == BrokerStanding::InService { 1 } else { 0 };
+    fn broker(id: u32, status: BrokerStatus) -> BrokerActivity {
+        let disk_gib = if status == BrokerStatus::Online { 1 } else { 0 };
         BrokerActivity {
             broker: BrokerId::new(id),
-            standing,
+            status,
             leads: 2,
             replicas: 4,
             bytes_in_per_second: 2048.0,
@@ -250,13 +248,13 @@ mod tests {
         }
     }
 
-    fn group(id: &str, lag: Option<u64>, closing_per_second: Option<f64>) -> GroupActivity {
+    fn group(id: &str, lag: Option<u64>, catch_up_rate: Option<f64>) -> GroupActivity {
         GroupActivity {
             group: id.to_owned(),
             state: "Stable".to_owned(),
             members: 1,
             lag,
-            closing_per_second,
+            catch_up_rate,
             last_commit: None,
             topics: vec!["a".to_owned()],
         }
@@ -265,7 +263,7 @@ mod tests {
     fn view() -> ClusterView {
         console::set_colors_enabled(false);
         let activity = Activity {
-            brokers: vec![broker(2, BrokerStanding::Unreachable), broker(1, BrokerStanding::InService)],
+            brokers: vec![broker(2, BrokerStatus::Unreachable), broker(1, BrokerStatus::Online)],
             topics: vec![topic("a", 1, 5.0), topic("b", 9, 1.0), topic("c", 3, 7.0)],
             groups: vec![group("g", Some(10), None), group("h", None, None), group("i", Some(7000), Some(100.0))],
         };
@@ -298,7 +296,7 @@ mod tests {
         for expected in ["2.0 KiB/s", "1.5 ms", "1.0 GiB of 2.0 GiB", "unreachable", "1,234/s", "read in 70 s"] {
             assert!(text.contains(expected), "{expected} in {text}");
         }
-        assert!(!text.contains("0 B of 0 B"), "the disks of a broker that does not answer are not known: {text}");
+        assert!(!text.contains("0 B of 0 B"), "the disks of a broker that does not respond are not known: {text}");
     }
 
     #[test]
@@ -307,8 +305,8 @@ mod tests {
         assert!(lines.len() <= 16 && lines.iter().all(|line| line.chars().count() <= 20), "{lines:#?}");
         let counted: Vec<&String> = lines.iter().filter(|line| line.starts_with("and ")).collect();
         assert_eq!(counted, ["and 1 more", "and 2 more"]);
-        let lines = view().to_lines(ScreenSize { rows: 50, columns: 200 }, Some("no broker answers"));
-        assert_eq!(lines[1], "not up to date: no broker answers");
+        let lines = view().to_lines(ScreenSize { rows: 50, columns: 200 }, Some("no broker responds"));
+        assert_eq!(lines[1], "not up to date: no broker responds");
         assert!(!lines.iter().any(|line| line.starts_with("and ")));
         assert!(view().to_lines(ScreenSize { rows: 3, columns: 0 }, None).len() <= 3);
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{BrokerId, PartitionId, ReplicaPlace, TopicPartition};
+use highwater_client::{BrokerId, PartitionId, ReplicaLocation, TopicPartition};
 use tokio::time::Instant;
 
 use crate::args::ConnectArgs;
@@ -53,10 +53,10 @@ impl MoveDir {
         admin.move_log(broker, TopicPartition::new(topic, partition), &self.to).await?;
         let mut seen_at = Instant::now();
         loop {
-            let mut places = admin.replica_places(topic).await?;
-            places.retain(|it| it.broker == broker && it.partition == partition);
+            let mut locations = admin.replica_locations(topic).await?;
+            locations.retain(|it| it.broker == broker && it.partition == partition);
             let (name, to) = (&self.name, &self.to);
-            if !places.is_empty() {
+            if !locations.is_empty() {
                 seen_at = Instant::now();
             } else if seen_at.elapsed() >= OBSTACLE_TIMEOUT {
                 return Err(Failure::failed(format!(
@@ -64,7 +64,7 @@ impl MoveDir {
                      no replica now; `highwater explain broker {broker}` says more"
                 )));
             }
-            match progress(&places, Path::new(to)) {
+            match progress(&locations, Path::new(to)) {
                 MoveProgress::Arrived => {
                     return print_line(format!("{name}/{partition} of broker {broker} is in {to}"));
                 }
@@ -79,11 +79,11 @@ impl MoveDir {
     }
 }
 
-/// Returns the progress of a replica that is at `places`. For a moment at the end of its move, it is at none.
-fn progress(places: &[ReplicaPlace], to: &Path) -> MoveProgress {
-    match places.iter().find(|it| !it.is_future) {
+/// Returns the progress of a replica that is at `locations`. For a moment at the end of its move, it is at none.
+fn progress(locations: &[ReplicaLocation], to: &Path) -> MoveProgress {
+    match locations.iter().find(|it| !it.is_future) {
         Some(now) if now.data_dir == to => MoveProgress::Arrived,
-        Some(_) if !places.iter().any(|it| it.is_future && it.data_dir == to) => MoveProgress::GivenUp,
+        Some(_) if !locations.iter().any(|it| it.is_future && it.data_dir == to) => MoveProgress::GivenUp,
         _ => MoveProgress::OnItsWay,
     }
 }
@@ -94,18 +94,18 @@ mod tests {
 
     #[test]
     fn a_replica_has_arrived_once_it_is_used_in_the_new_data_dir() {
-        let place = |data_dir: &str, is_future| ReplicaPlace {
+        let location = |data_dir: &str, is_future| ReplicaLocation {
             broker: BrokerId::new(1),
             partition: PartitionId::new(0),
             data_dir: data_dir.into(),
             size_bytes: 0,
             is_future,
         };
-        let look = |places: &[ReplicaPlace]| progress(places, Path::new("/b"));
-        assert_eq!(look(&[place("/a", false), place("/b", true)]), MoveProgress::OnItsWay);
+        let look = |locations: &[ReplicaLocation]| progress(locations, Path::new("/b"));
+        assert_eq!(look(&[location("/a", false), location("/b", true)]), MoveProgress::OnItsWay);
         assert_eq!(look(&[]), MoveProgress::OnItsWay);
-        assert_eq!(look(&[place("/b", false)]), MoveProgress::Arrived);
-        assert_eq!(look(&[place("/a", false)]), MoveProgress::GivenUp);
-        assert_eq!(look(&[place("/a", false), place("/c", true)]), MoveProgress::GivenUp);
+        assert_eq!(look(&[location("/b", false)]), MoveProgress::Arrived);
+        assert_eq!(look(&[location("/a", false)]), MoveProgress::GivenUp);
+        assert_eq!(look(&[location("/a", false), location("/c", true)]), MoveProgress::GivenUp);
     }
 }

@@ -40,7 +40,7 @@ impl Assignment {
     }
 
     /// Handles a leader's refusal to serve one partition.
-    pub fn on_refusal(
+    pub fn on_rejection(
         &mut self,
         asked: &RequestedPartition,
         error: &v1::Error,
@@ -69,7 +69,7 @@ impl Assignment {
                 }
             },
             _ if error.retriable => partition.retry_at = Some(now + partition.backoff.next(entropy)),
-            _ => self.fail_if_current(asked, |partition| ConsumeError::Refused {
+            _ => self.fail_if_current(asked, |partition| ConsumeError::Rejected {
                 topic: partition.topic.to_string(),
                 partition: partition.id.partition,
                 code,

@@ -33,7 +33,7 @@ pub(crate) async fn run(group: Arc<GroupShared>) {
                 let attempt_timeout = session.map_or(ATTEMPT_WAIT, |session| ATTEMPT_WAIT.min(session / 2));
                 let request = group.coordinator.call_once(&what, Instant::now() + attempt_timeout, send);
                 tokio::pin!(request);
-                let answer = loop {
+                let response = loop {
                     let session_ends_at = group.lock().session_ends_at();
                     let session_end = async {
                         match session_ends_at {
@@ -44,7 +44,7 @@ pub(crate) async fn run(group: Arc<GroupShared>) {
                     tokio::select! {
                         biased;
                         _ = done.wait_for(|done| *done) => break None,
-                        answer = &mut request => break Some(answer),
+                        response = &mut request => break Some(response),
                         () = session_end => {
                             // Lets the membership notice that its session may have ended. No further heartbeat is sent
                             // while this one is in flight.
@@ -53,11 +53,11 @@ pub(crate) async fn run(group: Arc<GroupShared>) {
                         }
                     }
                 };
-                let Some(answer) = answer else { break };
+                let Some(response) = response else { break };
                 {
                     let mut membership = group.lock();
-                    match &answer {
-                        Ok(answer) => membership.on_response(answer, Instant::now()),
+                    match &response {
+                        Ok(response) => membership.on_response(response, Instant::now()),
                         Err(error) => {
                             tracing::debug!(group = group.config.group_id, %error, "a heartbeat failed");
                             membership.on_failure(error.code, &error.message, Instant::now());

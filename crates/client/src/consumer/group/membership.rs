@@ -251,8 +251,8 @@ impl Membership {
             member = self.identity.member,
             timeout = ?self.session_timeout,
             partitions = self.owned.len(),
-            "the group's coordinator has not answered within the session timeout: this member gives up its partitions, \
-             because others may get them"
+            "the group's coordinator has not responded within the session timeout: this member gives up its \
+             partitions, because others may get them"
         );
         self.session_ends_at = None;
         self.target = None;
@@ -376,7 +376,7 @@ impl Membership {
     }
 
     /// Handles the answer to the heartbeat in flight.
-    pub fn on_response(&mut self, answer: &v1::GroupHeartbeatResponse, now: Instant) {
+    pub fn on_response(&mut self, response: &v1::GroupHeartbeatResponse, now: Instant) {
         let sent = self.in_flight.take().unwrap_or(now);
         if !matches!(self.state, MembershipState::Member | MembershipState::Joining) {
             return;
@@ -389,11 +389,11 @@ impl Membership {
         }
         self.failures = 0;
         self.state = MembershipState::Member;
-        self.epoch = MemberEpoch::new(answer.member_epoch);
-        if !answer.member_id.is_empty() {
-            self.identity.member.clone_from(&answer.member_id);
+        self.epoch = MemberEpoch::new(response.member_epoch);
+        if !response.member_id.is_empty() {
+            self.identity.member.clone_from(&response.member_id);
         }
-        self.session_timeout = Duration::from_millis(answer.session_timeout_ms.into());
+        self.session_timeout = Duration::from_millis(response.session_timeout_ms.into());
         let until = self.session_timeout().map(|timeout| sent + timeout);
         if until.is_some_and(|until| until <= now) {
             // The answer took so long that the session may have ended since.
@@ -402,7 +402,7 @@ impl Membership {
             return;
         }
         self.session_ends_at = until;
-        if let Some(assignment) = &answer.assignment {
+        if let Some(assignment) = &response.assignment {
             let target = from_wire(assignment);
             let before = self.target.iter().flatten();
             // The coordinator had assigned partitions that this member has not taken yet, and now wants them back. The
@@ -414,8 +414,8 @@ impl Membership {
             }
             self.target = Some(target);
         }
-        if answer.heartbeat_interval_ms > 0 {
-            self.interval = Duration::from_millis(answer.heartbeat_interval_ms.into());
+        if response.heartbeat_interval_ms > 0 {
+            self.interval = Duration::from_millis(response.heartbeat_interval_ms.into());
         }
         let changed = self.send_all_fields || self.reported.as_ref() != Some(&self.owned);
         self.next_heartbeat = if changed { now } else { now + self.interval };
@@ -562,26 +562,26 @@ mod tests {
             }
         }
 
-        fn answer(&mut self, epoch: i32, assigned: Option<&[u32]>) {
+        fn respond(&mut self, epoch: i32, assigned: Option<&[u32]>) {
             let assignment = assigned.map(|numbers| to_wire(&partitions(numbers)));
-            let answer = v1::GroupHeartbeatResponse {
+            let response = v1::GroupHeartbeatResponse {
                 member_epoch: epoch,
                 heartbeat_interval_ms: 3000,
                 assignment,
                 session_timeout_ms: 10_000,
                 ..Default::default()
             };
-            self.membership.on_response(&answer, self.now);
+            self.membership.on_response(&response, self.now);
         }
 
         /// Makes a member in epoch 1 that has these partitions.
         fn holding(numbers: &[u32]) -> Self {
             let mut member = Self::new();
             member.sends();
-            member.answer(1, Some(numbers));
+            member.respond(1, Some(numbers));
             assert_eq!(member.membership.take_ownership(&partitions(numbers), member.now), partitions(numbers));
             member.sends();
-            member.answer(1, None);
+            member.respond(1, None);
             member
         }
     }
@@ -598,14 +598,14 @@ mod tests {
         assert_eq!((join.rebalance_timeout_ms, stated(&join)), (300_000, Some(partitions(&[]))));
         assert!(join.subscription.is_some());
         assert_eq!(member.next(), NextStep::Idle);
-        member.answer(1, Some(&[0, 1]));
+        member.respond(1, Some(&[0, 1]));
         assert_eq!(member.membership.plan().take, partitions(&[0, 1]));
         assert_eq!(member.next(), NextStep::Wait(member.now + Duration::from_secs(3)));
         member.membership.take_ownership(&partitions(&[0, 1]), member.now);
         let taken = member.sends();
         assert_eq!((taken.member_epoch, stated(&taken)), (1, Some(partitions(&[0, 1]))));
         assert!(taken.subscription.is_none() && taken.rack_id.is_empty() && taken.rebalance_timeout_ms == 0);
-        member.answer(1, None);
+        member.respond(1, None);
         member.now += Duration::from_secs(3);
         assert_eq!(stated(&member.sends()), None);
     }
@@ -618,7 +618,7 @@ mod tests {
         for _ in 0..3 {
             let sent = member.sends();
             assert_eq!((&*sent.principal, &*sent.client_host), ("User:alice", "10.0.0.1"));
-            member.answer(1, Some(&[]));
+            member.respond(1, Some(&[]));
             member.now += Duration::from_secs(3);
         }
     }
@@ -628,14 +628,14 @@ mod tests {
         let mut member = Member::holding(&[0, 1, 2]);
         member.now += Duration::from_secs(3);
         member.sends();
-        member.answer(1, Some(&[1, 2, 7]));
+        member.respond(1, Some(&[1, 2, 7]));
         let plan = member.membership.plan();
         assert_eq!((plan.revoke.clone(), plan.take), (partitions(&[0]), partitions(&[7])));
         assert!(matches!(member.next(), NextStep::Wait(_)), "not before it is given up");
         member.membership.on_released(&plan.revoke, member.now);
         assert_eq!(stated(&member.sends()), Some(partitions(&[1, 2])));
         // The assignment changes while the start position of partition 7 is looked up.
-        member.answer(2, Some(&[1, 8]));
+        member.respond(2, Some(&[1, 8]));
         assert_eq!(member.membership.take_ownership(&partitions(&[7]), member.now), partitions(&[]));
         assert_eq!(member.membership.plan().revoke, partitions(&[2]));
     }
@@ -645,13 +645,13 @@ mod tests {
         let mut member = Member::holding(&[0]);
         member.now += Duration::from_secs(3);
         member.sends();
-        member.answer(2, Some(&[0, 1]));
+        member.respond(2, Some(&[0, 1]));
         // The start position in partition 1 is not known yet, because its offset is part of an open transaction.
         member.now += Duration::from_secs(3);
         assert_eq!(stated(&member.sends()), None);
-        member.answer(2, Some(&[0]));
+        member.respond(2, Some(&[0]));
         assert_eq!(stated(&member.sends()), Some(partitions(&[0])));
-        member.answer(3, Some(&[0]));
+        member.respond(3, Some(&[0]));
         assert!(matches!(member.next(), NextStep::Wait(_)), "once is enough");
     }
 
@@ -663,14 +663,14 @@ mod tests {
         assert_eq!((all.member_epoch, stated(&all)), (1, Some(partitions(&[]))), "its session may be over");
         // The coordinator had not answered for a while. For it, partition 0 still belongs to this member, and this
         // answer takes it away.
-        member.answer(1, Some(&[]));
+        member.respond(1, Some(&[]));
         assert_eq!(stated(&member.sends()), Some(partitions(&[])), "it has given that up");
-        member.answer(2, Some(&[1]));
+        member.respond(2, Some(&[1]));
         assert!(matches!(member.next(), NextStep::Wait(_)), "once is enough");
     }
 
     #[test]
-    fn after_a_lost_answer_the_next_heartbeat_has_all_fields() {
+    fn after_a_lost_response_the_next_heartbeat_has_all_fields() {
         let mut member = Member::holding(&[0]);
         member.now += Duration::from_secs(3);
         member.sends();
@@ -700,7 +700,7 @@ mod tests {
     }
 
     #[test]
-    fn t40_a_fenced_member_loses_its_partitions_before_it_takes_new_ones() {
+    fn a_fenced_member_loses_its_partitions_before_it_takes_new_ones() {
         for code in [ErrorCode::FencedMemberEpoch, ErrorCode::UnknownMemberId] {
             let mut member = Member::holding(&[0, 1]);
             member.now += Duration::from_secs(3);
@@ -711,7 +711,7 @@ mod tests {
             member.now += Duration::from_secs(1);
             let join = member.sends();
             assert_eq!((join.member_epoch, stated(&join)), (0, Some(partitions(&[]))));
-            member.answer(5, Some(&[1]));
+            member.respond(5, Some(&[1]));
             let plan = member.membership.plan();
             assert_eq!((plan.lost.clone(), plan.take), (partitions(&[0, 1]), partitions(&[1])));
             member.membership.forget_lost(&plan.lost);
@@ -734,13 +734,13 @@ mod tests {
         // join.
         assert!(member.membership.on_poll(member.now));
         assert_eq!(member.next(), NextStep::Idle);
-        member.answer(-1, None);
+        member.respond(-1, None);
         assert_eq!(member.sends().member_epoch, 0);
         assert!(!member.membership.is_member());
     }
 
     #[test]
-    fn p5_partitions_are_dropped_without_an_answer_once_the_session_may_have_ended() {
+    fn p5_partitions_are_dropped_without_a_response_once_the_session_may_have_ended() {
         let mut member = Member::holding(&[0]);
         let heard = member.now;
         member.now += Duration::from_secs(3);
@@ -755,7 +755,7 @@ mod tests {
         // This answer belongs to the heartbeat that renewed the session, so its assignment is valid for the rest of
         // that session.
         member.now += Duration::from_secs(1);
-        member.answer(1, Some(&[0]));
+        member.respond(1, Some(&[0]));
         assert_eq!(member.membership.take_ownership(&partitions(&[0]), member.now), partitions(&[0]));
         let again = member.sends();
         assert_eq!((again.member_epoch, stated(&again)), (1, Some(partitions(&[0]))));
@@ -763,14 +763,14 @@ mod tests {
         // When this answer comes, the session that it belongs to may have ended. The member must not take anything from
         // it.
         member.now += Duration::from_secs(10);
-        member.answer(1, Some(&[0, 1]));
+        member.respond(1, Some(&[0, 1]));
         assert_eq!(member.membership.plan().lost, partitions(&[0]));
         assert_eq!(member.membership.take_ownership(&partitions(&[1]), member.now), partitions(&[]));
         assert_eq!(stated(&member.sends()), Some(partitions(&[])));
     }
 
     #[test]
-    fn a_final_refusal_ends_the_membership_until_the_next_subscription() {
+    fn a_final_rejection_ends_the_membership_until_the_next_subscription() {
         let mut member = Member::holding(&[0]);
         member.now += Duration::from_secs(3);
         member.sends();

@@ -109,28 +109,28 @@ pub(crate) async fn commit(
     let may_retry = |error: &AdminError| error.code != ErrorCode::StaleMemberEpoch;
     let send = |mut client: v1::coordinator_client::CoordinatorClient<_>| {
         let request = request.clone();
-        async move { fail_if_retriable(client.commit_offsets(request).await?, |answer| &answer.partitions) }
+        async move { fail_if_retriable(client.commit_offsets(request).await?, |response| &response.partitions) }
     };
-    let answer = coordinator.call(&what, deadline, may_retry, send).await;
-    let answer = answer.map_err(|error| CommitError::from_admin(&who.group, error))?;
-    first_refusal(&who.group, &answer.partitions)
+    let response = coordinator.call(&what, deadline, may_retry, send).await;
+    let response = response.map_err(|error| CommitError::from_admin(&who.group, error))?;
+    first_rejection(&who.group, &response.partitions)
 }
 
 /// Fails the whole answer if the refusal of any partition is temporary, so that the request is repeated. An example is
 /// a topic that the coordinator does not know yet. Committing the other partitions again changes nothing.
 pub(crate) fn fail_if_retriable<T>(
-    answer: Response<T>,
+    response: Response<T>,
     partitions: impl Fn(&T) -> &[v1::CommittedPartition],
 ) -> Result<Response<T>, Status> {
-    let mut refusals = partitions(answer.get_ref()).iter().filter_map(|partition| partition.error.clone());
-    match refusals.find(|error| error.error_code().is_retriable()) {
+    let mut rejections = partitions(response.get_ref()).iter().filter_map(|partition| partition.error.clone());
+    match rejections.find(|error| error.error_code().is_retriable()) {
         Some(error) => Err(status_from_error(error)),
-        None => Ok(answer),
+        None => Ok(response),
     }
 }
 
 /// Returns the first refusal among the partitions of an answer.
-pub(crate) fn first_refusal(group: &str, partitions: &[v1::CommittedPartition]) -> Result<(), CommitError> {
+pub(crate) fn first_rejection(group: &str, partitions: &[v1::CommittedPartition]) -> Result<(), CommitError> {
     let Some((partition, error)) = partitions.iter().find_map(|p| Some((p, p.error.as_ref()?))) else { return Ok(()) };
     let place = partition.topic_partition();
     let place = place.map_or_else(|_| "a partition".to_owned(), |id| format!("{}-{}", id.topic, id.partition));
@@ -176,20 +176,20 @@ pub(crate) async fn fetch(
             let request = request.clone();
             async move { client.fetch_offsets(request).await }
         };
-        let answer = coordinator.call(&what, deadline, may_retry, send).await?;
+        let response = coordinator.call(&what, deadline, may_retry, send).await?;
         let mut found = GroupOffsets::default();
-        let mut refused = None;
-        for offset in answer.offsets {
+        let mut rejected = None;
+        for offset in response.offsets {
             let bad = |error: ProtocolError| AdminError::new(&what, ErrorCode::Internal, error.to_string());
             let id = offset.topic_partition().map_err(bad)?;
             match &offset.error {
-                Some(error) => refused = Some(AdminError::from_wire(&what, error)),
+                Some(error) => rejected = Some(AdminError::from_wire(&what, error)),
                 None if offset.offset >= 0 => drop(found.committed.insert(id, offset)),
                 None if offset.added_later => drop(found.unread.insert(id)),
                 None => {}
             }
         }
-        match refused {
+        match rejected {
             None => return Ok(found),
             // For example, an open transaction is about to change the offset (KIP-447). Such a transaction ends soon.
             Some(error) if error.is_retriable() && Instant::now() < deadline => {

@@ -23,11 +23,11 @@ use crate::consumer::aborted::AbortedTransactions;
 use crate::consumer::assignment::RequestedPartition;
 use crate::consumer::shared::ConsumerShared;
 use crate::deadline::deadline_after;
-use crate::error::is_access_refusal;
+use crate::error::is_access_denial;
 use crate::offsets;
 
 /// A broker may wait for records for `fetch_wait_max`. Its answer may take so much longer.
-const ANSWER_GRACE: Duration = Duration::from_secs(10);
+const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 /// The most requests in flight. Each asks for other partitions, so more would be of little use.
 const REQUESTS_MAX: usize = 8;
 
@@ -52,11 +52,11 @@ struct Stream {
     _channel: StreamChannel,
 }
 
-type Answers = Streaming<v1::FetchResponse>;
+type Responses = Streaming<v1::FetchResponse>;
 
 enum StreamState {
-    Opening(BoxFuture<'static, Result<Response<Answers>, Status>>),
-    Open(Box<Answers>),
+    Opening(BoxFuture<'static, Result<Response<Responses>, Status>>),
+    Open(Box<Responses>),
 }
 
 /// A request in flight.
@@ -89,9 +89,9 @@ impl Fetcher {
             let timer = sleep_until(timer.unwrap_or_else(|| Instant::now() + Duration::from_secs(3600)));
             tokio::select! {
                 biased;
-                answer = next_answer(&mut self.stream) => match answer {
-                    Ok(answer) => {
-                        self.on_response(answer);
+                response = next_response(&mut self.stream) => match response {
+                    Ok(response) => {
+                        self.on_response(response);
                         if self.shared.lock().has_time_resets() {
                             self.shared.attention.notify_one();
                         }
@@ -128,7 +128,7 @@ impl Fetcher {
             leader_epoch: asked.epoch.get(),
             last_fetched_epoch: asked.next.leader_epoch.get(),
             max_bytes: config.partition_bytes_max,
-            not_elsewhere: asked.not_elsewhere,
+            no_redirect: asked.no_redirect,
         };
         let request = v1::FetchRequest {
             isolation_level: offsets::isolation_to_wire(config.isolation),
@@ -139,7 +139,7 @@ impl Fetcher {
             partitions: asked.iter().map(partition).collect(),
             rack: config.rack.clone().unwrap_or_default(),
         };
-        let deadline = deadline_after(now, config.fetch_wait_max) + ANSWER_GRACE;
+        let deadline = deadline_after(now, config.fetch_wait_max) + RESPONSE_GRACE;
         self.in_flight.insert(self.next_request, InFlightRequest { deadline, asked });
         self.next_request += 1;
         if self.stream.is_none() {
@@ -166,20 +166,20 @@ impl Fetcher {
     }
 
     /// Handles the answer to a request.
-    fn on_response(&mut self, answer: v1::FetchResponse) {
+    fn on_response(&mut self, response: v1::FetchResponse) {
         self.backoff.reset();
-        let Some(request) = self.in_flight.remove(&answer.request_id) else { return };
+        let Some(request) = self.in_flight.remove(&response.request_id) else { return };
         let now = Instant::now();
         let entropy = &*self.shared.client.env.entropy;
-        if let Some(error) = &answer.error {
-            tracing::debug!(broker = %self.broker, error = %error.message, "the broker refused a fetch request");
+        if let Some(error) = &response.error {
+            tracing::debug!(broker = %self.broker, error = %error.message, "the broker rejected a fetch request");
             let mut assignment = self.shared.lock();
             assignment.on_request_end(&request.asked, None);
             for asked in &request.asked {
                 if assignment.return_to_leader(asked, now) {
                     continue;
                 }
-                assignment.on_refusal(asked, error, &self.shared.config, now, entropy);
+                assignment.on_rejection(asked, error, &self.shared.config, now, entropy);
             }
             drop(assignment);
             self.shared.arrived.notify_one();
@@ -193,7 +193,7 @@ impl Fetcher {
         {
             let mut assignment = self.shared.lock();
             assignment.on_request_end(&request.asked, None);
-            for result in answer.partitions {
+            for result in response.partitions {
                 let Some(asked) = result.topic_partition().ok().and_then(|id| asked.get(&id)) else { continue };
                 if let Some(error) = &result.error
                     && assignment.return_to_leader(asked, now)
@@ -207,7 +207,7 @@ impl Fetcher {
                     assignment.on_truncation(asked, diverged);
                     has_news = true;
                 } else if let Some(error) = result.error {
-                    assignment.on_refusal(asked, &error, &self.shared.config, now, entropy);
+                    assignment.on_rejection(asked, &error, &self.shared.config, now, entropy);
                     has_news |= !error.retriable;
                     hints.push((asked.id, error));
                 } else if !result.records.is_empty() {
@@ -242,19 +242,19 @@ impl Fetcher {
             self.shared.client.suspect_metadata();
         }
         let error = error_from_status(status);
-        let is_refused = is_access_refusal(error.error_code());
+        let is_rejected = is_access_denial(error.error_code());
         let mut assignment = self.shared.lock();
         for request in std::mem::take(&mut self.in_flight).into_values() {
             assignment.on_request_end(&request.asked, Some(at));
             for asked in &request.asked {
-                if !assignment.return_to_leader(asked, Instant::now()) && is_refused {
+                if !assignment.return_to_leader(asked, Instant::now()) && is_rejected {
                     let entropy = &*self.shared.client.env.entropy;
-                    assignment.on_refusal(asked, &error, &self.shared.config, Instant::now(), entropy);
+                    assignment.on_rejection(asked, &error, &self.shared.config, Instant::now(), entropy);
                 }
             }
         }
         drop(assignment);
-        if is_refused {
+        if is_rejected {
             self.shared.arrived.notify_one();
         }
     }
@@ -262,13 +262,13 @@ impl Fetcher {
     fn on_timer(&mut self) {
         let now = Instant::now();
         if self.in_flight.values().any(|request| request.deadline <= now) {
-            self.on_stream_end(&Status::deadline_exceeded("the broker did not answer a fetch request in time"));
+            self.on_stream_end(&Status::deadline_exceeded("the broker did not respond to a fetch request in time"));
         }
     }
 }
 
 /// Waits for the next answer on the stream. Without a stream, it waits for ever. Dropping the future loses no answer.
-async fn next_answer(stream: &mut Option<Stream>) -> Result<v1::FetchResponse, Status> {
+async fn next_response(stream: &mut Option<Stream>) -> Result<v1::FetchResponse, Status> {
     let Some(stream) = stream else { return std::future::pending().await };
     loop {
         match &mut stream.state {

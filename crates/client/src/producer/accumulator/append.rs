@@ -28,16 +28,16 @@ impl Accumulator {
     ) -> AppendResult {
         let name = record.topic.as_str();
         if self.closed {
-            return refuse(name, (ErrorCode::InvalidRequest, "the producer is closed".into()));
+            return reject(name, (ErrorCode::InvalidRequest, "the producer is closed".into()));
         }
         if let Some(error) = self.abort_only_error() {
-            return refuse(name, error);
+            return reject(name, error);
         }
         let Some(&index) = self.by_name.get(name) else { return AppendResult::TopicUnknown(record) };
         let topic = &mut self.topics[index];
         let partition = topic.choose_partition(&record, &config.partitioning, entropy);
         if let Err(error) = check_record(topic, partition, &record, reserved, config) {
-            return refuse(name, error);
+            return reject(name, error);
         }
         let queue = &mut topic.queues[partition.get() as usize];
         let was_empty = queue.is_empty();
@@ -65,16 +65,16 @@ impl Accumulator {
         }
         match appended {
             Ok(delivery) => AppendResult::Accepted(delivery),
-            Err(error) => refuse(name, (error.code(), error.to_string().into())),
+            Err(error) => reject(name, (error.code(), error.to_string().into())),
         }
     }
 }
 
 /// The reason for which a record is refused.
-type Refusal = (ErrorCode, Arc<str>);
+type Rejection = (ErrorCode, Arc<str>);
 
-fn refuse(topic: &str, (code, why): Refusal) -> AppendResult {
-    AppendResult::Refused(ProduceError::unsent(topic, code, why))
+fn reject(topic: &str, (code, why): Rejection) -> AppendResult {
+    AppendResult::Rejected(ProduceError::unsent(topic, code, why))
 }
 
 /// Checks whether the topic takes the record.
@@ -84,7 +84,7 @@ fn check_record(
     record: &ProducerRecord,
     reserved: usize,
     config: &ProducerConfig,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let count = topic.queues.len();
     if partition.get() as usize >= count {
         let why = format!("it has {count} partitions, numbered from 0; there is no partition {partition}");

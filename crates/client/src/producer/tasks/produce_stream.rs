@@ -49,7 +49,7 @@ pub(super) enum StreamEvent {
 pub(super) async fn next_event(stream: &mut Option<ProduceStream>) -> StreamEvent {
     let Some(stream) = stream else { return std::future::pending().await };
     let outbox = Arc::clone(&stream.outbox);
-    let answer = async {
+    let response = async {
         loop {
             match &mut stream.state {
                 StreamState::Opening(opening) => match opening.as_mut().await {
@@ -58,7 +58,7 @@ pub(super) async fn next_event(stream: &mut Option<ProduceStream>) -> StreamEven
                 },
                 StreamState::Open(open) => {
                     return match open.message().await {
-                        Ok(Some(answer)) => StreamEvent::Response(Box::new(answer)),
+                        Ok(Some(response)) => StreamEvent::Response(Box::new(response)),
                         Ok(None) => StreamEvent::Ended(Status::unavailable("the broker ended the stream")),
                         Err(status) => StreamEvent::Ended(status),
                     };
@@ -68,7 +68,7 @@ pub(super) async fn next_event(stream: &mut Option<ProduceStream>) -> StreamEven
     };
     tokio::select! {
         biased;
-        event = answer => event,
+        event = response => event,
         () = outbox.progress.notified() => StreamEvent::RequestTaken,
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
 use crate::deadline::deadline_after;
-use crate::error::is_access_refusal;
+use crate::error::is_access_denial;
 use crate::producer::Acks;
 use crate::producer::accumulator::{Outgoing, QueueIndex};
 use crate::producer::batch::Batch;
@@ -25,7 +25,7 @@ use crate::producer::shared::ProducerShared;
 use crate::producer::tasks::produce_stream::{ProduceStream, StreamEvent, next_event};
 
 /// A request gives the broker a timeout. Its answer may take so much longer.
-const ANSWER_GRACE: Duration = Duration::from_secs(1);
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// The time that a deposed leader has to answer, before the partition's batches are sent to the new leader.
 const DEPOSED_GRACE: Duration = Duration::from_millis(500);
 /// The time that the broker has to end the stream, after the producer has ended its side.
@@ -109,9 +109,9 @@ impl Sender {
                 _ = done.wait_for(|done| *done) => break,
             };
             match event {
-                Event::Stream(StreamEvent::Response(answer)) => self.on_response(*answer),
+                Event::Stream(StreamEvent::Response(response)) => self.on_response(*response),
                 Event::Stream(StreamEvent::Ended(status)) => self.on_stream_end(&status),
-                Event::Stream(StreamEvent::RequestTaken) => self.settle_without_answer(),
+                Event::Stream(StreamEvent::RequestTaken) => self.settle_without_response(),
                 Event::Timer if idle_deadline.is_some_and(|at| at <= Instant::now()) => {
                     self.end_stream().await;
                     self.stream = None;
@@ -212,7 +212,7 @@ impl Sender {
         self.next_request += 1;
         self.in_flight.push_back(InFlightRequest {
             request: request.request_id,
-            deadline: now + wait + ANSWER_GRACE,
+            deadline: now + wait + RESPONSE_GRACE,
             partitions,
         });
     }
@@ -234,20 +234,20 @@ impl Sender {
     }
 
     /// Handles the answer to a request.
-    fn on_response(&mut self, answer: v1::ProduceResponse) {
+    fn on_response(&mut self, response: v1::ProduceResponse) {
         self.backoff.reset();
-        let Some(index) = self.in_flight.iter().position(|request| request.request == answer.request_id) else {
+        let Some(index) = self.in_flight.iter().position(|request| request.request == response.request_id) else {
             return;
         };
         let Some(request) = self.in_flight.remove(index) else { return };
-        if let Some(error) = &answer.error {
+        if let Some(error) = &response.error {
             let failure = failure_from_broker(error);
             for partition in request.partitions {
                 self.shared.on_attempt_failed(partition.queue_index, partition.batches, &failure);
             }
             return;
         }
-        let mut results: Vec<_> = answer.partitions.into_iter().map(Some).collect();
+        let mut results: Vec<_> = response.partitions.into_iter().map(Some).collect();
         for (index, partition) in request.partitions.into_iter().enumerate() {
             // The answer usually has the partitions in the request's order.
             let is_it = |result: &Option<v1::ProducePartitionResult>| {
@@ -259,7 +259,7 @@ impl Sender {
                 Some(result) => self.on_partition_result(partition, &result),
                 None => {
                     let error =
-                        v1::Error::new(ErrorCode::RequestTimedOut, "the broker's answer does not have the partition");
+                        v1::Error::new(ErrorCode::RequestTimedOut, "the broker's response does not have the partition");
                     self.shared.on_attempt_failed(
                         partition.queue_index,
                         partition.batches,
@@ -314,13 +314,13 @@ impl Sender {
             return self.shared.on_attempt_failed(partition.queue_index, partition.batches, &failure);
         };
         let mut batch = partition.batches.remove(index);
-        let given_up = if batch.remove_refused(&fault.records, failure.code, self.shared.config.compression_level) {
+        let given_up = if batch.remove_rejected(&fault.records, failure.code, self.shared.config.compression_level) {
             partition.batches.insert(index, batch);
             None
         } else {
             Some(batch)
         };
-        self.shared.on_batch_refused(partition.queue_index, given_up, partition.batches, &failure);
+        self.shared.on_batch_rejected(partition.queue_index, given_up, partition.batches, &failure);
     }
 
     /// Handles `DuplicateSequence`: the leader has stored the batch already, but too long ago to know its offset. This
@@ -347,7 +347,7 @@ impl Sender {
     }
 
     /// Settles the requests that the transport has taken, if `acks=none`: no answer will come.
-    fn settle_without_answer(&mut self) {
+    fn settle_without_response(&mut self) {
         if self.shared.config.acks != Acks::None {
             return;
         }
@@ -366,15 +366,15 @@ impl Sender {
             // After this, the transport takes nothing more.
             stream.outbox.abort();
         }
-        self.settle_without_answer();
+        self.settle_without_response();
         let error = error_from_status(status);
         let taken = self.stream.as_ref().map_or(0, |stream| stream.outbox.last_taken());
         self.stream = None;
         tracing::debug!(broker = %self.broker, %status, requests = self.in_flight.len(), "the produce stream failed");
         self.reconnect_at = Some(Instant::now() + self.backoff.next(&*self.shared.client.env.entropy));
         let code = error.error_code();
-        let is_refused = is_access_refusal(code);
-        let message = if is_refused { error.message } else { format!("broker {}: {}", self.broker, error.message) };
+        let is_rejected = is_access_denial(code);
+        let message = if is_rejected { error.message } else { format!("broker {}: {}", self.broker, error.message) };
         let message: Arc<str> = message.into();
         for request in std::mem::take(&mut self.in_flight) {
             // A broker checks the login before it reads the stream.
@@ -385,7 +385,7 @@ impl Sender {
                 outcome: if was_read { Outcome::Unknown } else { Outcome::NotApplied },
                 // Another attempt, or another leader, may succeed. A server without this service never will, and neither
                 // will one that refuses the user.
-                retriable: code != ErrorCode::Unsupported && !is_refused,
+                retriable: code != ErrorCode::Unsupported && !is_rejected,
                 from_broker: false,
             };
             for partition in request.partitions {
@@ -400,11 +400,11 @@ impl Sender {
         if self.in_flight.iter().any(|request| request.deadline <= now) {
             // A broker answers in time if it can. So the stream or the broker is stuck.
             let waited = self.shared.config.request_timeout;
-            return self.on_stream_end(&Status::deadline_exceeded(format!("no answer within {waited:?}")));
+            return self.on_stream_end(&Status::deadline_exceeded(format!("no response within {waited:?}")));
         }
         let deposed = AttemptFailure {
             code: ErrorCode::NotLeader,
-            message: format!("broker {} does not lead the partition any more, and did not answer", self.broker).into(),
+            message: format!("broker {} does not lead the partition any more, and did not respond", self.broker).into(),
             outcome: Outcome::Unknown,
             retriable: true,
             from_broker: false,

@@ -61,8 +61,9 @@ async fn new_session(client: &Arc<ClientInner>) -> Result<ProducerSession, Admin
         async move { coordinator_client(channel).init_producer_id(request).await }
     };
     // Asking twice is harmless: a producer id that nobody uses costs nothing.
-    let answer = call_any_broker(client, "get a producer id", Instant::now() + SEARCH_TIMEOUT, send, |_| true).await?;
-    ProducerSession::from_wire(answer.producer_id, answer.producer_epoch).ok_or_else(|| {
-        AdminError::new("get a producer id", crate::ErrorCode::Internal, "the broker's answer has no producer id")
+    let response =
+        call_any_broker(client, "get a producer id", Instant::now() + SEARCH_TIMEOUT, send, |_| true).await?;
+    ProducerSession::from_wire(response.producer_id, response.producer_epoch).ok_or_else(|| {
+        AdminError::new("get a producer id", crate::ErrorCode::Internal, "the broker's response has no producer id")
     })
 }

@@ -15,7 +15,7 @@ use super::services::Broker;
 #[derive(Debug, Clone)]
 pub enum OnCall {
     Serve,
-    Refuse(v1::Error),
+    Reject(v1::Error),
     /// Carries the call out, and answers with this error as if the answer were lost.
     ServeThenFail(v1::Error),
 }
@@ -132,14 +132,14 @@ impl Broker {
         state.coordination.calls.push((method, self.id));
         let action = state.coordination.script.get_mut(method).and_then(VecDeque::pop_front).unwrap_or(OnCall::Serve);
         let lost = match action {
-            OnCall::Refuse(error) => return Err(status_from_error(error)),
+            OnCall::Reject(error) => return Err(status_from_error(error)),
             OnCall::Serve => None,
             OnCall::ServeThenFail(error) => Some(error),
         };
-        let answer = serve(&mut state).map_err(status_from_error)?;
+        let response = serve(&mut state).map_err(status_from_error)?;
         match lost {
             Some(error) => Err(status_from_error(error)),
-            None => Ok(Response::new(answer)),
+            None => Ok(Response::new(response)),
         }
     }
 }
@@ -186,12 +186,12 @@ macro_rules! coordinator {
                 let request = request.into_inner();
                 self.run_at_coordinator("end_transaction", |state| {
                     let before = state.coordination.transactions.get(&request.transactional_id).map(|t| t.epoch);
-                    let answer = state.coordination.end(&request)?;
-                    if before != Some(answer.producer_epoch) {
+                    let response = state.coordination.end(&request)?;
+                    if before != Some(response.producer_epoch) {
                         let (producer, epoch) = (request.producer_id, request.producer_epoch);
                         state.logs.values_mut().for_each(|log| log.end_transaction(producer, epoch, request.commit));
                     }
-                    Ok(answer)
+                    Ok(response)
                 })
             }
             async fn commit_offsets_in_transaction(
@@ -334,8 +334,8 @@ macro_rules! coordinator {
                 request: Request<v1::DescribeProducersRequest>,
             ) -> Result<Response<v1::DescribeProducersResponse>, Status> {
                 let request = request.into_inner();
-                if let Some(refusal) = self.refusal(&request.topic_id, request.partition, -1) {
-                    return Err(status_from_error(refusal));
+                if let Some(rejection) = self.rejection(&request.topic_id, request.partition, -1) {
+                    return Err(status_from_error(rejection));
                 }
                 self.run_scripted("describe_producers", |state| {
                     let producers = state.coordination.producers.get(&request.partition).cloned().unwrap_or_default();

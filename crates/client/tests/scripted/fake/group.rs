@@ -175,7 +175,7 @@ impl FakeGroup {
                 end_offset: 100,
                 lag: u64::try_from(100 - next_offset).ok(),
                 member_id: holder(&key).map(|(id, _)| id.clone()).unwrap_or_default(),
-                stands_still: committed.offset < 0,
+                is_stalled: committed.offset < 0,
                 committed: Some(committed),
             }
         };

@@ -19,7 +19,7 @@ impl Insight for Broker {
             Some(Subject::Broker(id)) => format!("broker {id}"),
         };
         let finding = v1::Finding {
-            code: "writes_refused".into(),
+            code: "writes_rejected".into(),
             severity: v1::Severity::Outage.into(),
             subjects: vec![subject],
             since_ms: Some(1000),
@@ -46,13 +46,13 @@ impl Insight for Broker {
         self.scripted_admin()?;
         let broker = v1::BrokerActivity {
             broker_id: 1,
-            standing: v1::BrokerStanding::InService.into(),
+            status: v1::BrokerStatus::Online.into(),
             produce_p99_us: Some(1500),
             ..Default::default()
         };
         let topic = v1::TopicActivity { topic: "t".into(), size_bytes: 7, ..Default::default() };
-        let group = v1::GroupActivity { group_id: "g".into(), closing_per_second: Some(-2.5), ..Default::default() };
-        let answer = v1::DescribeActivityResponse { brokers: vec![broker], topics: vec![topic], groups: vec![group] };
-        Ok(Response::new(answer))
+        let group = v1::GroupActivity { group_id: "g".into(), catch_up_rate: Some(-2.5), ..Default::default() };
+        let response = v1::DescribeActivityResponse { brokers: vec![broker], topics: vec![topic], groups: vec![group] };
+        Ok(Response::new(response))
     }
 }

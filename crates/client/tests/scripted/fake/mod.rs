@@ -30,7 +30,7 @@ pub enum OnProduce {
     /// Appends and answers.
     Accept,
     /// Answers every partition with this error; nothing is appended.
-    Refuse(v1::Error),
+    Reject(v1::Error),
     /// Appends, then answers with this error.
     AppendThenFail(v1::Error),
     /// Appends, and ends the stream without an answer.
@@ -47,9 +47,9 @@ pub enum OnProduce {
 #[derive(Debug, Clone)]
 pub enum OnFetch {
     Serve,
-    Refuse(v1::Error),
+    Reject(v1::Error),
     /// Answers with records that have one wrong bit.
-    Damage,
+    Corruption,
     /// Answers that the log has diverged from what the client read.
     Diverge {
         leader_epoch: i32,

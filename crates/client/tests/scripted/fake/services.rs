@@ -24,7 +24,7 @@ use v1::metadata_server::{Metadata, MetadataServer};
 
 use super::{CLUSTER, Fake, OnFetch, OnProduce, error};
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[derive(Clone)]
 pub(super) struct Broker {
@@ -111,7 +111,7 @@ impl Broker {
     }
 
     /// Returns why this broker can't serve the partition. `None` if it can.
-    pub(super) fn refusal(&self, topic_id: &[u8], partition: u32, epoch: i32) -> Option<v1::Error> {
+    pub(super) fn rejection(&self, topic_id: &[u8], partition: u32, epoch: i32) -> Option<v1::Error> {
         let state = self.fake.lock();
         let Some(topic) = state.topics.values().find(|topic| topic.topic_id == topic_id) else {
             return Some(error(ErrorCode::UnknownTopicId));
@@ -120,16 +120,16 @@ impl Broker {
         if known.leader == Some(self.id) {
             return (epoch >= 0 && epoch < known.leader_epoch).then(|| error(ErrorCode::FencedLeaderEpoch));
         }
-        let mut refusal = error(ErrorCode::NotLeader);
+        let mut rejection = error(ErrorCode::NotLeader);
         if let Some(leader) = known.leader.filter(|_| state.names_leader) {
-            refusal.leader = Some(v1::LeaderHint {
+            rejection.leader = Some(v1::LeaderHint {
                 node_id: leader.into(),
                 host: "127.0.0.1".into(),
                 port: state.ports[&leader].into(),
                 leader_epoch: known.leader_epoch,
             });
         }
-        Some(refusal)
+        Some(rejection)
     }
 
     fn append(&self, request: &v1::ProduceRequest) -> Vec<v1::ProducePartitionResult> {
@@ -140,7 +140,7 @@ impl Broker {
                 log_append_time_ms: -1,
                 ..Default::default()
             };
-            result.error = self.refusal(&partition.topic_id, partition.partition, partition.leader_epoch);
+            result.error = self.rejection(&partition.topic_id, partition.partition, partition.leader_epoch);
             if result.error.is_none() {
                 let mut state = self.fake.lock();
                 if let Some(fault) = state.forbidden.as_ref().and_then(|value| fault(&partition.records, value)) {
@@ -166,14 +166,14 @@ impl Broker {
     async fn produce_one(
         &self,
         request: v1::ProduceRequest,
-        answers: &mpsc::UnboundedSender<Result<v1::ProduceResponse, Status>>,
+        responses: &mpsc::UnboundedSender<Result<v1::ProduceResponse, Status>>,
     ) -> bool {
         let action = {
             let mut state = self.fake.lock();
             state.produced.push((self.id, request.clone()));
             state.on_produce.pop_front().unwrap_or(OnProduce::Accept)
         };
-        let refused = |error: v1::Error| {
+        let rejected = |error: v1::Error| {
             let one = |partition: &v1::ProducePartition| v1::ProducePartitionResult {
                 topic_id: partition.topic_id.clone(),
                 partition: partition.partition,
@@ -184,10 +184,10 @@ impl Broker {
         };
         let partitions = match action {
             OnProduce::Accept => self.append(&request),
-            OnProduce::Refuse(error) => refused(error),
+            OnProduce::Reject(error) => rejected(error),
             OnProduce::AppendThenFail(error) => {
                 self.append(&request);
-                refused(error)
+                rejected(error)
             }
             OnProduce::AppendThenDrop => {
                 self.append(&request);
@@ -196,11 +196,11 @@ impl Broker {
             OnProduce::Drop => return false,
             OnProduce::Ignore => return true,
             OnProduce::Hold => {
-                let (broker, answers) = (self.clone(), answers.clone());
+                let (broker, responses) = (self.clone(), responses.clone());
                 tokio::spawn(async move {
                     let _ = broker.fake.held.subscribe().wait_for(|held| !held).await;
                     let partitions = broker.append(&request);
-                    let _ = answers.send(Ok(v1::ProduceResponse {
+                    let _ = responses.send(Ok(v1::ProduceResponse {
                         request_id: request.request_id,
                         partitions,
                         error: None,
@@ -210,12 +210,12 @@ impl Broker {
             }
         };
         if request.acks != i32::from(v1::Acks::None) {
-            let _ = answers.send(Ok(v1::ProduceResponse { request_id: request.request_id, partitions, error: None }));
+            let _ = responses.send(Ok(v1::ProduceResponse { request_id: request.request_id, partitions, error: None }));
         }
         true
     }
 
-    fn fetch_now(&self, request: &v1::FetchRequest, damage: bool) -> Vec<v1::FetchPartitionResult> {
+    fn fetch_now(&self, request: &v1::FetchRequest, corruption: bool) -> Vec<v1::FetchPartitionResult> {
         let mut results = Vec::new();
         for partition in &request.partitions {
             let mut result = v1::FetchPartitionResult {
@@ -223,12 +223,12 @@ impl Broker {
                 partition: partition.partition,
                 ..Default::default()
             };
-            result.error = self.refusal(&partition.topic_id, partition.partition, partition.leader_epoch);
+            result.error = self.rejection(&partition.topic_id, partition.partition, partition.leader_epoch);
             let state = self.fake.lock();
             if let Some(preferred) = state.preferred.filter(|_| !request.rack.is_empty()) {
                 if preferred == self.id {
                     result.error = None;
-                } else if result.error.is_none() && !partition.not_elsewhere {
+                } else if result.error.is_none() && !partition.no_redirect {
                     result.preferred_replica = Some(preferred);
                     results.push(result);
                     continue;
@@ -240,7 +240,7 @@ impl Broker {
                     result.error = Some(error(ErrorCode::OffsetOutOfRange).with_valid_offsets(log.start, log.end()));
                 } else {
                     let mut bytes = log.read(partition.fetch_offset, partition.max_bytes as usize);
-                    if damage && let Some(last) = bytes.last_mut() {
+                    if corruption && let Some(last) = bytes.last_mut() {
                         *last ^= 1;
                     }
                     result.records = bytes.into();
@@ -262,18 +262,18 @@ impl Broker {
     async fn fetch_one(
         &self,
         request: v1::FetchRequest,
-        answers: &mpsc::UnboundedSender<Result<v1::FetchResponse, Status>>,
+        responses: &mpsc::UnboundedSender<Result<v1::FetchResponse, Status>>,
     ) -> bool {
         let action = {
             let mut state = self.fake.lock();
             state.fetched.push((self.id, request.clone()));
             state.on_fetch.pop_front().unwrap_or(OnFetch::Serve)
         };
-        let answer = |partitions, error| v1::FetchResponse { request_id: request.request_id, partitions, error };
+        let response = |partitions, error| v1::FetchResponse { request_id: request.request_id, partitions, error };
         match action {
             OnFetch::Drop => return false,
-            OnFetch::Refuse(error) => {
-                let _ = answers.send(Ok(answer(Vec::new(), Some(error))));
+            OnFetch::Reject(error) => {
+                let _ = responses.send(Ok(response(Vec::new(), Some(error))));
             }
             OnFetch::Diverge { leader_epoch, end_offset } => {
                 let one = |partition: &v1::FetchPartition| v1::FetchPartitionResult {
@@ -282,11 +282,11 @@ impl Broker {
                     diverging: Some(v1::EpochEndOffset { leader_epoch, end_offset }),
                     ..Default::default()
                 };
-                let _ = answers.send(Ok(answer(request.partitions.iter().map(one).collect(), None)));
+                let _ = responses.send(Ok(response(request.partitions.iter().map(one).collect(), None)));
             }
-            OnFetch::Serve | OnFetch::Damage => {
-                let (broker, answers) = (self.clone(), answers.clone());
-                let damage = matches!(action, OnFetch::Damage);
+            OnFetch::Serve | OnFetch::Corruption => {
+                let (broker, responses) = (self.clone(), responses.clone());
+                let corruption = matches!(action, OnFetch::Corruption);
                 tokio::spawn(async move {
                     let waiting = async {
                         let mut changed = broker.fake.changed.subscribe();
@@ -294,7 +294,7 @@ impl Broker {
                             let grown = broker.fake.grown.notified();
                             tokio::pin!(grown);
                             grown.as_mut().enable();
-                            let found = broker.fetch_now(&request, damage);
+                            let found = broker.fetch_now(&request, corruption);
                             if !found.is_empty() {
                                 return found;
                             }
@@ -304,7 +304,7 @@ impl Broker {
                     let wait = Duration::from_millis(request.max_wait_ms.into());
                     let partitions = tokio::time::timeout(wait, waiting).await.unwrap_or_default();
                     let id = request.request_id;
-                    let _ = answers.send(Ok(v1::FetchResponse { request_id: id, partitions, error: None }));
+                    let _ = responses.send(Ok(v1::FetchResponse { request_id: id, partitions, error: None }));
                 });
             }
         }
@@ -316,11 +316,11 @@ impl Broker {
         &self,
         mut requests: Streaming<Q>,
         one: impl Fn(Self, Q, mpsc::UnboundedSender<Result<A, Status>>) -> F + Send + 'static,
-    ) -> Response<Answers<A>>
+    ) -> Response<Responses<A>>
     where
         F: Future<Output = bool> + Send,
     {
-        let (answers, receiver) = mpsc::unbounded_channel();
+        let (responses, receiver) = mpsc::unbounded_channel();
         let broker = self.clone();
         tokio::spawn(async move {
             let mut changed = broker.fake.changed.subscribe();
@@ -328,25 +328,25 @@ impl Broker {
                 tokio::select! {
                     request = requests.next() => {
                         let Some(Ok(request)) = request else { return };
-                        if !one(broker.clone(), request, answers.clone()).await {
-                            let _ = answers.send(Err(Status::unavailable("scripted end of the stream")));
+                        if !one(broker.clone(), request, responses.clone()).await {
+                            let _ = responses.send(Err(Status::unavailable("scripted end of the stream")));
                             return;
                         }
                     }
                     _ = changed.changed() => if !broker.is_alive() {
-                        let _ = answers.send(Err(Status::unavailable("killed")));
+                        let _ = responses.send(Err(Status::unavailable("killed")));
                         return;
                     },
                 }
             }
         });
-        let answers = UnboundedReceiverStream::new(receiver);
+        let responses = UnboundedReceiverStream::new(receiver);
         // The answers end after the first error.
-        let answers = answers.scan(false, |ended, answer: Result<A, Status>| {
-            let over = std::mem::replace(ended, answer.is_err());
-            futures::future::ready(if over { None } else { Some(answer) })
+        let responses = responses.scan(false, |ended, response: Result<A, Status>| {
+            let over = std::mem::replace(ended, response.is_err());
+            futures::future::ready(if over { None } else { Some(response) })
         });
-        Response::new(Box::pin(answers))
+        Response::new(Box::pin(responses))
     }
 }
 
@@ -366,7 +366,7 @@ impl Metadata for Broker {
         Ok(Response::new(self.image(&request.into_inner().topics)))
     }
 
-    type WatchMetadataStream = Answers<v1::MetadataUpdate>;
+    type WatchMetadataStream = Responses<v1::MetadataUpdate>;
 
     async fn watch_metadata(
         &self,
@@ -386,25 +386,25 @@ impl Metadata for Broker {
 
 #[tonic::async_trait]
 impl Data for Broker {
-    type ProduceStream = Answers<v1::ProduceResponse>;
+    type ProduceStream = Responses<v1::ProduceResponse>;
     async fn produce(
         &self,
         requests: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
         let open = OpenStream::new(&self.fake);
-        Ok(self.serve(requests.into_inner(), move |broker, request, answers| {
+        Ok(self.serve(requests.into_inner(), move |broker, request, responses| {
             let _ = &open;
-            async move { broker.produce_one(request, &answers).await }
+            async move { broker.produce_one(request, &responses).await }
         }))
     }
 
-    type FetchStream = Answers<v1::FetchResponse>;
+    type FetchStream = Responses<v1::FetchResponse>;
     async fn fetch(
         &self,
         requests: Request<Streaming<v1::FetchRequest>>,
     ) -> Result<Response<Self::FetchStream>, Status> {
-        Ok(self.serve(requests.into_inner(), |broker, request, answers| async move {
-            broker.fetch_one(request, &answers).await
+        Ok(self.serve(requests.into_inner(), |broker, request, responses| async move {
+            broker.fetch_one(request, &responses).await
         }))
     }
 
@@ -420,7 +420,7 @@ impl Data for Broker {
                 timestamp_ms: -1,
                 ..Default::default()
             };
-            result.error = self.refusal(&asked.topic_id, asked.partition, asked.leader_epoch);
+            result.error = self.rejection(&asked.topic_id, asked.partition, asked.leader_epoch);
             if result.error.is_none() {
                 let mut state = self.fake.lock();
                 let log = state.logs.entry((asked.topic_id.to_vec(), asked.partition)).or_default();

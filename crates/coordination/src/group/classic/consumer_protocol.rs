@@ -174,14 +174,14 @@ mod tests {
         }
 
         #[test]
-        fn t47_arbitrary_bytes_cause_no_panic_and_no_large_allocation(
+        fn arbitrary_bytes_cause_no_panic_and_no_large_allocation(
             bytes in proptest::collection::vec(any::<u8>(), 0..64),
         ) {
             let _ = (parse_topics(&bytes), parse_assignment(&bytes), parse_subscription(&bytes));
         }
 
         #[test]
-        fn t47_false_lengths_cause_no_panic_and_no_large_allocation(
+        fn false_lengths_cause_no_panic_and_no_large_allocation(
             count in any::<i32>(), rest in proptest::collection::vec(any::<u8>(), 0..16),
         ) {
             let mut bytes = vec![0, 1];

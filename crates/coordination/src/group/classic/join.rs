@@ -97,17 +97,17 @@ impl ClassicOperation<'_> {
         self.group.check_member(self.id, &member, request.instance.as_ref())?;
         let is_same = self.group.members.get(&member).is_some_and(|known| known.protocols == request.protocols);
         let leads = self.group.leader.as_ref() == Some(&member);
-        let is_answered = match self.group.phase {
+        let is_completed = match self.group.phase {
             // The answer to the member's last join was lost, so it is repeated.
             RebalancePhase::Completing => is_same,
             // A follower gets the same answer again. A leader joins again because it wants to assign anew.
             RebalancePhase::Stable => is_same && !leads,
             RebalancePhase::Empty | RebalancePhase::Preparing { .. } => false,
         };
-        if is_answered {
+        if is_completed {
             self.restart_session(&member);
-            let answer = self.group.join_answer(&member, false);
-            self.reply(request_id, Ok(Response::Joined(answer)));
+            let response = self.group.join_response(&member, false);
+            self.reply(request_id, Ok(Response::Joined(response)));
             return Ok(());
         }
         let assignment = self.group.members.get(&member).map(|known| known.assignment.clone()).unwrap_or_default();
@@ -167,8 +167,8 @@ impl ClassicOperation<'_> {
         if self.group.phase == RebalancePhase::Stable && is_same && self.group.elect_protocol() == self.group.protocol {
             self.restart_session(&member);
             self.write_group();
-            let answer = self.group.join_answer(&member, true);
-            return self.reply(request_id, Ok(Response::Joined(answer)));
+            let response = self.group.join_response(&member, true);
+            return self.reply(request_id, Ok(Response::Joined(response)));
         }
         if is_new {
             self.group.new_members.insert(member.clone());

@@ -43,7 +43,7 @@ use highwater_types::{GroupId, InstanceId, MemberId};
 
 pub(super) use self::record::{ProtocolValue, encode_group, parse_group};
 pub use self::request::{
-    JoinAnswer, JoinRequest, JoinedMember, LeavingMember, LeftMember, Protocol, SyncAnswer, SyncRequest,
+    JoinReply, JoinRequest, JoinedMember, LeavingMember, LeftMember, Protocol, SyncReply, SyncRequest,
 };
 use self::state::WaitingRequest;
 pub(super) use self::state::{ClassicGroup, ClassicMember, StoredClassicGroup};

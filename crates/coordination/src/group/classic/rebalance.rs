@@ -22,7 +22,7 @@ impl ClassicOperation<'_> {
     fn start_rebalance(&mut self) {
         let was_empty = self.group.phase == RebalancePhase::Empty;
         if self.group.phase == RebalancePhase::Completing {
-            self.refuse_waiting_syncs();
+            self.reject_waiting_syncs();
         }
         self.group.unsynced.clear();
         self.timers.set(self.id, Timer::Sync, None);
@@ -39,7 +39,7 @@ impl ClassicOperation<'_> {
 
     /// Refuses the syncs that wait for an assignment. The leader's assignment would be for members that have changed
     /// since.
-    fn refuse_waiting_syncs(&mut self) {
+    fn reject_waiting_syncs(&mut self) {
         let syncs = self.group.waiting_requests.iter().filter(|(_, wait)| matches!(wait, WaitingRequest::Sync(_)));
         let syncs: Vec<_> = syncs.map(|(member, wait)| (member.clone(), wait.request_id())).collect();
         for (member, request_id) in syncs {
@@ -113,8 +113,8 @@ impl ClassicOperation<'_> {
         let joins: Vec<_> = std::mem::take(&mut self.group.waiting_requests).into_iter().collect();
         for (member, wait) in joins {
             self.restart_session(&member);
-            let answer = self.group.join_answer(&member, false);
-            self.reply(wait.request_id(), Ok(Response::Joined(answer)));
+            let response = self.group.join_response(&member, false);
+            self.reply(wait.request_id(), Ok(Response::Joined(response)));
             self.group.unsynced.insert(member);
         }
         self.expect_syncs();

@@ -38,7 +38,7 @@ pub struct JoinRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JoinAnswer {
+pub struct JoinReply {
     pub generation: Generation,
     pub protocol_type: String,
     pub protocol: String,
@@ -72,7 +72,7 @@ pub struct SyncRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SyncAnswer {
+pub struct SyncReply {
     pub protocol_type: String,
     pub protocol: String,
     pub assignment: Bytes,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use highwater_types::{Generation, GroupId, InstanceId, MemberId};
 
 use super::super::Error;
-use super::{JoinAnswer, JoinRequest, JoinedMember, Protocol, SyncAnswer};
+use super::{JoinReply, JoinRequest, JoinedMember, Protocol, SyncReply};
 use crate::RequestId;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -296,7 +296,7 @@ impl ClassicGroup {
     }
 
     /// Returns the answer to a member's join. Only the leader gets the list of members.
-    pub(super) fn join_answer(&self, member: &MemberId, skip_assignment: bool) -> JoinAnswer {
+    pub(super) fn join_response(&self, member: &MemberId, skip_assignment: bool) -> JoinReply {
         let leader = self.leader.clone().unwrap_or_else(|| member.clone());
         let leads = leader == *member;
         let one = |(id, it): (&MemberId, &Arc<ClassicMember>)| JoinedMember {
@@ -304,7 +304,7 @@ impl ClassicGroup {
             instance: it.instance.clone(),
             metadata: it.metadata(&self.protocol),
         };
-        JoinAnswer {
+        JoinReply {
             generation: Generation::new(self.generation),
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
@@ -315,8 +315,8 @@ impl ClassicGroup {
         }
     }
 
-    pub(super) fn sync_answer(&self, member: &MemberId) -> SyncAnswer {
-        SyncAnswer {
+    pub(super) fn sync_response(&self, member: &MemberId) -> SyncReply {
+        SyncReply {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             assignment: self.members.get(member).map(|it| it.assignment.clone()).unwrap_or_default(),

@@ -42,8 +42,8 @@ impl ClassicOperation<'_> {
             RebalancePhase::Stable => {
                 self.mark_synced(&request.member);
                 self.restart_session(&request.member);
-                let answer = self.group.sync_answer(&request.member);
-                self.reply(request_id, Ok(Response::Synced(answer)));
+                let response = self.group.sync_response(&request.member);
+                self.reply(request_id, Ok(Response::Synced(response)));
                 Ok(())
             }
         }
@@ -67,8 +67,8 @@ impl ClassicOperation<'_> {
         self.write_group();
         for (member, wait) in std::mem::take(&mut self.group.waiting_requests) {
             self.restart_session(&member);
-            let answer = self.group.sync_answer(&member);
-            self.reply(wait.request_id(), Ok(Response::Synced(answer)));
+            let response = self.group.sync_response(&member);
+            self.reply(wait.request_id(), Ok(Response::Synced(response)));
         }
     }
 

@@ -83,7 +83,7 @@ impl GroupShard {
         let ((), out) = self.with_classic_group(now, id, |operation| operation.resume());
         debug_assert!(
             out.records.is_empty() && out.replies.is_empty(),
-            "no request waits, so there is nothing to write or to answer"
+            "no request waits, so there is nothing to write or to send"
         );
         Some(record::classic(id, Some(&stored)))
     }

@@ -11,7 +11,7 @@ use super::super::shard::GroupShard;
 use super::super::state::{ClassicMemberSettings, Group, Member};
 use super::super::subscription::CompiledSubscription;
 use super::super::timers::Timer;
-use super::super::{Error, JoinAnswer, JoinRequest, Request, Response, SyncAnswer, SyncRequest, record};
+use super::super::{Error, JoinReply, JoinRequest, Request, Response, SyncReply, SyncRequest, record};
 use super::{CONSUMER, ConsumerSubscription, existing_partitions, parse_protocols};
 use crate::{CoordinatorRecord, Now};
 
@@ -98,7 +98,7 @@ impl GroupShard {
             self.timers.set(&id, Timer::Rebalance(member.clone()), None);
         }
         self.start_rebalance_timer(now, &id, &member, &joined);
-        let answer = JoinAnswer {
+        let response = JoinReply {
             generation: Generation::new(joined.epoch.get()),
             protocol_type: CONSUMER.to_owned(),
             protocol: joined.preferred_protocol(),
@@ -108,7 +108,7 @@ impl GroupShard {
             skip_assignment: false,
             members: Vec::new(),
         };
-        Ok((Response::Joined(answer), record::changes(&id, &before, &after)))
+        Ok((Response::Joined(response), record::changes(&id, &before, &after)))
     }
 
     /// Checks the parts of a join request that do not depend on the sender's identity. Returns the sender's
@@ -202,12 +202,12 @@ impl GroupShard {
         if known.revoking.is_empty() {
             self.timers.set(&request.group, Timer::Rebalance(request.member.clone()), None);
         }
-        let answer = SyncAnswer {
+        let response = SyncReply {
             protocol_type: CONSUMER.to_owned(),
             protocol: request.protocol.clone().unwrap_or_else(|| known.preferred_protocol()),
             assignment: known.encoded_assignment(&self.topics),
         };
-        Ok((Response::Synced(answer), Vec::new()))
+        Ok((Response::Synced(response), Vec::new()))
     }
 
     fn translated_heartbeat(

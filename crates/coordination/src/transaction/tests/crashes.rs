@@ -134,8 +134,8 @@ fn run(result: TransactionResult, crashes: &[(Step, CrashPoint)]) {
             };
             let id = run.id.clone();
             let producer = run.producer.unwrap();
-            let refused = run.coordinator.end(&id, producer, other).unwrap_err();
-            assert_eq!(refused.code(), ErrorCode::InvalidTransactionState);
+            let rejected = run.coordinator.end(&id, producer, other).unwrap_err();
+            assert_eq!(rejected.code(), ErrorCode::InvalidTransactionState);
         }
     }
     let producer = run.producer.unwrap();
@@ -147,7 +147,7 @@ fn run(result: TransactionResult, crashes: &[(Step, CrashPoint)]) {
 }
 
 #[test]
-fn trap_36_every_step_survives_a_crash_of_its_coordinator() {
+fn every_step_survives_a_crash_of_its_coordinator() {
     let points: Vec<_> = STEPS.iter().flat_map(|step| CRASH_POINTS.map(|crash_point| (*step, crash_point))).collect();
     for result in [TransactionResult::Commit, TransactionResult::Abort] {
         run(result, &[]);

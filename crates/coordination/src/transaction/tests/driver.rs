@@ -76,7 +76,7 @@ impl Coordinator {
         let effects = self.shard.handle(self.now, request_id, request);
         let others: Vec<_> =
             effects.replies.iter().map(|(request_id, _)| *request_id).filter(|&it| it != request_id).collect();
-        assert!(effects.replies.len() <= others.len() + 1, "{request_id:?} has two answers");
+        assert!(effects.replies.len() <= others.len() + 1, "{request_id:?} has two responses");
         if effects.replies.len() == others.len() {
             self.waiting.insert(request_id);
         }
@@ -96,7 +96,7 @@ impl Coordinator {
         while self.held_effects.front().is_some_and(|(end, _)| *end <= self.committed) {
             let (_, (replies, actions)) = self.held_effects.pop_front().unwrap();
             for (request_id, reply) in replies {
-                assert!(self.replies.insert(request_id, reply).is_none(), "{request_id:?} is answered twice");
+                assert!(self.replies.insert(request_id, reply).is_none(), "{request_id:?} gets two responses");
             }
             self.actions.extend(actions);
         }

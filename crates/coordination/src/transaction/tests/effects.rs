@@ -10,7 +10,7 @@ use super::driver::{Coordinator, Reply, id, identity, partition};
 use crate::{CoordinatorRecord, ProducerIdentity, Shard};
 
 fn code(reply: Reply) -> ErrorCode {
-    reply.expect_err("refused").code()
+    reply.expect_err("rejected").code()
 }
 
 fn open(coordinator: &mut Coordinator, id: &TransactionalId) -> ProducerIdentity {
@@ -20,7 +20,7 @@ fn open(coordinator: &mut Coordinator, id: &TransactionalId) -> ProducerIdentity
 }
 
 #[test]
-fn a_commit_is_answered_when_prepared_and_complete_when_every_marker_is_reported() {
+fn a_commit_gets_a_response_when_prepared_and_complete_when_every_marker_is_reported() {
     let mut c = Coordinator::new();
     let id = id("orders");
     let producer = open(&mut c, &id);
@@ -63,7 +63,7 @@ fn a_commit_is_answered_when_prepared_and_complete_when_every_marker_is_reported
 }
 
 #[test]
-fn trap_34_a_repeated_end_gets_the_same_answer_and_another_result_is_refused() {
+fn a_repeated_end_gets_the_same_response_and_another_result_is_rejected() {
     let mut c = Coordinator::new();
     let id = id("orders");
     let producer = open(&mut c, &id);
@@ -79,7 +79,7 @@ fn trap_34_a_repeated_end_gets_the_same_answer_and_another_result_is_refused() {
 }
 
 #[test]
-fn trap_34_a_delayed_end_never_ends_the_next_transaction() {
+fn a_delayed_end_never_ends_the_next_transaction() {
     let mut c = Coordinator::new();
     let id = id("orders");
     let producer = open(&mut c, &id);
@@ -96,7 +96,7 @@ fn trap_34_a_delayed_end_never_ends_the_next_transaction() {
 }
 
 #[test]
-fn trap_34_the_next_transaction_can_not_begin_while_markers_are_written() {
+fn the_next_transaction_can_not_begin_while_markers_are_written() {
     let mut c = Coordinator::new();
     let id = id("orders");
     let producer = open(&mut c, &id);
@@ -111,7 +111,7 @@ fn trap_34_the_next_transaction_can_not_begin_while_markers_are_written() {
 }
 
 #[test]
-fn trap_35_a_repeated_init_gets_the_same_answer() {
+fn a_repeated_init_gets_the_same_response() {
     let mut c = Coordinator::new();
     let id = id("orders");
     let first = c.producer(&id, None);
@@ -184,9 +184,9 @@ fn a_transaction_that_exceeds_its_timeout_is_aborted_and_its_producer_is_told() 
     };
     assert_eq!((partitions.len(), *marker), (3, identity(1001, 1)));
 
-    let refused = c.end(&id, producer, Commit).unwrap_err();
-    assert_eq!(refused, Error::TimedOut { id: id.clone(), found: producer.epoch, timeout_ms: 60_000 });
-    assert_eq!(refused.code(), ErrorCode::InvalidProducerEpoch);
+    let rejected = c.end(&id, producer, Commit).unwrap_err();
+    assert_eq!(rejected, Error::TimedOut { id: id.clone(), found: producer.epoch, timeout_ms: 60_000 });
+    assert_eq!(rejected.code(), ErrorCode::InvalidProducerEpoch);
     assert_eq!(code(c.add(&id, producer, &[partition(0)])), ErrorCode::InvalidProducerEpoch);
     c.complete();
     assert_eq!(code(c.end(&id, producer, Commit)), ErrorCode::InvalidProducerEpoch);
@@ -226,7 +226,7 @@ fn a_coordinator_whose_clock_is_behind_gives_a_transaction_no_more_than_its_time
 }
 
 #[test]
-fn trap_34_ending_a_transaction_without_partitions_bumps_the_epoch() {
+fn ending_a_transaction_without_partitions_bumps_the_epoch() {
     for result in [Commit, Abort] {
         let mut c = Coordinator::new();
         let id = id("orders");
@@ -283,7 +283,7 @@ fn a_producer_gets_a_new_id_when_its_epochs_are_used_up() {
 }
 
 #[test]
-fn trap_36_a_new_coordinator_has_the_markers_written_with_its_own_epoch() {
+fn a_new_coordinator_has_the_markers_written_with_its_own_epoch() {
     let mut c = Coordinator::new();
     let id = id("orders");
     let producer = open(&mut c, &id);
@@ -331,7 +331,7 @@ fn verifying_partitions_adds_none() {
 }
 
 #[test]
-fn trap_39_idle_transactional_ids_expire_and_unfinished_transactions_do_not() {
+fn idle_transactional_ids_expire_and_unfinished_transactions_do_not() {
     let mut c = Coordinator::new();
     let idle = id("idle");
     let busy = id("busy");
@@ -356,7 +356,7 @@ fn trap_39_idle_transactional_ids_expire_and_unfinished_transactions_do_not() {
 }
 
 #[test]
-fn transaction_timeouts_out_of_bounds_are_refused() {
+fn transaction_timeouts_out_of_bounds_are_rejected() {
     let mut c = Coordinator::new();
     for timeout_ms in [0, 15 * 60 * 1000 + 1] {
         let request = Request::InitProducerId {
@@ -407,7 +407,7 @@ fn records_of_unknown_kinds_are_ignored_and_corrupt_ones_are_reported() {
 }
 
 #[test]
-fn a_full_coordinator_refuses_new_ids_and_serves_those_of_its_log() {
+fn a_full_coordinator_rejects_new_ids_and_serves_those_of_its_log() {
     let mut c = Coordinator::new();
     let [one, two, new] = ["one", "two", "new"].map(id);
     c.producer(&one, None);

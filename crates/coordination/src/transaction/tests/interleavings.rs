@@ -20,7 +20,7 @@ const PARTITIONS: u32 = 4;
 enum Event {
     Init {
         client: usize,
-        anew: bool,
+        from_scratch: bool,
     },
     Add {
         client: usize,
@@ -62,7 +62,7 @@ enum Event {
 fn event() -> impl Strategy<Value = Event> {
     let client = 0..CLIENTS;
     prop_oneof![
-        2 => (client.clone(), any::<bool>()).prop_map(|(client, anew)| Event::Init { client, anew }),
+        2 => (client.clone(), any::<bool>()).prop_map(|(client, from_scratch)| Event::Init { client, from_scratch }),
         6 => (client.clone(), 1..1_u32 << PARTITIONS).prop_map(|(client, mask)| Event::Add { client, mask }),
         4 => (client.clone(), any::<bool>()).prop_map(|(client, commit)| Event::End { client, commit }),
         3 => client.prop_map(|client| Event::Retry { client }),
@@ -148,8 +148,8 @@ impl World {
 
     fn apply(&mut self, event: Event) {
         match event {
-            Event::Init { client, anew } => {
-                let current = self.clients[client].producer.filter(|_| !anew);
+            Event::Init { client, from_scratch } => {
+                let current = self.clients[client].producer.filter(|_| !from_scratch);
                 let request = self.coordinator.init_request(&id_of(client), current);
                 self.send(client, request);
             }
@@ -209,9 +209,9 @@ impl World {
 
     /// Checks the answers and actions that the coordinator has released since the last call.
     fn observe(&mut self) {
-        let answered: Vec<_> =
+        let responded: Vec<_> =
             self.asked.keys().filter(|request_id| self.coordinator.replies.contains_key(request_id)).copied().collect();
-        for request_id in answered {
+        for request_id in responded {
             let (client, request) = self.asked.remove(&request_id).unwrap();
             if let Ok(response) = self.coordinator.replies[&request_id].clone() {
                 self.acknowledged(client, request_id, &request, &response);
@@ -289,7 +289,7 @@ impl World {
     fn check(&self, of: ProducerIdentity) {
         let known = &self.transactions[&of];
         if let (Some(acknowledged), Some((marked, _))) = (known.acknowledged, &known.marked) {
-            assert_eq!(acknowledged, *marked, "{of:?}: the markers contradict the answer");
+            assert_eq!(acknowledged, *marked, "{of:?}: the markers contradict the response");
         }
     }
 

@@ -11,7 +11,7 @@ use super::driver::{Coordinator, Reply, add_request, id, partition};
 use crate::ProducerIdentity;
 
 fn code(reply: Reply) -> ErrorCode {
-    reply.expect_err("refused").code()
+    reply.expect_err("rejected").code()
 }
 
 fn begin(c: &mut Coordinator, id: &TransactionalId) -> ProducerIdentity {
@@ -92,7 +92,7 @@ fn an_early_addition_waits_at_most_3_s_and_is_lost_with_the_coordinator() {
     assert_eq!(
         code(c.add(&id, other, &[partition(0)])),
         ErrorCode::ProducerFenced,
-        "a fenced producer is refused at once"
+        "a fenced producer is rejected at once"
     );
     c.crash(0);
     c.complete();
@@ -101,7 +101,7 @@ fn an_early_addition_waits_at_most_3_s_and_is_lost_with_the_coordinator() {
 }
 
 #[test]
-fn a_repeated_end_gets_the_same_answer_and_another_result_is_refused() {
+fn a_repeated_end_gets_the_same_response_and_another_result_is_rejected() {
     let mut c = Coordinator::new();
     let id = id("orders");
     let producer = begin(&mut c, &id);

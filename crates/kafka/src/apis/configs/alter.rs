@@ -118,7 +118,7 @@ async fn alter<C>(
 ) -> Vec<(i8, StrBytes, Result<(), ItemError>)> {
     let duplicates = duplicates(resources.iter().map(|(resource_type, name, _)| (*resource_type, name.clone())));
     let alter_one = |(resource_type, name, configs): (i8, StrBytes, C)| {
-        let change = check_right(call, resource_type, &name).and_then(|()| match resource_type {
+        let change = check_permission(call, resource_type, &name).and_then(|()| match resource_type {
             _ if duplicates.contains(&(resource_type, name.clone())) => {
                 Err(ItemError::invalid(format!("the request has the configs of {:?} more than once", &*name)))
             }
@@ -138,7 +138,7 @@ async fn alter<C>(
 }
 
 /// Fails if the client may not change the configs of a resource. This check precedes all others on the resource.
-fn check_right(call: &Call, resource_type: i8, name: &str) -> Result<(), ItemError> {
+fn check_permission(call: &Call, resource_type: i8, name: &str) -> Result<(), ItemError> {
     match resource_type {
         TOPIC => Ok(call.check_topic(Operation::AlterConfigs, name)?),
         BROKER => Ok(call.access().check_cluster(&call.caller(), Operation::AlterConfigs)?),
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_that_does_not_fit_the_config_is_refused() {
+    fn an_operation_that_does_not_fit_the_config_is_rejected() {
         let error = |change: Change| incremental_change("t", &[change], false).unwrap_err().error;
         assert_eq!(error(change(APPEND, "retention.ms", Some("5"))), ResponseError::InvalidConfig);
         assert_eq!(error(change(SET, "retention.ms", None)), ResponseError::InvalidRequest);

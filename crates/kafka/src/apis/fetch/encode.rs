@@ -9,7 +9,7 @@ use highwater_types::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 
-use super::session::{PartitionToFetch, RefusedFetch, TopicKey};
+use super::session::{PartitionToFetch, RejectedFetch, TopicKey};
 use super::{FetchResult, FetchedPartition, TOPIC_IDS_SINCE};
 use crate::apis::topics::{self, LeaderHint};
 use crate::apis::{Call, CloseConnection, ResponseBytes};
@@ -25,23 +25,27 @@ const SESSIONS_SINCE: i16 = 7;
 const LEADER_ENDPOINTS_SINCE: i16 = 16;
 
 /// Encodes the response to a request that is refused as a whole.
-pub(super) fn error_response(call: &Call, refused: &RefusedFetch) -> Result<ResponseBytes, CloseConnection> {
-    call.listener.metrics.count_error(ApiKey::Fetch, refused.error.code());
-    encode_refusal(call.reply_header(), call.version, refused)
+pub(super) fn error_response(call: &Call, rejected: &RejectedFetch) -> Result<ResponseBytes, CloseConnection> {
+    call.listener.metrics.count_error(ApiKey::Fetch, rejected.error.code());
+    encode_rejection(call.reply_header(), call.version, rejected)
 }
 
 /// Versions without an error code for the whole request have it in each partition, as in Kafka. Without that, the
 /// client would take the refusal for a response without new records.
-fn encode_refusal(header: ReplyHeader, version: i16, refused: &RefusedFetch) -> Result<ResponseBytes, CloseConnection> {
-    let mut writer = FetchResponseWriter::new(header, version, 0, refused.error.code(), 0);
-    let partitions = if version < SESSIONS_SINCE { &*refused.partitions } else { &[] };
+fn encode_rejection(
+    header: ReplyHeader,
+    version: i16,
+    rejected: &RejectedFetch,
+) -> Result<ResponseBytes, CloseConnection> {
+    let mut writer = FetchResponseWriter::new(header, version, 0, rejected.error.code(), 0);
+    let partitions = if version < SESSIONS_SINCE { &*rejected.partitions } else { &[] };
     let of_one_topic = |one: &PartitionToFetch, next: &PartitionToFetch| one.key.topic == next.key.topic;
     writer.array_length(partitions.chunk_by(of_one_topic).count());
     for partitions in partitions.chunk_by(of_one_topic) {
         writer.topic(&partitions[0].key.topic);
         writer.array_length(partitions.len());
         for partition in partitions {
-            let error = known_errors::to_known_error(ApiKey::Fetch, refused.error);
+            let error = known_errors::to_known_error(ApiKey::Fetch, rejected.error);
             writer.error(partition.key.index, error, None, None, false);
         }
         writer.no_tagged_fields();
@@ -295,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_of_every_version_see_the_error_of_a_refused_request() {
+    fn clients_of_every_version_see_the_error_of_a_rejected_request() {
         let position = ReadPosition { offset: 0, leader_epoch: -1, last_fetched_epoch: -1, max_bytes: 1 };
         let partition = |topic: &str, index| PartitionToFetch {
             key: FetchKey { topic: TopicKey::Name(topic.to_owned()), index },
@@ -303,10 +307,10 @@ mod tests {
             sent: None,
         };
         let partitions = vec![partition("a", 0), partition("a", 3), partition("b", 0)];
-        let refused = RefusedFetch { error: ResponseError::InvalidRequest, partitions };
+        let rejected = RejectedFetch { error: ResponseError::InvalidRequest, partitions };
         for version in 4..=18 {
             let header = ReplyHeader { correlation_id: 7, is_flexible: false };
-            let response = encode_refusal(header, version, &refused).unwrap().concat();
+            let response = encode_rejection(header, version, &rejected).unwrap().concat();
             // The length and the header take four bytes each.
             let response = FetchResponse::decode(&mut Bytes::from(response).slice(8..), version).unwrap();
             let of_partitions: Vec<_> = response

@@ -67,7 +67,7 @@ pub(crate) const TOPIC_IDS_SINCE: i16 = 13;
 
 /// Delays the response to a request of which every partition is refused. Some clients repeat such a request at once,
 /// thousands of times a second.
-const ALL_REFUSED_DELAY: Duration = Duration::from_millis(100);
+const ALL_REJECTED_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a fetch for one partition.
 enum FetchResult {
@@ -111,7 +111,7 @@ pub(super) fn run(call: Call, body: Bytes) -> BoxFuture<'static, Result<Response
         let partitions_max = api.config.limits.partitions_per_request_max;
         let context = match call.listener.fetch_sessions.open(&call, request, partitions_max) {
             Ok(context) => context,
-            Err(refused) => return encode::error_response(&call, &refused),
+            Err(rejected) => return encode::error_response(&call, &rejected),
         };
         if !wait.is_zero() {
             return without_records(context.session_id);
@@ -167,7 +167,7 @@ fn find_partitions(
         if let TopicKey::Name(name) = topic
             && let Err(error) = call.check_topic(Operation::Read, name)
         {
-            call.listener.api.metrics.refused(MeasuredApi::Fetch, error.code);
+            call.listener.api.metrics.rejected(MeasuredApi::Fetch, error.code);
             return Err(error::from_code(Responder::Leader, error.code));
         }
         topic.resolve(image)
@@ -202,7 +202,7 @@ async fn fetch(
                 last_fetched_epoch: LeaderEpoch::new(position.last_fetched_epoch),
                 isolation,
                 max_bytes: usize::try_from(position.max_bytes).unwrap_or(0),
-                not_elsewhere: false,
+                no_redirect: false,
             });
         }
     }
@@ -211,7 +211,7 @@ async fn fetch(
         tokio::select! {
             biased;
             () = api.stopping.cancelled() => {}
-            () = tokio::time::sleep(limits.max_wait.min(ALL_REFUSED_DELAY)) => {}
+            () = tokio::time::sleep(limits.max_wait.min(ALL_REJECTED_DELAY)) => {}
         }
     }
     let request = Fetch {
@@ -226,7 +226,7 @@ async fn fetch(
     };
     let attempt = long_poll(call, &request).await;
     // The answer's share of the memory ends here. The connection takes its own for the encoded response.
-    let fetched = api.records.answer(&request, attempt, &call.client.memory).await.partitions;
+    let fetched = api.records.respond(&request, attempt, &call.client.memory).await.partitions;
     let mut results: BTreeMap<TopicPartition, _> = fetched.into_iter().map(|it| (it.partition, it.result)).collect();
     let in_order = context.partitions.iter().zip(found).filter_map(|(partition, tp)| {
         let result = match tp {
@@ -287,7 +287,7 @@ fn remove_unchanged(call: &Call, context: &FetchContext, fetched: Vec<FetchedPar
                 Some(SentOffsets { high_watermark: fetched.high_watermark, log_start: fetched.log_start })
             }
             FetchResult::Failed(error) => {
-                call.listener.api.metrics.refused(MeasuredApi::Fetch, error.code());
+                call.listener.api.metrics.rejected(MeasuredApi::Fetch, error.code());
                 None
             }
             FetchResult::NotFound(_) => None,

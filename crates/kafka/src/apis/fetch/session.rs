@@ -104,13 +104,13 @@ pub(crate) struct FetchContext {
 }
 
 /// A request that is refused as a whole.
-pub(super) struct RefusedFetch {
+pub(super) struct RejectedFetch {
     pub error: ResponseError,
     /// The partitions that the request lists. Empty if it continues a session.
     pub partitions: Vec<PartitionToFetch>,
 }
 
-impl From<ResponseError> for RefusedFetch {
+impl From<ResponseError> for RejectedFetch {
     fn from(error: ResponseError) -> Self {
         Self { error, partitions: Vec::new() }
     }
@@ -155,7 +155,7 @@ impl FetchSessions {
         call: &Call,
         request: FetchRequest,
         partitions_max: usize,
-    ) -> Result<FetchContext, RefusedFetch> {
+    ) -> Result<FetchContext, RejectedFetch> {
         let by_id = call.version >= TOPIC_IDS_SINCE;
         let id = request.session_id;
         let epoch = request.session_epoch;
@@ -163,7 +163,7 @@ impl FetchSessions {
         let rack = Some(request.rack_id.to_string()).filter(|rack| !rack.is_empty());
         let partitions = listed_partitions(request, by_id);
         if partitions.len() > partitions_max {
-            return Err(RefusedFetch { error: ResponseError::InvalidRequest, partitions });
+            return Err(RejectedFetch { error: ResponseError::InvalidRequest, partitions });
         }
         let random_id = || call.listener.api.env.entropy.below(i32::MAX as u64 - 1) as i32 + 1;
         let principal = call.client.login.principal();
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn trap_27_a_request_has_to_state_the_next_epoch_of_its_session() {
+    async fn a_request_has_to_state_the_next_epoch_of_its_session() {
         let mut cache = SessionCache::default();
         assert_eq!(create(&mut cache, 7), 7);
         let mut request =

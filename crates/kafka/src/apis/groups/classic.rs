@@ -10,7 +10,7 @@
 //!    rebalance, and joins again.
 
 use highwater_broker::requests::{JoinResult, names};
-use highwater_coordination::group::{self, JoinAnswer, JoinedMember, LeavingMember, LeftMember, Protocol};
+use highwater_coordination::group::{self, JoinReply, JoinedMember, LeavingMember, LeftMember, Protocol};
 use highwater_types::{Generation, MemberId, RequestError};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
@@ -54,11 +54,11 @@ impl Handler for JoinGroup {
     async fn handle(call: &Call, request: JoinGroupRequest) -> Result<JoinGroupResponse, CloseConnection> {
         let member_id = request.member_id.clone();
         Ok(match join(call, request).await {
-            Ok(JoinResult::Joined(answer)) => joined_response(answer, call.version),
+            Ok(JoinResult::Joined(response)) => joined_response(response, call.version),
             Ok(JoinResult::MemberIdRequired(member)) => {
-                refused_response(ResponseError::MemberIdRequired, str_bytes(member.to_string()), call.version)
+                rejected_response(ResponseError::MemberIdRequired, str_bytes(member.to_string()), call.version)
             }
-            Err(error) => refused_response(error::from_coordinator_error(&error), member_id, call.version),
+            Err(error) => rejected_response(error::from_coordinator_error(&error), member_id, call.version),
         })
     }
 }
@@ -86,7 +86,7 @@ async fn join(call: &Call, request: JoinGroupRequest) -> Result<JoinResult, Requ
     coordinator.join_group(&call.caller(), join).await
 }
 
-fn refused_response(error: ResponseError, member_id: StrBytes, version: i16) -> JoinGroupResponse {
+fn rejected_response(error: ResponseError, member_id: StrBytes, version: i16) -> JoinGroupResponse {
     JoinGroupResponse::default()
         .with_error_code(error.code())
         .with_generation_id(-1)
@@ -94,24 +94,24 @@ fn refused_response(error: ResponseError, member_id: StrBytes, version: i16) -> 
         .with_member_id(member_id)
 }
 
-fn joined_response(answer: JoinAnswer, version: i16) -> JoinGroupResponse {
+fn joined_response(response: JoinReply, version: i16) -> JoinGroupResponse {
     // A static member that leads the group has restarted, so the group keeps its assignment. A client of an older
     // version would assign the partitions anew if it knew that it leads. So its response names no leader.
-    let hide_leadership = answer.skip_assignment && version < SKIP_ASSIGNMENT_SINCE;
+    let hide_leadership = response.skip_assignment && version < SKIP_ASSIGNMENT_SINCE;
     let member = |it: JoinedMember| {
         JoinGroupResponseMember::default()
             .with_member_id(str_bytes(it.member.to_string()))
             .with_group_instance_id(it.instance.filter(|_| version >= 5).map(|it| str_bytes(it.to_string())))
             .with_metadata(it.metadata)
     };
-    let members = if hide_leadership { Vec::new() } else { answer.members };
+    let members = if hide_leadership { Vec::new() } else { response.members };
     JoinGroupResponse::default()
-        .with_generation_id(answer.generation.get())
-        .with_protocol_type((version >= PROTOCOL_TYPE_SINCE).then(|| str_bytes(answer.protocol_type)))
-        .with_protocol_name(Some(str_bytes(answer.protocol)))
-        .with_leader(if hide_leadership { StrBytes::default() } else { str_bytes(answer.leader.to_string()) })
-        .with_skip_assignment(answer.skip_assignment && version >= SKIP_ASSIGNMENT_SINCE)
-        .with_member_id(str_bytes(answer.member.to_string()))
+        .with_generation_id(response.generation.get())
+        .with_protocol_type((version >= PROTOCOL_TYPE_SINCE).then(|| str_bytes(response.protocol_type)))
+        .with_protocol_name(Some(str_bytes(response.protocol)))
+        .with_leader(if hide_leadership { StrBytes::default() } else { str_bytes(response.leader.to_string()) })
+        .with_skip_assignment(response.skip_assignment && version >= SKIP_ASSIGNMENT_SINCE)
+        .with_member_id(str_bytes(response.member.to_string()))
         .with_members(members.into_iter().map(member).collect())
 }
 
@@ -137,19 +137,19 @@ impl Handler for SyncGroup {
 
     async fn handle(call: &Call, request: SyncGroupRequest) -> Result<SyncGroupResponse, CloseConnection> {
         Ok(match sync(call, request).await {
-            Ok(answer) => {
+            Ok(response) => {
                 let since_version_5 = |name: String| (call.version >= 5).then(|| str_bytes(name));
                 SyncGroupResponse::default()
-                    .with_protocol_type(since_version_5(answer.protocol_type))
-                    .with_protocol_name(since_version_5(answer.protocol))
-                    .with_assignment(answer.assignment)
+                    .with_protocol_type(since_version_5(response.protocol_type))
+                    .with_protocol_name(since_version_5(response.protocol))
+                    .with_assignment(response.assignment)
             }
             Err(error) => SyncGroupResponse::default().with_error_code(error::from_coordinator_error(&error).code()),
         })
     }
 }
 
-async fn sync(call: &Call, request: SyncGroupRequest) -> Result<group::SyncAnswer, RequestError> {
+async fn sync(call: &Call, request: SyncGroupRequest) -> Result<group::SyncReply, RequestError> {
     let optional = |text: Option<&StrBytes>| text.map(ToString::to_string).filter(|text| !text.is_empty());
     let assignment = |it: sync_group_request::SyncGroupRequestAssignment| {
         Ok::<_, RequestError>((names::joined_member_id(&it.member_id)?, it.assignment))
@@ -251,9 +251,9 @@ mod tests {
 
     use super::*;
 
-    fn leader(skip_assignment: bool) -> JoinAnswer {
+    fn leader(skip_assignment: bool) -> JoinReply {
         let member = MemberId::new("m").unwrap();
-        JoinAnswer {
+        JoinReply {
             generation: Generation::new(3),
             protocol_type: "consumer".into(),
             protocol: "range".into(),
@@ -273,7 +273,7 @@ mod tests {
         for version in 0..=9 {
             let mut out = BytesMut::new();
             joined_response(leader(version >= 9), version).encode(&mut out, version).unwrap();
-            refused_response(ResponseError::UnknownMemberId, StrBytes::default(), version)
+            rejected_response(ResponseError::UnknownMemberId, StrBytes::default(), version)
                 .encode(&mut out, version)
                 .unwrap();
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use highwater_broker::requests::names;
-use highwater_coordination::group::{Heartbeat, HeartbeatAnswer, SubscriptionChange};
+use highwater_coordination::group::{Heartbeat, HeartbeatReply, SubscriptionChange};
 use highwater_types::{MemberEpoch, PartitionId, RequestError, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions as Owned;
@@ -50,12 +50,12 @@ impl Handler for ConsumerGroupHeartbeat {
         call: &Call,
         request: ConsumerGroupHeartbeatRequest,
     ) -> Result<ConsumerGroupHeartbeatResponse, CloseConnection> {
-        let answer = match heartbeat(call, request) {
+        let response = match heartbeat(call, request) {
             Ok(heartbeat) => call.listener.api.coordinator.group_heartbeat(&call.caller(), heartbeat).await,
             Err(error) => Err(error),
         };
-        Ok(match answer {
-            Ok(answer) => heartbeat_response(answer),
+        Ok(match response {
+            Ok(response) => heartbeat_response(response),
             Err(error) => {
                 let code = match error::from_coordinator_error(&error) {
                     // Classic members of the group are still joining. Members of this protocol do not handle
@@ -129,7 +129,7 @@ fn error_response(error: ResponseError, message: String) -> ConsumerGroupHeartbe
     ConsumerGroupHeartbeatResponse::default().with_error_code(error.code()).with_error_message(Some(str_bytes(message)))
 }
 
-fn heartbeat_response(answer: HeartbeatAnswer) -> ConsumerGroupHeartbeatResponse {
+fn heartbeat_response(response: HeartbeatReply) -> ConsumerGroupHeartbeatResponse {
     let assignment = |partitions: BTreeSet<TopicPartition>| {
         let partitions: Vec<TopicPartition> = partitions.into_iter().collect();
         let topic = |of_topic: &[TopicPartition]| {
@@ -141,8 +141,8 @@ fn heartbeat_response(answer: HeartbeatAnswer) -> ConsumerGroupHeartbeatResponse
         Assignment::default().with_topic_partitions(by_topic.collect())
     };
     ConsumerGroupHeartbeatResponse::default()
-        .with_member_id(Some(str_bytes(answer.member.to_string())))
-        .with_member_epoch(answer.epoch.get())
-        .with_heartbeat_interval_ms(i32::try_from(answer.heartbeat_interval.as_millis()).unwrap_or(i32::MAX))
-        .with_assignment(answer.assignment.map(assignment))
+        .with_member_id(Some(str_bytes(response.member.to_string())))
+        .with_member_epoch(response.epoch.get())
+        .with_heartbeat_interval_ms(i32::try_from(response.heartbeat_interval.as_millis()).unwrap_or(i32::MAX))
+        .with_assignment(response.assignment.map(assignment))
 }

@@ -288,13 +288,13 @@ mod tests {
             let found = classic_group(GroupId::default(), described(GroupKind::Classic), version);
             let gone = error_group(GroupId::default(), ResponseError::GroupIdNotFound, "m".into(), version);
             let moved = error_group(GroupId::default(), ResponseError::NotCoordinator, "m".into(), version);
-            let answer = DescribeGroupsResponse::default().with_groups(vec![found, gone, moved]);
-            answer.encode(&mut out, version).unwrap();
+            let response = DescribeGroupsResponse::default().with_groups(vec![found, gone, moved]);
+            response.encode(&mut out, version).unwrap();
         }
         for version in 0..=5 {
-            let answer =
+            let response =
                 ListGroupsResponse::default().with_groups(vec![listed_group(group(GroupKind::Consumer), version)]);
-            answer.encode(&mut out, version).unwrap();
+            response.encode(&mut out, version).unwrap();
         }
         for version in 0..=1 {
             let image = ClusterImage::default();

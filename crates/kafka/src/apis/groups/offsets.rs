@@ -21,7 +21,7 @@ use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, text as string};
 
 /// The partitions of a request whose offsets were refused, and the errors.
-pub(crate) type RefusedPartitions = BTreeMap<TopicPartition, ResponseError>;
+pub(crate) type RejectedPartitions = BTreeMap<TopicPartition, ResponseError>;
 
 /// Returns the error for one partition of a request.
 fn offset_error(code: ErrorCode) -> ResponseError {
@@ -34,12 +34,12 @@ fn offset_error(code: ErrorCode) -> ResponseError {
 }
 
 /// Returns the partitions whose offsets the coordinator has refused.
-pub(crate) fn refused_partitions(results: &CommitResults) -> RefusedPartitions {
-    let refused = |(tp, result): &(TopicPartition, Result<(), RequestError>)| {
+pub(crate) fn rejected_partitions(results: &CommitResults) -> RejectedPartitions {
+    let rejected = |(tp, result): &(TopicPartition, Result<(), RequestError>)| {
         let error = result.as_ref().err()?;
         Some((*tp, offset_error(error.code)))
     };
-    results.iter().filter_map(refused).collect()
+    results.iter().filter_map(rejected).collect()
 }
 
 /// Translates the coordinator's error for a whole commit into one that clients handle.
@@ -110,7 +110,7 @@ impl OffsetsToCommit {
     }
 
     /// Returns the index and the error code of each partition of the request. `result` is that of the coordinator.
-    pub(crate) fn error_codes(self, result: &Result<RefusedPartitions, ResponseError>) -> ByTopic<(i32, i16)> {
+    pub(crate) fn error_codes(self, result: &Result<RejectedPartitions, ResponseError>) -> ByTopic<(i32, i16)> {
         let with_code = |(index, partition)| (index, partition_error_code(partition, result));
         let of_topic =
             |(topic, partitions): (TopicName, Vec<_>)| (topic, partitions.into_iter().map(with_code).collect());
@@ -171,7 +171,7 @@ impl Handler for OffsetCommit {
             };
             call.listener.api.coordinator.commit_offsets(&call.caller(), commit).await
         };
-        let result = committed.await.map(|results| refused_partitions(&results));
+        let result = committed.await.map(|results| rejected_partitions(&results));
         let result = result.map_err(|error| commit_error(error::from_coordinator_error(&error)));
         let partition =
             |(index, code)| OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code);
@@ -187,14 +187,14 @@ impl Handler for OffsetCommit {
 /// request, or it has refused this partition. A missing right on the group or the transactional id takes precedence.
 pub(crate) fn partition_error_code(
     partition: Result<TopicPartition, ResponseError>,
-    result: &Result<RefusedPartitions, ResponseError>,
+    result: &Result<RejectedPartitions, ResponseError>,
 ) -> i16 {
     use ResponseError::{GroupAuthorizationFailed, TransactionalIdAuthorizationFailed};
     let error = match (partition, result) {
         (_, Err(error @ (GroupAuthorizationFailed | TransactionalIdAuthorizationFailed))) => Some(*error),
         (Err(error), _) => Some(error),
         (Ok(_), Err(error)) => Some(*error),
-        (Ok(tp), Ok(refused)) => refused.get(&tp).copied(),
+        (Ok(tp), Ok(rejected)) => rejected.get(&tp).copied(),
     };
     error.map_or(error::NONE, |error| error.code())
 }
@@ -431,7 +431,7 @@ impl Handler for OffsetDelete {
                 call.listener.api.coordinator.delete_offsets(&call.caller(), group, existing).await
             };
             let result = match deleted.await.map_err(|error| error::from_coordinator_error(&error)) {
-                Ok(()) => Ok(RefusedPartitions::new()),
+                Ok(()) => Ok(RejectedPartitions::new()),
                 Err(ResponseError::GroupSubscribedToTopic) => Err(ResponseError::GroupSubscribedToTopic),
                 Err(error) => return Ok(response.with_error_code(error.code())),
             };
@@ -463,28 +463,28 @@ mod tests {
     #[test]
     fn the_responses_to_an_offset_fetch_can_be_encoded_in_every_version() {
         for version in 1..=9 {
-            let refused = || Err((ResponseError::NotCoordinator, topics()));
+            let rejected = || Err((ResponseError::NotCoordinator, topics()));
             let found =
                 || Ok(vec![(TopicName::default(), vec![PartitionOffset { offset: 5, ..PartitionOffset::none(1) }])]);
-            for found in [refused(), found()] {
-                let answer = match version {
+            for found in [rejected(), found()] {
+                let response = match version {
                     ..GROUP_LIST_SINCE => single_group_response(OffsetFetchResponse::default(), found, version),
                     _ => OffsetFetchResponse::default().with_groups(vec![group_response(GroupId::default(), found)]),
                 };
-                answer.encode(&mut BytesMut::new(), version).unwrap();
+                response.encode(&mut BytesMut::new(), version).unwrap();
             }
         }
     }
 
     #[test]
     fn the_error_of_a_group_is_set_on_each_partition_in_versions_with_one_group() {
-        let refused = || Err((ResponseError::NotCoordinator, topics()));
+        let rejected = || Err((ResponseError::NotCoordinator, topics()));
         let code = ResponseError::NotCoordinator.code();
-        let first = single_group_response(OffsetFetchResponse::default(), refused(), 1);
+        let first = single_group_response(OffsetFetchResponse::default(), rejected(), 1);
         assert_eq!(first.error_code, 0, "version 1 has no error code for the group");
         assert!(first.topics[0].partitions.iter().all(|it| it.error_code == code));
-        assert_eq!(single_group_response(OffsetFetchResponse::default(), refused(), 5).error_code, code);
-        assert_eq!(group_response(GroupId::default(), refused()).error_code, code);
+        assert_eq!(single_group_response(OffsetFetchResponse::default(), rejected(), 5).error_code, code);
+        assert_eq!(group_response(GroupId::default(), rejected()).error_code, code);
     }
 
     #[test]
@@ -492,15 +492,15 @@ mod tests {
         let tp = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0));
         let code = |error: ResponseError| error.code();
         let unknown = ResponseError::UnknownTopicOrPartition;
-        let none = Ok(RefusedPartitions::new());
+        let none = Ok(RejectedPartitions::new());
         assert_eq!(partition_error_code(Ok(tp), &none), 0);
         assert_eq!(partition_error_code(Err(unknown), &none), code(unknown));
         assert_eq!(
             partition_error_code(Ok(tp), &Err(ResponseError::IllegalGeneration)),
             code(ResponseError::IllegalGeneration)
         );
-        let refused = Ok(RefusedPartitions::from([(tp, ResponseError::OffsetMetadataTooLarge)]));
-        assert_eq!(partition_error_code(Ok(tp), &refused), code(ResponseError::OffsetMetadataTooLarge));
+        let rejected = Ok(RejectedPartitions::from([(tp, ResponseError::OffsetMetadataTooLarge)]));
+        assert_eq!(partition_error_code(Ok(tp), &rejected), code(ResponseError::OffsetMetadataTooLarge));
         assert_eq!(commit_error(ResponseError::NonEmptyGroup), ResponseError::UnknownMemberId);
         assert_eq!(commit_error(ResponseError::FencedMemberEpoch), ResponseError::StaleMemberEpoch);
     }

@@ -47,18 +47,18 @@ impl Handler for DescribeProducers {
 
 fn describe_producers(call: &Call, topic: &TopicName, index: i32) -> PartitionResponse {
     let partition = PartitionResponse::default().with_partition_index(index);
-    let refused = |error: ResponseError, message: Option<String>| {
+    let rejected = |error: ResponseError, message: Option<String>| {
         partition.clone().with_error_code(error.code()).with_error_message(message.map(StrBytes::from_string))
     };
     let tp = match find_partition(call, &call.listener.api.image(), Operation::Read, topic, index) {
         Ok(tp) => tp,
-        Err(error) => return refused(error, None),
+        Err(error) => return rejected(error, None),
     };
     // Followers answer from their own logs, as in Kafka. An administrator can choose the broker to ask
     // (`DescribeProducersOptions.brokerId`).
     match call.listener.api.coordinator.describe_producers(&call.caller(), tp, true) {
         Ok(found) => partition.with_active_producers(found.into_iter().map(producer_state).collect()),
-        Err(error) => refused(error::from_code(Responder::Leader, error.code), Some(error.message)),
+        Err(error) => rejected(error::from_code(Responder::Leader, error.code), Some(error.message)),
     }
 }
 

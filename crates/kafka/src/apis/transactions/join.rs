@@ -14,7 +14,7 @@ use kafka_protocol::messages::txn_offset_commit_response::{
 use kafka_protocol::messages::*;
 
 use super::super::groups::offsets::{
-    OffsetsToCommit, RequestedOffset, commit_error, find_partition, refused_partitions,
+    OffsetsToCommit, RequestedOffset, commit_error, find_partition, rejected_partitions,
 };
 use super::super::{Call, CloseConnection, Handler};
 use super::downgrade_producer_fenced;
@@ -208,7 +208,7 @@ impl Handler for TxnOffsetCommit {
             ResponseError::TransactionAbortable if call.version < IMPLICIT_ADD_SINCE => ResponseError::InvalidTxnState,
             error => error,
         };
-        let result = committed.await.map(|results| refused_partitions(&results));
+        let result = committed.await.map(|results| rejected_partitions(&results));
         let result = result.map_err(|error| known_error(error::from_coordinator_error(&error)));
         let partition = |(index, code)| {
             TxnOffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code)

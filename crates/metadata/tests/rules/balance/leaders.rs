@@ -66,7 +66,7 @@ fn a_difference_of_a_tenth_is_no_reason_to_change_leaders() {
 }
 
 #[test]
-fn t46_a_broker_whose_disk_is_full_becomes_no_preferred_leader() {
+fn a_broker_whose_disk_is_full_becomes_no_preferred_leader() {
     let mut cluster = Cluster::new(3);
     cluster.create("t", vec![ids(&[1, 2, 3]); 8], &[]).unwrap();
     let mut disks = empty_disks(&cluster.image);

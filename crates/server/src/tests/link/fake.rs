@@ -46,7 +46,7 @@ pub(crate) struct Fake {
     /// The controller that reads everything and answers nothing, if any.
     pub mute: Arc<watch::Sender<Option<usize>>>,
     /// While this is false, ISR proposals get no answer.
-    pub answers_proposals: Arc<watch::Sender<bool>>,
+    pub responds_to_proposals: Arc<watch::Sender<bool>>,
 }
 
 impl Fake {
@@ -74,7 +74,7 @@ impl Fake {
             active: Arc::new(watch::Sender::new(Some(0))),
             version: Arc::new(watch::Sender::new(0)),
             mute: Arc::new(watch::Sender::new(None)),
-            answers_proposals: Arc::new(watch::Sender::new(true)),
+            responds_to_proposals: Arc::new(watch::Sender::new(true)),
         };
         fake.run(&NodeCommand::CreateCluster { cluster_id: Some("c".into()) }).unwrap();
         for (me, listener) in listeners.into_iter().enumerate() {
@@ -368,7 +368,7 @@ impl Controller for Node {
         request: Request<AlterPartitionsRequest>,
     ) -> Result<Response<AlterPartitionsResponse>, Status> {
         self.fake.state.lock().alter_calls += 1;
-        self.fake.answers_proposals.subscribe().wait_for(|answers| *answers).await.unwrap();
+        self.fake.responds_to_proposals.subscribe().wait_for(|responses| *responses).await.unwrap();
         self.check().await?;
         let request = request.into_inner();
         let one = |p: &internal::AlterPartition| highwater_metadata::AlterPartition {

@@ -16,7 +16,7 @@ use highwater_protocol::topic_id_bytes;
 use highwater_protocol::v1::admin_server::{Admin, AdminServer};
 use highwater_protocol::v1::metadata_server::Metadata;
 use highwater_protocol::v1::{
-    AddControllerRequest, AlterTopicRequest, BrokerStanding, CheckClusterRequest, CreateTopicRequest,
+    AddControllerRequest, AlterTopicRequest, BrokerStatus, CheckClusterRequest, CreateTopicRequest,
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DescribeLogDirsRequest,
     DescribePartitionsRequest, DescribeTopicConfigsRequest, ElectLeadersRequest, ElectionOutcome, GetMetadataRequest,
     ListReassignmentsRequest, MoveLogRequest, PartitionElected, PartitionReassignment, PartitionToElect,
@@ -106,7 +106,7 @@ fn create(name: &str, replicas: &[&[u32]]) -> Request<CreateTopicRequest> {
 }
 
 #[tokio::test]
-async fn t48_a_broker_without_an_image_does_not_show_an_empty_cluster() {
+async fn a_broker_without_an_image_does_not_show_an_empty_cluster() {
     let fake = Fake::start(1).await;
     fake.set_active(None);
     let link = start(config(&fake.endpoints, 1));
@@ -124,7 +124,7 @@ async fn t48_a_broker_without_an_image_does_not_show_an_empty_cluster() {
 }
 
 #[tokio::test]
-async fn t48_a_broker_without_an_image_does_not_call_topics_unknown() {
+async fn a_broker_without_an_image_does_not_call_topics_unknown() {
     let fake = Fake::start(1).await;
     fake.add_broker(7);
     fake.create_topic("t", &[7], &[("retention.ms", "5")]);
@@ -141,7 +141,7 @@ async fn t48_a_broker_without_an_image_does_not_call_topics_unknown() {
 }
 
 #[tokio::test]
-async fn t48_a_broker_without_an_image_does_not_describe_a_cluster_without_brokers() {
+async fn a_broker_without_an_image_does_not_describe_a_cluster_without_brokers() {
     let fake = Fake::start(1).await;
     fake.add_broker(7);
     fake.set_active(None);
@@ -196,7 +196,7 @@ async fn a_watcher_gets_a_snapshot_and_then_only_changes_of_its_topics() {
 }
 
 #[tokio::test]
-async fn metadata_is_filtered_by_topic_name_and_an_invalid_name_is_refused() {
+async fn metadata_is_filtered_by_topic_name_and_an_invalid_name_is_rejected() {
     let (fake, link) = unfenced(1).await;
     fake.create_topic("a", &[1], &[]);
     caught_up(&fake, &link).await;
@@ -251,7 +251,7 @@ async fn the_broker_that_forwarded_a_command_shows_its_effect_at_once() {
 }
 
 #[tokio::test]
-async fn refusals_keep_their_codes() {
+async fn rejections_keep_their_codes() {
     let (_fake, link) = unfenced(1).await;
     let admin = admin(&link);
     admin.create_topic(create("t", &[&[1]])).await.unwrap();
@@ -349,26 +349,26 @@ async fn the_cluster_is_described_with_and_without_an_active_controller() {
 
 /// T20: a client whose command can't be carried out is told soon that there is no quorum.
 #[tokio::test]
-async fn without_a_quorum_a_command_is_refused_soon_and_check_cluster_reports_it() {
+async fn without_a_quorum_a_command_is_rejected_soon_and_check_cluster_reports_it() {
     let (fake, link) = unfenced(1).await;
     let admin = admin(&link);
     let check = || admin.check_cluster(Request::new(CheckClusterRequest {}));
     let checked = within(check()).await.unwrap().into_inner();
     assert!(checked.problems.is_empty() && checked.brokers.len() == 1, "{checked:?}");
     let broker = &checked.brokers[0];
-    assert_eq!((broker.standing(), broker.dirs[0].total_bytes), (BrokerStanding::InService, 9));
+    assert_eq!((broker.status(), broker.dirs[0].total_bytes), (BrokerStatus::Online, 9));
     fake.set_active(None);
     let began = tokio::time::Instant::now();
-    let refused = within(admin.create_topic(create("t", &[&[1]]))).await.unwrap_err();
+    let rejected = within(admin.create_topic(create("t", &[&[1]]))).await.unwrap_err();
     assert!(began.elapsed() < Duration::from_secs(8), "it does not wait for what does not come");
-    assert_eq!(code(&refused), ErrorCode::ControllerNotAvailable);
-    assert!(refused.message().contains("no quorum of controllers"), "{}", refused.message());
+    assert_eq!(code(&rejected), ErrorCode::ControllerNotAvailable);
+    assert!(rejected.message().contains("no quorum of controllers"), "{}", rejected.message());
     let checked = within(check()).await.unwrap().into_inner();
     assert!(!checked.problems.is_empty());
 }
 
 #[tokio::test]
-async fn elect_leaders_answers_for_each_partition_and_waits_for_an_unclean_election() {
+async fn elect_leaders_responds_for_each_partition_and_waits_for_an_unclean_election() {
     let (fake, link) = unfenced(1).await;
     fake.add_broker(2);
     caught_up(&fake, &link).await;
@@ -459,12 +459,12 @@ async fn moves_of_replicas_are_planned_begun_listed_and_cancelled() {
     for (target, expected) in
         [(None, ErrorCode::NoReassignmentInProgress), (Some(vec![1, 2]), ErrorCode::InvalidReplicaAssignment)]
     {
-        let refused = within(change(target)).await.unwrap().into_inner().partitions[0].error.clone().unwrap();
-        assert!(refused.error_code() == expected && refused.message.contains(&name), "{refused:?}");
+        let rejected = within(change(target)).await.unwrap().into_inner().partitions[0].error.clone().unwrap();
+        assert!(rejected.error_code() == expected && rejected.message.contains(&name), "{rejected:?}");
     }
     for (broker_id, expected) in [(2, ErrorCode::InvalidRequest), (9, ErrorCode::UnknownBroker)] {
-        let refused = within(admin.unregister_broker(Request::new(UnregisterBrokerRequest { broker_id }))).await;
-        assert_eq!(code(&refused.unwrap_err()), expected);
+        let rejected = within(admin.unregister_broker(Request::new(UnregisterBrokerRequest { broker_id }))).await;
+        assert_eq!(code(&rejected.unwrap_err()), expected);
     }
 }
 
@@ -490,13 +490,13 @@ async fn a_request_to_move_a_log_goes_to_the_broker_that_has_it() {
     caught_up(&fake, &one).await;
     let data_dir = "/data-of-1".to_owned();
     let request = MoveLogRequest { broker_id: 1, topic_id: vec![7; 16].into(), partition: 0, data_dir };
-    let refused = async |broker_id| {
+    let rejected = async |broker_id| {
         let request = MoveLogRequest { broker_id, ..request.clone() };
         within(admin(&one).move_log(Request::new(request))).await.unwrap_err()
     };
-    assert!(refused(1).await.message().contains("broker 1 has no /data-of-1"), "this broker answers itself");
-    assert_eq!(code(&refused(99).await), ErrorCode::UnknownBroker);
-    assert!(code(&refused(7).await).is_retriable(), "nobody listens there");
+    assert!(rejected(1).await.message().contains("broker 1 has no /data-of-1"), "this broker itself responds");
+    assert_eq!(code(&rejected(99).await), ErrorCode::UnknownBroker);
+    assert!(code(&rejected(7).await).is_retriable(), "nobody listens there");
 }
 
 /// A client that stays with a broker without metadata would go on asking leaders that were replaced long ago.

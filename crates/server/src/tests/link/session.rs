@@ -45,7 +45,7 @@ async fn a_broker_is_unfenced_only_once_it_has_applied_the_metadata() {
 
 /// After a restart of all brokers, each of them is in the metadata, and fenced.
 #[tokio::test]
-async fn clients_are_told_where_brokers_are_once_one_is_in_service() {
+async fn clients_are_told_where_brokers_are_once_one_is_online() {
     let fake = Fake::start(1).await;
     let link = ClusterLink::start(config(&fake.endpoints, 1), Env::real());
     within(link.registered()).await.unwrap();
@@ -58,7 +58,7 @@ async fn clients_are_told_where_brokers_are_once_one_is_in_service() {
 }
 
 #[tokio::test]
-async fn t48_a_starting_broker_publishes_no_metadata_from_before_its_registration() {
+async fn a_starting_broker_publishes_no_metadata_from_before_its_registration() {
     let fake = Fake::start(1).await;
     fake.add_broker(2);
     fake.create_topic("gone", &[2], &[]);
@@ -88,7 +88,7 @@ async fn t48_a_starting_broker_publishes_no_metadata_from_before_its_registratio
 
 /// If the link continued, the broker would keep topics that the controllers do not have, or register again and again.
 #[tokio::test]
-async fn t53_a_link_ends_if_the_controllers_go_on_from_an_older_copy_of_their_metadata() {
+async fn a_link_ends_if_the_controllers_go_on_from_an_older_copy_of_their_metadata() {
     for overtakes in [false, true] {
         let (fake, link) = unfenced(2).await;
         caught_up(&fake, &link).await;
@@ -144,7 +144,7 @@ async fn another_controller_names_the_active_one() {
 }
 
 #[tokio::test]
-async fn t18_a_change_of_controllers_keeps_broker_epoch_and_image() {
+async fn a_change_of_controllers_keeps_broker_epoch_and_image() {
     let (fake, link) = unfenced(3).await;
     let tp = fake.create_topic("t", &[1], &[]);
     caught_up(&fake, &link).await;
@@ -190,7 +190,7 @@ async fn simultaneous_isr_proposals_share_a_call() {
     fake.add_broker(2);
     let partitions: Vec<_> = (0..40).map(|i| fake.create_topic(&format!("t{i}"), &[1, 2], &[])).collect();
     let image = caught_up(&fake, &link).await;
-    fake.answers_proposals.send_replace(false);
+    fake.responds_to_proposals.send_replace(false);
     let proposals = partitions.iter().map(|tp| proposal(&image, *tp, &[1])).collect();
     let asked = tokio::spawn({
         let link = link.clone();
@@ -199,7 +199,7 @@ async fn simultaneous_isr_proposals_share_a_call() {
     while fake.state.lock().alter_calls == 0 {
         tokio::task::yield_now().await;
     }
-    fake.answers_proposals.send_replace(true);
+    fake.responds_to_proposals.send_replace(true);
     for result in within(asked).await.unwrap() {
         assert_eq!(result.unwrap().isr, [BrokerId::new(1)]);
     }
@@ -208,7 +208,7 @@ async fn simultaneous_isr_proposals_share_a_call() {
 }
 
 #[tokio::test]
-async fn t13_a_proposal_at_an_old_partition_epoch_fails_and_a_current_one_survives_a_change_of_controllers() {
+async fn a_proposal_at_an_old_partition_epoch_fails_and_a_current_one_survives_a_change_of_controllers() {
     let (fake, link) = unfenced(2).await;
     fake.add_broker(2);
     let tp = fake.create_topic("t", &[1, 2], &[]);
@@ -230,7 +230,7 @@ async fn t13_a_proposal_at_an_old_partition_epoch_fails_and_a_current_one_surviv
 }
 
 #[tokio::test]
-async fn a_refused_proposal_fails_with_its_reason() {
+async fn a_rejected_proposal_fails_with_its_reason() {
     let (fake, link) = unfenced(1).await;
     let tp = fake.create_topic("t", &[1], &[]);
     let image = caught_up(&fake, &link).await;
@@ -264,7 +264,7 @@ async fn a_shutdown_waits_until_leadership_has_moved() {
 }
 
 #[tokio::test]
-async fn damage_and_log_ends_are_reported_until_the_metadata_shows_them() {
+async fn corruption_and_log_ends_are_reported_until_the_metadata_shows_them() {
     let (fake, link) = unfenced(1).await;
     fake.add_broker(2);
     let tp = fake.create_topic("t", &[1, 2], &[]);
@@ -385,7 +385,7 @@ async fn the_traffic_of_busy_partitions_is_stated() {
 }
 
 #[tokio::test]
-async fn t18_a_process_ends_when_another_registers_under_its_broker_id() {
+async fn a_process_ends_when_another_registers_under_its_broker_id() {
     let (fake, link) = unfenced(1).await;
     let broker = BrokerId::new(1);
     let broker_epoch = link.broker_epoch();
@@ -398,7 +398,7 @@ async fn t18_a_process_ends_when_another_registers_under_its_broker_id() {
 }
 
 #[tokio::test]
-async fn t18_a_second_process_waits_until_the_first_is_fenced() {
+async fn a_second_process_waits_until_the_first_is_fenced() {
     let (fake, first) = unfenced(1).await;
     let mut other = config(&fake.endpoints, 1);
     other.cluster_id = Some("c".into());
@@ -421,11 +421,11 @@ async fn t18_a_second_process_waits_until_the_first_is_fenced() {
 }
 
 #[tokio::test]
-async fn a_broker_of_another_cluster_is_refused() {
+async fn a_broker_of_another_cluster_is_rejected() {
     let fake = Fake::start(1).await;
     let mut other = config(&fake.endpoints, 1);
     other.cluster_id = Some("other".into());
     let link = start(other);
     let fatal = within(link.fatal()).await;
-    assert!(matches!(&fatal, LinkFatal::Refused(why) if why.contains("other")), "{fatal}");
+    assert!(matches!(&fatal, LinkFatal::Rejected(why) if why.contains("other")), "{fatal}");
 }

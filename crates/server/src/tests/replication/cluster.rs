@@ -1,7 +1,7 @@
 //! A cluster of brokers for tests. A small controller accepts every ISR proposal and distributes the metadata.
 
 use highwater_broker::access::Caller;
-use highwater_broker::produce::{Acks, ProduceAnswer, ProduceRequest, ProduceTo};
+use highwater_broker::produce::{Acks, ProduceReply, ProduceRequest, ProduceTo};
 use highwater_broker::{BrokerConfig, RecordRequests};
 use highwater_replica::partition::{FetchFrom, IsrProposal, Partition, ReadBounds};
 use highwater_replica::testing::read_whole_log;
@@ -218,20 +218,20 @@ impl Cluster {
         tp: TopicPartition,
         acks: Acks,
         batch: Bytes,
-    ) -> mpsc::UnboundedReceiver<ProduceAnswer> {
-        let (answers, taken) = mpsc::unbounded_channel();
+    ) -> mpsc::UnboundedReceiver<ProduceReply> {
+        let (responses, taken) = mpsc::unbounded_channel();
         let to = ProduceTo { partition: tp, leader_epoch: LeaderEpoch::NONE, records: batch, may_keep: true };
         let (caller, arrived) = (Caller::local(), Instant::now());
         let request = ProduceRequest { token: 0, caller, arrived, acks, transaction: None, partitions: vec![to] };
-        let produced = self.nodes[&id].records.produce(request, None, &answers);
+        let produced = self.nodes[&id].records.produce(request, None, &responses);
         produced.now_or_never().expect("what is small is taken at once");
         taken
     }
 
     /// Appends one batch with `acks=all`, and waits until it is committed.
     pub async fn commit(&self, id: u32, tp: TopicPartition, batch: Bytes) -> i64 {
-        let answer = soon(self.append(id, tp, Acks::All, batch).recv()).await.unwrap();
-        answer.results.into_iter().next().unwrap().1.unwrap().base_offset.get()
+        let response = soon(self.append(id, tp, Acks::All, batch).recv()).await.unwrap();
+        response.results.into_iter().next().unwrap().1.unwrap().base_offset.get()
     }
 
     /// Returns all bytes of a log, as a follower would read them.
@@ -249,7 +249,7 @@ impl Cluster {
             last_fetched_epoch: LeaderEpoch::NONE,
             isolation: highwater_types::IsolationLevel::ReadUncommitted,
             max_bytes: 1 << 20,
-            not_elsewhere: false,
+            no_redirect: false,
         };
         let bounds = ReadBounds { max_bytes: 1 << 20, at_least_one: true, nearby: None };
         let read = self.partition(id, tp).fetch(&from, bounds, None);

@@ -112,13 +112,13 @@ async fn a_follower_that_was_away_while_its_peers_compacted_ends_with_the_same_t
 }
 
 #[tokio::test]
-async fn a_compacted_topic_refuses_records_without_a_key() {
+async fn a_compacted_topic_rejects_records_without_a_key() {
     let mut cluster = Cluster::start(1).await;
     let topic = cluster.create_topic(1, &[1], &CONFIGS).await;
-    let answer = soon(cluster.append(1, tp(topic, 0), Acks::All, batch(&["no key"])).recv()).await.unwrap();
-    let refused = answer.results[0].1.as_ref().unwrap_err();
-    assert_eq!(refused.code(), ErrorCode::InvalidRecord);
-    assert!(refused.to_string().contains("cleanup.policy"), "{refused}");
+    let response = soon(cluster.append(1, tp(topic, 0), Acks::All, batch(&["no key"])).recv()).await.unwrap();
+    let rejected = response.results[0].1.as_ref().unwrap_err();
+    assert_eq!(rejected.code(), ErrorCode::InvalidRecord);
+    assert!(rejected.to_string().contains("cleanup.policy"), "{rejected}");
     assert_eq!(cluster.log_end(1, tp(topic, 0)), 0);
     cluster.commit(1, tp(topic, 0), keyed("a", None)).await;
 }

@@ -22,9 +22,9 @@ async fn records_reach_every_replica_and_are_committed_in_every_partition() {
         let appends = (0..12).flat_map(|p| (0..20).map(move |n| (p, n)));
         let mut waiting: Vec<_> =
             appends.map(|(p, n)| cluster.append(1, tp(topic, p), Acks::All, batch(&["a", &n.to_string()]))).collect();
-        for answer in &mut waiting {
-            let answer = soon(answer.recv()).await.unwrap();
-            assert!(answer.results[0].1.is_ok(), "{answer:?}");
+        for response in &mut waiting {
+            let response = soon(response.recv()).await.unwrap();
+            assert!(response.results[0].1.is_ok(), "{response:?}");
         }
         for p in 0..12 {
             cluster.converged(tp(topic, p)).await;
@@ -34,7 +34,7 @@ async fn records_reach_every_replica_and_are_committed_in_every_partition() {
 }
 
 #[tokio::test]
-async fn t7_with_durability_sync_records_commit_only_once_every_in_sync_disk_has_them() {
+async fn with_durability_sync_records_commit_only_once_every_in_sync_disk_has_them() {
     let mut cluster = Cluster::start(3).await;
     let topic = cluster.create_topic(1, &[1, 2, 3], &[]).await;
     let tp = tp(topic, 0);
@@ -52,13 +52,13 @@ async fn t7_with_durability_sync_records_commit_only_once_every_in_sync_disk_has
     })
     .await;
     assert!(was_ahead, "the follower appends before it has synced");
-    for answer in &mut waiting {
-        assert!(soon(answer.recv()).await.unwrap().results[0].1.is_ok());
+    for response in &mut waiting {
+        assert!(soon(response.recv()).await.unwrap().results[0].1.is_ok());
     }
 }
 
 #[tokio::test]
-async fn t27_a_high_watermark_reaches_followers_without_new_records() {
+async fn a_high_watermark_reaches_followers_without_new_records() {
     let mut cluster = Cluster::start(3).await;
     let topic = cluster.create_topic(1, &[1, 2, 3], &[]).await;
     cluster.commit(1, tp(topic, 0), batch(&["a", "b"])).await;
@@ -66,7 +66,7 @@ async fn t27_a_high_watermark_reaches_followers_without_new_records() {
 }
 
 #[tokio::test]
-async fn t1_a_deposed_leader_truncates_uncommitted_records_and_copies_the_new_leader_s() {
+async fn a_deposed_leader_truncates_uncommitted_records_and_copies_the_new_leader_s() {
     let mut cluster = Cluster::start(2).await;
     let topic = cluster.create_topic(1, &[1, 2], &[("min.insync.replicas", "1")]).await;
     let tp = tp(topic, 0);
@@ -84,15 +84,15 @@ async fn t1_a_deposed_leader_truncates_uncommitted_records_and_copies_the_new_le
     cluster.commit(2, tp, batch(&["2", "2", "2"])).await;
     assert_eq!(cluster.high_watermark(1, tp), 1);
     cluster.deliver_metadata(1).await;
-    let answer = soon(lost.recv()).await.unwrap();
-    assert!(answer.results[0].1.is_err(), "its outcome is not known: {answer:?}");
+    let response = soon(lost.recv()).await.unwrap();
+    assert!(response.results[0].1.is_err(), "its outcome is not known: {response:?}");
     cluster.converged(tp).await;
     assert_eq!(cluster.log_end(1, tp), 4);
     eventually(|| cluster.isr(tp).len() == 2).await;
 }
 
 #[tokio::test]
-async fn t2_all_replicas_have_the_same_log_after_many_failovers() {
+async fn all_replicas_have_the_same_log_after_many_failovers() {
     let mut cluster = Cluster::start(3).await;
     let topic = cluster.create_topic(1, &[1, 2, 3], &[REPLICATED, ("min.insync.replicas", "1")]).await;
     let tp = tp(topic, 0);
@@ -118,7 +118,7 @@ async fn t2_all_replicas_have_the_same_log_after_many_failovers() {
 }
 
 #[tokio::test]
-async fn t3_a_leader_that_wrote_nothing_accepts_records_of_older_epochs_from_the_next_leader() {
+async fn a_leader_that_wrote_nothing_accepts_records_of_older_epochs_from_the_next_leader() {
     let mut cluster = Cluster::start(2).await;
     let topic = cluster.create_topic(1, &[1, 2], &[REPLICATED, ("min.insync.replicas", "1")]).await;
     let tp = tp(topic, 0);
@@ -135,7 +135,7 @@ async fn t3_a_leader_that_wrote_nothing_accepts_records_of_older_epochs_from_the
 }
 
 #[tokio::test]
-async fn t5_a_follower_behind_the_leader_s_log_start_restarts_its_log_there() {
+async fn a_follower_behind_the_leader_s_log_start_restarts_its_log_there() {
     let mut cluster = Cluster::start(2).await;
     let topic = cluster
         .create_topic_with_isr(1, &[1, 2], &[1], &[("min.insync.replicas", "1"), ("segment.bytes", "1024")])
@@ -277,7 +277,7 @@ async fn replicas_that_catch_up_do_not_push_the_newest_batches_out_of_the_cache(
 }
 
 #[tokio::test]
-async fn a_batch_larger_than_the_limit_of_an_answer_is_replicated() {
+async fn a_batch_larger_than_the_limit_of_a_response_is_replicated() {
     let mut cluster = Cluster::start(2).await;
     let topic = cluster.create_topic(2, &[1, 2], &[("max.message.bytes", "30000000")]).await;
     for p in 0..2 {
@@ -318,7 +318,7 @@ async fn a_follower_that_learns_of_a_topic_before_its_leader_retries_until_the_l
 }
 
 #[tokio::test]
-async fn t46_a_follower_continues_by_itself_once_its_full_disk_has_space() {
+async fn a_follower_continues_by_itself_once_its_full_disk_has_space() {
     let mut cluster = Cluster::start(2).await;
     let topic = cluster.create_topic(1, &[1, 2], &[]).await;
     let tp = tp(topic, 0);
@@ -335,7 +335,7 @@ async fn t46_a_follower_continues_by_itself_once_its_full_disk_has_space() {
 }
 
 #[tokio::test]
-async fn t21_leader_and_follower_drop_a_deleted_topic() {
+async fn leader_and_follower_drop_a_deleted_topic() {
     let mut cluster = Cluster::start(2).await;
     let topic = cluster.create_topic(1, &[1, 2], &[]).await;
     let other = cluster.create_topic(1, &[1, 2], &[]).await;
@@ -347,7 +347,7 @@ async fn t21_leader_and_follower_drop_a_deleted_topic() {
 }
 
 #[tokio::test]
-async fn t22_a_stopped_follower_leaves_the_isr_and_rejoins_once_caught_up() {
+async fn a_stopped_follower_leaves_the_isr_and_rejoins_once_caught_up() {
     let mut cluster = Cluster::start(1).await;
     let leader = cluster.kill(1).await;
     cluster.start_node(1, leader, |config| config.settings.replica_lag_time_max_ms = 500).await;

@@ -5,7 +5,7 @@ use highwater_types::{BrokerId, Offset};
 use super::cluster::*;
 
 #[tokio::test]
-async fn t43_a_damaged_range_of_a_follower_is_fetched_anew_from_the_leader() {
+async fn a_corrupt_range_of_a_follower_is_fetched_again_from_the_leader() {
     let mut cluster = Cluster::start(2).await;
     let topic = cluster.create_topic(1, &[1, 2], &[("segment.bytes", "20000"), ("min.insync.replicas", "1")]).await;
     let tp = tp(topic, 0);
@@ -24,10 +24,10 @@ async fn t43_a_damaged_range_of_a_follower_is_fetched_anew_from_the_leader() {
     // Damage is found when the broker starts, or when the records are read.
     let partition = cluster.partition(2, tp);
     let found_at_start = partition.unusable_because().is_some();
-    let found = damaged_ranges(&cluster, tp).await;
+    let found = corrupt_ranges(&cluster, tp).await;
     assert!(found_at_start || found.len() == 2, "{found:?}");
     for range in found {
-        partition.note_damage(range);
+        partition.note_corruption(range);
     }
     cluster.commit(1, tp, large(99, 100)).await;
     eventually(|| partition.unusable_because().is_none()).await;
@@ -35,7 +35,7 @@ async fn t43_a_damaged_range_of_a_follower_is_fetched_anew_from_the_leader() {
 }
 
 #[tokio::test]
-async fn t43_a_leader_replaces_damage_that_nobody_has_a_copy_of_if_the_policy_allows_loss() {
+async fn a_leader_replaces_corruption_that_nobody_has_a_copy_of_if_the_policy_allows_loss() {
     let mut cluster = Cluster::start(2).await;
     let configs = [("segment.bytes", "20000"), ("min.insync.replicas", "1"), ("unclean.leader.election", "balanced")];
     let topic = cluster.create_topic(1, &[1, 2], &configs).await;
@@ -60,7 +60,7 @@ async fn t43_a_leader_replaces_damage_that_nobody_has_a_copy_of_if_the_policy_al
 }
 
 #[tokio::test]
-async fn t43_a_leader_keeps_its_damage_if_the_policy_forbids_loss() {
+async fn a_leader_keeps_its_corruption_if_the_policy_forbids_loss() {
     let mut cluster = Cluster::start(1).await;
     for (policy, goes_on) in [("none", false), ("balanced", true)] {
         let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
@@ -68,9 +68,9 @@ async fn t43_a_leader_keeps_its_damage_if_the_policy_forbids_loss() {
         let tp = tp(topic, 0);
         cluster.commit(1, tp, large(1, 3_000)).await;
         let partition = cluster.partition(1, tp);
-        let range = highwater_storage::DamagedRange { start: Offset::new(0), end: Offset::new(1) };
-        partition.note_damage(range);
-        let found = partition.damage_to_give_up();
+        let range = highwater_storage::CorruptRange { start: Offset::new(0), end: Offset::new(1) };
+        partition.note_corruption(range);
+        let found = partition.corruption_to_give_up();
         assert_eq!(found.is_some(), goes_on, "{policy}");
         if let Some((range, epoch, noted)) = found {
             assert!(partition.fillers_if_only_copy(range, epoch, noted).is_none(), "2 has not said what it has");
@@ -79,13 +79,13 @@ async fn t43_a_leader_keeps_its_damage_if_the_policy_forbids_loss() {
 }
 
 /// Reads broker 2's whole log, and returns the damaged ranges.
-async fn damaged_ranges(
+async fn corrupt_ranges(
     cluster: &Cluster,
     tp: highwater_types::TopicPartition,
-) -> Vec<highwater_storage::DamagedRange> {
+) -> Vec<highwater_storage::CorruptRange> {
     use highwater_storage::{ReadError, ReadPlan};
     let partition = cluster.partition(2, tp);
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     let (ends, _) = partition.positions().unwrap();
     let mut from = ends.start;
     while from < ends.end {
@@ -97,12 +97,12 @@ async fn damaged_ranges(
         };
         match read {
             Ok(bytes) => from = highwater_record::split(bytes).unwrap().last().unwrap().header().next_offset(),
-            Err(ReadError::Damaged(range)) => {
+            Err(ReadError::Corrupt(range)) => {
                 from = range.end;
-                damaged.push(range);
+                corrupt.push(range);
             }
             Err(error) => panic!("{error}"),
         }
     }
-    damaged
+    corrupt
 }

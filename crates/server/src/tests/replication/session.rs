@@ -20,7 +20,7 @@ use super::cluster::*;
 /// A follower that the test plays, as broker 2.
 struct Follower {
     requests: mpsc::Sender<ReplicaFetchRequest>,
-    answers: Streaming<ReplicaFetchResponse>,
+    responses: Streaming<ReplicaFetchResponse>,
     is_first: bool,
 }
 
@@ -29,8 +29,8 @@ impl Follower {
         let channel = highwater_env::channel(&Env::real().net, "127.0.0.1", cluster.nodes[&1].port);
         let (requests, outbound) = mpsc::channel(8);
         let mut client = ReplicationClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX);
-        let answers = soon(client.replicate(ReceiverStream::new(outbound))).await.unwrap().into_inner();
-        Self { requests, answers, is_first: true }
+        let responses = soon(client.replicate(ReceiverStream::new(outbound))).await.unwrap().into_inner();
+        Self { requests, responses, is_first: true }
     }
 
     async fn send(&mut self, max_bytes: u32, partitions: Vec<ReplicaFetchPartition>) {
@@ -43,7 +43,7 @@ impl Follower {
     }
 
     async fn results(&mut self) -> Vec<ReplicaFetchPartitionResult> {
-        let response = soon(self.answers.message()).await.unwrap().expect("an answer");
+        let response = soon(self.responses.message()).await.unwrap().expect("a response");
         assert_eq!(response.error, None);
         response.partitions
     }
@@ -54,9 +54,9 @@ impl Follower {
     }
 
     /// Returns the next result that answers a fetch. Skips results that only have new high watermarks.
-    async fn answer(&mut self) -> ReplicaFetchPartitionResult {
+    async fn next_response(&mut self) -> ReplicaFetchPartitionResult {
         loop {
-            let found = self.results().await.into_iter().find(|result| result.answers_fetch);
+            let found = self.results().await.into_iter().find(|result| result.completes_fetch);
             if let Some(result) = found {
                 return result;
             }
@@ -65,8 +65,8 @@ impl Follower {
 
     /// Checks that no fetch is answered for a while. New high watermarks may arrive.
     async fn silent(&mut self) {
-        let answer = tokio::time::timeout(Duration::from_millis(120), self.answer()).await;
-        assert!(answer.is_err(), "{answer:?}");
+        let response = tokio::time::timeout(Duration::from_millis(120), self.next_response()).await;
+        assert!(response.is_err(), "{response:?}");
     }
 }
 
@@ -98,27 +98,27 @@ fn end_of(result: &ReplicaFetchPartitionResult) -> i64 {
 }
 
 #[tokio::test]
-async fn an_open_fetch_is_answered_once_when_records_come() {
+async fn an_open_fetch_gets_one_response_when_records_come() {
     let (cluster, tps) = leader(1, &[]).await;
     let mut follower = Follower::connect(&cluster).await;
     follower.send(0, vec![entry(tps[0], 0, 0, true)]).await;
     follower.silent().await;
     let _ = cluster.append(1, tps[0], Acks::None, batch(&["a"]));
-    let result = follower.answer().await;
+    let result = follower.next_response().await;
     assert_eq!((end_of(&result), result.fetch_offset, result.leader_epoch), (1, 0, 0));
     let _ = cluster.append(1, tps[0], Acks::None, batch(&["b"]));
     follower.silent().await;
     follower.send(0, vec![entry(tps[0], 1, 0, true)]).await;
-    assert_eq!(end_of(&follower.answer().await), 2);
+    assert_eq!(end_of(&follower.next_response().await), 2);
 }
 
 #[tokio::test]
-async fn t7_an_entry_that_asks_for_no_records_only_acknowledges() {
+async fn an_entry_that_asks_for_no_records_only_acknowledges() {
     let (cluster, tps) = leader(1, &[]).await;
     let mut follower = Follower::connect(&cluster).await;
     follower.send(0, vec![entry(tps[0], 0, 0, true)]).await;
     let mut committed = cluster.append(1, tps[0], Acks::All, batch(&["a"]));
-    assert_eq!(end_of(&follower.answer().await), 1);
+    assert_eq!(end_of(&follower.next_response().await), 1);
     follower.send(0, vec![entry(tps[0], 1, 0, true)]).await;
     let early = tokio::time::timeout(Duration::from_millis(50), committed.recv()).await;
     assert!(early.is_err(), "it is in the follower's page cache only");
@@ -127,18 +127,18 @@ async fn t7_an_entry_that_asks_for_no_records_only_acknowledges() {
     // T27: the fetch stays open, and the follower is told only the new high watermark.
     loop {
         let news = follower.result().await;
-        assert_eq!((news.answers_fetch, news.records.len()), (false, 0));
+        assert_eq!((news.completes_fetch, news.records.len()), (false, 0));
         if news.high_watermark == 1 {
             break;
         }
     }
     follower.silent().await;
     let _ = cluster.append(1, tps[0], Acks::None, batch(&["b"]));
-    assert_eq!(end_of(&follower.answer().await), 2);
+    assert_eq!(end_of(&follower.next_response().await), 2);
 }
 
 #[tokio::test]
-async fn one_answer_carries_several_partitions_within_the_requested_size() {
+async fn one_response_carries_several_partitions_within_the_requested_size() {
     let (cluster, tps) = leader(6, &[("durability", "replicated")]).await;
     for tp in &tps {
         for n in 0..4 {
@@ -147,27 +147,27 @@ async fn one_answer_carries_several_partitions_within_the_requested_size() {
     }
     let mut follower = Follower::connect(&cluster).await;
     follower.send(1 << 20, tps.iter().map(|tp| entry(*tp, 0, 0, true)).collect()).await;
-    let mut answers = 0;
+    let mut responses = 0;
     let mut seen = 0;
     while seen < 6 {
         let results = follower.results().await;
-        let answered: Vec<_> = results.iter().filter(|result| result.answers_fetch).collect();
-        let bytes: usize = answered.iter().map(|result| result.records.len()).sum();
+        let responded: Vec<_> = results.iter().filter(|result| result.completes_fetch).collect();
+        let bytes: usize = responded.iter().map(|result| result.records.len()).sum();
         assert!(bytes <= 1 << 20, "{bytes}");
-        assert!(answered.iter().all(|result| !result.records.is_empty()));
-        seen += answered.len();
-        answers += 1;
+        assert!(responded.iter().all(|result| !result.records.is_empty()));
+        seen += responded.len();
+        responses += 1;
     }
-    assert!((2..=4).contains(&answers), "{answers}");
+    assert!((2..=4).contains(&responses), "{responses}");
 }
 
 #[tokio::test]
-async fn t1_a_diverging_follower_is_sent_the_divergence_and_no_records() {
+async fn a_diverging_follower_is_sent_the_divergence_and_no_records() {
     let (cluster, tps) = leader(1, &[("durability", "replicated")]).await;
     let _ = cluster.append(1, tps[0], Acks::None, batch(&["a", "b", "c"]));
     let mut follower = Follower::connect(&cluster).await;
     follower.send(0, vec![entry(tps[0], 9, 9, true)]).await;
-    let result = follower.answer().await;
+    let result = follower.next_response().await;
     let diverging = result.diverging.unwrap();
     assert_eq!((diverging.leader_epoch, diverging.end_offset, result.fetch_offset), (0, 3, 9));
     assert!(result.records.is_empty());
@@ -177,21 +177,21 @@ async fn t1_a_diverging_follower_is_sent_the_divergence_and_no_records() {
 }
 
 #[tokio::test]
-async fn t25_an_open_fetch_is_refused_when_the_leader_epoch_ends() {
+async fn an_open_fetch_is_rejected_when_the_leader_epoch_ends() {
     let (cluster, tps) = leader(2, &[]).await;
     let mut follower = Follower::connect(&cluster).await;
     follower.send(0, tps.iter().map(|tp| entry(*tp, 0, 0, true)).collect()).await;
     follower.silent().await;
     cluster.change(tps[0], |state| state.leader = Some(BrokerId::new(2))).await;
-    let result = follower.answer().await;
+    let result = follower.next_response().await;
     assert_eq!(result.error.as_ref().unwrap().error_code(), ErrorCode::NotLeader);
     assert_eq!(result.partition, 0);
     cluster.change(tps[1], |state| state.leader_epoch = state.leader_epoch.next()).await;
-    let result = follower.answer().await;
+    let result = follower.next_response().await;
     assert_eq!(result.error.as_ref().unwrap().error_code(), ErrorCode::FencedLeaderEpoch);
     // T7: a fetch in an old leader epoch is refused, so it acknowledges nothing.
     follower.send(0, vec![entry(tps[1], 0, 0, true)]).await;
-    let result = follower.answer().await;
+    let result = follower.next_response().await;
     assert_eq!(result.error.as_ref().unwrap().error_code(), ErrorCode::FencedLeaderEpoch);
 }
 
@@ -219,7 +219,7 @@ async fn errors_are_per_partition_and_say_what_to_do() {
 }
 
 #[tokio::test]
-async fn t8_a_fetch_of_an_older_incarnation_is_refused() {
+async fn a_fetch_of_an_older_incarnation_is_rejected() {
     let (cluster, tps) = leader(1, &[]).await;
     let epoch = epoch_of(2).next();
     let broker = highwater_metadata::BrokerState {
@@ -230,30 +230,30 @@ async fn t8_a_fetch_of_an_older_incarnation_is_refused() {
     cluster.decide(highwater_metadata::Record::BrokerRegistered { broker }).await;
     let mut follower = Follower::connect(&cluster).await;
     follower.send(0, vec![entry(tps[0], 0, 0, true)]).await;
-    let result = follower.answer().await;
+    let result = follower.next_response().await;
     assert_eq!(result.error.as_ref().unwrap().error_code(), ErrorCode::StaleBrokerEpoch);
 }
 
 #[tokio::test]
-async fn t27_a_newer_stream_of_a_follower_ends_the_older() {
+async fn a_newer_stream_of_a_follower_ends_the_older() {
     let (cluster, tps) = leader(1, &[]).await;
     let mut first = Follower::connect(&cluster).await;
     first.send(0, vec![entry(tps[0], 0, 0, true)]).await;
     first.silent().await;
     let mut second = Follower::connect(&cluster).await;
     second.send(0, vec![entry(tps[0], 0, 0, true)]).await;
-    assert!(soon(first.answers.message()).await.is_err());
+    assert!(soon(first.responses.message()).await.is_err());
     let _ = cluster.append(1, tps[0], Acks::None, batch(&["a"]));
-    assert_eq!(end_of(&second.answer().await), 1);
+    assert_eq!(end_of(&second.next_response().await), 1);
 }
 
 #[tokio::test]
-async fn a_stream_whose_first_request_names_no_broker_is_refused() {
+async fn a_stream_whose_first_request_names_no_broker_is_rejected() {
     let (cluster, tps) = leader(1, &[]).await;
     let mut follower = Follower::connect(&cluster).await;
     follower.is_first = false;
     follower.send(0, vec![entry(tps[0], 0, 0, true)]).await;
-    let status = soon(follower.answers.message()).await.unwrap_err();
+    let status = soon(follower.responses.message()).await.unwrap_err();
     assert_eq!(highwater_protocol::request_error(&status).code, ErrorCode::InvalidRequest);
 }
 
@@ -268,14 +268,14 @@ async fn a_leader_that_stops_does_not_wait_for_the_registration_of_a_follower() 
     let mut known = Follower::connect(&cluster).await;
     known.send(0, vec![entry(tps[0], 0, 0, true)]).await;
     let _ = cluster.append(1, tps[0], Acks::None, batch(&["a"]));
-    assert_eq!(end_of(&known.answer().await), 1);
+    assert_eq!(end_of(&known.next_response().await), 1);
     cluster.nodes[&1].replicas.tasks.stopping.cancel();
-    let end = soon(unknown.answers.message()).await;
+    let end = soon(unknown.responses.message()).await;
     assert!(matches!(end, Ok(None)), "the stream ends at once, and without an error: {end:?}");
 }
 
 #[tokio::test]
-async fn trap_59_a_follower_that_is_silent_on_one_partition_leaves_the_isr_of_all() {
+async fn a_follower_that_is_silent_on_one_partition_leaves_the_isr_of_all() {
     let mut cluster = Cluster::start(0).await;
     cluster.start_node(1, SimDisk::new(1), |config| config.settings.replica_lag_time_max_ms = 300).await;
     cluster.register(2, 1, 1).await;
@@ -285,8 +285,8 @@ async fn trap_59_a_follower_that_is_silent_on_one_partition_leaves_the_isr_of_al
     let mut follower = Follower::connect(&cluster).await;
     follower.send(0, vec![entry(written, 0, 0, true), entry(idle, 0, 0, true)]).await;
     let _waits = cluster.append(1, written, Acks::All, batch(&["a"]));
-    assert_eq!(end_of(&follower.answer().await), 1);
+    assert_eq!(end_of(&follower.next_response().await), 1);
     // The follower sends nothing more, but keeps its connection open.
-    soon(async { while let Ok(Some(_)) = follower.answers.message().await {} }).await;
+    soon(async { while let Ok(Some(_)) = follower.responses.message().await {} }).await;
     eventually(|| [written, idle].iter().all(|tp| cluster.isr(*tp) == [1])).await;
 }

@@ -191,9 +191,9 @@ impl SimDisk {
     }
 
     /// Removes every file in the selected folders, and leaves the folders, as a cleaner of old files does.
-    pub fn empty_folders(&self, folders: impl Fn(&Path) -> bool) {
+    pub fn empty_directories(&self, directories: impl Fn(&Path) -> bool) {
         let mut state = self.state();
-        for file in state.tree.files().into_iter().filter(|file| file.parent().is_some_and(&folders)) {
+        for file in state.tree.files().into_iter().filter(|file| file.parent().is_some_and(&directories)) {
             // The file was listed just before, so this can't fail.
             let _ = state.tree.remove(&file);
         }

@@ -33,7 +33,7 @@ fn a_power_loss_keeps_synced_data_and_loses_the_rest() {
 }
 
 #[test]
-fn t24_a_power_loss_removes_a_synced_file_whose_folder_was_not_synced() {
+fn a_power_loss_removes_a_synced_file_whose_directory_was_not_synced() {
     let hardware = SimDisk::new(1);
     let disk = hardware.mount();
     let file = disk.open(Path::new("/f"), OpenMode::Create).unwrap();
@@ -125,7 +125,7 @@ async fn a_sync_on_a_stalled_disk_completes_after_the_stall() {
 }
 
 #[test]
-fn t44_after_a_failed_sync_a_later_one_succeeds_without_making_the_data_durable() {
+fn after_a_failed_sync_a_later_one_succeeds_without_making_the_data_durable() {
     let hardware = SimDisk::new(1);
     let disk = hardware.mount();
     let file = synced_file(&disk, b"abc");

@@ -20,7 +20,7 @@ impl NodeId {
 #[derive(Clone)]
 enum TreeNode {
     File(FileContent),
-    Folder(TreeFolder),
+    Directory(TreeDirectory),
 }
 
 type Names = BTreeMap<String, NodeId>;
@@ -29,13 +29,13 @@ type Names = BTreeMap<String, NodeId>;
 type NameChange = Vec<(String, Option<NodeId>)>;
 
 #[derive(Clone, Default)]
-struct TreeFolder {
+struct TreeDirectory {
     current: Names,
     durable: Names,
     unsynced: Vec<NameChange>,
 }
 
-impl TreeFolder {
+impl TreeDirectory {
     fn change(&mut self, change: NameChange) {
         apply(&mut self.current, &change);
         self.unsynced.push(change);
@@ -60,7 +60,7 @@ pub(super) struct FileTree {
 const ROOT: NodeId = NodeId(0);
 
 fn not_found(path: &Path) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("{}: no such file or folder", path.display()))
+    io::Error::new(io::ErrorKind::NotFound, format!("{}: no such file or directory", path.display()))
 }
 
 /// Returns the names in a path, from the root on, without `.` and `/`.
@@ -80,7 +80,7 @@ fn split(path: &Path) -> io::Result<(Vec<String>, String)> {
 
 impl FileTree {
     pub(super) fn new() -> Self {
-        Self { nodes: BTreeMap::from([(ROOT, TreeNode::Folder(TreeFolder::default()))]), next: 1 }
+        Self { nodes: BTreeMap::from([(ROOT, TreeNode::Directory(TreeDirectory::default()))]), next: 1 }
     }
 
     fn add(&mut self, node: TreeNode) -> NodeId {
@@ -90,23 +90,23 @@ impl FileTree {
         id
     }
 
-    fn folder(&mut self, id: NodeId) -> Option<&mut TreeFolder> {
+    fn directory(&mut self, id: NodeId) -> Option<&mut TreeDirectory> {
         match self.nodes.get_mut(&id) {
-            Some(TreeNode::Folder(folder)) => Some(folder),
+            Some(TreeNode::Directory(directory)) => Some(directory),
             _ => None,
         }
     }
 
     pub(super) fn find(&self, path: &Path) -> Option<NodeId> {
         names(path).iter().try_fold(ROOT, |id, name| match self.nodes.get(&id) {
-            Some(TreeNode::Folder(folder)) => folder.current.get(name).copied(),
+            Some(TreeNode::Directory(directory)) => directory.current.get(name).copied(),
             _ => None,
         })
     }
 
-    fn folder_at(&mut self, path: &Path) -> io::Result<&mut TreeFolder> {
+    fn directory_at(&mut self, path: &Path) -> io::Result<&mut TreeDirectory> {
         let id = self.find(path).ok_or_else(|| not_found(path))?;
-        self.folder(id).ok_or_else(|| io::Error::new(io::ErrorKind::NotADirectory, path.display().to_string()))
+        self.directory(id).ok_or_else(|| io::Error::new(io::ErrorKind::NotADirectory, path.display().to_string()))
     }
 
     pub(super) fn exists(&self, path: &Path) -> bool {
@@ -135,9 +135,9 @@ impl FileTree {
         }
         let (_, name) = split(path)?;
         let parent = path.parent().unwrap_or(Path::new("/")).to_owned();
-        self.folder_at(&parent)?;
+        self.directory_at(&parent)?;
         let id = self.add(TreeNode::File(FileContent::default()));
-        self.folder_at(&parent)?.change(vec![(name, Some(id))]);
+        self.directory_at(&parent)?.change(vec![(name, Some(id))]);
         Ok(id)
     }
 
@@ -146,10 +146,10 @@ impl FileTree {
         for name in names(path) {
             let next = at.join(&name);
             if self.exists(&next) {
-                self.folder_at(&next)?;
+                self.directory_at(&next)?;
             } else {
-                let id = self.add(TreeNode::Folder(TreeFolder::default()));
-                self.folder_at(&at)?.change(vec![(name, Some(id))]);
+                let id = self.add(TreeNode::Directory(TreeDirectory::default()));
+                self.directory_at(&at)?.change(vec![(name, Some(id))]);
             }
             at = next;
         }
@@ -161,31 +161,31 @@ impl FileTree {
             return Err(not_found(path));
         }
         let (_, name) = split(path)?;
-        self.folder_at(path.parent().unwrap_or(Path::new("/")))?.change(vec![(name, None)]);
+        self.directory_at(path.parent().unwrap_or(Path::new("/")))?.change(vec![(name, None)]);
         Ok(())
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let id = self.find(from).ok_or_else(|| not_found(from))?;
-        let ((from_folder, from_name), (to_folder, to_name)) = (split(from)?, split(to)?);
-        if from_folder != to_folder {
-            return Err(io::Error::new(io::ErrorKind::CrossesDevices, "simulated renames stay in one folder"));
+        let ((from_directory, from_name), (to_directory, to_name)) = (split(from)?, split(to)?);
+        if from_directory != to_directory {
+            return Err(io::Error::new(io::ErrorKind::CrossesDevices, "simulated renames stay in one directory"));
         }
         let parent = from.parent().unwrap_or(Path::new("/"));
-        self.folder_at(parent)?.change(vec![(from_name, None), (to_name, Some(id))]);
+        self.directory_at(parent)?.change(vec![(from_name, None), (to_name, Some(id))]);
         Ok(())
     }
 
     pub(super) fn read_dir(&mut self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        let names = self.folder_at(path)?.current.clone();
-        let is_dir = |id: &NodeId| matches!(self.nodes.get(id), Some(TreeNode::Folder(_)));
+        let names = self.directory_at(path)?.current.clone();
+        let is_dir = |id: &NodeId| matches!(self.nodes.get(id), Some(TreeNode::Directory(_)));
         Ok(names.iter().map(|(name, id)| DirEntry { name: name.clone(), is_dir: is_dir(id) }).collect())
     }
 
     pub(super) fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
-        let folder = self.folder_at(path)?;
-        folder.durable = folder.current.clone();
-        folder.unsynced.clear();
+        let directory = self.directory_at(path)?;
+        directory.durable = directory.current.clone();
+        directory.unsynced.clear();
         Ok(())
     }
 
@@ -195,11 +195,11 @@ impl FileTree {
         for node in self.nodes.values_mut() {
             match node {
                 TreeNode::File(content) => content.lose_unsynced(random, all),
-                TreeNode::Folder(folder) => {
-                    let kept = if all { 0 } else { random.below(folder.unsynced.len() as u64 + 1) as usize };
-                    let changes = std::mem::take(&mut folder.unsynced);
-                    changes[..kept].iter().for_each(|change| apply(&mut folder.durable, change));
-                    folder.current = folder.durable.clone();
+                TreeNode::Directory(directory) => {
+                    let kept = if all { 0 } else { random.below(directory.unsynced.len() as u64 + 1) as usize };
+                    let changes = std::mem::take(&mut directory.unsynced);
+                    changes[..kept].iter().for_each(|change| apply(&mut directory.durable, change));
+                    directory.current = directory.durable.clone();
                 }
             }
         }
@@ -208,8 +208,8 @@ impl FileTree {
     fn visit(&self, id: NodeId, path: &Path, files: &mut Vec<(PathBuf, u64)>) {
         match self.nodes.get(&id) {
             Some(TreeNode::File(content)) => files.push((path.to_owned(), content.len())),
-            Some(TreeNode::Folder(folder)) => {
-                folder.current.iter().for_each(|(name, id)| self.visit(*id, &path.join(name), files));
+            Some(TreeNode::Directory(directory)) => {
+                directory.current.iter().for_each(|(name, id)| self.visit(*id, &path.join(name), files));
             }
             None => {}
         }

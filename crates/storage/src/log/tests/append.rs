@@ -75,7 +75,7 @@ fn log_append_time_replaces_the_timestamps() {
 }
 
 #[test]
-fn a_follower_appends_the_leaders_bytes_and_refuses_gaps_and_older_epochs() {
+fn a_follower_appends_the_leaders_bytes_and_rejects_gaps_and_older_epochs() {
     let mut leader = Fixture::new();
     let mut follower = Fixture::new();
     leader.fill(3);
@@ -98,7 +98,7 @@ fn a_follower_appends_the_leaders_bytes_and_refuses_gaps_and_older_epochs() {
 }
 
 #[test]
-fn t46_a_full_disk_refuses_appends_and_serves_reads_until_there_is_space() {
+fn a_full_disk_rejects_appends_and_serves_reads_until_there_is_space() {
     let mut f = Fixture::small();
     f.fill(2);
     f.commit();
@@ -116,7 +116,7 @@ fn t46_a_full_disk_refuses_appends_and_serves_reads_until_there_is_space() {
 }
 
 #[test]
-fn t46_records_can_be_deleted_on_a_full_disk() {
+fn records_can_be_deleted_on_a_full_disk() {
     let mut f = Fixture::small();
     f.fill(9);
     f.commit();
@@ -128,7 +128,7 @@ fn t46_records_can_be_deleted_on_a_full_disk() {
 }
 
 #[test]
-fn appends_are_refused_once_only_the_reserve_is_free() {
+fn appends_are_rejected_once_only_the_reserve_is_free() {
     let mut f = Fixture::new();
     f.log.config.status.set_headroom(500);
     f.append(batch(2, 300, 0));
@@ -138,7 +138,7 @@ fn appends_are_refused_once_only_the_reserve_is_free() {
 }
 
 #[test]
-fn t44_a_failed_write_ends_all_writing_and_takes_the_data_dir_offline() {
+fn a_failed_write_ends_all_writing_and_takes_the_data_dir_offline() {
     let mut f = Fixture::new();
     f.fill(1);
     f.commit();
@@ -151,7 +151,7 @@ fn t44_a_failed_write_ends_all_writing_and_takes_the_data_dir_offline() {
     assert_eq!(f.offsets(), [0], "what is there can be read");
     f.reopen(Crash::Process);
     assert_eq!(f.offsets(), [0], "the half write is cut");
-    assert_eq!(f.log.damage(), None);
+    assert_eq!(f.log.corruption(), None);
 }
 
 #[test]

@@ -221,7 +221,7 @@ fn empty_batches_of_one_leader_epoch_become_one_filler_and_segments_are_merged()
     assert_eq!(spans, [(0, 0), (8, 0), (16, 0), (22, 1), (23, 1), (24, 1)]);
     let epochs = f.log.epochs().clone();
     f.reopen(Crash::PowerLosingAll);
-    assert_eq!((f.report.damage.as_slice(), f.log.epochs()), (&[][..], &epochs));
+    assert_eq!((f.report.corruption.as_slice(), f.log.epochs()), (&[][..], &epochs));
     assert_eq!(kept(&f), [found(22, "k", "11"), found(23, "l", "11"), found(24, "m", "")]);
     assert_eq!(f.segments(), [0, 25]);
     // A reader can continue from any offset.
@@ -302,7 +302,7 @@ fn aborted_records_replace_no_key_and_are_removed_before_their_markers() {
 }
 
 #[test]
-fn t54_an_aborted_transaction_is_listed_no_longer_than_its_marker_is_there() {
+fn an_aborted_transaction_is_listed_no_longer_than_its_marker_is_there() {
     let mut f = fixture(10_000);
     for n in 0..4 {
         f.append(from(Some((7, n, 0, true)), &[(&format!("k{n}"), "1")]));
@@ -362,7 +362,7 @@ fn a_marker_stays_as_long_as_a_record_of_its_transaction() {
 }
 
 #[test]
-fn t30_producer_states_survive_compaction_and_can_be_rebuilt_from_the_log() {
+fn producer_states_survive_compaction_and_can_be_rebuilt_from_the_log() {
     let mut f = fixture(300);
     for n in 0..9 {
         f.append(from(Some((7, 3, n, false)), &[("k", &n.to_string())]));
@@ -414,7 +414,7 @@ fn a_pass_with_little_memory_leaves_the_other_keys_to_the_next() {
 }
 
 #[test]
-fn a_read_planned_before_a_compaction_must_be_planned_anew() {
+fn a_read_planned_before_a_compaction_must_be_planned_again() {
     let mut f = fixture(200);
     (0..9).for_each(|n| _ = f.append(put(&[("k", &n.to_string())])));
     f.roll_and_commit();
@@ -448,14 +448,14 @@ fn compaction_respects_the_minimum_and_the_maximum_lag() {
 }
 
 #[test]
-fn damage_ends_a_compaction_pass_and_is_noted() {
+fn corruption_ends_a_compaction_pass_and_is_noted() {
     let mut f = fixture(300);
     (0..9).for_each(|n| _ = f.append(put(&[("k", &n.to_string())])));
     f.roll_and_commit();
     let good = f.all();
     f.hardware.flip_bit(&f.path(f.segments()[1], "log"), 80, 2).unwrap();
-    assert!(matches!(f.compact(0), Some(Err(CompactionError::Damaged(_)))));
-    assert!(f.log.damage().is_some() && f.compact(0).is_none());
+    assert!(matches!(f.compact(0), Some(Err(CompactionError::Corrupt(_)))));
+    assert!(f.log.corruption().is_some() && f.compact(0).is_none());
     f.heal_all(&good);
     f.compact(0).unwrap().unwrap();
     assert_eq!(kept(&f), [found(8, "k", "8")]);
@@ -482,8 +482,8 @@ fn a_follower_appends_only_the_missing_part_of_a_filler() {
 }
 
 #[test]
-fn t43_a_leader_that_is_compacted_differently_can_heal_damage() {
-    for (leader_first, damaged) in [(true, 3), (false, 0), (true, 0)] {
+fn a_leader_that_is_compacted_differently_can_heal_corruption() {
+    for (leader_first, corrupt) in [(true, 3), (false, 0), (true, 0)] {
         let mut f = fixture(300);
         for n in 0..9 {
             f.append(put(&[("k", &n.to_string()), (&format!("only-{}", n % 4), &n.to_string())]));
@@ -500,26 +500,26 @@ fn t43_a_leader_that_is_compacted_differently_can_heal_damage() {
         let source = other.all();
         f.drop_cache();
         let bases = f.segments();
-        let path = f.path(bases[damaged.min(bases.len() - 2)], "log");
+        let path = f.path(bases[corrupt.min(bases.len() - 2)], "log");
         f.hardware.flip_bit(&path, 40, 1).unwrap();
         let mut at = 0;
         while at < f.log.end_offset().get() {
             match f.read_batches(at) {
                 Ok(read) => at = read.last().unwrap().header().next_offset().get(),
-                Err(ReadError::Damaged(range)) => {
-                    f.log.note_damage(range);
+                Err(ReadError::Corrupt(range)) => {
+                    f.log.note_corruption(range);
                     at = range.end.get();
                 }
                 Err(error) => panic!("{error}"),
             }
         }
-        assert!(f.log.damage().is_some());
+        assert!(f.log.corruption().is_some());
         f.heal_all(&source);
         assert_eq!(table(&f.all()), end);
         f.compact(0);
         assert_eq!(table(&f.all()), end);
         f.reopen(Crash::PowerLosingAll);
-        assert_eq!((table(&f.all()), f.report.damage.len()), (end, 0));
+        assert_eq!((table(&f.all()), f.report.corruption.len()), (end, 0));
     }
 }
 
@@ -610,7 +610,7 @@ fn check(f: &Fixture, before: &[Batch]) {
         .collect();
     let expected: Vec<Record> = committed(&now).into_iter().filter(|record| ended.contains(&record.offset)).collect();
     assert_eq!(shown_to_clients(f), expected, "clients are shown what was committed, and nothing else");
-    assert_eq!(f.log.damaged_ranges(), []);
+    assert_eq!(f.log.corrupt_ranges(), []);
 }
 
 #[test]
@@ -876,7 +876,7 @@ impl Run {
     fn reopen(&mut self, crash: Crash) {
         let committed = self.f.log.checkpointed_hw();
         self.f.reopen(crash);
-        assert_eq!(self.f.report.damage, []);
+        assert_eq!(self.f.report.corruption, []);
         // Records that were truncated without a sync may be back.
         self.before.retain(|batch| batch.header().next_offset() <= committed);
         let tail = self.f.all().into_iter().filter(|batch| batch.header().next_offset() > committed);

@@ -15,7 +15,7 @@ fn acknowledged(seed: u64) -> Fixture {
 }
 
 /// Damages the first segment that `seed` selects, but never the last one. Returns its base offset.
-fn damage_one(f: &Fixture, seed: u64) -> Offset {
+fn corrupt_one(f: &Fixture, seed: u64) -> Offset {
     let bases = f.segments();
     // The last segment has the last two batches, and nothing sound would follow damage there.
     let base = bases[seed as usize % (bases.len() - 1)];
@@ -24,14 +24,14 @@ fn damage_one(f: &Fixture, seed: u64) -> Offset {
 }
 
 #[test]
-fn t43_a_log_that_lost_synced_records_is_in_doubt_until_the_controller_knows() {
+fn a_log_that_lost_synced_records_is_in_doubt_until_the_controller_knows() {
     for seed in 0..300 {
         let mut f = acknowledged(seed);
-        let segment = damage_one(&f, seed);
+        let segment = corrupt_one(&f, seed);
         f.reopen(Crash::PowerLosingAll);
         let end = f.log.end_offset();
         assert!(segment <= end && end < offset(40), "seed {seed}: {end}");
-        assert_eq!((f.log.doubt(), f.log.damage()), (Some(end), None), "seed {seed}");
+        assert_eq!((f.log.doubt(), f.log.corruption()), (Some(end), None), "seed {seed}");
         // The append is refused if the damage has changed the leader epoch of what is left.
         let _ = f.try_append(batch(1, 1, 0));
         let keeps_cut = seed % 2 == 0;
@@ -49,11 +49,11 @@ fn t43_a_log_that_lost_synced_records_is_in_doubt_until_the_controller_knows() {
 }
 
 #[test]
-fn t43_the_doubt_survives_a_crash_at_any_call_of_recovery() {
+fn the_doubt_survives_a_crash_at_any_call_of_recovery() {
     for seed in 0..8 {
         for calls in 0.. {
             let mut f = acknowledged(seed);
-            damage_one(&f, seed);
+            corrupt_one(&f, seed);
             f.hardware.crash(Crash::PowerLosingAll);
             f.hardware.end_run_after(calls);
             let partition = TopicPartition::new(TopicId::from_u128(7), PartitionId::new(3));
@@ -72,7 +72,7 @@ fn t43_the_doubt_survives_a_crash_at_any_call_of_recovery() {
 }
 
 #[test]
-fn t43_a_missing_segment_leaves_the_log_in_doubt() {
+fn a_missing_segment_leaves_the_log_in_doubt() {
     let mut f = acknowledged(1);
     f.hardware.crash(Crash::Process);
     f.hardware.mount().remove_file(&f.path(12, "log")).unwrap();

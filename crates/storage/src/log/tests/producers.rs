@@ -68,7 +68,7 @@ proptest! {
 
     /// Whatever happened to the log, the producer states are those that follow from its batches (T3, T30).
     #[test]
-    fn t30_producer_states_always_follow_from_the_batches(
+    fn producer_states_always_follow_from_the_batches(
         ops in proptest::collection::vec(op(), 1..60),
         seed in 0..1000_u64,
     ) {
@@ -119,7 +119,7 @@ proptest! {
 }
 
 #[test]
-fn t30_producer_states_survive_retention() {
+fn producer_states_survive_retention() {
     let mut f = Fixture::small();
     for n in 0..20 {
         f.append(numbered(1, 0, n * 2, 2, false));
@@ -139,7 +139,7 @@ fn t30_producer_states_survive_retention() {
 }
 
 #[test]
-fn t30_retention_writes_a_producer_snapshot_before_it_removes_records() {
+fn retention_writes_a_producer_snapshot_before_it_removes_records() {
     let mut f = Fixture::small();
     f.append(numbered(2, 0, 0, 2, false));
     for n in 0..20 {
@@ -159,7 +159,7 @@ fn t30_retention_writes_a_producer_snapshot_before_it_removes_records() {
 }
 
 #[test]
-fn t32_what_is_unstable_begins_no_earlier_than_the_log() {
+fn what_is_unstable_begins_no_earlier_than_the_log() {
     let mut f = Fixture::small();
     for n in 0..20 {
         f.append(numbered(1, 0, n * 2, 2, true));
@@ -196,7 +196,7 @@ fn a_follower_has_the_same_producer_states_as_its_leader() {
 }
 
 #[test]
-fn healing_restores_the_producers_of_a_damaged_range() {
+fn healing_restores_the_producers_of_a_corrupt_range() {
     let mut f = Fixture::small();
     for n in 0..12 {
         f.append(numbered(i64::from(n), 0, 0, 2, false));
@@ -211,13 +211,13 @@ fn healing_restores_the_producers_of_a_damaged_range() {
     let first = f.path(0, "log");
     f.hardware.flip_bit(&first, 16, 3).unwrap();
     (f.log, f.report) = open(&f.hardware, &f.config, false);
-    assert_eq!((f.log.damage(), f.log.producers().len()), (Some(range(0, 2)), known.len() - 1));
+    assert_eq!((f.log.corruption(), f.log.producers().len()), (Some(range(0, 2)), known.len() - 1));
     f.heal_all(&whole);
     assert_eq!(f.log.producers(), known);
 }
 
 #[test]
-fn t33_a_marker_raises_the_producer_epoch_so_late_records_are_refused() {
+fn a_marker_raises_the_producer_epoch_so_late_records_are_rejected() {
     let mut f = Fixture::new();
     f.append(numbered(1, 0, 0, 1, true));
     f.log.append_marker(&end_of(1, 1, true), EPOCH, ms(0)).unwrap();
@@ -236,7 +236,7 @@ fn an_aborted_transaction_stays_aborted_if_its_marker_is_given_up() {
     f.commit();
     let marker_position = f.all()[0].bytes().len() as u64;
     f.hardware.flip_bit(&f.path(0, "log"), marker_position + 30, 3).unwrap();
-    f.log.note_damage(range(2, 3));
+    f.log.note_corruption(range(2, 3));
     f.heal_all(&f.log.fillers_for(range(2, 3)));
     f.drop_cache();
     let aborted = by_reading(&f).aborted_in(offset(0), offset(6));

@@ -49,7 +49,7 @@ fn reads_from_files_work_across_segments_and_from_any_offset() {
 }
 
 #[test]
-fn damaged_or_missing_indexes_do_not_change_what_is_read() {
+fn corrupt_or_missing_indexes_do_not_change_what_is_read() {
     let mut f = Fixture::small();
     f.fill(30);
     let all = f.all();
@@ -69,7 +69,7 @@ fn damaged_or_missing_indexes_do_not_change_what_is_read() {
         f.drop_cache();
         assert_eq!(f.all(), all);
         f.reopen(Crash::Process);
-        assert_eq!((f.all(), f.log.damage()), (all.clone(), None));
+        assert_eq!((f.all(), f.log.corruption()), (all.clone(), None));
     }
 }
 
@@ -222,7 +222,7 @@ fn with_log_append_time_a_search_finds_the_first_record_of_the_batch() {
 }
 
 #[test]
-fn a_read_whose_file_retention_removed_must_be_planned_anew() {
+fn a_read_whose_file_retention_removed_must_be_planned_again() {
     let mut f = Fixture::small();
     f.fill(10);
     f.drop_cache();

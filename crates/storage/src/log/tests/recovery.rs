@@ -53,7 +53,7 @@ fn recovery_cuts_a_torn_tail_and_keeps_what_was_synced() {
         f.reopen(Crash::Power);
         let found = f.all();
         assert!(found.len() >= synced.len() && written.starts_with(&found), "seed {seed}: {}", found.len());
-        assert_eq!(f.log.damage(), None);
+        assert_eq!(f.log.corruption(), None);
         f.fill(2);
         f.commit();
     }
@@ -83,7 +83,7 @@ fn with_eight_epochs() -> Fixture {
 }
 
 #[test]
-fn lost_or_damaged_leader_epochs_are_rebuilt_from_the_batches() {
+fn lost_or_corrupt_leader_epochs_are_rebuilt_from_the_batches() {
     let path = Path::new(DIR).join("leader-epochs");
     for clean in [false, true] {
         // The last case removes the file.
@@ -99,7 +99,7 @@ fn lost_or_damaged_leader_epochs_are_rebuilt_from_the_batches() {
                 _ => f.hardware.flip_bit(&path, 24 * record + 6, 1).unwrap(),
             }
             (f.log, f.report) = open(&f.hardware, &f.config, clean);
-            assert_eq!((f.log.epochs(), f.log.damage()), (&epochs, None), "record {record}, clean: {clean}");
+            assert_eq!((f.log.epochs(), f.log.corruption()), (&epochs, None), "record {record}, clean: {clean}");
             assert_eq!(f.all().len(), 8);
             f.restart_in_order();
             assert_eq!((f.log.epochs(), f.report.clean), (&epochs, true), "record {record}, clean: {clean}");
@@ -121,7 +121,7 @@ fn a_crash_during_recovery_loses_no_leader_epochs() {
         drop(opened);
         let was_crashed = f.hardware.is_run_over();
         f.reopen(if calls % 2 == 0 { Crash::Process } else { Crash::Power });
-        assert_eq!((f.log.epochs(), f.log.damage()), (&epochs, None), "a crash after {calls} calls");
+        assert_eq!((f.log.epochs(), f.log.corruption()), (&epochs, None), "a crash after {calls} calls");
         f.drop_cache();
         assert_eq!(f.all().len(), 8, "a crash after {calls} calls");
         if !was_crashed {
@@ -131,7 +131,7 @@ fn a_crash_during_recovery_loses_no_leader_epochs() {
 }
 
 #[test]
-fn t21_the_folder_of_another_topic_is_refused() {
+fn the_directory_of_another_topic_is_rejected() {
     let f = Fixture::new();
     let other = TopicPartition::new(TopicId::from_u128(8), PartitionId::new(3));
     let opened =
@@ -148,7 +148,7 @@ fn without_a_checkpoint_the_whole_log_is_scanned_and_no_record_is_lost() {
     f.hardware.crash(Crash::Process);
     f.hardware.mount().remove_file(&Path::new(DIR).join("checkpoint")).unwrap();
     f.reopen(Crash::Process);
-    assert_eq!((f.all(), f.log.damage()), (all, None));
+    assert_eq!((f.all(), f.log.corruption()), (all, None));
     assert_eq!(f.report.recovery_point, offset(0));
 }
 
@@ -164,7 +164,7 @@ fn recovery_scans_only_from_the_recovery_point_on() {
 }
 
 #[test]
-fn t46_a_log_opens_on_a_full_disk_after_kill_9() {
+fn a_log_opens_on_a_full_disk_after_kill_9() {
     let mut f = Fixture::small();
     f.fill(20);
     f.commit();

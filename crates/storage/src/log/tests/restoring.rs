@@ -26,11 +26,11 @@ fn records_appended_to_a_removed_file_survive_its_restoration_and_a_power_loss()
     f.fill(1);
     f.sync();
     f.reopen(Crash::PowerLosingAll);
-    assert_eq!((f.offsets(), f.log.damage()), (vec![0, 2, 4, 6, 8, 10], None));
+    assert_eq!((f.offsets(), f.log.corruption()), (vec![0, 2, 4, 6, 8, 10], None));
 }
 
 #[test]
-fn removed_segments_without_an_open_file_count_as_damage() {
+fn removed_segments_without_an_open_file_count_as_corruption() {
     let mut f = Fixture::small();
     f.fill(8);
     f.commit();
@@ -43,18 +43,18 @@ fn removed_segments_without_an_open_file_count_as_damage() {
     let lost: Vec<(i64, i64)> = restored.lost.iter().map(|range| (range.start.get(), range.end.get())).collect();
     assert_eq!(lost, [(0, 6), (6, 12)]);
     assert_eq!((f.log.start_offset(), f.log.end_offset()), (offset(0), offset(16)));
-    assert!(matches!(f.read(0), Err(ReadError::Damaged(_))));
+    assert!(matches!(f.read(0), Err(ReadError::Corrupt(_))));
     assert_eq!(f.read_batches(last).unwrap().len(), 2, "the segment that was written to is whole");
     // A crash does not change that.
     f.sync();
     f.reopen(Crash::PowerLosingAll);
-    assert_eq!((f.log.end_offset(), f.log.damage().map(|range| range.start)), (offset(16), Some(offset(0))));
+    assert_eq!((f.log.end_offset(), f.log.corruption().map(|range| range.start)), (offset(16), Some(offset(0))));
     f.heal_all(&source);
     assert_eq!(f.offsets(), [0, 2, 4, 6, 8, 10, 12, 14]);
 }
 
 #[test]
-fn a_crash_during_a_restoration_leaves_damage_and_no_shorter_log() {
+fn a_crash_during_a_restoration_leaves_corruption_and_no_shorter_log() {
     for calls in 1..60 {
         let mut f = Fixture::small();
         f.fill(8);
@@ -74,13 +74,13 @@ fn a_crash_during_a_restoration_leaves_damage_and_no_shorter_log() {
 }
 
 #[test]
-fn a_removed_folder_does_not_take_the_data_dir_offline() {
+fn a_removed_directory_does_not_take_the_data_dir_offline() {
     let mut f = Fixture::small();
     f.fill(3);
     f.commit();
     f.hardware.mount().remove_dir_all(Path::new(DIR)).unwrap();
-    let refused = (0..9).find_map(|_| f.try_append(batch(2, 100, 0)).err());
-    assert!(matches!(refused, Some(AppendError::Io(_))), "there is no folder for the next segment: {refused:?}");
+    let rejected = (0..9).find_map(|_| f.try_append(batch(2, 100, 0)).err());
+    assert!(matches!(rejected, Some(AppendError::Io(_))), "there is no directory for the next segment: {rejected:?}");
     assert_eq!(f.log.config().status.offline_reason(), None);
     assert!(f.log.lost_files().is_some());
     let end = f.log.end_offset();
@@ -88,7 +88,7 @@ fn a_removed_folder_does_not_take_the_data_dir_offline() {
     f.fill(4);
     assert_eq!(f.sync(), end.plus(8));
     f.reopen(Crash::PowerLosingAll);
-    assert_eq!((f.log.end_offset(), f.log.damage()), (end.plus(8), None));
+    assert_eq!((f.log.end_offset(), f.log.corruption()), (end.plus(8), None));
 }
 
 #[test]

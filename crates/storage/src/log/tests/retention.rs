@@ -26,7 +26,7 @@ fn files_are_removed_only_after_the_start_offset_is_durable() {
     f.sync();
     assert_eq!(f.segments(), [12, 18, 24]);
     f.reopen(Crash::PowerLosingAll);
-    assert_eq!((f.log.start_offset(), f.log.damage()), (offset(13), None));
+    assert_eq!((f.log.start_offset(), f.log.corruption()), (offset(13), None));
     assert_eq!(f.offsets()[0], 12, "the batch that holds it");
 }
 

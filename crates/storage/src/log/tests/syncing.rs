@@ -52,11 +52,11 @@ fn records_appended_after_a_truncation_during_a_sync_are_not_durable() {
     f.log.note_high_watermark(offset(4));
     f.reopen(Crash::PowerLosingAll);
     assert_eq!(f.offsets()[..2], [0, 2]);
-    assert_eq!(f.log.damage(), None);
+    assert_eq!(f.log.corruption(), None);
 }
 
 #[test]
-fn t44_after_a_failed_sync_nothing_is_retried_and_nothing_becomes_durable() {
+fn after_a_failed_sync_nothing_is_retried_and_nothing_becomes_durable() {
     let mut f = Fixture::new();
     f.fill(1);
     f.sync();
@@ -73,7 +73,7 @@ fn t44_after_a_failed_sync_nothing_is_retried_and_nothing_becomes_durable() {
 }
 
 #[test]
-fn t24_a_sync_makes_the_names_of_new_segments_durable() {
+fn a_sync_makes_the_names_of_new_segments_durable() {
     let mut f = Fixture::small();
     f.fill(3);
     f.commit();
@@ -85,7 +85,7 @@ fn t24_a_sync_makes_the_names_of_new_segments_durable() {
 }
 
 #[test]
-fn t24_a_sync_makes_the_name_of_a_new_logs_folder_durable() {
+fn a_sync_makes_the_name_of_a_new_logs_directory_durable() {
     let mut f = Fixture::new();
     f.fill(1);
     f.sync();
@@ -95,7 +95,7 @@ fn t24_a_sync_makes_the_name_of_a_new_logs_folder_durable() {
 }
 
 #[test]
-fn t43_tests_notice_a_disk_that_lies_about_syncs() {
+fn tests_notice_a_disk_that_lies_about_syncs() {
     let mut f = Fixture::new();
     f.fill(1);
     f.commit();
@@ -132,7 +132,7 @@ fn many_unsynced_segments_hold_few_file_descriptors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn t56_without_free_file_descriptors_appends_succeed_and_syncs_wait() {
+async fn without_free_file_descriptors_appends_succeed_and_syncs_wait() {
     let mut f = Fixture::small();
     f.fill(3);
     f.commit();
@@ -142,7 +142,7 @@ async fn t56_without_free_file_descriptors_appends_succeed_and_syncs_wait() {
     f.append_at(batch(2, 100, 0), LeaderEpoch::new(2)).unwrap();
     f.log.checkpoint(f.log.end_offset()).unwrap();
     assert!(!f.log.roll_if_due(TimestampMs::new(i64::MAX)).unwrap(), "the segment is old enough, and stays");
-    assert_eq!((f.segments(), f.log.end_offset()), (segments, offset(28)), "no new segment, and no append refused");
+    assert_eq!((f.segments(), f.log.end_offset()), (segments, offset(28)), "no new segment, and no append rejected");
     assert!(f.log.begin_sync().is_none(), "the leader epoch can't be written yet");
     // File descriptors are free for a moment, and none is when the sync itself begins.
     f.hardware.set_open_files_max(usize::MAX);

@@ -21,12 +21,12 @@ fn truncation_removes_whole_batches_in_any_segment_and_appends_continue() {
         assert_eq!(f.all(), after);
         f.commit();
         f.reopen(Crash::PowerLosingAll);
-        assert_eq!((f.all(), f.log.damage()), (after, None), "to {to}");
+        assert_eq!((f.all(), f.log.corruption()), (after, None), "to {to}");
     }
 }
 
 #[test]
-fn t3_leader_epochs_are_truncated_with_the_log_and_stay_so_after_a_crash() {
+fn leader_epochs_are_truncated_with_the_log_and_stay_so_after_a_crash() {
     let mut f = Fixture::small();
     for epoch in 0..6 {
         f.append_at(batch(2, 100, 0), LeaderEpoch::new(epoch)).unwrap();
@@ -44,7 +44,7 @@ fn t3_leader_epochs_are_truncated_with_the_log_and_stay_so_after_a_crash() {
 }
 
 #[test]
-fn a_crash_after_truncating_below_the_recovery_point_shows_no_damage() {
+fn a_crash_after_truncating_below_the_recovery_point_shows_no_corruption() {
     for seed in 0..60 {
         let mut f = Fixture::small();
         f.hardware = hardware(seed);
@@ -61,13 +61,13 @@ fn a_crash_after_truncating_below_the_recovery_point_shows_no_damage() {
             f.sync();
         }
         f.reopen(Crash::Power);
-        assert_eq!(f.log.damage(), None, "seed {seed}");
+        assert_eq!(f.log.corruption(), None, "seed {seed}");
         assert_eq!(f.offsets()[..3], [0, 2, 4], "seed {seed}");
     }
 }
 
 #[test]
-fn t5_restarting_at_an_offset_moves_start_high_watermark_and_end_together() {
+fn restarting_at_an_offset_moves_start_high_watermark_and_end_together() {
     for (seed, at) in [(1, 1000), (2, 3), (3, 0), (4, 24), (5, 6)] {
         let mut f = Fixture::small();
         f.fill(12);
@@ -87,7 +87,7 @@ fn t5_restarting_at_an_offset_moves_start_high_watermark_and_end_together() {
         let all = f.all();
         f.reopen(Crash::PowerLosingAll);
         assert_eq!((f.log.start_offset(), f.log.end_offset(), f.all()), (offset(at), end, all), "at {at}");
-        assert_eq!(f.log.damage(), None);
+        assert_eq!(f.log.corruption(), None);
     }
 }
 

@@ -59,7 +59,7 @@ struct Client {
     phase: ClientPhase,
     epoch: i32,
     owned: BTreeSet<u32>,
-    joined: Option<JoinAnswer>,
+    joined: Option<JoinReply>,
     /// The partitions that the client owned before, with the epoch or generation at that time.
     former: Vec<(i32, BTreeSet<u32>)>,
 }
@@ -218,27 +218,27 @@ impl Model {
             let Some(client) = &mut self.clients[slot] else { continue };
             match reply {
                 Ok(Response::MemberIdRequired(id)) => client.id = Some(id),
-                Ok(Response::Joined(answer)) => {
-                    client.id = Some(answer.member.clone());
-                    prop_assert!(answer.generation.get() >= client.epoch, "generations only grow");
-                    client.epoch = answer.generation.get();
+                Ok(Response::Joined(response)) => {
+                    client.id = Some(response.member.clone());
+                    prop_assert!(response.generation.get() >= client.epoch, "generations only grow");
+                    client.epoch = response.generation.get();
                     client.phase = ClientPhase::Joined;
-                    client.joined = Some(answer);
+                    client.joined = Some(response);
                 }
-                Ok(Response::Synced(answer)) => {
-                    let told = partitions_of(&answer.assignment, false);
+                Ok(Response::Synced(response)) => {
+                    let told = partitions_of(&response.assignment, false);
                     let gives_up = client.owned.difference(&told).count() > 0;
                     client.remember();
                     client.owned = told;
                     client.phase = if gives_up { ClientPhase::Out } else { ClientPhase::Synced };
                 }
-                Ok(Response::Heartbeat(answer)) => {
-                    prop_assert!(answer.epoch.get() >= client.epoch, "epochs only grow");
+                Ok(Response::Heartbeat(response)) => {
+                    prop_assert!(response.epoch.get() >= client.epoch, "epochs only grow");
                     self.upgrades += usize::from(client.phase == ClientPhase::Out);
                     client.remember();
-                    client.epoch = answer.epoch.get();
+                    client.epoch = response.epoch.get();
                     client.phase = ClientPhase::Synced;
-                    if let Some(told) = answer.assignment {
+                    if let Some(told) = response.assignment {
                         client.owned = told.into_iter().map(|tp| tp.partition.get()).collect();
                     }
                 }
@@ -384,7 +384,7 @@ proptest! {
                 }
             }
         }
-        prop_assert!(model.world.waiting.is_empty(), "a request was never answered");
+        prop_assert!(model.world.waiting.is_empty(), "a request never got a response");
         let is_there = |slots: std::ops::Range<usize>| model.clients[slots].iter().any(Option::is_some);
         let live = model.world.shard.classic.get(&group()).map_or("Empty", |live| live.state());
         let expected = if is_there(0..CLASSIC) && !is_there(CLASSIC..SLOTS) { "Stable" } else { "Empty" };

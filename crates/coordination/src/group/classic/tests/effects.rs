@@ -64,7 +64,7 @@ fn a_member_without_an_id_is_given_one_and_joins_with_it() {
     world.seconds(2);
     assert_eq!(world.joined(again).generation.get(), 2);
     let late = world.join(rejoining("b"));
-    assert_eq!(world.refused(late), ErrorCode::UnknownMemberId);
+    assert_eq!(world.rejected(late), ErrorCode::UnknownMemberId);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn promised_member_ids_are_no_members_and_leave_no_records() {
 }
 
 #[test]
-fn invalid_joins_are_refused() {
+fn invalid_joins_are_rejected() {
     let mut world = World::with(GroupConfig { members_max: 2, ..GroupConfig::default() });
     let none = Vec::new();
     for (asked, code) in [
@@ -91,7 +91,7 @@ fn invalid_joins_are_refused() {
         (rejoining("a"), ErrorCode::UnknownMemberId),
     ] {
         let join = world.join(asked);
-        assert_eq!(world.refused(join), code);
+        assert_eq!(world.rejected(join), code);
     }
     world.stable(&["a", "b"]);
     for (asked, code) in [
@@ -100,21 +100,21 @@ fn invalid_joins_are_refused() {
         (JoinRequest { protocol_type: "u".to_owned(), ..rejoining("b") }, ErrorCode::InconsistentGroupProtocol),
     ] {
         let join = world.join(asked);
-        assert_eq!(world.refused(join), code);
+        assert_eq!(world.rejected(join), code);
     }
 }
 
 #[test]
-fn a_join_or_sync_that_makes_the_group_record_too_large_is_refused() {
+fn a_join_or_sync_that_makes_the_group_record_too_large_is_rejected() {
     let mut world = World::with(GroupConfig { classic_bytes_max: 20, ..GroupConfig::default() });
     let ids = world.stable(&["a"]);
     let large = JoinRequest { protocols: vec![protocol("p", "0123456789")], ..joining("b") };
-    let refused = world.join(large);
-    assert_eq!(world.refused(refused), ErrorCode::RecordTooLarge);
+    let rejected = world.join(large);
+    assert_eq!(world.rejected(rejected), ErrorCode::RecordTooLarge);
     let join = world.join(rejoining("a"));
     world.joined(join);
     let sync = world.sync(syncing(&ids[0], 2, &[(&ids[0], "01234567890123")]));
-    assert_eq!(world.refused(sync), ErrorCode::RecordTooLarge);
+    assert_eq!(world.rejected(sync), ErrorCode::RecordTooLarge);
     let sync = world.sync(syncing(&ids[0], 2, &[(&ids[0], "0123456789")]));
     assert_eq!(world.synced(sync), "0123456789");
 }
@@ -140,7 +140,7 @@ fn a_new_member_makes_all_rejoin_and_those_who_do_not_are_removed() {
     assert_eq!(world.beat(&ids[0], 1), Err(ErrorCode::RebalanceInProgress));
     assert_eq!(world.beat(&ids[1], 1), Err(ErrorCode::RebalanceInProgress));
     let sync = world.sync(syncing(&ids[0], 1, &[]));
-    assert_eq!(world.refused(sync), ErrorCode::RebalanceInProgress);
+    assert_eq!(world.rejected(sync), ErrorCode::RebalanceInProgress);
     let again = world.join(rejoining("a"));
     for _ in 0..31 {
         assert!(world.reply(again).is_none());
@@ -176,12 +176,12 @@ fn an_unchanged_rejoin_keeps_the_generation_unless_the_leader_rejoins() {
     let changed = world.join(JoinRequest { protocols: vec![protocol("p", "other")], ..rejoining("b") });
     assert_eq!(world.state(), "PreparingRebalance");
     let leader = world.join(rejoining("a"));
-    let answer = world.joined(leader);
-    assert_eq!(answer.members[1].metadata, "other");
+    let response = world.joined(leader);
+    assert_eq!(response.members[1].metadata, "other");
     // The leader repeats its join in `CompletingRebalance`, because the answer was lost.
     let leader = world.join(rejoining("a"));
     let follower = changed;
-    assert_eq!(world.joined(leader), answer);
+    assert_eq!(world.joined(leader), response);
     world.joined(follower);
     world.sync(syncing(&ids[1], 2, &[]));
     let changed = world.join(JoinRequest { protocols: vec![protocol("p", "third")], ..rejoining("b") });
@@ -190,29 +190,29 @@ fn an_unchanged_rejoin_keeps_the_generation_unless_the_leader_rejoins() {
 }
 
 #[test]
-fn a_waiting_sync_is_refused_when_members_change() {
+fn a_waiting_sync_is_rejected_when_members_change() {
     let mut world = World::new();
     world.stable(&["a", "b"]);
     let joins = ["a", "b"].map(|id| world.join(rejoining(id)));
     joins.iter().for_each(|join| _ = world.joined(*join));
     let sync = world.sync(syncing(&member("b"), 2, &[]));
     world.join(joining("c"));
-    assert_eq!(world.refused(sync), ErrorCode::RebalanceInProgress);
+    assert_eq!(world.rejected(sync), ErrorCode::RebalanceInProgress);
 }
 
 #[test]
-fn a_repeated_request_replaces_the_waiting_one_which_is_refused() {
+fn a_repeated_request_replaces_the_waiting_one_which_is_rejected() {
     let mut world = World::new();
     world.stable(&["a", "b"]);
     let first = world.join(rejoining("a"));
     let second = world.join(rejoining("a"));
-    assert_eq!(world.refused(first), ErrorCode::RebalanceInProgress);
+    assert_eq!(world.rejected(first), ErrorCode::RebalanceInProgress);
     let other = world.join(rejoining("b"));
     world.joined(second);
     world.joined(other);
     let first = world.sync(syncing(&member("b"), 2, &[]));
     let second = world.sync(syncing(&member("b"), 2, &[]));
-    assert_eq!(world.refused(first), ErrorCode::RebalanceInProgress);
+    assert_eq!(world.rejected(first), ErrorCode::RebalanceInProgress);
     world.sync(syncing(&member("a"), 2, &[(&member("b"), "it")]));
     assert_eq!(world.synced(second), "it");
 }
@@ -225,7 +225,7 @@ fn a_leader_that_never_assigns_is_removed_after_its_session_and_the_others_rejoi
     joins.iter().for_each(|join| _ = world.joined(*join));
     let sync = world.sync(syncing(&member("b"), 1, &[]));
     world.seconds(11);
-    assert_eq!(world.refused(sync), ErrorCode::RebalanceInProgress);
+    assert_eq!(world.rejected(sync), ErrorCode::RebalanceInProgress);
     let again = world.join(rejoining("b"));
     assert_eq!(world.joined(again).leader, member("b"));
 }
@@ -310,9 +310,9 @@ fn a_returning_static_member_takes_its_place_without_a_rebalance() {
     assert_eq!(world.beat_as(&member("s1"), 1, Some("s")), Err(ErrorCode::FencedInstanceId));
     assert_eq!(world.leave(Some(&member("s1")), Some("s")), Err(ErrorCode::FencedInstanceId));
     let fenced = world.sync(SyncRequest { instance: Some(instance("s")), ..syncing(&member("s1"), 1, &[]) });
-    assert_eq!(world.refused(fenced), ErrorCode::FencedInstanceId);
+    assert_eq!(world.rejected(fenced), ErrorCode::FencedInstanceId);
     let fenced = world.join(JoinRequest { member: Some(member("s1")), ..static_joining("x", "s") });
-    assert_eq!(world.refused(fenced), ErrorCode::FencedInstanceId);
+    assert_eq!(world.rejected(fenced), ErrorCode::FencedInstanceId);
     // It stays fenced after the coordinator has moved.
     world.load();
     assert_eq!(world.beat_as(&member("s1"), 1, Some("s")), Err(ErrorCode::FencedInstanceId));
@@ -324,11 +324,11 @@ fn a_returning_static_member_takes_its_place_without_a_rebalance() {
 }
 
 #[test]
-fn waiting_requests_of_a_replaced_static_member_are_refused() {
+fn waiting_requests_of_a_replaced_static_member_are_rejected() {
     let mut world = World::new();
     let joins = [static_joining("s1", "s"), static_joining("r1", "r")].map(|it| world.join(it));
     let twin = world.join(static_joining("s2", "s"));
-    assert_eq!(world.refused(joins[0]), ErrorCode::FencedInstanceId);
+    assert_eq!(world.rejected(joins[0]), ErrorCode::FencedInstanceId);
     world.settle_initial();
     let twin = world.joined(twin);
     let other = world.joined(joins[1]);
@@ -343,7 +343,7 @@ fn waiting_requests_of_a_replaced_static_member_are_refused() {
     world.joined(again);
     let sync = world.sync(syncing(&other.member, 2, &[]));
     world.join(static_joining("r2", "r"));
-    assert_eq!(world.refused(sync), ErrorCode::FencedInstanceId);
+    assert_eq!(world.rejected(sync), ErrorCode::FencedInstanceId);
     assert_eq!(world.state(), "PreparingRebalance");
 }
 
@@ -384,7 +384,7 @@ fn absent_static_members_alone_form_no_generation() {
 }
 
 #[test]
-fn t40_commits_are_taken_in_the_current_generation_only() {
+fn commits_are_taken_in_the_current_generation_only() {
     let mut world = World::new();
     assert_eq!(world.commit(None, 1), Ok(()), "a group that consists only of offsets");
     let Ok(Response::Groups(listed)) = world.ask(Request::ListGroups) else { panic!() };
@@ -421,30 +421,30 @@ fn a_commit_extends_the_session_of_its_member() {
 }
 
 #[test]
-fn t38_a_coordinator_that_takes_over_goes_on_in_the_same_generation() {
+fn a_coordinator_that_takes_over_goes_on_in_the_same_generation() {
     let mut world = World::new();
     let joins = ["a", "b"].map(|id| world.join(joining(id)));
     world.settle_initial();
-    let answers = joins.map(|join| world.joined(join));
+    let responses = joins.map(|join| world.joined(join));
     // All members have been told generation 1, and none has its assignment yet.
-    world.sync(syncing(&answers[1].member, 1, &[]));
+    world.sync(syncing(&responses[1].member, 1, &[]));
     world.load();
     assert_eq!(world.state(), "CompletingRebalance");
-    let follower = world.sync(syncing(&answers[1].member, 1, &[]));
-    let leader = world.sync(syncing(&answers[0].member, 1, &[(&answers[1].member, "y")]));
+    let follower = world.sync(syncing(&responses[1].member, 1, &[]));
+    let leader = world.sync(syncing(&responses[0].member, 1, &[(&responses[1].member, "y")]));
     assert_eq!((world.synced(leader), world.synced(follower)), (String::new(), "y".to_owned()));
     world.seconds(9);
     world.load();
     assert_eq!(world.state(), "Stable");
     world.seconds(9);
-    assert_eq!(world.beat(&answers[1].member, 1), Ok(()), "the member has a whole session again");
-    let sync = world.sync(syncing(&answers[1].member, 1, &[]));
-    assert_eq!(world.synced(sync), "y", "the answer to the first sync was lost");
-    world.beat(&answers[0].member, 1).unwrap();
+    assert_eq!(world.beat(&responses[1].member, 1), Ok(()), "the member has a whole session again");
+    let sync = world.sync(syncing(&responses[1].member, 1, &[]));
+    assert_eq!(world.synced(sync), "y", "the response to the first sync was lost");
+    world.beat(&responses[0].member, 1).unwrap();
     // Members whose requests were waiting join again at the new coordinator.
     world.join(joining("c"));
     world.load();
-    assert_eq!(world.beat(&answers[0].member, 1), Ok(()), "a member that was in no generation yet is forgotten");
+    assert_eq!(world.beat(&responses[0].member, 1), Ok(()), "a member that was in no generation yet is forgotten");
     let new = world.join(joining("d"));
     let again = ["a", "b"].map(|id| world.join(rejoining(id)));
     assert_eq!(world.joined(new).generation.get(), 2);
@@ -460,10 +460,10 @@ fn a_kip_848_member_can_join_an_empty_classic_group_but_not_one_of_other_clients
     assert_eq!(world.ask(beat(0)).unwrap_err().code(), ErrorCode::InconsistentGroupProtocol);
     world.leave(Some(&ids[0]), None).unwrap();
     world.join(JoinRequest { require_known_member: true, ..joining("b") });
-    let Ok(Response::Heartbeat(answer)) = world.ask(beat(0)) else { panic!() };
-    assert_eq!(answer.epoch.get(), 3, "the epoch continues from the last generation");
+    let Ok(Response::Heartbeat(response)) = world.ask(beat(0)) else { panic!() };
+    assert_eq!(response.epoch.get(), 3, "the epoch continues from the last generation");
     let late = world.join(rejoining("b"));
-    assert_eq!(world.refused(late), ErrorCode::InconsistentGroupProtocol);
+    assert_eq!(world.rejected(late), ErrorCode::InconsistentGroupProtocol);
     assert_eq!(world.beat(&ids[0], 2), Err(ErrorCode::UnknownMemberId));
     let Ok(Response::Group(found)) = world.ask(Request::DescribeGroup(group())) else { panic!() };
     assert_eq!(found.listed.kind, GroupKind::Consumer);
@@ -486,7 +486,7 @@ fn a_kip_848_member_can_join_an_empty_classic_group_but_not_one_of_other_clients
 }
 
 #[test]
-fn t39_offsets_of_a_group_in_use_stay_and_of_an_empty_one_expire_with_the_group() {
+fn offsets_of_a_group_in_use_stay_and_of_an_empty_one_expire_with_the_group() {
     let day = Duration::from_secs(24 * 3600);
     let mut world = World::new();
     let ids = world.stable(&["a"]);
@@ -517,11 +517,11 @@ fn consumers_are_described_with_their_subscriptions_and_assignments() {
     };
     let join = world.join(consumer("a"));
     world.settle_initial();
-    let answer = world.joined(join);
+    let response = world.joined(join);
     let assigned = "\0\x01\0\0\0\x01\0\x05topic\0\0\0\x01\0\0\0\x02\0\0\0\0";
-    let sync = world.sync(syncing(&answer.member, 1, &[(&answer.member, assigned)]));
+    let sync = world.sync(syncing(&response.member, 1, &[(&response.member, assigned)]));
     world.synced(sync);
-    world.commit(Some((&answer.member, 1)), 3).unwrap();
+    world.commit(Some((&response.member, 1)), 3).unwrap();
     let Ok(Response::Group(found)) = world.ask(Request::DescribeGroup(group())) else { panic!() };
     assert_eq!((found.listed.kind, found.listed.protocol_type.as_str()), (GroupKind::Classic, "consumer"));
     assert_eq!((found.epoch, found.assignor.as_str()), (1, "range"));

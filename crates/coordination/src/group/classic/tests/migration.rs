@@ -69,7 +69,7 @@ impl World {
     /// Returns the partitions that the answer to a sync assigns.
     fn assigned_partitions(&mut self, sync: RequestId) -> Vec<u32> {
         match self.reply(sync) {
-            Some(Ok(Response::Synced(answer))) => partitions_of(&answer.assignment, false).into_iter().collect(),
+            Some(Ok(Response::Synced(response))) => partitions_of(&response.assignment, false).into_iter().collect(),
             other => panic!("{other:?}"),
         }
     }
@@ -89,9 +89,9 @@ impl World {
     fn other(&mut self, epoch: i32, owned: &[u32]) -> Result<(i32, Vec<u32>), ErrorCode> {
         let owned = Some(owned.iter().map(|it| tp(*it)).collect());
         match self.ask(Request::Heartbeat(Heartbeat { owned, ..other_beat(epoch) })) {
-            Ok(Response::Heartbeat(answer)) => {
-                let told = answer.assignment.unwrap_or_default().into_iter().map(|it| it.partition.get());
-                Ok((answer.epoch.get(), told.collect()))
+            Ok(Response::Heartbeat(response)) => {
+                let told = response.assignment.unwrap_or_default().into_iter().map(|it| it.partition.get());
+                Ok((response.epoch.get(), told.collect()))
             }
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.code()),
@@ -121,7 +121,7 @@ fn classic_members_continue_when_a_kip_848_member_joins_their_group() {
     for id in ["a", "b"] {
         assert_eq!(world.beat(&member(id), 1), Err(ErrorCode::RebalanceInProgress));
         let sync = world.sync(syncing(&member(id), 1, &[]));
-        assert_eq!(world.refused(sync), ErrorCode::RebalanceInProgress);
+        assert_eq!(world.rejected(sync), ErrorCode::RebalanceInProgress);
     }
     world.load();
     // A member that gives up everything before it joins gets its partitions back.
@@ -220,9 +220,9 @@ fn a_group_becomes_classic_again_when_only_classic_members_are_left() {
             "during a rebalance it is unknown which partitions each member owns"
         );
         let joins = [world.join(again("a", &[])), world.join(again("b", &[]))];
-        let answers = joins.map(|join| world.joined(join));
-        assert!(answers.iter().all(|it| it.generation.get() == 4 && it.leader == answers[0].leader));
-        assert_eq!(answers.iter().map(|it| it.members.len()).max(), Some(2));
+        let responses = joins.map(|join| world.joined(join));
+        assert!(responses.iter().all(|it| it.generation.get() == 4 && it.leader == responses[0].leader));
+        assert_eq!(responses.iter().map(|it| it.members.len()).max(), Some(2));
     }
 }
 
@@ -276,8 +276,8 @@ fn classic_members_of_a_kip_848_group_get_ids_and_leave_by_their_own_protocol_on
     assert_eq!(world.other(0, &[]).unwrap().1.len(), 4);
     let first = world.join(JoinRequest { require_known_member: true, ..consumer("a", &[]) });
     assert_eq!(world.reply(first), Some(Ok(Response::MemberIdRequired(member("a")))));
-    let stranger = world.join(again("z", &[]));
-    assert_eq!(world.refused(stranger), ErrorCode::UnknownMemberId);
+    let outsider = world.join(again("z", &[]));
+    assert_eq!(world.rejected(outsider), ErrorCode::UnknownMemberId);
     assert_eq!(world.rejoin("a", &[]), (2, vec![]));
     assert_eq!(world.other(1, &[0, 1, 2, 3]).unwrap().1.len(), 2);
     assert_eq!(world.other(1, &[0, 1]).unwrap().0, 2);
@@ -301,7 +301,7 @@ fn classic_members_of_a_kip_848_group_get_ids_and_leave_by_their_own_protocol_on
         world.beat(&member("a"), 2).unwrap();
     }
     let late = world.join(again("b", &[]));
-    assert_eq!(world.refused(late), ErrorCode::UnknownMemberId);
+    assert_eq!(world.rejected(late), ErrorCode::UnknownMemberId);
     assert_eq!(world.leave(Some(&member("a")), None), Ok(()));
     assert_eq!(world.other(2, &[0, 1]).unwrap().1.len(), 4);
     assert_eq!(world.described().members.len(), 1);
@@ -322,13 +322,13 @@ fn a_static_member_keeps_its_place_when_it_changes_its_protocol_and_back() {
         Request::Heartbeat(Heartbeat { member: member(id), instance: Some(instance(name)), ..other_beat(epoch) })
     };
     let told = |reply: Reply| match reply {
-        Ok(Response::Heartbeat(answer)) => answer.assignment.unwrap_or_default().len(),
+        Ok(Response::Heartbeat(response)) => response.assignment.unwrap_or_default().len(),
         other => panic!("{other:?}"),
     };
     assert_eq!(told(world.ask(beat("c", "x", 0))), 2, "its own");
     assert_eq!(world.beat_as(&member("a"), 1, Some("x")), Err(ErrorCode::FencedInstanceId));
     let taken = world.join(named("d", "x"));
-    assert_eq!(world.refused(taken), ErrorCode::UnreleasedInstanceId, "it lives");
+    assert_eq!(world.rejected(taken), ErrorCode::UnreleasedInstanceId, "it lives");
     // The member returns to the classic protocol.
     world.ask(beat("c", "x", -2)).unwrap();
     let taken = world.join(named("d", "x"));
@@ -369,7 +369,7 @@ fn a_kip_848_member_can_join_although_the_classic_assignment_names_a_deleted_top
 }
 
 #[test]
-fn members_that_can_not_share_a_group_are_refused_and_the_group_stays_as_it_was() {
+fn members_that_can_not_share_a_group_are_rejected_and_the_group_stays_as_it_was() {
     let unreadable = vec![protocol("range", "?")];
     let mut world = World::new();
     let join = world.join(JoinRequest { protocols: unreadable.clone(), ..consumer("a", &[]) });
@@ -395,9 +395,9 @@ fn members_that_can_not_share_a_group_are_refused_and_the_group_stays_as_it_was(
     );
     world.topics = topics;
     world.load();
-    let refused =
+    let rejected =
         world.ask(Request::Heartbeat(Heartbeat { subscription: SubscriptionChange::default(), ..other_beat(0) }));
-    assert_eq!(codes(refused), ErrorCode::InvalidRequest);
+    assert_eq!(codes(rejected), ErrorCode::InvalidRequest);
     assert_eq!((world.state(), world.beat(&member("a"), 1)), ("Stable", Ok(())));
     world.other(0, &[]).unwrap();
     let of_protocol = |name: &str| vec![Protocol { name: name.to_owned(), metadata: consumer_metadata(&[].into()) }];
@@ -408,6 +408,6 @@ fn members_that_can_not_share_a_group_are_refused_and_the_group_stays_as_it_was(
         (JoinRequest { session_timeout: Duration::ZERO, ..consumer("b", &[]) }, ErrorCode::InvalidSessionTimeout),
     ] {
         let join = world.join(asked);
-        assert_eq!(world.refused(join), code);
+        assert_eq!(world.rejected(join), code);
     }
 }

@@ -135,7 +135,10 @@ impl World {
             self.log.push(record.clone());
         }
         for (request_id, reply) in effects.replies {
-            assert!(self.waiting.remove(&request_id), "{request_id:?} is answered twice, or was never sent: {reply:?}");
+            assert!(
+                self.waiting.remove(&request_id),
+                "{request_id:?} gets two responses, or was never sent: {reply:?}"
+            );
             self.replies.insert(request_id, reply);
         }
         if is_written {
@@ -204,21 +207,21 @@ impl World {
         self.replies.remove(&request_id)
     }
 
-    fn joined(&mut self, request_id: RequestId) -> JoinAnswer {
+    fn joined(&mut self, request_id: RequestId) -> JoinReply {
         match self.reply(request_id) {
-            Some(Ok(Response::Joined(answer))) => answer,
+            Some(Ok(Response::Joined(response))) => response,
             other => panic!("{other:?}"),
         }
     }
 
     fn synced(&mut self, request_id: RequestId) -> String {
         match self.reply(request_id) {
-            Some(Ok(Response::Synced(answer))) => String::from_utf8(answer.assignment.to_vec()).unwrap(),
+            Some(Ok(Response::Synced(response))) => String::from_utf8(response.assignment.to_vec()).unwrap(),
             other => panic!("{other:?}"),
         }
     }
 
-    fn refused(&mut self, request_id: RequestId) -> ErrorCode {
+    fn rejected(&mut self, request_id: RequestId) -> ErrorCode {
         match self.reply(request_id) {
             Some(Err(error)) => error.code(),
             other => panic!("{other:?}"),
@@ -298,10 +301,10 @@ impl World {
 
     /// Sends the syncs of all members after their joins were answered.
     fn complete(&mut self, joins: &[RequestId]) -> Vec<MemberId> {
-        let answers: Vec<_> = joins.iter().map(|join| self.joined(*join)).collect();
-        let ids: Vec<_> = answers.iter().map(|answer| answer.member.clone()).collect();
+        let responses: Vec<_> = joins.iter().map(|join| self.joined(*join)).collect();
+        let ids: Vec<_> = responses.iter().map(|response| response.member.clone()).collect();
         let assignments: Vec<_> = ids.iter().map(|id| (id, id.as_str())).collect();
-        let syncs: Vec<_> = answers
+        let syncs: Vec<_> = responses
             .iter()
             .map(|it| {
                 let leads = it.leader == it.member;

@@ -52,7 +52,7 @@ enum WaitsFor {
 #[derive(Debug, Clone, Default)]
 struct Client {
     id: Option<MemberId>,
-    joined: Option<JoinAnswer>,
+    joined: Option<JoinReply>,
     assignment: Option<Bytes>,
     metadata: u8,
 }
@@ -136,7 +136,7 @@ impl Model {
         }
     }
 
-    fn sync(&mut self, slot: usize, joined: &JoinAnswer) {
+    fn sync(&mut self, slot: usize, joined: &JoinReply) {
         self.assigned += 1;
         let number = Bytes::from(format!("{}", self.assigned));
         let leads = joined.leader == joined.member && !joined.skip_assignment;
@@ -165,7 +165,7 @@ impl Model {
                 let request = Request::ClassicHeartbeat { group: group(), member, generation, instance };
                 let request_id = self.send(request);
                 if let Some(Some(Err(error))) = request_id.map(|request_id| self.world.reply(request_id)) {
-                    self.refused(slot, &error)?;
+                    self.rejected(slot, &error)?;
                 }
             }
             Some(_) | None => self.join(slot),
@@ -173,7 +173,7 @@ impl Model {
         Ok(())
     }
 
-    fn refused(&mut self, slot: usize, error: &Error) -> Result<(), TestCaseError> {
+    fn rejected(&mut self, slot: usize, error: &Error) -> Result<(), TestCaseError> {
         let Some(client) = &mut self.clients[slot] else { return Ok(()) };
         (client.joined, client.assignment) = (None, None);
         match error.code() {
@@ -191,40 +191,40 @@ impl Model {
             let Some(reply) = self.world.reply(request_id) else { continue };
             self.waits.remove(&slot);
             match reply {
-                Ok(Response::Joined(answer)) => {
+                Ok(Response::Joined(response)) => {
                     prop_assert_eq!(waits, WaitsFor::Join);
-                    self.check_joined(&answer)?;
+                    self.check_joined(&response)?;
                     let client = self.clients[slot].get_or_insert_default();
-                    client.id = Some(answer.member.clone());
-                    client.joined = Some(answer);
+                    client.id = Some(response.member.clone());
+                    client.joined = Some(response);
                 }
                 Ok(Response::MemberIdRequired(id)) => self.clients[slot].get_or_insert_default().id = Some(id),
-                Ok(Response::Synced(answer)) => {
+                Ok(Response::Synced(response)) => {
                     prop_assert_eq!(waits, WaitsFor::Sync);
                     let client = self.clients[slot].get_or_insert_default();
                     let joined = client.joined.clone().unwrap();
-                    client.assignment = Some(answer.assignment.clone());
-                    prop_assert_eq!(&answer.protocol, &joined.protocol);
-                    let number = String::from_utf8(answer.assignment.to_vec()).unwrap();
+                    client.assignment = Some(response.assignment.clone());
+                    prop_assert_eq!(&response.protocol, &joined.protocol);
+                    let number = String::from_utf8(response.assignment.to_vec()).unwrap();
                     let one = self.assignments.entry(joined.generation.get()).or_insert_with(|| number.clone());
                     prop_assert_eq!(&*one, &number, "members of one generation got different assignments");
                 }
                 Ok(other) => prop_assert!(false, "{other:?}"),
-                Err(error) => self.refused(slot, &error)?,
+                Err(error) => self.rejected(slot, &error)?,
             }
         }
         Ok(())
     }
 
-    fn check_joined(&mut self, answer: &JoinAnswer) -> Result<(), TestCaseError> {
-        let told = (self.identities[&answer.leader].clone(), answer.protocol.clone());
-        let known = self.generations.entry(answer.generation.get()).or_insert_with(|| told.clone());
+    fn check_joined(&mut self, response: &JoinReply) -> Result<(), TestCaseError> {
+        let told = (self.identities[&response.leader].clone(), response.protocol.clone());
+        let known = self.generations.entry(response.generation.get()).or_insert_with(|| told.clone());
         prop_assert_eq!(&*known, &told, "members of one generation were told different leaders or protocols");
         let newest = self.generations.keys().next_back();
-        prop_assert_eq!(newest, Some(&answer.generation.get()), "a join was answered with an older generation");
+        prop_assert_eq!(newest, Some(&response.generation.get()), "a join got an older generation");
         prop_assert_eq!(
-            answer.members.is_empty(),
-            answer.leader != answer.member,
+            response.members.is_empty(),
+            response.leader != response.member,
             "exactly the leader must get the list of members"
         );
         Ok(())
@@ -317,7 +317,7 @@ proptest! {
                 }
             }
         }
-        prop_assert!(model.world.waiting.is_empty(), "a request was never answered");
+        prop_assert!(model.world.waiting.is_empty(), "a request never got a response");
         let living: Vec<&Client> = model.clients.iter().flatten().collect();
         let state = model.world.shard.classic.get(&group()).map_or("Empty", |live| live.state());
         prop_assert_eq!(state, if living.is_empty() { "Empty" } else { "Stable" });

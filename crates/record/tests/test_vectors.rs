@@ -178,7 +178,7 @@ fn split_reports_where_an_invalid_batch_starts() {
 }
 
 #[test]
-fn bytes_after_a_single_batch_are_refused() {
+fn bytes_after_a_single_batch_are_rejected() {
     let mut two = bytes(NONE).to_vec();
     two.push(0);
     assert_eq!(Batch::from_bytes(two.clone().into()).unwrap_err(), BatchError::Trailing { at: 0, extra: 1 });

@@ -7,7 +7,7 @@ use highwater_client::{Client, Principal};
 use highwater_env::CertificateNames;
 use highwater_settings::SecuritySettings;
 use highwater_testkit::workloads::impostor::Impostor;
-use highwater_testkit::workloads::rights::ChangingRights;
+use highwater_testkit::workloads::permissions::ChangingPermissions;
 use highwater_types::{BrokerId, HostPort, NodeName};
 
 use super::{CLIENT, PARTITIONS, VAULT, Workloads, numbers};
@@ -21,20 +21,20 @@ pub fn security() -> SecuritySettings {
 }
 
 impl Workloads {
-    pub(super) fn changing_rights(&self, admin: &Client) -> ChangingRights {
+    pub(super) fn changing_permissions(&self, admin: &Client) -> ChangingPermissions {
         let certificate = CertificateNames {
             subject: format!("CN={USER}"),
             common_name: Some(USER.to_owned()),
             uris: Vec::new(),
             hosts: Vec::new(),
         };
-        ChangingRights {
+        ChangingPermissions {
             admin: admin.clone(),
             bootstrap: bootstrap(),
             env: self.world.env_with_certificate(CLIENT, certificate),
             user: USER.to_owned(),
             history: self.history.clone(),
-            writer: numbers::RIGHTS,
+            writer: numbers::PERMISSIONS,
             topic: VAULT.into(),
             partitions: PARTITIONS,
         }

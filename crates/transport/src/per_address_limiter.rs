@@ -14,25 +14,25 @@ const ADDRESSES_MAX: usize = 1_024;
 ///
 /// Example: a program at 10.0.0.9 tries 10,000 passwords at once. Only one of its attempts at a time is in the queue
 /// that all addresses share. So a client at 10.0.0.1 gets its turn within milliseconds.
-pub struct AddressTurns {
+pub struct PerAddressLimiter {
     all: Arc<Semaphore>,
     /// `None` stands for clients whose address is not known.
     by_address: Mutex<BTreeMap<Option<IpAddr>, Arc<Semaphore>>>,
 }
 
 /// A client's permission to do the work. Dropping it gives the next client its turn.
-pub struct AddressTurn {
+pub struct PerAddressPermit {
     _of_address: Option<OwnedSemaphorePermit>,
     _of_all: Option<OwnedSemaphorePermit>,
 }
 
-impl AddressTurns {
-    pub fn new(turns_max: usize) -> Self {
-        Self { all: Arc::new(Semaphore::new(turns_max)), by_address: Mutex::default() }
+impl PerAddressLimiter {
+    pub fn new(permits_max: usize) -> Self {
+        Self { all: Arc::new(Semaphore::new(permits_max)), by_address: Mutex::default() }
     }
 
     /// Waits until a client at `address` has its turn.
-    pub async fn wait_for_turn(&self, address: Option<IpAddr>) -> AddressTurn {
+    pub async fn acquire(&self, address: Option<IpAddr>) -> PerAddressPermit {
         let of_address = {
             let mut by_address = self.by_address.lock();
             if by_address.len() >= ADDRESSES_MAX {
@@ -43,7 +43,7 @@ impl AddressTurns {
         };
         // Acquiring can't fail, because the semaphores are never closed.
         let of_address = of_address.acquire_owned().await.ok();
-        AddressTurn { _of_address: of_address, _of_all: Arc::clone(&self.all).acquire_owned().await.ok() }
+        PerAddressPermit { _of_address: of_address, _of_all: Arc::clone(&self.all).acquire_owned().await.ok() }
     }
 
     /// Returns the semaphore that all addresses share.

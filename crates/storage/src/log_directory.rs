@@ -29,12 +29,12 @@ impl LogOrigin {
 
 /// The partition that a folder belongs to, and when the folder was created (`None`: not known).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FolderOwner {
+pub(crate) struct DirectoryOwner {
     pub(crate) partition: TopicPartition,
     pub(crate) origin: Option<LogOrigin>,
 }
 
-impl FolderOwner {
+impl DirectoryOwner {
     /// Returns one line with the partition. If the origin is known, one line each follows with its two epochs.
     fn encode(self) -> String {
         let origin = self.origin.map(|origin| format!("{}\n{}\n", origin.run, origin.leader_epoch));
@@ -62,7 +62,11 @@ fn parse_origin(lines: &[u8]) -> Option<LogOrigin> {
 }
 
 /// Marks a new folder as `owner`'s. Fails if the folder belongs to another partition. Returns when it was created.
-pub(crate) fn claim_folder(disk: &dyn Disk, dir: &Path, owner: FolderOwner) -> Result<Option<LogOrigin>, OpenError> {
+pub(crate) fn claim_directory(
+    disk: &dyn Disk,
+    dir: &Path,
+    owner: DirectoryOwner,
+) -> Result<Option<LogOrigin>, OpenError> {
     let path = dir.join(TOPIC_ID_FILE);
     let io = |source| OpenError::Io { path: path.clone(), source };
     let expected = format!("{}\n", owner.partition);

@@ -18,7 +18,7 @@ use highwater_protocol::v1::*;
 use tonic::{Response, Status, Streaming};
 
 use super::table::{Request, Row, call_until_ready};
-use super::{GROUP, GROUP_WITH_MEMBERS, RETENTION_MS, Right, TRANSACTIONAL_ID, Target};
+use super::{GROUP, GROUP_WITH_MEMBERS, RETENTION_MS, Requirement, TRANSACTIONAL_ID, Target};
 use crate::common::TOPIC;
 use crate::kafka::batch;
 use crate::kafka_versions::in_transaction;
@@ -40,21 +40,21 @@ macro_rules! grpc {
             send: Box::new(|$target: Target| {
                 Box::pin(async move {
                     let request = $request;
-                    let answer = $client::new($target.channel.clone()).$method(request).await.map(Response::into_inner);
-                    $(let answer = $first(answer).await;)?
-                    describe(answer)
+                    let response = $client::new($target.channel.clone()).$method(request).await.map(Response::into_inner);
+                    $(let response = $first(response).await;)?
+                    describe(response)
                 })
             }),
         }
     };
 }
 
-async fn first<T>(answers: Result<Streaming<T>, Status>) -> Result<Option<T>, Status> {
-    answers?.message().await
+async fn first<T>(responses: Result<Streaming<T>, Status>) -> Result<Option<T>, Status> {
+    responses?.message().await
 }
 
-pub(super) fn describe(answer: Result<impl Debug, Status>) -> String {
-    format!("{:?}", answer.map_err(|status| error_from_status(&status)))
+pub(super) fn describe(response: Result<impl Debug, Status>) -> String {
+    format!("{:?}", response.map_err(|status| error_from_status(&status)))
 }
 
 /// Returns a stream that has one request and stays open.
@@ -122,11 +122,11 @@ pub(super) fn rows() -> Vec<Row> {
 
 #[rustfmt::skip]
 fn records() -> Vec<Row> {
-    let [write, read, describe_topic] = [Write, Read, Describe].map(Right::topic);
+    let [write, read, describe_topic] = [Write, Read, Describe].map(Requirement::topic);
     vec![
         grpc!(DataClient.produce, |it| only(produce(&it, "")), first).needs(&[write]),
         grpc!(DataClient.produce, |it| only(produce(&it, TRANSACTIONAL_ID)), first)
-            .needs(&[Right::transactional_id(Write), write]),
+            .needs(&[Requirement::transactional_id(Write), write]),
         grpc!(DataClient.fetch, |it| only(fetch(&it, 0, 1)), first).needs(&[read]),
         grpc!(DataClient.list_offsets, |it| {
             let at = Some(list_offsets_partition::At::Latest(true));
@@ -140,13 +140,13 @@ fn records() -> Vec<Row> {
         grpc!(RecordsClient.publish_stream, |it| only(publish(&it, 1)), first).needs(&[write]),
         grpc!(RecordsClient.read, |it| message!(ReadRequest { topic: it.topic.into() }), first).needs(&[read]),
         grpc!(RecordsClient.subscribe, |it| only(subscribe(&it)), first)
-            .needs(&[Right(Read, ResourceType::Group, GROUP_WITH_MEMBERS), read]),
+            .needs(&[Requirement(Read, ResourceType::Group, GROUP_WITH_MEMBERS), read]),
     ]
 }
 
 #[rustfmt::skip]
 fn topics() -> Vec<Row> {
-    let [describe_topic, see_configs, delete, alter] = [Describe, DescribeConfigs, Delete, Alter].map(Right::topic);
+    let [describe_topic, see_configs, delete, alter] = [Describe, DescribeConfigs, Delete, Alter].map(Requirement::topic);
     let get = || grpc!(MetadataClient.get_metadata, |it| GetMetadataRequest { topics: vec![it.topic.into()] });
     let watch =
         || grpc!(MetadataClient.watch_metadata, |it| WatchMetadataRequest { topics: vec![it.topic.into()] }, first);
@@ -160,7 +160,7 @@ fn topics() -> Vec<Row> {
         watch().shows(&[describe_topic], see_configs, RETENTION_MS.1),
         grpc!(MetadataClient.get_metadata, |it| GetMetadataRequest::default()).shows(&[], describe_topic, TOPIC),
         grpc!(AdminClient.create_topic, |it| message!(CreateTopicRequest { name: it.topic.into() }))
-            .needs(&[Right::topic(Create)]),
+            .needs(&[Requirement::topic(Create)]),
         grpc!(AdminClient.delete_topic, |it| message!(DeleteTopicRequest { name: it.topic.into() })).needs(&[delete]),
         grpc!(AdminClient.delete_topic, |it| message!(DeleteTopicRequest { topic_id: it.id() })).needs(&[delete]),
         grpc!(AdminClient.delete_records, |it| message!(DeleteRecordsRequest { topic_id: it.id() })).needs(&[delete]),
@@ -169,7 +169,7 @@ fn topics() -> Vec<Row> {
         grpc!(AdminClient.alter_topic, |it| {
             let unset = vec![RETENTION_MS.0.into()];
             message!(AlterTopicRequest { name: it.topic.into(), unset_configs: unset, validate_only: true })
-        }).needs(&[Right::topic(AlterConfigs)]),
+        }).needs(&[Requirement::topic(AlterConfigs)]),
         grpc!(AdminClient.describe_topic_configs, |it| DescribeTopicConfigsRequest { name: it.topic.into() })
             .needs(&[see_configs]),
         grpc!(AdminClient.describe_partitions, |it| message!(DescribePartitionsRequest { topic_id: it.id() }))
@@ -179,7 +179,7 @@ fn topics() -> Vec<Row> {
 
 #[rustfmt::skip]
 fn groups() -> Vec<Row> {
-    let [read, describe_group, delete] = [Read, Describe, Delete].map(Right::group);
+    let [read, describe_group, delete] = [Read, Describe, Delete].map(Requirement::group);
     let lag = || grpc!(CoordinatorClient.describe_group_lag, |it| DescribeGroupLagRequest { group_id: GROUP.into() });
     vec![
         grpc!(CoordinatorClient.find_coordinator, |it| {
@@ -189,44 +189,44 @@ fn groups() -> Vec<Row> {
             let subscription = Some(message!(GroupSubscription { topics: vec![it.topic.into()] }));
             let request = message!(GroupHeartbeatRequest { group_id: GROUP.into(), member_id: "m".into() });
             GroupHeartbeatRequest { member_epoch: 5, subscription, ..request }
-        }).needs(&[read, Right::topic(Describe)]),
-        grpc!(CoordinatorClient.commit_offsets, |it| commit(&it)).needs(&[read, Right::topic(Read)]),
+        }).needs(&[read, Requirement::topic(Describe)]),
+        grpc!(CoordinatorClient.commit_offsets, |it| commit(&it)).needs(&[read, Requirement::topic(Read)]),
         grpc!(CoordinatorClient.fetch_offsets, |it| {
             message!(FetchOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&it) })
-        }).needs(&[describe_group, Right::topic(Describe)]),
+        }).needs(&[describe_group, Requirement::topic(Describe)]),
         grpc!(CoordinatorClient.delete_offsets, |it| {
             DeleteOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&it) }
-        }).needs(&[delete, Right::topic(Read)]),
+        }).needs(&[delete, Requirement::topic(Read)]),
         grpc!(CoordinatorClient.list_groups, |it| ListGroupsRequest {}).shows(&[], describe_group, GROUP),
         grpc!(CoordinatorClient.describe_group, |it| DescribeGroupRequest { group_id: GROUP.into() })
             .needs(&[describe_group]),
         lag().needs(&[describe_group]),
-        lag().shows(&[describe_group], Right::topic(Describe), "PartitionLag"),
+        lag().shows(&[describe_group], Requirement::topic(Describe), "PartitionLag"),
         grpc!(CoordinatorClient.delete_group, |it| DeleteGroupRequest { group_id: GROUP.into() }).needs(&[delete]),
     ]
 }
 
 #[rustfmt::skip]
 fn transactions() -> Vec<Row> {
-    let [write, describe_id] = [Write, Describe].map(Right::transactional_id);
+    let [write, describe_id] = [Write, Describe].map(Requirement::transactional_id);
     let init_idempotent = || grpc!(CoordinatorClient.init_producer_id, |it| init_producer(""));
     vec![
         grpc!(CoordinatorClient.find_coordinator, |it| {
             FindCoordinatorRequest { kind: CoordinatorKind::Transaction.into(), key: TRANSACTIONAL_ID.into() }
         }).needs(&[describe_id]),
-        init_idempotent().needs(&[Right::cluster(IdempotentWrite)]),
-        init_idempotent().allowed_by(Right::topic(Write)),
+        init_idempotent().needs(&[Requirement::cluster(IdempotentWrite)]),
+        init_idempotent().allowed_by(Requirement::topic(Write)),
         grpc!(CoordinatorClient.init_producer_id, |it| init_producer(TRANSACTIONAL_ID)).needs(&[write]),
         grpc!(CoordinatorClient.add_partitions_to_transaction, |it| {
             let id = TRANSACTIONAL_ID.into();
             message!(AddPartitionsToTransactionRequest { transactional_id: id, partitions: partitions(&it) })
-        }).needs(&[write, Right::topic(Write)]),
+        }).needs(&[write, Requirement::topic(Write)]),
         grpc!(CoordinatorClient.add_partitions_to_transaction, |it| {
             let id = TRANSACTIONAL_ID.into();
             message!(AddPartitionsToTransactionRequest { transactional_id: id, group_id: GROUP.into() })
-        }).needs(&[write, Right::group(Read)]),
+        }).needs(&[write, Requirement::group(Read)]),
         grpc!(CoordinatorClient.commit_offsets_in_transaction, |it| commit_in_transaction(&it).await)
-            .needs(&[write, Right::group(Read), Right::topic(Read)]),
+            .needs(&[write, Requirement::group(Read), Requirement::topic(Read)]),
         grpc!(CoordinatorClient.end_transaction, |it| {
             message!(EndTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() })
         }).needs(&[write]),
@@ -236,10 +236,10 @@ fn transactions() -> Vec<Row> {
             DescribeTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() }
         }).needs(&[describe_id]),
         grpc!(CoordinatorClient.describe_producers, |it| message!(DescribeProducersRequest { topic_id: it.id() }))
-            .needs(&[Right::topic(Read)]),
+            .needs(&[Requirement::topic(Read)]),
         grpc!(CoordinatorClient.abort_hanging_transaction, |it| {
             message!(AbortHangingTransactionRequest { topic_id: it.id() })
-        }).needs(&[Right::cluster(Alter)]),
+        }).needs(&[Requirement::cluster(Alter)]),
     ]
 }
 
@@ -276,11 +276,11 @@ fn cluster() -> Vec<Row> {
     ];
     let mut rows = vec![
         grpc!(AdminClient.describe_cluster, |it| DescribeClusterRequest {})
-            .shows(&[], Right::cluster(Describe), "ControllerInfo"),
-        grpc!(AdminClient.describe_quotas, |it| DescribeQuotasRequest {}).needs(&[Right::cluster(DescribeConfigs)]),
-        grpc!(AdminClient.alter_quotas, |it| AlterQuotasRequest::default()).needs(&[Right::cluster(AlterConfigs)]),
+            .shows(&[], Requirement::cluster(Describe), "ControllerInfo"),
+        grpc!(AdminClient.describe_quotas, |it| DescribeQuotasRequest {}).needs(&[Requirement::cluster(DescribeConfigs)]),
+        grpc!(AdminClient.alter_quotas, |it| AlterQuotasRequest::default()).needs(&[Requirement::cluster(AlterConfigs)]),
     ];
-    rows.extend(describing.map(|request| request.needs(&[Right::cluster(Describe)])));
-    rows.extend(altering.map(|request| request.needs(&[Right::cluster(Alter)])));
+    rows.extend(describing.map(|request| request.needs(&[Requirement::cluster(Describe)])));
+    rows.extend(altering.map(|request| request.needs(&[Requirement::cluster(Alter)])));
     rows
 }

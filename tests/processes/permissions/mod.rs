@@ -38,9 +38,9 @@ const MESSAGE_BYTES_MAX: (&str, &str) = ("max.message.bytes", "765432");
 
 /// An operation on a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Right(Operation, ResourceType, &'static str);
+struct Requirement(Operation, ResourceType, &'static str);
 
-impl Right {
+impl Requirement {
     const fn topic(operation: Operation) -> Self {
         Self(operation, ResourceType::Topic, TOPIC)
     }
@@ -114,7 +114,7 @@ impl GuardedCluster {
         let turn = one_at_a_time().await;
         let certificates = Certificates::new();
         let config = LocalClusterConfig { controllers: 1, brokers: 1, ..LocalClusterConfig::new(BINARY) };
-        let mut cluster = LocalCluster::prepare(config).expect("a new folder");
+        let mut cluster = LocalCluster::prepare(config).expect("a new directory");
         let clients_ca = certificates.clients_ca();
         let security = format!("client_ca = {clients_ca:?}\nsuper_users = \"User:{SUPER_USER}\"\n{security}\n");
         certificates.configure(&cluster, NodeId::controller(1), "require", "");
@@ -147,7 +147,7 @@ impl GuardedCluster {
     }
 
     /// Allows or denies [`USER`] a right.
-    async fn add_acl(&self, permission: Permission, Right(operation, resource_type, name): Right) {
+    async fn add_acl(&self, permission: Permission, Requirement(operation, resource_type, name): Requirement) {
         let (name, host, principal) = (name.to_owned(), "*".to_owned(), Principal::user(USER));
         let pattern_type = PatternType::Literal;
         let acl = Acl { resource_type, name, pattern_type, principal, host, operation, permission };
@@ -174,8 +174,8 @@ async fn connect(cluster: &LocalCluster, certificates: &Certificates) -> (Client
     let env = Env { net: Arc::clone(&admin_net), ..Env::real() };
     let admin = Client::builder().bootstrap([cluster.bootstrap()]).env(env).connect_timeout(SOON).build().await;
     let admin = admin.unwrap_or_else(|error| panic!("{error}\n{}", broker.log_tail(5)));
-    let in_service = admin.metadata_when(|image| image.brokers().any(|broker| !broker.fenced));
-    timeout(SOON, in_service).await.expect("the broker in service");
+    let online = admin.metadata_when(|image| image.brokers().any(|broker| !broker.fenced));
+    timeout(SOON, online).await.expect("the broker online");
     let port = broker.port();
     let [admin_channel, channel] = [&admin_net, &net].map(|net| channel(net, "127.0.0.1", port));
     (admin, Target { net, port, channel, admin_channel, topic: TOPIC, topic_id: TopicId::NIL, index: 0 })

@@ -18,7 +18,7 @@ use crate::error::status;
 use crate::state::CallSlot;
 
 /// Answers that may wait for the client, besides those that HTTP/2 buffers.
-const ANSWERS_AHEAD: usize = 1;
+const RESPONSES_AHEAD: usize = 1;
 
 /// The state that both sides of a stream share.
 #[derive(Default)]
@@ -29,13 +29,13 @@ struct Shared {
 }
 
 /// The side of the tasks. The stream ends when the last clone is dropped.
-pub(crate) struct Answers<T> {
+pub(crate) struct Responses<T> {
     queue: mpsc::Sender<T>,
     shared: Arc<Shared>,
 }
 
 /// The side of the client.
-pub(crate) struct AnswerStream<T> {
+pub(crate) struct ResponseStream<T> {
     queue: mpsc::Receiver<T>,
     shared: Arc<Shared>,
     is_over: bool,
@@ -44,20 +44,20 @@ pub(crate) struct AnswerStream<T> {
 /// The client has closed the stream, so nobody takes further answers.
 pub(crate) struct ClientGone;
 
-/// Creates both sides of a stream. It has no slot yet: see [`Answers::hold`].
-pub(crate) fn answers<T>() -> (Answers<T>, AnswerStream<T>) {
-    let (sender, queue) = mpsc::channel(ANSWERS_AHEAD);
+/// Creates both sides of a stream. It has no slot yet: see [`Responses::hold`].
+pub(crate) fn responses<T>() -> (Responses<T>, ResponseStream<T>) {
+    let (sender, queue) = mpsc::channel(RESPONSES_AHEAD);
     let shared = Arc::<Shared>::default();
-    (Answers { queue: sender, shared: Arc::clone(&shared) }, AnswerStream { queue, shared, is_over: false })
+    (Responses { queue: sender, shared: Arc::clone(&shared) }, ResponseStream { queue, shared, is_over: false })
 }
 
-impl<T> Clone for Answers<T> {
+impl<T> Clone for Responses<T> {
     fn clone(&self) -> Self {
         Self { queue: self.queue.clone(), shared: Arc::clone(&self.shared) }
     }
 }
 
-impl<T> Answers<T> {
+impl<T> Responses<T> {
     /// Keeps `slot` for as long as the stream exists. Only the first call has an effect.
     pub fn hold(&self, slot: CallSlot) {
         let _ = self.shared.slot.set(slot);
@@ -68,8 +68,8 @@ impl<T> Answers<T> {
     }
 
     /// Sends an answer. Waits while the queue is full.
-    pub async fn send(&self, answer: T) -> Result<(), ClientGone> {
-        self.queue.send(answer).await.map_err(|_| ClientGone)
+    pub async fn send(&self, response: T) -> Result<(), ClientGone> {
+        self.queue.send(response).await.map_err(|_| ClientGone)
     }
 
     /// Waits until an answer can be sent at once.
@@ -93,16 +93,16 @@ impl<T> Answers<T> {
     }
 }
 
-impl<T> Stream for AnswerStream<T> {
+impl<T> Stream for ResponseStream<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.is_over {
             return Poll::Ready(None);
         }
-        let Poll::Ready(answer) = self.queue.poll_recv(cx) else { return Poll::Pending };
-        if let Some(answer) = answer {
-            return Poll::Ready(Some(Ok(answer)));
+        let Poll::Ready(response) = self.queue.poll_recv(cx) else { return Poll::Pending };
+        if let Some(response) = response {
+            return Poll::Ready(Some(Ok(response)));
         }
         self.is_over = true;
         let ended_without_report = || {
@@ -121,33 +121,33 @@ mod tests {
 
     use super::*;
 
-    fn open() -> (Answers<u32>, AnswerStream<u32>) {
-        answers()
+    fn open() -> (Responses<u32>, ResponseStream<u32>) {
+        responses()
     }
 
-    async fn taken(stream: AnswerStream<u32>) -> Vec<Result<u32, ErrorCode>> {
-        stream.map(|answer| answer.map_err(|status| error_from_status(&status).error_code())).collect().await
+    async fn taken(stream: ResponseStream<u32>) -> Vec<Result<u32, ErrorCode>> {
+        stream.map(|response| response.map_err(|status| error_from_status(&status).error_code())).collect().await
     }
 
     #[tokio::test]
-    async fn the_error_that_ended_a_stream_arrives_after_its_answers_however_late_they_are_taken() {
-        let (answers, stream) = open();
-        assert!(answers.send(1).await.is_ok());
+    async fn the_error_that_ended_a_stream_arrives_after_its_responses_however_late_they_are_taken() {
+        let (responses, stream) = open();
+        assert!(responses.send(1).await.is_ok());
         // The queue is full, and the task does not wait for the client.
-        answers.end(Err(v1::Error::new(ErrorCode::FencedInstanceId, "another one has the name")));
-        answers.end(Ok(()));
-        drop(answers);
+        responses.end(Err(v1::Error::new(ErrorCode::FencedInstanceId, "another one has the name")));
+        responses.end(Ok(()));
+        drop(responses);
         assert_eq!(taken(stream).await, [Ok(1), Err(ErrorCode::FencedInstanceId)]);
     }
 
     #[tokio::test]
     async fn a_stream_ends_cleanly_only_if_its_task_reports_that() {
-        let (answers, stream) = open();
-        answers.end(Ok(()));
-        drop(answers);
+        let (responses, stream) = open();
+        responses.end(Ok(()));
+        drop(responses);
         assert_eq!(taken(stream).await, []);
-        let (answers, stream) = open();
-        drop(answers);
+        let (responses, stream) = open();
+        drop(responses);
         assert_eq!(taken(stream).await, [Err(ErrorCode::Unavailable)]);
     }
 }

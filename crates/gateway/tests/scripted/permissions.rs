@@ -17,18 +17,18 @@ use crate::subscribe::{Member, TestGateway};
 
 /// Allows everything that a test has not forbidden.
 #[derive(Default)]
-pub(super) struct TestRights {
+pub(super) struct TestPermissions {
     /// Operations on topics and groups with these names.
     forbidden: Mutex<BTreeSet<(Operation, String)>>,
 }
 
-impl TestRights {
+impl TestPermissions {
     pub fn forbid(&self, operation: Operation, name: &str) {
         self.forbidden.lock().insert((operation, name.to_owned()));
     }
 }
 
-impl Authorizer for TestRights {
+impl Authorizer for TestPermissions {
     fn authorize(
         &self,
         _: &ClientIdentity,
@@ -53,7 +53,7 @@ impl Authorizer for TestRights {
 }
 
 /// Returns the code of a refusal, which every gRPC client must recognise as such.
-fn refusal(status: &Status) -> ErrorCode {
+fn rejection(status: &Status) -> ErrorCode {
     assert_eq!(status.code(), Code::PermissionDenied, "{status:?}");
     error_from_status(status).error_code()
 }
@@ -69,29 +69,29 @@ pub(super) fn publish(topic: &str, publisher_id: &str) -> v1::PublishRequest {
 }
 
 #[tokio::test]
-async fn records_of_a_client_that_may_not_write_to_the_topic_are_refused() {
+async fn records_of_a_client_that_may_not_write_to_the_topic_are_rejected() {
     let test = TestGateway::new(1).await;
     test.fake.create_topic("open", &[1]);
-    test.rights.forbid(Operation::Write, "t");
+    test.permissions.forbid(Operation::Write, "t");
     let mut client = test.connect().await;
     for publisher_id in ["", "shop"] {
         let status = client.publish(publish("t", publisher_id)).await.unwrap_err();
-        assert_eq!(refusal(&status), ErrorCode::TopicNotAuthorized);
+        assert_eq!(rejection(&status), ErrorCode::TopicNotAuthorized);
     }
     assert_eq!(test.fake.requests(), 0);
 
     let requests = tokio_stream::iter([publish("t", ""), publish("open", "")]);
-    let mut answers = client.publish_stream(requests).await.unwrap().into_inner();
-    let refused = soon(answers.message()).await.unwrap().unwrap().error.unwrap();
-    assert_eq!(refused.error_code(), ErrorCode::TopicNotAuthorized);
-    let stored = soon(answers.message()).await.unwrap().unwrap();
-    assert_eq!(stored.error, None, "a refusal does not end the stream");
+    let mut responses = client.publish_stream(requests).await.unwrap().into_inner();
+    let rejected = soon(responses.message()).await.unwrap().unwrap().error.unwrap();
+    assert_eq!(rejected.error_code(), ErrorCode::TopicNotAuthorized);
+    let stored = soon(responses.message()).await.unwrap().unwrap();
+    assert_eq!(stored.error, None, "a rejection does not end the stream");
 }
 
 #[tokio::test]
 async fn idle_streams_of_an_unauthorized_client_take_no_slot() {
     let test = TestGateway::with_limits(1, GatewayLimits { streams_max: 1, ..GatewayLimits::default() }).await;
-    test.rights.forbid(Operation::Write, "*");
+    test.permissions.forbid(Operation::Write, "*");
     let mut client = test.connect().await;
     let _publishing = client.publish_stream(tokio_stream::pending()).await.unwrap();
     let _subscribing = client.subscribe(tokio_stream::pending()).await.unwrap();
@@ -104,9 +104,9 @@ async fn idle_streams_of_an_unauthorized_client_take_no_slot() {
 async fn a_publish_stream_of_an_unauthorized_client_ends_after_the_timeout() {
     let limits = GatewayLimits { unauthorized_stream_timeout_ms: 10, ..GatewayLimits::default() };
     let test = TestGateway::with_limits(1, limits).await;
-    test.rights.forbid(Operation::Write, "*");
-    let mut answers = test.connect().await.publish_stream(tokio_stream::pending()).await.unwrap().into_inner();
-    assert_eq!(refusal(&soon(answers.message()).await.unwrap_err()), ErrorCode::TopicNotAuthorized);
+    test.permissions.forbid(Operation::Write, "*");
+    let mut responses = test.connect().await.publish_stream(tokio_stream::pending()).await.unwrap().into_inner();
+    assert_eq!(rejection(&soon(responses.message()).await.unwrap_err()), ErrorCode::TopicNotAuthorized);
 }
 
 #[tokio::test]
@@ -114,36 +114,36 @@ async fn a_client_reads_a_topic_only_as_long_as_it_may() {
     let test = TestGateway::new(1).await;
     let mut client = test.connect().await;
     let request = v1::ReadRequest { topic: "t".to_owned(), follow: true, ..Default::default() };
-    let mut answers = client.read(request.clone()).await.unwrap().into_inner();
-    assert!(soon(answers.message()).await.unwrap().is_some());
-    test.rights.forbid(Operation::Read, "t");
+    let mut responses = client.read(request.clone()).await.unwrap().into_inner();
+    assert!(soon(responses.message()).await.unwrap().is_some());
+    test.permissions.forbid(Operation::Read, "t");
     let status = loop {
-        match soon(answers.message()).await {
-            Ok(answer) => assert!(answer.is_some(), "the stream must end with an error"),
+        match soon(responses.message()).await {
+            Ok(response) => assert!(response.is_some(), "the stream must end with an error"),
             Err(status) => break status,
         }
     };
-    assert_eq!(refusal(&status), ErrorCode::TopicNotAuthorized);
+    assert_eq!(rejection(&status), ErrorCode::TopicNotAuthorized);
     let status = client.read(request).await.err().unwrap();
-    assert_eq!(refusal(&status), ErrorCode::TopicNotAuthorized);
+    assert_eq!(rejection(&status), ErrorCode::TopicNotAuthorized);
 }
 
 #[tokio::test]
-async fn a_member_that_loses_a_right_is_told_and_leaves_its_group() {
+async fn a_member_that_loses_a_permission_is_told_and_leaves_its_group() {
     for (name, code) in [("t", ErrorCode::TopicNotAuthorized), ("g", ErrorCode::GroupNotAuthorized)] {
         let test = TestGateway::new(1).await;
         let mut member = test.join(1).await;
         member.records(1).await;
-        test.rights.forbid(Operation::Read, name);
+        test.permissions.forbid(Operation::Read, name);
         let status = loop {
             if let Err(status) = member.next().await {
                 break status;
             }
         };
-        assert_eq!(refusal(&status), code);
+        assert_eq!(rejection(&status), code);
         until("it has left", || test.members() == 0).await;
         let status = test.join(1).await.next().await.unwrap_err();
-        assert_eq!(refusal(&status), code);
+        assert_eq!(rejection(&status), code);
         assert_eq!(test.members(), 0);
     }
 }
@@ -151,7 +151,7 @@ async fn a_member_that_loses_a_right_is_told_and_leaves_its_group() {
 #[tokio::test]
 async fn a_pattern_shows_no_records_of_a_topic_that_the_client_may_not_read() {
     let test = TestGateway::new(1).await;
-    test.rights.forbid(Operation::Read, "t");
+    test.permissions.forbid(Operation::Read, "t");
     let join = v1::SubscribeJoin {
         group_id: "g".to_owned(),
         topic_pattern: "t.*".to_owned(),
@@ -166,7 +166,7 @@ async fn a_pattern_shows_no_records_of_a_topic_that_the_client_may_not_read() {
             Err(status) => break status,
         }
     };
-    assert_eq!(refusal(&status), ErrorCode::TopicNotAuthorized);
+    assert_eq!(rejection(&status), ErrorCode::TopicNotAuthorized);
     // The coordinator is told whose rights limit the pattern.
     let principal = test.fake.lock().coordination.groups["g"].heartbeats[0].principal.clone();
     assert_eq!(principal, "User:ANONYMOUS");
@@ -176,7 +176,7 @@ async fn a_pattern_shows_no_records_of_a_topic_that_the_client_may_not_read() {
 async fn a_member_can_t_commit_offsets_of_a_topic_that_it_may_not_read() {
     let test = TestGateway::new(1).await;
     test.fake.create_topic("secret", &[1]);
-    test.rights.forbid(Operation::Read, "secret");
+    test.permissions.forbid(Operation::Read, "secret");
     let mut member = test.join(1).await;
     member.records(1).await;
     let offset = v1::SubscribeOffset { topic: "secret".to_owned(), offset: 1, ..Default::default() };

@@ -10,7 +10,7 @@ use super::{AccessControl, Caller, no_metadata};
 
 /// The rights of one caller on the topics of one request. Partitions of the same topic cost one look-up if they follow
 /// each other.
-pub struct TopicRights<'a> {
+pub struct TopicPermissions<'a> {
     access: &'a AccessControl,
     caller: &'a Caller,
     operation: Operation,
@@ -20,7 +20,7 @@ pub struct TopicRights<'a> {
     last: Option<TopicId>,
 }
 
-impl TopicRights<'_> {
+impl TopicPermissions<'_> {
     /// Fails if the caller may not use the topic. Allows topics that do not exist, so that the caller is told that.
     pub fn check(&mut self, topic: TopicId) -> Result<(), RequestError> {
         let Some(image) = &self.image else {
@@ -52,11 +52,11 @@ impl TopicRights<'_> {
 
 impl AccessControl {
     /// Returns the rights of `caller` on the topics of one request, for one operation.
-    pub fn topics<'a>(&'a self, caller: &'a Caller, operation: Operation) -> TopicRights<'a> {
+    pub fn topics<'a>(&'a self, caller: &'a Caller, operation: Operation) -> TopicPermissions<'a> {
         let images = self.images.get().filter(|_| self.applies_to(caller));
         let image = images.map(|images| Arc::clone(&images.borrow()));
         let image = image.filter(|image| image.version != MetadataVersion::ZERO);
-        TopicRights { access: self, caller, operation, image, last: None }
+        TopicPermissions { access: self, caller, operation, image, last: None }
     }
 
     /// Returns the topic in `image`. A topic that was deleted is served until the partitions have applied that, so it is

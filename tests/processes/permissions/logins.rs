@@ -13,7 +13,7 @@ use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, SaslAuthenti
 use tokio::time::{sleep, timeout};
 
 use super::table::call_until_ready;
-use super::{GuardedCluster, Right, USER};
+use super::{GuardedCluster, Requirement, USER};
 use crate::common::{SOON, TOPIC};
 use crate::kafka::Kafka;
 use crate::kafka_versions::text;
@@ -59,12 +59,12 @@ async fn a_kafka_client_can_only_log_in_and_has_one_guess_of_a_password_on_each_
     kafka.send_bytes(&guesses).await.expect("the broker reads");
     assert_eq!(kafka.receive::<SaslHandshakeRequest>(1, 1).await.error_code, 0);
     assert_eq!(kafka.receive::<SaslAuthenticateRequest>(1, 2).await.error_code, 58);
-    assert!(kafka.read_frame().await.is_err(), "the second guess has an answer");
+    assert!(kafka.read_frame().await.is_err(), "the second guess has a response");
 
     let mut kafka = connect(&guarded).await;
     assert_eq!(kafka.call(0, &ApiVersionsRequest::default()).await.error_code, 0);
     kafka.send(12, &all_topics()).await;
-    assert!(kafka.read_frame().await.is_err(), "Metadata is answered before the login");
+    assert!(kafka.read_frame().await.is_err(), "Metadata gets a response before the login");
 
     // ApiVersions needs no login, so its size is the only reason to refuse this request.
     let mut kafka = connect(&guarded).await;
@@ -111,7 +111,7 @@ async fn an_idle_kafka_connection_is_closed_after_its_session_has_expired() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_acls_and_quotas_survive_kill_9_and_a_login_ends_after_max_reauth_ms() {
     let mut guarded = start(&format!("max_reauth_ms = {LOGIN_MS_MAX}")).await;
-    guarded.add_acl(Permission::Allow, Right::topic(Operation::Describe)).await;
+    guarded.add_acl(Permission::Allow, Requirement::topic(Operation::Describe)).await;
     guarded.set_quota(QuotaKey::ProducerByteRate, 1e6).await;
     let stored = async |guarded: &GuardedCluster| {
         let admin = guarded.admin.admin();
@@ -141,8 +141,8 @@ async fn users_acls_and_quotas_survive_kill_9_and_a_login_ends_after_max_reauth_
         // This client does not log in again.
         loop {
             kafka.send(12, &all_topics()).await;
-            let Ok(answer) = kafka.read_frame().await else { break };
-            assert!(String::from_utf8_lossy(&answer).contains(TOPIC), "the ACL has no effect");
+            let Ok(response) = kafka.read_frame().await else { break };
+            assert!(String::from_utf8_lossy(&response).contains(TOPIC), "the ACL has no effect");
             sleep(Duration::from_millis(20)).await;
         }
         loop {

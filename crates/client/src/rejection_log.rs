@@ -9,18 +9,18 @@ use tokio::time::Instant;
 use crate::AdminError;
 
 /// A call that has been refused for less than this is not logged: leaders and coordinators may be moving.
-const NORMAL_REFUSAL_TIME: Duration = Duration::from_secs(2);
+const NORMAL_REJECTION_TIME: Duration = Duration::from_secs(2);
 /// A warning with the same error code is logged again only after this time.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The error codes that were logged, and when. All calls of a client share them.
 #[derive(Debug, Default)]
-pub(crate) struct RefusalLog(Mutex<Vec<(ErrorCode, Instant)>>);
+pub(crate) struct RejectionLog(Mutex<Vec<(ErrorCode, Instant)>>);
 
-impl RefusalLog {
+impl RejectionLog {
     /// Logs a warning with `error` if the call that began at `began` has been refused for longer than is normal.
     pub fn record(&self, began: Instant, error: &AdminError) {
-        if began.elapsed() < NORMAL_REFUSAL_TIME {
+        if began.elapsed() < NORMAL_REJECTION_TIME {
             return;
         }
         let mut logged = self.0.lock();

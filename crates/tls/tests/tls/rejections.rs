@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use highwater_env::{ListenerRole, Net, RefusalWatch, TcpNet};
+use highwater_env::{ListenerRole, Net, RejectionWatch, TcpNet};
 use highwater_tls::{AdvertisedNames, ClientAuth, ClusterTls, ClusterTlsMode, ServerTls, TlsNet};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::ServerConfig;
@@ -21,16 +21,16 @@ fn required(ca: &Ca) -> ClientAuth {
 }
 
 /// Connects to a server of `net`, and returns the error of the client and that of the server.
-async fn refused(net: &TlsNet, role: ListenerRole<'_>, client: &dyn Net) -> [String; 2] {
+async fn rejected(net: &TlsNet, role: ListenerRole<'_>, client: &dyn Net) -> [String; 2] {
     let mut echo = Echo::start(net, role).await;
     let error = connect_and_ping(client, "localhost", echo.port).await.err().expect("an error");
     [error.replace(&echo.port.to_string(), "PORT"), echo.seen().await.expect_err("an error")]
 }
 
 #[tokio::test]
-async fn a_server_of_an_unknown_ca_is_refused() {
+async fn a_server_of_an_unknown_ca_is_rejected() {
     let (ca, foreign) = (Ca::new(), Ca::named("Other CA"));
-    let errors = refused(&server(ca.node(1), ClientAuth::None), CLIENTS, &client(&foreign, None)).await;
+    let errors = rejected(&server(ca.node(1), ClientAuth::None), CLIENTS, &client(&foreign, None)).await;
     assert_eq!(
         errors,
         [
@@ -55,18 +55,18 @@ async fn a_client_whose_handshakes_fail_is_slowed_down_and_others_at_its_address
 }
 
 #[tokio::test]
-async fn a_server_whose_ca_only_has_the_name_of_the_known_one_is_refused() {
+async fn a_server_whose_ca_only_has_the_name_of_the_known_one_is_rejected() {
     let (ca, other) = (Ca::new(), Ca::new());
-    let [error, _] = refused(&server(other.node(1), ClientAuth::None), CLIENTS, &client(&ca, None)).await;
+    let [error, _] = rejected(&server(other.node(1), ClientAuth::None), CLIENTS, &client(&ca, None)).await;
     let problem = "is not signed by the CA that it names; another CA may have the same name";
     assert_eq!(error, format!("the certificate of localhost:PORT {problem}"));
 }
 
 #[tokio::test]
-async fn a_client_of_an_unknown_ca_is_refused_and_hears_why() {
+async fn a_client_of_an_unknown_ca_is_rejected_and_hears_why() {
     let (ca, foreign) = (Ca::new(), Ca::named("Other CA"));
     let client = client(&ca, Some(foreign.client("mallory")));
-    let errors = refused(&server(ca.node(1), required(&ca)), CLIENTS, &client).await;
+    let errors = rejected(&server(ca.node(1), required(&ca)), CLIENTS, &client).await;
     assert_eq!(
         errors,
         [
@@ -77,23 +77,23 @@ async fn a_client_of_an_unknown_ca_is_refused_and_hears_why() {
 }
 
 #[tokio::test]
-async fn a_client_without_a_certificate_is_refused_where_one_is_required() {
+async fn a_client_without_a_certificate_is_rejected_where_one_is_required() {
     let ca = Ca::new();
-    let errors = refused(&server(ca.node(1), required(&ca)), CLIENTS, &client(&ca, None)).await;
+    let errors = rejected(&server(ca.node(1), required(&ca)), CLIENTS, &client(&ca, None)).await;
     let expected = [
         "localhost:PORT asks for a certificate, and was shown none",
         "the client at 127.0.0.1 shows no certificate, and one is required here",
     ];
     assert_eq!(errors, expected);
     let node = node(&ca, ca.node(1), ClusterTlsMode::Require);
-    assert_eq!(refused(&node, ListenerRole::Nodes, &client(&ca, None)).await, expected);
+    assert_eq!(rejected(&node, ListenerRole::Nodes, &client(&ca, None)).await, expected);
 }
 
 #[tokio::test]
-async fn a_port_for_nodes_refuses_a_user_whose_certificate_is_of_the_ca_of_the_nodes() {
+async fn a_port_for_nodes_rejects_a_user_whose_certificate_is_of_the_ca_of_the_nodes() {
     let ca = Ca::new();
     let node = node(&ca, ca.node(1), ClusterTlsMode::Require);
-    let [_, error] = refused(&node, ListenerRole::Nodes, &client(&ca, Some(ca.client("alice")))).await;
+    let [_, error] = rejected(&node, ListenerRole::Nodes, &client(&ca, Some(ca.client("alice")))).await;
     let expected = "this port is for nodes, and the certificate of the client at 127.0.0.1 names none: it is for \
                     \"CN=alice\", and has no URI such as highwater://broker/1";
     assert_eq!(error, expected);
@@ -103,40 +103,40 @@ async fn a_port_for_nodes_refuses_a_user_whose_certificate_is_of_the_ca_of_the_n
 }
 
 #[tokio::test]
-async fn a_refusal_after_the_handshake_of_the_client_is_known_as_one_and_a_broken_connection_is_none() {
+async fn a_rejection_after_the_handshake_of_the_client_is_known_as_one_and_a_broken_connection_is_none() {
     let ca = Ca::new();
-    let watched = RefusalWatch::new(Arc::new(client(&ca, None)));
-    refused(&server(ca.node(1), required(&ca)), CLIENTS, &watched).await;
-    let refusal = watched.refusal().expect("a refusal").to_string();
-    assert!(refusal.ends_with("asks for a certificate, and was shown none"), "{refusal}");
+    let watched = RejectionWatch::new(Arc::new(client(&ca, None)));
+    rejected(&server(ca.node(1), required(&ca)), CLIENTS, &watched).await;
+    let rejection = watched.rejection().expect("a rejection").to_string();
+    assert!(rejection.ends_with("asks for a certificate, and was shown none"), "{rejection}");
 
-    let watched = RefusalWatch::new(Arc::new(client(&ca, None)));
+    let watched = RejectionWatch::new(Arc::new(client(&ca, None)));
     let mut listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
     let port = listener.port();
     let (connected, ()) = tokio::join!(watched.connect("localhost", port), async {
         drop(listener.accept().await.unwrap());
     });
     assert!(connected.is_err());
-    assert_eq!(watched.refusal(), None);
+    assert_eq!(watched.rejection(), None);
 }
 
 #[tokio::test]
-async fn a_host_that_is_not_in_the_certificate_is_refused_and_the_error_lists_those_that_are() {
+async fn a_host_that_is_not_in_the_certificate_is_rejected_and_the_error_lists_those_that_are() {
     let ca = Ca::new();
     let issued = ca.authority.node_certificate(&[broker(1)], &["broker-1.example", "10.0.0.1"], 1).unwrap();
     let server = server(ca.write("other", &issued), ClientAuth::None);
-    let errors = refused(&server, CLIENTS, &client(&ca, None)).await;
+    let errors = rejected(&server, CLIENTS, &client(&ca, None)).await;
     assert_eq!(
         errors,
         [
             "the certificate of localhost:PORT is not valid for localhost; it names broker-1.example, 10.0.0.1",
-            "the client at 127.0.0.1 refuses the certificate that it was shown: BadCertificate",
+            "the client at 127.0.0.1 rejects the certificate that it was shown: BadCertificate",
         ]
     );
 }
 
 #[tokio::test]
-async fn a_revoked_client_is_refused_once_the_list_is_read() {
+async fn a_revoked_client_is_rejected_once_the_list_is_read() {
     let ca = Ca::new();
     let (alice, bob) = (ca.client("alice"), ca.client("bob"));
     let list = |revoked: &[&str]| ca.write_text("revoked.pem", &ca.authority.revocation_list(revoked, 1).unwrap());
@@ -147,7 +147,7 @@ async fn a_revoked_client_is_refused_once_the_list_is_read() {
 
     list(&[&std::fs::read_to_string(&alice.certificate).unwrap()]);
     server.reload();
-    let errors = refused(&server, CLIENTS, &client(&ca, Some(alice))).await;
+    let errors = rejected(&server, CLIENTS, &client(&ca, Some(alice))).await;
     assert_eq!(
         errors,
         [
@@ -159,7 +159,7 @@ async fn a_revoked_client_is_refused_once_the_list_is_read() {
 }
 
 #[tokio::test]
-async fn plaintext_to_a_port_with_tls_is_refused() {
+async fn plaintext_to_a_port_with_tls_is_rejected() {
     let ca = Ca::new();
     let mut echo = Echo::start(&server(ca.node(1), ClientAuth::None), CLIENTS).await;
     connect_and_ping(&TcpNet, "localhost", echo.port).await.err().expect("an error");
@@ -180,7 +180,7 @@ async fn a_client_that_gives_up_during_the_handshake_is_named() {
 }
 
 #[tokio::test]
-async fn tls_to_a_plaintext_port_is_refused() {
+async fn tls_to_a_plaintext_port_is_rejected() {
     let ca = Ca::new();
     let client = client(&ca, None);
     // The echo server answers with the first byte of the handshake, which looks like TLS. So another answer is needed.
@@ -194,7 +194,7 @@ async fn tls_to_a_plaintext_port_is_refused() {
     };
     let connect = async {
         [client.connect("localhost", port).await, client.connect("localhost", port).await]
-            .map(|refused| refused.err().expect("an error").to_string())
+            .map(|rejected| rejected.err().expect("an error").to_string())
     };
     let (_connection, errors) = tokio::join!(serve, connect);
     assert_eq!(
@@ -209,13 +209,13 @@ async fn tls_to_a_plaintext_port_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_does_not_answer_is_given_up() {
+async fn a_server_that_does_not_respond_is_given_up() {
     let ca = Ca::new();
     let listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
     let error = client(&ca, None).connect("localhost", listener.port()).await.err().expect("an error").to_string();
     assert_eq!(
         error,
-        format!("localhost:{} accepted a connection, but did not answer when TLS began", listener.port())
+        format!("localhost:{} accepted a connection, but did not respond when TLS began", listener.port())
     );
 }
 
@@ -235,7 +235,7 @@ fn expired(ca: &Ca) -> (rcgen::Certificate, KeyPair) {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_refused_when_it_is_loaded_and_when_a_server_shows_it() {
+async fn an_expired_certificate_is_rejected_when_it_is_loaded_and_when_a_server_shows_it() {
     let ca = Ca::new();
     let (certificate, key) = expired(&ca);
     let path = ca.write_text("expired.pem", &certificate.pem());

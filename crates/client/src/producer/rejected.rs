@@ -9,12 +9,12 @@ use crate::ProduceError;
 /// and 4, which now have the indexes 0, 1 and 2. If the leader then refuses index 1, that is record 2 of the first
 /// batch.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct RefusedRecords {
+pub(crate) struct RejectedRecords {
     /// Sorted by index.
     errors: Vec<(u32, ProduceError)>,
 }
 
-impl RefusedRecords {
+impl RejectedRecords {
     pub fn len(&self) -> usize {
         self.errors.len()
     }
@@ -25,15 +25,15 @@ impl RefusedRecords {
 
     /// Adds refused records. Their indexes are those in the batch as it was last sent, without the records that were
     /// refused before.
-    pub fn add(&mut self, refused: impl IntoIterator<Item = (u32, ProduceError)>) {
-        let more: Vec<_> = refused.into_iter().map(|(index, error)| (self.first_index(index), error)).collect();
+    pub fn add(&mut self, rejected: impl IntoIterator<Item = (u32, ProduceError)>) {
+        let more: Vec<_> = rejected.into_iter().map(|(index, error)| (self.first_index(index), error)).collect();
         self.errors.extend(more);
         self.errors.sort_by_key(|(index, _)| *index);
     }
 
     /// Converts an index in the batch as it is now to the index in the first batch.
     fn first_index(&self, index: u32) -> u32 {
-        self.errors.iter().fold(index, |index, (refused, _)| if *refused <= index { index + 1 } else { index })
+        self.errors.iter().fold(index, |index, (rejected, _)| if *rejected <= index { index + 1 } else { index })
     }
 
     /// Returns the record's index in the batch without the refused ones. `Err` if the record itself was refused.
@@ -52,16 +52,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_keep_their_index_however_often_others_are_refused() {
-        let refuse = |index: u32| (index, ProduceError::unsent("t", ErrorCode::InvalidRecord, format!("{index}")));
-        let mut refused = RefusedRecords::default();
-        assert_eq!(refused.index_now(4), Ok(4));
-        refused.add([refuse(1), refuse(3)]);
+    fn records_keep_their_index_however_often_others_are_rejected() {
+        let reject = |index: u32| (index, ProduceError::unsent("t", ErrorCode::InvalidRecord, format!("{index}")));
+        let mut rejected = RejectedRecords::default();
+        assert_eq!(rejected.index_now(4), Ok(4));
+        rejected.add([reject(1), reject(3)]);
         // After the first refusal the records 0, 2, 4, 5, 6 and 7 are left: index 1 is record 2, and index 4 is record
         // 6.
-        refused.add([refuse(1), refuse(4)]);
-        let now: Vec<_> = (0..8).map(|index| refused.index_now(index).ok()).collect();
+        rejected.add([reject(1), reject(4)]);
+        let now: Vec<_> = (0..8).map(|index| rejected.index_now(index).ok()).collect();
         assert_eq!(now, [Some(0), None, None, None, Some(1), Some(2), None, Some(3)]);
-        assert_eq!((refused.len(), &*refused.first().unwrap().message), (4, "1"));
+        assert_eq!((rejected.len(), &*rejected.first().unwrap().message), (4, "1"));
     }
 }

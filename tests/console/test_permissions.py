@@ -3,7 +3,7 @@
 
 The console reads records as a node, which may do everything. So its own checks are the only ones.
 
-Usage: test_rights.py path/to/highwater
+Usage: test_permissions.py path/to/highwater
 """
 
 import base64
@@ -53,10 +53,10 @@ def free_ports(*names):
 
 
 class Server:
-    """A server in `folder`, the command line of its super user, and requests to its console."""
+    """A server in `directory`, the command line of its super user, and requests to its console."""
 
-    def __init__(self, binary, folder):
-        self.binary, self.folder = binary, folder
+    def __init__(self, binary, directory):
+        self.binary, self.directory = binary, directory
         ports = free_ports("console", "controller", "broker", "internal")
         self.url = f"https://localhost:{ports['console']}"
         self.env = os.environ | {
@@ -66,18 +66,18 @@ class Server:
             "HIGHWATER_TLS_KEY": "certificates/user-admin.key",
         }
         self.run("certificates --node 1@localhost,127.0.0.1 --user admin")
-        self.tls = ssl.create_default_context(cafile=folder / "certificates/cluster-ca.pem")
-        (folder / "highwater.toml").write_text(CONFIG.format(**ports))
-        (folder / "password").touch(0o600)
-        (folder / "password").write_text(PASSWORD)
-        self.process = subprocess.Popen([binary, "server", "--config", "highwater.toml"], cwd=folder, stderr=subprocess.DEVNULL)
+        self.tls = ssl.create_default_context(cafile=directory / "certificates/cluster-ca.pem")
+        (directory / "highwater.toml").write_text(CONFIG.format(**ports))
+        (directory / "password").touch(0o600)
+        (directory / "password").write_text(PASSWORD)
+        self.process = subprocess.Popen([binary, "server", "--config", "highwater.toml"], cwd=directory, stderr=subprocess.DEVNULL)
 
     def close(self):
         self.process.kill()
         self.process.wait()
 
     def run(self, arguments, stdin=""):
-        done = subprocess.run([self.binary, *arguments.split()], input=stdin, cwd=self.folder, env=self.env, capture_output=True, text=True, timeout=60)
+        done = subprocess.run([self.binary, *arguments.split()], input=stdin, cwd=self.directory, env=self.env, capture_output=True, text=True, timeout=60)
         assert done.returncode == 0, f"highwater {arguments}: {done.stderr}"
         return done.stdout
 
@@ -88,8 +88,8 @@ class Server:
             headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
         data = form and urllib.parse.urlencode(form).encode()
         try:
-            with urllib.request.urlopen(urllib.request.Request(self.url + path, data, headers), context=self.tls) as answer:
-                return answer.status, answer.read().decode()
+            with urllib.request.urlopen(urllib.request.Request(self.url + path, data, headers), context=self.tls) as response:
+                return response.status, response.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
 
@@ -113,16 +113,16 @@ def fill(server):
     server.run("topic create orders salaries --partitions 1 --timeout 30")
     server.run("produce orders", RECORD + "\n")
     server.run("consume orders --group billing --max 1")
-    for user, rights in [
+    for user, permissions in [
         ("viewer", "--operation describe --topic orders --group billing"),
         ("reader", "--consumer --topic orders --group billing"),
         ("operator", "--operation describe --cluster"),
     ]:
         server.run(f"user create {user} --new-password-file password")
-        server.run(f"acl create --allow User:{user} {rights}")
+        server.run(f"acl create --allow User:{user} {permissions}")
 
 
-def check_strangers(server):
+def check_unauthenticated(server):
     server.expect(401, None, ["/", "/topics", GROUP_PAGE, *RECORD_PAGES, *CLUSTER_PAGES])
     server.expect(401, None, ["/group/reset"], RESET_FORM)
     assert server.request("reader", "/topics", password="wrong")[0] == 401
@@ -158,10 +158,10 @@ def check_reader(server):
 
 
 def main():
-    with tempfile.TemporaryDirectory(prefix="highwater-console-") as folder:
-        with contextlib.closing(Server(str(Path(sys.argv[1]).resolve()), Path(folder))) as server:
+    with tempfile.TemporaryDirectory(prefix="highwater-console-") as directory:
+        with contextlib.closing(Server(str(Path(sys.argv[1]).resolve()), Path(directory))) as server:
             fill(server)
-            for check in (check_strangers, check_viewer, check_operator, check_reader):
+            for check in (check_unauthenticated, check_viewer, check_operator, check_reader):
                 check(server)
     print("each user sees what the ACLs allow")
 

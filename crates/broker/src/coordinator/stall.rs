@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::Coordinators;
-use super::lag::{ANSWER_TIMEOUT, GroupLag, PartitionLag};
+use super::lag::{GroupLag, PartitionLag, RESPONSE_TIMEOUT};
 
 /// The number of partitions that are searched for a record at a time. The others have their turn at the next look.
 const SEARCHES_MAX: usize = 100;
@@ -32,7 +32,7 @@ const BATCHES_MAX: usize = 16;
 
 /// The records that wait for the members of the groups that this broker coordinates.
 #[derive(Debug)]
-pub(super) struct Standstills {
+pub(super) struct MemberStalls {
     /// A member that commits nothing for this time stands still.
     time_max: Duration,
     waits: Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Wait>>>,
@@ -61,7 +61,7 @@ enum Search {
     Nothing { below: Offset },
 }
 
-impl Standstills {
+impl MemberStalls {
     pub fn new(time_max: Duration) -> Self {
         Self { time_max, waits: Mutex::default() }
     }
@@ -156,19 +156,19 @@ impl Wait {
 
 impl Coordinators {
     /// Marks the partitions in which a member stands still.
-    pub(super) async fn mark_standstills(&self, groups: &mut [GroupLag]) {
+    pub(super) async fn mark_stalls(&self, groups: &mut [GroupLag]) {
         let now = self.clock.now();
-        let to_search = self.standstills.to_search(groups, now);
+        let to_search = self.stalls.to_search(groups, now);
         let mut searches = Vec::new();
         for (_, tp, from) in &to_search {
-            searches.push(timeout(ANSWER_TIMEOUT, self.search_for_record(*tp, *from)));
+            searches.push(timeout(RESPONSE_TIMEOUT, self.search_for_record(*tp, *from)));
         }
         for ((group, tp, from), search) in to_search.iter().zip(join_all(searches).await) {
             if let Ok(Some(search)) = search {
-                self.standstills.note_search(group, *tp, *from, search);
+                self.stalls.note_search(group, *tp, *from, search);
             }
         }
-        self.standstills.mark(groups, now);
+        self.stalls.mark(groups, now);
     }
 
     /// Searches a partition for a record that consumers see, from offset `from` on. Consumers see neither transaction
@@ -195,8 +195,8 @@ impl Coordinators {
                 isolation_level: v1::IsolationLevel::ReadCommitted.into(),
                 ..v1::FetchRequest::default()
             };
-            let mut answers = client.fetch(stream::iter([request])).await.ok()?.into_inner();
-            let found = answers.message().await.ok()??.partitions.pop();
+            let mut responses = client.fetch(stream::iter([request])).await.ok()?.into_inner();
+            let found = responses.message().await.ok()??.partitions.pop();
             // Without an answer for the partition, there is nothing more to read.
             let Some(found) = found else { break };
             if found.error.is_some() {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     /// Notes the state of a group in this minute. Returns the partitions in which something has waited for too long.
-    fn overdue_in(all: &Standstills, minute: u32, group: GroupLag) -> Vec<(u32, i64)> {
+    fn overdue_in(all: &MemberStalls, minute: u32, group: GroupLag) -> Vec<(u32, i64)> {
         let now = TIME_MAX * minute;
         let groups = [group];
         all.note(&groups, now);
@@ -267,8 +267,8 @@ mod tests {
     }
 
     #[test]
-    fn a_member_stands_still_if_it_commits_nothing_while_something_waits_for_it() {
-        let all = Standstills::new(TIME_MAX);
+    fn a_member_is_stalled_if_it_commits_nothing_while_something_waits_for_it() {
+        let all = MemberStalls::new(TIME_MAX);
         let overdue = |minute, member, partitions| overdue_in(&all, minute, group(member, partitions));
         assert_eq!(overdue(1, "m", [(Some(5), 5), (Some(5), 5)]), NOTHING, "it has read everything");
         assert_eq!(overdue(10, "m", [(Some(5), 9), (Some(5), 5)]), NOTHING, "what it has to read is new");
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn without_a_committed_offset_only_what_has_come_in_since_counts() {
-        let all = Standstills::new(TIME_MAX);
+        let all = MemberStalls::new(TIME_MAX);
         let overdue = |minute, partitions| overdue_in(&all, minute, group("m", partitions));
         assert_eq!(overdue(1, [(None, 100), (Some(5), 5)]), NOTHING);
         assert_eq!(overdue(2, [(None, 100), (Some(5), 5)]), NOTHING, "the member may read from the end on");
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn what_was_searched_in_vain_does_not_count_and_a_record_does_until_it_is_committed() {
-        let all = Standstills::new(TIME_MAX);
+        let all = MemberStalls::new(TIME_MAX);
         let overdue = |minute, end| overdue_in(&all, minute, group("m", [(Some(5), end), (Some(5), 5)]));
         let stuck_at = |minute: u32, committed: i64| {
             let mut groups = [group("m", [(Some(committed), 8), (Some(5), 5)])];

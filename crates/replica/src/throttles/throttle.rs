@@ -9,7 +9,7 @@ use super::copy_rate::{CopyRate, ProducerLoad};
 use crate::clock::Clock;
 
 /// The turns of copies that share a rate.
-pub struct CopyTurns {
+pub struct ReplicationThrottle {
     clock: Clock,
     rate: Mutex<CopyRate>,
     /// Held by the read that is next. The others get it in the order in which they asked.
@@ -18,7 +18,7 @@ pub struct CopyTurns {
     changed: Notify,
 }
 
-impl CopyTurns {
+impl ReplicationThrottle {
     /// `bytes_per_second_max` is the value of `broker.move_bytes_per_second_max`. 0: there is no such bound.
     pub(crate) fn new(clock: Clock, bytes_per_second_max: u64) -> Self {
         let mut rate = CopyRate::new(clock.now());

@@ -7,7 +7,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request as KafkaRequest;
 
 use super::table::{Request, Row};
-use super::{GROUP, RETENTION_MS, Right, TRANSACTIONAL_ID, Target};
+use super::{GROUP, RETENTION_MS, Requirement, TRANSACTIONAL_ID, Target};
 use crate::common::TOPIC;
 use crate::kafka::{batch, fetch, name, produce_to};
 use crate::kafka_versions::{in_transaction, text};
@@ -88,20 +88,20 @@ fn records() -> Vec<Row> {
         message!(DeleteRecordsRequest { topics: vec![topic] })
     };
     vec![
-        kafka(9, produce).needs(&[Right::topic(Write)]),
-        kafka(13, produce_by_id).needs(&[Right::topic(Write)]),
-        kafka(9, produce_in_transaction).needs(&[Right::transactional_id(Write), Right::topic(Write)]),
-        kafka(12, fetch_by_name).needs(&[Right::topic(Read)]),
-        kafka(13, |it| fetch(13, it.uuid(), 0, 0).with_session_epoch(-1)).needs(&[Right::topic(Read)]),
-        kafka(7, list_offsets).needs(&[Right::topic(Describe)]),
-        kafka(4, epoch_end).needs(&[Right::topic(Describe)]),
-        kafka(2, delete_records).needs(&[Right::topic(Delete)]),
+        kafka(9, produce).needs(&[Requirement::topic(Write)]),
+        kafka(13, produce_by_id).needs(&[Requirement::topic(Write)]),
+        kafka(9, produce_in_transaction).needs(&[Requirement::transactional_id(Write), Requirement::topic(Write)]),
+        kafka(12, fetch_by_name).needs(&[Requirement::topic(Read)]),
+        kafka(13, |it| fetch(13, it.uuid(), 0, 0).with_session_epoch(-1)).needs(&[Requirement::topic(Read)]),
+        kafka(7, list_offsets).needs(&[Requirement::topic(Describe)]),
+        kafka(4, epoch_end).needs(&[Requirement::topic(Describe)]),
+        kafka(2, delete_records).needs(&[Requirement::topic(Delete)]),
     ]
 }
 
 fn metadata() -> Vec<Row> {
     use metadata_request::MetadataRequestTopic;
-    let describe = Right::topic(Describe);
+    let describe = Requirement::topic(Describe);
     let of_topic = |topic| message!(MetadataRequest { topics: Some(vec![topic]) });
     let by_name = move |it: &Target| of_topic(message!(MetadataRequestTopic { name: Some(name(it.topic)) }));
     let by_id = move |it: &Target| of_topic(message!(MetadataRequestTopic { name: None, topic_id: it.uuid() }));
@@ -130,7 +130,7 @@ fn topics() -> Vec<Row> {
         let topics = vec![topic.with_num_partitions(partitions).with_replication_factor(1)];
         message!(CreateTopicsRequest { topics: topics, validate_only: true, timeout_ms: 30_000 })
     };
-    let on_new_topic = |operation: Operation| Right(operation, highwater_client::ResourceType::Topic, "new");
+    let on_new_topic = |operation: Operation| Requirement(operation, highwater_client::ResourceType::Topic, "new");
     let delete = |it: &Target| message!(DeleteTopicsRequest { topic_names: vec![name(it.topic)], timeout_ms: 30_000 });
     let delete_by_id = |it: &Target| {
         let topic = message!(delete_topics_request::DeleteTopicState { name: None, topic_id: it.uuid() });
@@ -143,27 +143,31 @@ fn topics() -> Vec<Row> {
     let create_new = move |_: &Target| create("new", 1);
     vec![
         // A request without partitions is invalid. The right is checked before that.
-        kafka(7, move |it| create(it.topic, 0)).needs(&[Right::topic(Create)]),
-        kafka(3, add_partitions).needs(&[Right::topic(Alter)]),
+        kafka(7, move |it| create(it.topic, 0)).needs(&[Requirement::topic(Create)]),
+        kafka(3, add_partitions).needs(&[Requirement::topic(Alter)]),
         kafka(7, create_new).shows(&[on_new_topic(Create)], on_new_topic(DescribeConfigs), RETENTION_MS.1),
-        kafka(7, create_new).shows(&[Right::cluster(Create)], on_new_topic(DescribeConfigs), "config_error_code: 0"),
-        kafka(5, delete).needs(&[Right::topic(Delete)]),
-        kafka(6, delete_by_id).needs(&[Right::topic(Delete)]),
-        kafka(5, delete).allowed_by(Right::cluster(Operation::All)),
+        kafka(7, create_new).shows(
+            &[Requirement::cluster(Create)],
+            on_new_topic(DescribeConfigs),
+            "config_error_code: 0",
+        ),
+        kafka(5, delete).needs(&[Requirement::topic(Delete)]),
+        kafka(6, delete_by_id).needs(&[Requirement::topic(Delete)]),
+        kafka(5, delete).allowed_by(Requirement::cluster(Operation::All)),
     ]
 }
 
 fn configs() -> Vec<Row> {
     let mut rows = Vec::new();
-    let on_topic: fn(Operation) -> Right = Right::topic;
-    for (kind, right) in [(TOPIC_CONFIGS, on_topic), (BROKER_CONFIGS, Right::cluster)] {
+    let on_topic: fn(Operation) -> Requirement = Requirement::topic;
+    for (kind, permission) in [(TOPIC_CONFIGS, on_topic), (BROKER_CONFIGS, Requirement::cluster)] {
         let resource = move |it: &Target| text(if kind == TOPIC_CONFIGS { it.topic } else { "1" });
         let describe = move |it: &Target| {
             use describe_configs_request::DescribeConfigsResource;
             let one = message!(DescribeConfigsResource { resource_type: kind, resource_name: resource(it) });
             message!(DescribeConfigsRequest { resources: vec![one] })
         };
-        rows.push(kafka(4, describe).needs(&[right(DescribeConfigs)]));
+        rows.push(kafka(4, describe).needs(&[permission(DescribeConfigs)]));
         // The requests have a valid config, an unknown one, and none.
         for keys in [&[RETENTION_MS.0][..], &["no.such.config"], &[]] {
             let replace = move |it: &Target| {
@@ -180,7 +184,7 @@ fn configs() -> Vec<Row> {
                 let resources = vec![one.with_configs(keys.iter().map(config).collect())];
                 message!(IncrementalAlterConfigsRequest { resources: resources, validate_only: true })
             };
-            rows.extend([kafka(2, replace), kafka(1, change)].map(|it| it.needs(&[right(AlterConfigs)])));
+            rows.extend([kafka(2, replace), kafka(1, change)].map(|it| it.needs(&[permission(AlterConfigs)])));
         }
     }
     rows
@@ -211,17 +215,17 @@ fn offsets() -> Vec<Row> {
         message!(OffsetDeleteRequest { group_id: group(), topics: vec![topic] })
     };
     vec![
-        kafka(8, commit).needs(&[Right::group(Read), Right::topic(Read)]),
-        kafka(7, fetch).needs(&[Right::group(Describe), Right::topic(Describe)]),
-        kafka(8, fetch_of_groups).needs(&[Right::group(Describe), Right::topic(Describe)]),
-        kafka(7, fetch_all).shows(&[Right::group(Describe)], Right::topic(Describe), TOPIC),
-        kafka(0, delete).needs(&[Right::group(Delete), Right::topic(Read)]),
+        kafka(8, commit).needs(&[Requirement::group(Read), Requirement::topic(Read)]),
+        kafka(7, fetch).needs(&[Requirement::group(Describe), Requirement::topic(Describe)]),
+        kafka(8, fetch_of_groups).needs(&[Requirement::group(Describe), Requirement::topic(Describe)]),
+        kafka(7, fetch_all).shows(&[Requirement::group(Describe)], Requirement::topic(Describe), TOPIC),
+        kafka(0, delete).needs(&[Requirement::group(Delete), Requirement::topic(Read)]),
     ]
 }
 
 /// The requests of members name one that is not in the group. So they change nothing if they are allowed.
 fn groups() -> Vec<Row> {
-    let (read, describe) = (Right::group(Read), Right::group(Describe));
+    let (read, describe) = (Requirement::group(Read), Requirement::group(Describe));
     let join = |_: &Target| {
         let protocol = message!(join_group_request::JoinGroupRequestProtocol { name: text("range") });
         let request = message!(JoinGroupRequest { group_id: group(), member_id: text("m"), protocols: vec![protocol] });
@@ -237,17 +241,18 @@ fn groups() -> Vec<Row> {
         kafka(3, |_| message!(SyncGroupRequest { group_id: group(), member_id: text("m") })).needs(&[read]),
         kafka(3, |_| message!(HeartbeatRequest { group_id: group(), member_id: text("m") })).needs(&[read]),
         kafka(2, |_| message!(LeaveGroupRequest { group_id: group(), member_id: text("m") })).needs(&[read]),
-        kafka(1, heartbeat).needs(&[read, Right::topic(Describe)]),
+        kafka(1, heartbeat).needs(&[read, Requirement::topic(Describe)]),
         kafka(5, |_| message!(DescribeGroupsRequest { groups: vec![group()] })).needs(&[describe]),
         kafka(1, |_| message!(ConsumerGroupDescribeRequest { group_ids: vec![group()] })).needs(&[describe]),
         kafka(4, |_| ListGroupsRequest::default()).shows(&[], describe, GROUP),
-        kafka(4, |_| ListGroupsRequest::default()).shows(&[], Right::cluster(Describe), GROUP),
-        kafka(2, |_| message!(DeleteGroupsRequest { groups_names: vec![group()] })).needs(&[Right::group(Delete)]),
+        kafka(4, |_| ListGroupsRequest::default()).shows(&[], Requirement::cluster(Describe), GROUP),
+        kafka(2, |_| message!(DeleteGroupsRequest { groups_names: vec![group()] }))
+            .needs(&[Requirement::group(Delete)]),
     ]
 }
 
 fn transactions() -> Vec<Row> {
-    let (write, describe) = (Right::transactional_id(Write), Right::transactional_id(Describe));
+    let (write, describe) = (Requirement::transactional_id(Write), Requirement::transactional_id(Describe));
     let init = |id| message!(InitProducerIdRequest { transactional_id: id, transaction_timeout_ms: 60_000 });
     let add_partitions = |it: &Target| {
         use add_partitions_to_txn_request::AddPartitionsToTxnTopic;
@@ -277,23 +282,23 @@ fn transactions() -> Vec<Row> {
         |_: &Target| message!(DescribeTransactionsRequest { transactional_ids: vec![transactional_id()] });
     vec![
         kafka(3, |_| message!(FindCoordinatorRequest { key: text(TRANSACTIONAL_ID), key_type: 1 })).needs(&[describe]),
-        kafka(4, move |_| init(None)).needs(&[Right::cluster(IdempotentWrite)]),
+        kafka(4, move |_| init(None)).needs(&[Requirement::cluster(IdempotentWrite)]),
         // The right to write to any topic is enough, too (KIP-679).
-        kafka(4, move |_| init(None)).allowed_by(Right::topic(Write)),
+        kafka(4, move |_| init(None)).allowed_by(Requirement::topic(Write)),
         kafka(4, move |_| init(Some(transactional_id()))).needs(&[write]),
-        kafka(3, add_partitions).needs(&[write, Right::topic(Write)]),
-        kafka(3, add_offsets).needs(&[write, Right::group(Read)]),
-        kafka(3, commit).needs(&[write, Right::group(Read), Right::topic(Read)]),
+        kafka(3, add_partitions).needs(&[write, Requirement::topic(Write)]),
+        kafka(3, add_offsets).needs(&[write, Requirement::group(Read)]),
+        kafka(3, commit).needs(&[write, Requirement::group(Read), Requirement::topic(Read)]),
         kafka(3, |_| message!(EndTxnRequest { transactional_id: transactional_id() })).needs(&[write]),
-        kafka(0, producers).needs(&[Right::topic(Read)]),
+        kafka(0, producers).needs(&[Requirement::topic(Read)]),
         kafka(0, describe_one).needs(&[describe]),
         kafka(0, |_| ListTransactionsRequest::default()).shows(&[], describe, TRANSACTIONAL_ID),
-        kafka(1, abort).needs(&[Right::cluster(Alter)]),
+        kafka(1, abort).needs(&[Requirement::cluster(Alter)]),
     ]
 }
 
 fn cluster() -> Vec<Row> {
-    let (alter, describe) = (Right::cluster(Alter), Right::cluster(Describe));
+    let (alter, describe) = (Requirement::cluster(Alter), Requirement::cluster(Describe));
     let elect = |it: &Target| {
         use elect_leaders_request::TopicPartitions;
         let topic = message!(TopicPartitions { topic: name(it.topic), partitions: vec![it.index] });
@@ -326,7 +331,7 @@ fn cluster() -> Vec<Row> {
 fn access() -> Vec<Row> {
     // These are the numbers of ANY, TOPIC, LITERAL, READ and ALLOW.
     let (any, topic, literal, read, allow) = (1, 2, 3, 3, 3);
-    let (alter, describe) = (Right::cluster(Alter), Right::cluster(Describe));
+    let (alter, describe) = (Requirement::cluster(Alter), Requirement::cluster(Describe));
     let describe_acls = move |_: &Target| {
         let request = message!(DescribeAclsRequest { resource_type_filter: any, pattern_type_filter: any });
         request.with_principal_filter(None).with_operation(any).with_permission_type(any)
@@ -358,7 +363,7 @@ fn access() -> Vec<Row> {
         kafka(3, delete_acls).needs(&[alter]),
         kafka(0, |_| DescribeUserScramCredentialsRequest::default()).needs(&[describe]),
         kafka(0, delete_user).needs(&[alter]),
-        kafka(1, |_| DescribeClientQuotasRequest::default()).needs(&[Right::cluster(DescribeConfigs)]),
-        kafka(1, alter_quotas).needs(&[Right::cluster(AlterConfigs)]),
+        kafka(1, |_| DescribeClientQuotasRequest::default()).needs(&[Requirement::cluster(DescribeConfigs)]),
+        kafka(1, alter_quotas).needs(&[Requirement::cluster(AlterConfigs)]),
     ]
 }

@@ -10,14 +10,14 @@ use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
 use tokio::time::{sleep, timeout};
 
-use super::{GROUP, GuardedCluster, Right, Target, grpc_requests, kafka_requests};
+use super::{GROUP, GuardedCluster, Requirement, Target, grpc_requests, kafka_requests};
 use crate::common::{SOON, TOPIC};
 
 /// The name of a topic that does not exist.
 const MISSING_TOPIC: &str = "missing";
 
 /// The errors for missing rights, with their numbers in Kafka's protocol.
-const REFUSALS: [(ErrorCode, i16); 4] = [
+const REJECTIONS: [(ErrorCode, i16); 4] = [
     (ErrorCode::TopicNotAuthorized, 29),
     (ErrorCode::GroupNotAuthorized, 30),
     (ErrorCode::ClusterNotAuthorized, 31),
@@ -35,39 +35,39 @@ pub(super) struct Request {
 /// A row of the table.
 pub(super) enum Row {
     /// The request is refused without these rights. The error is that of the first one that the client lacks.
-    Needs(Vec<Right>, Request),
+    Needs(Vec<Requirement>, Request),
     /// This right alone allows the request, as an alternative to the rights in the request's `Needs` row.
-    AllowedBy(Right, Request),
+    AllowedBy(Requirement, Request),
     /// With the rights in the list, the request is not refused. Its answer has the text only with the further right.
-    Shows(Vec<Right>, Right, &'static str, Request),
+    Shows(Vec<Requirement>, Requirement, &'static str, Request),
 }
 
 impl Request {
-    pub fn needs(self, rights: &[Right]) -> Row {
-        Row::Needs(rights.to_vec(), self)
+    pub fn needs(self, permissions: &[Requirement]) -> Row {
+        Row::Needs(permissions.to_vec(), self)
     }
 
-    pub fn allowed_by(self, right: Right) -> Row {
-        Row::AllowedBy(right, self)
+    pub fn allowed_by(self, permission: Requirement) -> Row {
+        Row::AllowedBy(permission, self)
     }
 
-    pub fn shows(self, needed: &[Right], further: Right, text: &'static str) -> Row {
+    pub fn shows(self, needed: &[Requirement], further: Requirement, text: &'static str) -> Row {
         Row::Shows(needed.to_vec(), further, text, self)
     }
 
-    async fn answer(&self, target: Target) -> String {
-        timeout(SOON, (self.send)(target)).await.unwrap_or_else(|_| panic!("{} has no answer", self.api))
+    async fn respond(&self, target: Target) -> String {
+        timeout(SOON, (self.send)(target)).await.unwrap_or_else(|_| panic!("{} has no response", self.api))
     }
 }
 
 /// Returns the errors for missing rights that an answer has, at any depth.
-pub(super) fn refusals(answer: &str) -> Vec<ErrorCode> {
+pub(super) fn rejections(response: &str) -> Vec<ErrorCode> {
     // Removes `topic_config_error_code`, which is no refusal of the request, and ends each number with a comma.
-    let answer = answer.replace("topic_config_error_code", "").replace(" }", ",");
+    let response = response.replace("topic_config_error_code", "").replace(" }", ",");
     let has = |(code, number): &(ErrorCode, i16)| {
-        answer.contains(&format!("code: {code:?}")) || answer.contains(&format!("error_code: {number},"))
+        response.contains(&format!("code: {code:?}")) || response.contains(&format!("error_code: {number},"))
     };
-    REFUSALS.into_iter().filter(has).map(|(code, _)| code).collect()
+    REJECTIONS.into_iter().filter(has).map(|(code, _)| code).collect()
 }
 
 /// Runs rows, and collects what is wrong, so that one run shows all of it.
@@ -78,21 +78,21 @@ struct TableRun {
 
 impl TableRun {
     /// Sends a request, and returns the answer. It must have the error of the right that the client `lacks`.
-    async fn expect(&mut self, request: &Request, state: &str, lacks: Option<Right>) -> String {
-        let answer = request.answer(self.guarded.target.clone()).await;
-        if refusals(&answer) != Vec::from_iter(lacks.map(Right::error)) {
-            self.failures.push(format!("{} {state}: {answer}", request.api));
+    async fn expect(&mut self, request: &Request, state: &str, lacks: Option<Requirement>) -> String {
+        let response = request.respond(self.guarded.target.clone()).await;
+        if rejections(&response) != Vec::from_iter(lacks.map(Requirement::error)) {
+            self.failures.push(format!("{} {state}: {response}", request.api));
         }
         self.guarded.create_topic_if_missing().await;
-        answer
+        response
     }
 
     /// Checks that the answer to a client without rights on topics does not show whether a topic exists.
     async fn expect_same_for_missing_topic(&mut self, request: &Request) {
         for index in [0, -1] {
             let target = Target { index, ..self.guarded.target.clone() };
-            let existing = request.answer(target.clone()).await;
-            let missing = request.answer(Target { topic: MISSING_TOPIC, ..target }).await;
+            let existing = request.respond(target.clone()).await;
+            let missing = request.respond(Target { topic: MISSING_TOPIC, ..target }).await;
             if existing != missing.replace(MISSING_TOPIC, TOPIC) {
                 self.failures.push(format!("{} shows that a topic exists: {existing}, but {missing}", request.api));
             }
@@ -100,39 +100,39 @@ impl TableRun {
     }
 
     /// Checks requests that need the same rights.
-    async fn check_needs(&mut self, rights: &[Right], requests: &[&Request]) {
-        for right in rights {
+    async fn check_needs(&mut self, permissions: &[Requirement], requests: &[&Request]) {
+        for permission in permissions {
             for request in requests {
-                self.expect(request, &format!("without {right:?}"), Some(*right)).await;
+                self.expect(request, &format!("without {permission:?}"), Some(*permission)).await;
                 self.expect_same_for_missing_topic(request).await;
             }
-            self.guarded.add_acl(Permission::Allow, *right).await;
+            self.guarded.add_acl(Permission::Allow, *permission).await;
         }
-        for right in rights {
-            self.guarded.add_acl(Permission::Deny, *right).await;
+        for permission in permissions {
+            self.guarded.add_acl(Permission::Deny, *permission).await;
             for request in requests {
-                self.expect(request, &format!("with a denial of {right:?}"), Some(*right)).await;
+                self.expect(request, &format!("with a denial of {permission:?}"), Some(*permission)).await;
             }
             self.guarded.delete_acls(Some(Permission::Deny)).await;
         }
         for request in requests {
-            self.expect(request, &format!("with {rights:?}"), None).await;
+            self.expect(request, &format!("with {permissions:?}"), None).await;
         }
         self.guarded.delete_acls(None).await;
     }
 
-    async fn check_shows(&mut self, needed: &[Right], further: Right, text: &str, request: &Request) {
-        for right in needed {
-            self.guarded.add_acl(Permission::Allow, *right).await;
+    async fn check_shows(&mut self, needed: &[Requirement], further: Requirement, text: &str, request: &Request) {
+        for required in needed {
+            self.guarded.add_acl(Permission::Allow, *required).await;
         }
         for permission in [None, Some(Permission::Allow), Some(Permission::Deny)] {
             if let Some(permission) = permission {
                 self.guarded.add_acl(permission, further).await;
             }
             let state = format!("with {permission:?} for {further:?}");
-            let answer = self.expect(request, &state, None).await;
-            if answer.contains(text) != (permission == Some(Permission::Allow)) {
-                self.failures.push(format!("{} {state} is wrong about {text:?}: {answer}", request.api));
+            let response = self.expect(request, &state, None).await;
+            if response.contains(text) != (permission == Some(Permission::Allow)) {
+                self.failures.push(format!("{} {state} is wrong about {text:?}: {response}", request.api));
             }
         }
         self.guarded.delete_acls(None).await;
@@ -144,16 +144,16 @@ pub(super) async fn call_until_ready<T, F>(call: impl Fn() -> F) -> T
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
-    let answered = async {
+    let responded = async {
         loop {
             match call().await {
-                Ok(answer) => return answer.into_inner(),
+                Ok(response) => return response.into_inner(),
                 Err(status) => assert!(highwater_protocol::error_from_status(&status).retriable, "{status}"),
             }
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(SOON, answered).await.expect("the broker is ready")
+    timeout(SOON, responded).await.expect("the broker is ready")
 }
 
 /// Creates the group and the transactional id. Afterwards their coordinators are ready.
@@ -178,7 +178,9 @@ async fn all_apis(target: &Target) -> BTreeSet<String> {
         let letter = |it: char| if it.is_uppercase() { format!("_{}", it.to_lowercase()) } else { it.to_string() };
         name.chars().map(letter).collect::<String>().split_off(1)
     };
-    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/highwater/v1")).expect("a folder") {
+    for file in
+        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/highwater/v1")).expect("a directory")
+    {
         let text = std::fs::read_to_string(file.expect("a file").path()).expect("text");
         let methods = text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
         apis.extend(methods.map(|(name, _)| snake_case(name)));
@@ -187,36 +189,36 @@ async fn all_apis(target: &Target) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_request_of_both_protocols_needs_exactly_its_rights() {
+async fn every_request_of_both_protocols_needs_exactly_its_permissions() {
     let guarded = GuardedCluster::start("protocols = \"DEFAULT:SSL\"").await;
     let rows: Vec<Row> = kafka_requests::rows().into_iter().chain(grpc_requests::rows()).collect();
     let api = |(Row::Needs(_, it) | Row::AllowedBy(_, it) | Row::Shows(.., it)): &Row| it.api.clone();
     let tested = rows.iter().map(api).collect();
     let untested: Vec<String> = all_apis(&guarded.target).await.difference(&tested).cloned().collect();
-    assert!(untested.is_empty(), "add rows that say which rights these need: {untested:?}");
+    assert!(untested.is_empty(), "add rows that say which permissions these need: {untested:?}");
 
     create_group_and_transactional_id(&guarded.target).await;
     let mut run = TableRun { guarded, failures: Vec::new() };
     // Requests with the same rights share the changes of ACLs, which take most of the time.
-    let mut by_rights: Vec<(&[Right], Vec<&Request>)> = Vec::new();
+    let mut by_permissions: Vec<(&[Requirement], Vec<&Request>)> = Vec::new();
     for row in &rows {
         match row {
             Row::Shows(needed, further, text, request) => run.check_shows(needed, *further, text, request).await,
             Row::AllowedBy(..) => {}
-            Row::Needs(rights, request) => match by_rights.iter_mut().find(|(same, _)| same == rights) {
+            Row::Needs(permissions, request) => match by_permissions.iter_mut().find(|(same, _)| same == permissions) {
                 Some((_, requests)) => requests.push(request),
-                None => by_rights.push((rights, vec![request])),
+                None => by_permissions.push((permissions, vec![request])),
             },
         }
     }
-    for (rights, requests) in by_rights {
-        run.check_needs(rights, &requests).await;
+    for (permissions, requests) in by_permissions {
+        run.check_needs(permissions, &requests).await;
     }
     // These come last, because one of them deletes the topic with the offsets that other rows look for.
     for row in &rows {
-        if let Row::AllowedBy(right, request) = row {
-            run.guarded.add_acl(Permission::Allow, *right).await;
-            run.expect(request, &format!("with {right:?}"), None).await;
+        if let Row::AllowedBy(permission, request) = row {
+            run.guarded.add_acl(Permission::Allow, *permission).await;
+            run.expect(request, &format!("with {permission:?}"), None).await;
             run.guarded.delete_acls(None).await;
         }
     }

@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::config::ControllerConfig;
+use crate::eligibility::VoterEligibility;
 use crate::raft::network::Peers;
 use crate::raft::{ControllerNode, LogId, LogStore, Raft};
-use crate::standing::Standing;
 
 /// The time after which missing answers are logged. While a cluster starts, some controllers always answer
 /// late.
@@ -28,17 +28,17 @@ const QUIET: Duration = Duration::from_secs(2);
 
 /// Asks another controller what metadata it has.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct KnowledgeRequest {}
+pub(crate) struct LogSummaryRequest {}
 
 /// The metadata that a controller has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Knowledge {
+pub(crate) struct LogSummary {
     pub last_log_id: Option<LogId>,
     /// The id of its cluster. Empty: none, or not known yet.
     pub cluster_id: String,
 }
 
-impl Knowledge {
+impl LogSummary {
     /// Returns whether the controller has no metadata of a cluster. The first log entry does not count: it only
     /// names the founding members, and is there before a leader was elected.
     fn is_empty(&self) -> bool {
@@ -48,38 +48,40 @@ impl Knowledge {
 
 /// The decision to found a new cluster or to wait, from the answers of all other initial voters.
 #[derive(Debug, PartialEq, Eq)]
-enum FoundingDecision {
+enum BootstrapDecision {
     Found,
     /// Wait for these controllers. The text tells an operator why.
     Wait(BTreeSet<ControllerId>, String),
 }
 
-/// Decides whether a new cluster can be founded. `answers` are those of all other initial voters.
-fn decide_founding(answers: &BTreeMap<ControllerId, Result<Knowledge, String>>) -> FoundingDecision {
-    let knows = |answer: &Result<Knowledge, String>| answer.as_ref().is_ok_and(|knowledge| !knowledge.is_empty());
-    let know: BTreeSet<ControllerId> = answers.iter().filter(|(_, answer)| knows(answer)).map(|(id, _)| *id).collect();
+/// Decides whether a new cluster can be founded. `responses` are those of all other initial voters.
+fn decide_bootstrap(responses: &BTreeMap<ControllerId, Result<LogSummary, String>>) -> BootstrapDecision {
+    let knows =
+        |response: &Result<LogSummary, String>| response.as_ref().is_ok_and(|log_summary| !log_summary.is_empty());
+    let know: BTreeSet<ControllerId> =
+        responses.iter().filter(|(_, response)| knows(response)).map(|(id, _)| *id).collect();
     if !know.is_empty() {
         let why = format!(
-            "this controller has no metadata, but {} has: no new cluster is founded, and this controller votes \
-             again once a leader has sent it the metadata. If so many controllers have lost their disks that no \
-             leader is elected: start all that still have theirs, and then start those without metadata once with \
+            "this controller has no metadata, but {} has: no new cluster is bootstrapped, and this controller votes \
+             again once a leader has sent it the metadata. If so many controllers have lost their disks that no leader \
+             is elected: start all that still have theirs, and then start those without metadata once with \
              controller.rebuild_from_survivors=true",
             list_controllers(&know)
         );
-        return FoundingDecision::Wait(know, why);
+        return BootstrapDecision::Wait(know, why);
     }
     let silent: BTreeSet<ControllerId> =
-        answers.iter().filter(|(_, answer)| answer.is_err()).map(|(id, _)| *id).collect();
+        responses.iter().filter(|(_, response)| response.is_err()).map(|(id, _)| *id).collect();
     if silent.is_empty() || mutation::is_on(Mutation::SilentControllersAreEmpty) {
-        return FoundingDecision::Found;
+        return BootstrapDecision::Found;
     }
     let why = format!(
-        "this controller has no metadata. A new cluster is founded once every controller in controller.voters has \
-         said that it has none either; there is no answer yet from {}: {}",
+        "this controller has no metadata. A new cluster is bootstrapped once every controller in controller.voters has \
+         said that it has none either; there is no response yet from {}: {}",
         list_controllers(&silent),
-        answers.values().find_map(|answer| answer.as_ref().err()).map_or("", String::as_str)
+        responses.values().find_map(|response| response.as_ref().err()).map_or("", String::as_str)
     );
-    FoundingDecision::Wait(silent, why)
+    BootstrapDecision::Wait(silent, why)
 }
 
 fn list_controllers(controllers: &BTreeSet<ControllerId>) -> String {
@@ -87,15 +89,15 @@ fn list_controllers(controllers: &BTreeSet<ControllerId>) -> String {
 }
 
 /// Founds the cluster, unless it exists already.
-pub(crate) struct Founder {
+pub(crate) struct Bootstrapper {
     pub config: Arc<ControllerConfig>,
     pub raft: Raft,
     pub log: LogStore,
     pub peers: Arc<Peers>,
-    pub standing: Standing,
+    pub eligibility: VoterEligibility,
 }
 
-impl Founder {
+impl Bootstrapper {
     pub(crate) async fn found_cluster(self) {
         let config = &*self.config;
         let settings = &config.settings;
@@ -108,7 +110,7 @@ impl Founder {
             (id.get(), ControllerNode { host: at.host.clone(), port })
         });
         let voters: BTreeMap<u64, ControllerNode> = voters.collect();
-        if !self.wait_until_all_are_empty(&voters).await || self.standing.mark_complete().await.is_err() {
+        if !self.wait_until_all_are_empty(&voters).await || self.eligibility.mark_complete().await.is_err() {
             return;
         }
         if voters.len() > 1 {
@@ -124,12 +126,12 @@ impl Founder {
         }
         match self.raft.initialize(voters).await {
             Ok(()) => {
-                tracing::info!(controller = %settings.id, voters = settings.voters.0.len(), "founded the quorum");
+                tracing::info!(controller = %settings.id, voters = settings.voters.0.len(), "bootstrapped the quorum");
             }
             // Another controller has founded the cluster already.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             // Raft has stopped, which [`crate::ControllerHandle::failed`] reports.
-            Err(error) => tracing::error!(controller = %settings.id, %error, "the cluster can't be founded"),
+            Err(error) => tracing::error!(controller = %settings.id, %error, "the cluster can't be bootstrapped"),
         }
     }
 
@@ -141,21 +143,21 @@ impl Founder {
         loop {
             let others = voters.iter().filter(|(id, _)| **id != self.config.settings.id.get());
             let asked = others.map(|(id, node)| async move {
-                let answer = self.peers.knowledge(*id, node, KnowledgeRequest {}, self.config.lease()).await;
-                (ControllerId::new(*id), answer.map_err(|error| error.to_string()))
+                let response = self.peers.log_summary(*id, node, LogSummaryRequest {}, self.config.lease()).await;
+                (ControllerId::new(*id), response.map_err(|error| error.to_string()))
             });
-            let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
+            let responses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
             if self.log.last_log_id().is_some() {
                 return false;
             }
-            answers.values().flatten().for_each(|knowledge| self.standing.note_log_end(knowledge.last_log_id));
-            match decide_founding(&answers) {
-                FoundingDecision::Found => return true,
-                FoundingDecision::Wait(controllers, why) if began.elapsed() > QUIET && reported != controllers => {
+            responses.values().flatten().for_each(|log_summary| self.eligibility.note_log_end(log_summary.last_log_id));
+            match decide_bootstrap(&responses) {
+                BootstrapDecision::Found => return true,
+                BootstrapDecision::Wait(controllers, why) if began.elapsed() > QUIET && reported != controllers => {
                     tracing::warn!(controller = %self.config.settings.id, "{why}");
                     reported = controllers;
                 }
-                FoundingDecision::Wait(..) => {}
+                BootstrapDecision::Wait(..) => {}
             }
             tokio::time::sleep(self.period()).await;
         }
@@ -170,27 +172,27 @@ impl Founder {
 mod tests {
     use super::*;
 
-    fn knows(index: Option<u64>, cluster_id: &str) -> Result<Knowledge, String> {
+    fn knows(index: Option<u64>, cluster_id: &str) -> Result<LogSummary, String> {
         let last_log_id = index.map(|index| LogId::new(openraft::CommittedLeaderId::new(1, 1), index));
-        Ok(Knowledge { last_log_id, cluster_id: cluster_id.to_owned() })
+        Ok(LogSummary { last_log_id, cluster_id: cluster_id.to_owned() })
     }
 
-    fn decision(answers: [Result<Knowledge, String>; 2]) -> FoundingDecision {
-        decide_founding(&(2..).map(ControllerId::new).zip(answers).collect())
+    fn decision(responses: [Result<LogSummary, String>; 2]) -> BootstrapDecision {
+        decide_bootstrap(&(2..).map(ControllerId::new).zip(responses).collect())
     }
 
     #[test]
-    fn a_cluster_is_founded_only_if_all_controllers_have_no_metadata() {
-        assert_eq!(decide_founding(&BTreeMap::new()), FoundingDecision::Found, "a single controller");
-        assert_eq!(decision([knows(None, ""), knows(Some(0), "")]), FoundingDecision::Found);
-        let silent = || Err("no answer within 300ms".to_owned());
-        for (answers, named) in [
-            ([knows(None, ""), silent()], "no answer yet from controller 3"),
+    fn a_cluster_is_bootstrapped_only_if_all_controllers_have_no_metadata() {
+        assert_eq!(decide_bootstrap(&BTreeMap::new()), BootstrapDecision::Found, "a single controller");
+        assert_eq!(decision([knows(None, ""), knows(Some(0), "")]), BootstrapDecision::Found);
+        let silent = || Err("no response within 300ms".to_owned());
+        for (responses, named) in [
+            ([knows(None, ""), silent()], "no response yet from controller 3"),
             ([silent(), knows(Some(7), "")], "but controller 3 has"),
             ([knows(None, "hw-1"), knows(None, "")], "but controller 2 has"),
         ] {
-            let FoundingDecision::Wait(_, why) = decision(answers) else {
-                panic!("founded a cluster although {named}")
+            let BootstrapDecision::Wait(_, why) = decision(responses) else {
+                panic!("bootstrapped a cluster although {named}")
             };
             assert!(why.contains(named), "{why}");
         }

@@ -32,7 +32,7 @@ const VALUE_BYTES: usize = 500;
 const QUOTA: f64 = 1_000.0;
 
 /// A user whose rights change. The cluster must have access control, and no other ACLs and quotas for this user.
-pub struct ChangingRights {
+pub struct ChangingPermissions {
     /// A client that may do everything.
     pub admin: Client,
     /// The addresses of brokers, for the user's client.
@@ -48,12 +48,12 @@ pub struct ChangingRights {
 
 /// The user's producer.
 struct User<'a> {
-    rights: &'a ChangingRights,
+    permissions: &'a ChangingPermissions,
     producer: Producer,
     sent: u64,
 }
 
-impl ChangingRights {
+impl ChangingPermissions {
     /// Changes the rights until told to stop. Goes through all changes at least once.
     ///
     /// # Panics
@@ -64,10 +64,10 @@ impl ChangingRights {
         self.history.record(writer_event(self.writer, &config));
         let client = self.connect().await;
         let producer = client.producer(config).expect("the settings of a test's producer are allowed");
-        let mut user = User { rights: &self, producer, sent: 0 };
+        let mut user = User { permissions: &self, producer, sent: 0 };
         loop {
-            if let Err(error) = user.check_all_rights().await {
-                let what = format!("change the rights of {}", self.user);
+            if let Err(error) = user.check_all_permissions().await {
+                let what = format!("change the permissions of {}", self.user);
                 self.history.record(Event::Failed { what, why: error.to_string() });
             }
             if !sleep_unless_stopped(&mut stopping, PAUSE).await {
@@ -137,9 +137,9 @@ impl ChangingRights {
 
 impl User<'_> {
     /// Gives the user the right to write, denies it, and takes it away. Checks after each change what the user can do.
-    async fn check_all_rights(&mut self) -> Result<(), AdminError> {
-        let allow = self.rights.acl(Permission::Allow, Operation::Write);
-        let deny = self.rights.acl(Permission::Deny, Operation::Write);
+    async fn check_all_permissions(&mut self) -> Result<(), AdminError> {
+        let allow = self.permissions.acl(Permission::Allow, Operation::Write);
+        let deny = self.permissions.acl(Permission::Deny, Operation::Write);
         self.check_allowed(slice::from_ref(&allow)).await?;
         let mut both = [allow, deny];
         both.sort();
@@ -149,15 +149,18 @@ impl User<'_> {
 
     /// Checks that the user can write with these ACLs.
     async fn check_allowed(&mut self, acls: &[Acl]) -> Result<(), AdminError> {
-        self.rights.replace_acls(acls).await?;
+        self.permissions.replace_acls(acls).await?;
         let until = Instant::now() + WRITE_MAX;
         while let (_, Err(error)) = self.write().await {
-            if !self.rights.are_in_force(acls).await? {
+            if !self.permissions.are_in_force(acls).await? {
                 return Ok(());
             }
             if Instant::now() >= until {
-                let what = format!("{} may write to {}, and could not: {error}", self.rights.user, self.rights.topic);
-                self.rights.history.record(Event::WrongAccess { granted: false, what });
+                let what = format!(
+                    "{} may write to {}, and could not: {error}",
+                    self.permissions.user, self.permissions.topic
+                );
+                self.permissions.history.record(Event::WrongAccess { granted: false, what });
                 return Ok(());
             }
             sleep(PAUSE).await;
@@ -167,23 +170,23 @@ impl User<'_> {
 
     /// Tries to write to each partition, and records that these ACLs forbid it.
     async fn check_forbidden(&mut self, acls: &[Acl]) -> Result<(), AdminError> {
-        self.rights.replace_acls(acls).await?;
-        if !self.rights.are_in_force(acls).await? {
+        self.permissions.replace_acls(acls).await?;
+        if !self.permissions.are_in_force(acls).await? {
             return Ok(());
         }
         let mut tried = Vec::new();
-        for _ in 0..self.rights.partitions {
+        for _ in 0..self.permissions.partitions {
             tried.push(self.write().await.0);
         }
-        if self.rights.are_in_force(acls).await? {
-            tried.into_iter().for_each(|id| self.rights.history.record(Event::Forbidden { id }));
+        if self.permissions.are_in_force(acls).await? {
+            tried.into_iter().for_each(|id| self.permissions.history.record(Event::Forbidden { id }));
         }
         Ok(())
     }
 
     /// Writes a record to the next partition. Returns the record's id, and its outcome.
     async fn write(&mut self) -> (RecordId, Result<(), ProduceError>) {
-        let ChangingRights { history, writer, topic, partitions, .. } = self.rights;
+        let ChangingPermissions { history, writer, topic, partitions, .. } = self.permissions;
         self.sent += 1;
         let id = RecordId { writer: *writer, number: self.sent };
         let value = payload(id, VALUE_BYTES);

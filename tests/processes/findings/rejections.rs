@@ -12,7 +12,7 @@ use crate::common::{BINARY, SOON};
 use crate::security::{SUPER_USER, SecureCluster, log_in_by_kafka};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_is_refused_is_explained_with_the_command_that_grants_the_right() {
+async fn a_client_that_is_denied_is_explained_with_the_command_that_grants_the_permission() {
     let secure = SecureCluster::start().await;
     let admin = secure.client.admin();
     let port = secure.port(NodeId::broker(2));
@@ -20,11 +20,11 @@ async fn a_client_that_is_refused_is_explained_with_the_command_that_grants_the_
     let net = secure.certificates.net(Some(secure.certificates.of_user("carol")));
     let carol = Client::builder().bootstrap([secure.cluster.bootstrap()]).env(Env { net, ..Env::real() });
     let carol = carol.connect_timeout(SOON).build().await.unwrap_or_else(|error| panic!("{error}")).admin();
-    assert!(carol.explain(Subject::Cluster).await.is_err(), "she has no rights");
+    assert!(carol.explain(Subject::Cluster).await.is_err(), "she has no permissions");
 
-    let refused = until_found(&admin, "client_refused", "User:carol").await;
-    until_found(&admin, "login_failed", "User:mallory").await;
-    let args = refused.commands[0].split_whitespace().skip(1);
+    let rejected = until_found(&admin, "client_denied", "User:carol").await;
+    until_found(&admin, "authentication_failed", "User:mallory").await;
+    let args = rejected.commands[0].split_whitespace().skip(1);
     let own = secure.certificates.of_user(SUPER_USER);
     let output = Command::new(BINARY)
         .args(args)
@@ -36,7 +36,7 @@ async fn a_client_that_is_refused_is_explained_with_the_command_that_grants_the_
         .arg(own.key)
         .output()
         .expect("the binary runs");
-    assert!(output.status.success(), "{}: {}", refused.commands[0], String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{}: {}", rejected.commands[0], String::from_utf8_lossy(&output.stderr));
     carol.explain(Subject::Cluster).await.unwrap_or_else(|error| panic!("{error}"));
 }
 

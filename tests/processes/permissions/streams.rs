@@ -16,14 +16,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::grpc_requests::{self, describe, publish};
-use super::table::refusals;
-use super::{GuardedCluster, MESSAGE_BYTES_MAX, Right, Target};
+use super::table::rejections;
+use super::{GuardedCluster, MESSAGE_BYTES_MAX, Requirement, Target};
 use crate::common::{SOON, TOPIC};
 use crate::kafka::{batch, fetch, name, produce, values_of};
 use crate::kafka_versions::in_transaction;
 
-async fn next<T>(answers: &mut Streaming<T>) -> Result<T, Status> {
-    Ok(timeout(SOON, answers.message()).await.expect("an answer")?.expect("the stream goes on"))
+async fn next<T>(responses: &mut Streaming<T>) -> Result<T, Status> {
+    Ok(timeout(SOON, responses.message()).await.expect("a response")?.expect("the stream goes on"))
 }
 
 /// Appends a record as the super user.
@@ -35,7 +35,7 @@ async fn append(target: &Target) {
 /// A fetch session and a stream of the service `Data` wait for the first record while the right is taken away.
 async fn check_open_fetches(guarded: &GuardedCluster) {
     let target = &guarded.target;
-    guarded.add_acl(Permission::Allow, Right::topic(Read)).await;
+    guarded.add_acl(Permission::Allow, Requirement::topic(Read)).await;
     let mut kafka = target.kafka().await;
     let opened = kafka.call(13, &fetch(13, target.uuid(), 0, 0).with_session_epoch(0)).await;
     assert_eq!(opened.responses[0].partitions[0].error_code, 0);
@@ -46,32 +46,32 @@ async fn check_open_fetches(guarded: &GuardedCluster) {
     let (requests, to_send) = mpsc::channel(1);
     let ask = async |wait_ms| requests.send(grpc_requests::fetch(target, 0, wait_ms)).await.expect("it is open");
     ask(1).await;
-    let answers = DataClient::new(target.channel.clone()).fetch(ReceiverStream::new(to_send)).await;
-    let mut answers = answers.expect("a stream").into_inner();
-    assert_eq!(next(&mut answers).await.expect("an answer").error, None);
+    let responses = DataClient::new(target.channel.clone()).fetch(ReceiverStream::new(to_send)).await;
+    let mut responses = responses.expect("a stream").into_inner();
+    assert_eq!(next(&mut responses).await.expect("a response").error, None);
 
     kafka.send(13, &go_on(1)).await;
     ask(20_000).await;
     guarded.delete_acls(None).await;
     append(target).await;
-    let refused = kafka.receive::<kafka_protocol::messages::FetchRequest>(13, 2).await;
-    let refused = &refused.responses[0].partitions[0];
-    assert_eq!((refused.error_code, refused.records.as_ref().map_or(0, |records| records.len())), (29, 0));
-    let refused = next(&mut answers).await.expect("an answer");
-    assert!(refused.partitions[0].records.is_empty());
-    assert_eq!(refusals(&describe(Ok(refused))), [ErrorCode::TopicNotAuthorized]);
+    let rejected = kafka.receive::<kafka_protocol::messages::FetchRequest>(13, 2).await;
+    let rejected = &rejected.responses[0].partitions[0];
+    assert_eq!((rejected.error_code, rejected.records.as_ref().map_or(0, |records| records.len())), (29, 0));
+    let rejected = next(&mut responses).await.expect("a response");
+    assert!(rejected.partitions[0].records.is_empty());
+    assert_eq!(rejections(&describe(Ok(rejected))), [ErrorCode::TopicNotAuthorized]);
 
-    guarded.add_acl(Permission::Allow, Right::topic(Read)).await;
+    guarded.add_acl(Permission::Allow, Requirement::topic(Read)).await;
     let fetched = kafka.call(13, &go_on(2)).await;
     assert_eq!(values_of(fetched.responses[0].partitions[0].records.as_ref().expect("records")), [7]);
     ask(20_000).await;
-    assert_eq!(values_of(&next(&mut answers).await.expect("an answer").partitions[0].records), [7]);
+    assert_eq!(values_of(&next(&mut responses).await.expect("a response").partitions[0].records), [7]);
     guarded.delete_acls(None).await;
 }
 
 /// A stream for all topics loses the topic, and a stream that names it ends.
 async fn check_open_metadata_streams(guarded: &GuardedCluster) {
-    guarded.add_acl(Permission::Allow, Right::topic(Describe)).await;
+    guarded.add_acl(Permission::Allow, Requirement::topic(Describe)).await;
     let watch = async |topics: Vec<String>| {
         let mut client = MetadataClient::new(guarded.target.channel.clone());
         let mut updates = client.watch_metadata(v1::WatchMetadataRequest { topics }).await.expect("open").into_inner();
@@ -83,15 +83,15 @@ async fn check_open_metadata_streams(guarded: &GuardedCluster) {
     guarded.delete_acls(None).await;
     let update = next(&mut all).await.expect("the stream goes on");
     assert_eq!((update.snapshot, update.topics), (true, Vec::new()));
-    assert_eq!(refusals(&describe(next(&mut named).await)), [ErrorCode::TopicNotAuthorized]);
+    assert_eq!(rejections(&describe(next(&mut named).await)), [ErrorCode::TopicNotAuthorized]);
 }
 
 /// The batches decide whether records belong to a transaction, not the request (CVE-2018-17196).
 async fn check_transaction_without_its_id(guarded: &GuardedCluster) {
     let request = produce(-1, in_transaction((4711, 0), 0, 0));
-    let refused = guarded.target.kafka().await.call(12, &request).await;
-    let refused = &refused.responses[0].partition_responses[0];
-    assert!(refused.error_message.as_ref().is_some_and(|it| it.contains("transactional id")), "{refused:?}");
+    let rejected = guarded.target.kafka().await.call(12, &request).await;
+    let rejected = &rejected.responses[0].partition_responses[0];
+    assert!(rejected.error_message.as_ref().is_some_and(|it| it.contains("transactional id")), "{rejected:?}");
 }
 
 /// A thin client uses up the quotas of its user, which then hold in both protocols.
@@ -102,8 +102,8 @@ async fn check_quotas_of_thin_clients(guarded: &GuardedCluster) {
     }
     let mut thin = RecordsClient::new(target.channel.clone());
     thin.publish(publish(target, 100_000)).await.expect("the quota is not used up yet");
-    let refused = thin.publish(publish(target, 1)).await.expect_err("the quota is used up");
-    assert_eq!(error_from_status(&refused).error_code(), ErrorCode::Throttled);
+    let rejected = thin.publish(publish(target, 1)).await.expect_err("the quota is used up");
+    assert_eq!(error_from_status(&rejected).error_code(), ErrorCode::Throttled);
     let (mut kafka, request) = (target.kafka().await, produce(-1, batch(0..1)));
     let held = timeout(Duration::from_millis(500), kafka.call(9, &request)).await;
     assert!(held.is_err(), "a new connection waits for the debt of its user: {held:?}");
@@ -116,12 +116,12 @@ async fn check_quotas_of_thin_clients(guarded: &GuardedCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_streams_lose_a_right_at_once_and_thin_clients_have_the_quotas_of_their_user() {
+async fn open_streams_lose_a_permission_at_once_and_thin_clients_have_the_quotas_of_their_user() {
     let guarded = GuardedCluster::start("protocols = \"DEFAULT:SSL\"").await;
     check_open_fetches(&guarded).await;
     check_open_metadata_streams(&guarded).await;
     for operation in [Read, Write] {
-        guarded.add_acl(Permission::Allow, Right::topic(operation)).await;
+        guarded.add_acl(Permission::Allow, Requirement::topic(operation)).await;
     }
     check_transaction_without_its_id(&guarded).await;
     check_quotas_of_thin_clients(&guarded).await;

@@ -66,7 +66,7 @@ if JARS:
 
 
 @pytest.mark.parametrize("name", COMMITS)
-def test_a_transaction_needs_the_right_to_its_transactional_id(secured, topic, name):
+def test_a_transaction_needs_the_permission_to_its_transactional_id(secured, topic, name):
     config = secured.by_password("SCRAM-SHA-512", encrypted=True)
     secured.allow(ResourceType.TOPIC, topic, AclOperation.WRITE)
     assert COMMITS[name](config, topic, f"of-{topic}") == TRANSACTIONAL_ID_AUTHORIZATION_FAILED

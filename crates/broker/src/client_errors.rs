@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use highwater_findings::{ClientTrouble, TroubleKind};
+use highwater_findings::{ClientErrorKind, ClientErrorReport};
 use highwater_security::Principal;
 use highwater_types::TimestampMs;
 use parking_lot::Mutex;
@@ -25,12 +25,12 @@ const TEXT_BYTES_MAX: usize = 4096;
 
 /// The latest refusals and delays, by client.
 #[derive(Debug, Default)]
-pub(crate) struct TroubledClients(Mutex<BTreeMap<ClientKey, NotedTrouble>>);
+pub(crate) struct RecentClientErrors(Mutex<BTreeMap<ClientKey, NotedError>>);
 
 /// A client with one kind of trouble.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct ClientKey {
-    kind: TroubleKind,
+    kind: ClientErrorKind,
     /// Empty: the client has not logged in.
     principal: String,
     address: Option<IpAddr>,
@@ -38,7 +38,7 @@ struct ClientKey {
 }
 
 #[derive(Debug)]
-struct NotedTrouble {
+struct NotedError {
     /// The newest error message that the client got, without the command in it.
     reason: String,
     command: String,
@@ -48,7 +48,7 @@ struct NotedTrouble {
     last_at: Instant,
 }
 
-impl NotedTrouble {
+impl NotedError {
     fn new(now: Instant) -> Self {
         Self { reason: String::new(), command: String::new(), period_began: now, requests: [0; 2], last_at: now }
     }
@@ -67,12 +67,12 @@ impl NotedTrouble {
     }
 }
 
-impl TroubledClients {
+impl RecentClientErrors {
     /// Notes that a request was refused or delayed. `principal` is the user whose name the client has stated. `reason` is
     /// what the client was told, and `command` is one that helps. Empty: none.
     pub fn note(
         &self,
-        kind: TroubleKind,
+        kind: ClientErrorKind,
         principal: &Principal,
         address: Option<IpAddr>,
         client_id: &str,
@@ -89,7 +89,7 @@ impl TroubledClients {
         if all.len() >= CLIENTS_MAX && !all.contains_key(&client) {
             make_room(&mut all, now);
         }
-        let trouble = all.entry(client).or_insert_with(|| NotedTrouble::new(now));
+        let trouble = all.entry(client).or_insert_with(|| NotedError::new(now));
         trouble.advance(now);
         trouble.requests[0] += 1;
         trouble.last_at = now;
@@ -100,12 +100,12 @@ impl TroubledClients {
     }
 
     /// Returns what was noted in the last minutes. `now` is the present time.
-    pub fn list(&self, now: TimestampMs) -> Vec<ClientTrouble> {
+    pub fn list(&self, now: TimestampMs) -> Vec<ClientErrorReport> {
         let mut all = self.0.lock();
         forget_old(&mut all, Instant::now());
-        let describe = |(client, trouble): (&ClientKey, &NotedTrouble)| {
+        let describe = |(client, trouble): (&ClientKey, &NotedError)| {
             let age_ms = i64::try_from(trouble.last_at.elapsed().as_millis()).unwrap_or(i64::MAX);
-            ClientTrouble {
+            ClientErrorReport {
                 kind: client.kind,
                 principal: client.principal.clone(),
                 address: client.address.map(|address| address.to_string()).unwrap_or_default(),
@@ -125,7 +125,7 @@ fn cut(name: &str) -> String {
 }
 
 /// Forgets the clients without a request in the last minutes.
-fn forget_old(all: &mut BTreeMap<ClientKey, NotedTrouble>, now: Instant) {
+fn forget_old(all: &mut BTreeMap<ClientKey, NotedError>, now: Instant) {
     all.retain(|_, trouble| {
         trouble.advance(now);
         trouble.recent_requests() > 0
@@ -134,7 +134,7 @@ fn forget_old(all: &mut BTreeMap<ClientKey, NotedTrouble>, now: Instant) {
 
 /// Forgets the client with the fewest requests; among several, the one whose last request is the oldest. So a client that
 /// makes up a new name for each request does not push out one that has the same trouble again and again.
-fn make_room(all: &mut BTreeMap<ClientKey, NotedTrouble>, now: Instant) {
+fn make_room(all: &mut BTreeMap<ClientKey, NotedError>, now: Instant) {
     forget_old(all, now);
     let least = all.iter().min_by_key(|(_, trouble)| (trouble.recent_requests(), trouble.last_at));
     if let Some(client) = least.map(|(client, _)| client.clone()) {
@@ -147,22 +147,29 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_is_refused_again_and_again_stays_among_many_made_up_names() {
-        let clients = TroubledClients::default();
+    async fn a_client_that_is_rejected_again_and_again_stays_among_many_made_up_names() {
+        let clients = RecentClientErrors::default();
         let address = Some(IpAddr::from([10, 0, 0, 7]));
         let alice = Principal::user("alice");
         for reason in ["first", "second"] {
-            clients.note(TroubleKind::Denied, &alice, address, "billing", reason, "");
+            clients.note(ClientErrorKind::Denied, &alice, address, "billing", reason, "");
         }
         for n in 0..2 * CLIENTS_MAX {
-            clients.note(TroubleKind::LoginFailed, &Principal::user(&n.to_string()), address, "", "wrong", "");
+            clients.note(
+                ClientErrorKind::AuthenticationFailed,
+                &Principal::user(&n.to_string()),
+                address,
+                "",
+                "wrong",
+                "",
+            );
         }
         tokio::time::advance(Duration::from_secs(5)).await;
         let listed = clients.list(TimestampMs::new(60_000));
         assert_eq!(listed.len(), CLIENTS_MAX);
         let alice = listed.into_iter().find(|trouble| trouble.principal == "User:alice").unwrap();
-        let expected = ClientTrouble {
-            kind: TroubleKind::Denied,
+        let expected = ClientErrorReport {
+            kind: ClientErrorKind::Denied,
             principal: "User:alice".to_owned(),
             address: "10.0.0.7".to_owned(),
             client_id: "billing".to_owned(),
@@ -177,10 +184,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_is_refused_all_day_is_reported_with_the_requests_of_the_last_minutes() {
-        let clients = TroubledClients::default();
+    async fn a_client_that_is_rejected_all_day_is_reported_with_the_requests_of_the_last_minutes() {
+        let clients = RecentClientErrors::default();
         for _ in 0..24 * 60 {
-            clients.note(TroubleKind::Denied, &Principal::user("alice"), None, "", "no", "");
+            clients.note(ClientErrorKind::Denied, &Principal::user("alice"), None, "", "no", "");
             tokio::time::advance(Duration::from_secs(60)).await;
         }
         let requests = clients.list(TimestampMs::new(0))[0].requests;
@@ -189,17 +196,17 @@ mod tests {
 
     #[test]
     fn a_client_that_has_not_logged_in_has_no_user_and_a_long_client_id_is_cut() {
-        let clients = TroubledClients::default();
-        clients.note(TroubleKind::Denied, &Principal::anonymous(), None, &"ü".repeat(1_000), "no", "");
+        let clients = RecentClientErrors::default();
+        clients.note(ClientErrorKind::Denied, &Principal::anonymous(), None, &"ü".repeat(1_000), "no", "");
         let listed = clients.list(TimestampMs::new(0));
         assert_eq!((&*listed[0].principal, &*listed[0].address, listed[0].client_id.len()), ("", "", NAME_BYTES_MAX));
     }
 
     #[test]
     fn a_very_long_name_in_a_request_does_not_make_the_report_large() {
-        let clients = TroubledClients::default();
+        let clients = RecentClientErrors::default();
         let long = "ü".repeat(1_000_000);
-        clients.note(TroubleKind::Denied, &Principal::user("alice"), None, "", &long, &long);
+        clients.note(ClientErrorKind::Denied, &Principal::user("alice"), None, "", &long, &long);
         let listed = clients.list(TimestampMs::new(0));
         assert_eq!((listed[0].reason.len(), &*listed[0].command), (TEXT_BYTES_MAX, ""));
     }

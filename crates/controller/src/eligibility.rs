@@ -3,7 +3,7 @@
 //!
 //! An empty disk does not prove that the cluster is new: the old disk may have been replaced. So a controller
 //! with a new store counts as *incomplete*. One of two things makes it complete:
-//! - All initial voters, this one included, have turned out to have no metadata ([`crate::founding`]).
+//! - All initial voters, this one included, have turned out to have no metadata ([`crate::bootstrap`]).
 //! - A leader that was elected without its vote has sent it everything that is committed.
 //!
 //! **Invariant**: an incomplete controller votes for nobody and is not elected.
@@ -40,9 +40,9 @@ struct Identity {
 
 /// A controller's right to vote; see the module. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Standing(Arc<StandingState>);
+pub(crate) struct VoterEligibility(Arc<EligibilityState>);
 
-struct StandingState {
+struct EligibilityState {
     store: Arc<dyn MetaStore>,
     identity: tokio::sync::Mutex<Identity>,
     is_incomplete: AtomicBool,
@@ -55,7 +55,7 @@ struct StandingState {
     leader_commit: Mutex<Option<LogId>>,
 }
 
-impl Standing {
+impl VoterEligibility {
     /// Checks that the store belongs to this controller, or marks a new store as its own. Otherwise a vote of
     /// one controller could count as that of another.
     pub(crate) async fn open(config: &ControllerConfig, store: Arc<dyn MetaStore>) -> Result<Self, StartError> {
@@ -82,7 +82,7 @@ impl Standing {
             return Err(StartError::WrongController { asked: config.settings.id, found: identity.controller });
         }
         check_cluster_id(config, &identity.cluster_id)?;
-        Ok(Self(Arc::new(StandingState {
+        Ok(Self(Arc::new(EligibilityState {
             store,
             is_incomplete: AtomicBool::new(identity.is_incomplete),
             identity: tokio::sync::Mutex::new(identity),

@@ -20,8 +20,8 @@ fn scrub(f: &mut Fixture) -> Vec<Batch> {
                 at = batches.last().unwrap().header().next_offset();
                 all.extend(batches);
             }
-            Err(ReadError::Damaged(range)) => {
-                f.log.note_damage(range);
+            Err(ReadError::Corrupt(range)) => {
+                f.log.note_corruption(range);
                 at = range.end;
             }
             Err(error) => panic!("{error}"),
@@ -31,26 +31,26 @@ fn scrub(f: &mut Fixture) -> Vec<Batch> {
 }
 
 #[test]
-fn t43_every_flipped_bit_of_a_segment_is_noticed_and_healed() {
+fn every_flipped_bit_of_a_segment_is_noticed_and_healed() {
     let (mut f, all) = committed();
     let len = f.hardware.mount().open(&f.path(6, "log"), crate::OpenMode::Read).unwrap().len().unwrap();
     for byte in 0..len {
         let bit = (byte % 8) as u8;
         f.hardware.flip_bit(&f.path(6, "log"), byte, bit).unwrap();
         let read = scrub(&mut f);
-        assert!(read.iter().all(|batch| all.contains(batch)), "byte {byte}: damage was served");
-        let damage = f.log.damage().unwrap_or_else(|| panic!("byte {byte}: not noticed"));
-        assert!(damage.start >= offset(6) && damage.end <= offset(12), "byte {byte}: {damage}");
+        assert!(read.iter().all(|batch| all.contains(batch)), "byte {byte}: corruption was served");
+        let corruption = f.log.corruption().unwrap_or_else(|| panic!("byte {byte}: not noticed"));
+        assert!(corruption.start >= offset(6) && corruption.end <= offset(12), "byte {byte}: {corruption}");
         f.heal_all(&all);
         assert_eq!(scrub(&mut f), all, "byte {byte}");
-        assert_eq!(f.log.damage(), None, "byte {byte}");
+        assert_eq!(f.log.corruption(), None, "byte {byte}");
     }
     f.reopen(Crash::PowerLosingAll);
-    assert_eq!((f.all(), f.log.damage()), (all, None));
+    assert_eq!((f.all(), f.log.corruption()), (all, None));
 }
 
 #[test]
-fn recovery_never_cuts_off_damage_below_the_recovery_point() {
+fn recovery_never_truncates_corruption_below_the_recovery_point() {
     for seed in 0..300 {
         let (mut f, all) = committed();
         f.hardware = hardware(seed);
@@ -64,11 +64,11 @@ fn recovery_never_cuts_off_damage_below_the_recovery_point() {
         assert_eq!(f.log.end_offset(), offset(40), "seed {seed}");
         let read = scrub(&mut f);
         assert!(read.iter().all(|batch| all.contains(batch)));
-        assert_eq!(read.len() + 1, all.len(), "seed {seed}: one batch is damaged");
+        assert_eq!(read.len() + 1, all.len(), "seed {seed}: one batch is corrupt");
         f.heal_all(&all);
         assert_eq!(scrub(&mut f), all, "seed {seed}");
         f.reopen(Crash::PowerLosingAll);
-        assert_eq!((scrub(&mut f), f.log.damage()), (all, None), "seed {seed}");
+        assert_eq!((scrub(&mut f), f.log.corruption()), (all, None), "seed {seed}");
     }
 }
 
@@ -104,23 +104,23 @@ fn missing_and_shortened_files_below_the_recovery_point_are_healed() {
             }
         };
         f.reopen(Crash::Process);
-        assert_eq!(f.log.damaged_ranges(), [expected], "case {case}");
+        assert_eq!(f.log.corrupt_ranges(), [expected], "case {case}");
         assert_eq!((f.log.start_offset(), f.log.end_offset()), (offset(0), offset(40)), "case {case}");
-        assert!(matches!(f.read(expected.start.get()), Err(ReadError::Damaged(found)) if found == expected));
+        assert!(matches!(f.read(expected.start.get()), Err(ReadError::Corrupt(found)) if found == expected));
         f.append(batch(1, 1, 0));
         f.heal_all(&all);
         assert_eq!(scrub(&mut f)[..20], all, "case {case}");
         f.commit();
         f.reopen(Crash::PowerLosingAll);
-        assert_eq!((scrub(&mut f).len(), f.log.damage()), (21, None), "case {case}");
+        assert_eq!((scrub(&mut f).len(), f.log.corruption()), (21, None), "case {case}");
         f.restart_in_order();
-        assert_eq!((scrub(&mut f).len(), f.log.damage()), (21, None), "case {case}");
+        assert_eq!((scrub(&mut f).len(), f.log.corruption()), (21, None), "case {case}");
     }
 }
 
 /// Recovery looks only at the end of a segment below the recovery point. So it may not see all of the damage.
 #[test]
-fn t43_any_damage_within_a_segment_is_healed() {
+fn any_corruption_within_a_segment_is_healed() {
     // Each bit of `turned` stands for damage in the header or in the records of one of the segment's three batches.
     for turned in 1_u32..1 << 6 {
         for start in [0, 6, 7, 9] {
@@ -143,24 +143,24 @@ fn t43_any_damage_within_a_segment_is_healed() {
             f.heal_all(&all);
             let expected: Vec<Batch> =
                 all.iter().filter(|batch| batch.header().next_offset() > offset(start)).cloned().collect();
-            assert_eq!((scrub(&mut f), f.log.damage()), (expected.clone(), None), "{turned:06b} from {start}");
+            assert_eq!((scrub(&mut f), f.log.corruption()), (expected.clone(), None), "{turned:06b} from {start}");
             f.reopen(Crash::PowerLosingAll);
-            assert_eq!((scrub(&mut f), f.log.damage()), (expected, None), "{turned:06b} from {start}, again");
+            assert_eq!((scrub(&mut f), f.log.corruption()), (expected, None), "{turned:06b} from {start}, again");
         }
     }
 }
 
 #[test]
-fn a_damaged_range_can_be_healed_in_parts() {
+fn a_corrupt_range_can_be_healed_in_parts() {
     let (mut f, all) = committed();
     f.hardware.crash(Crash::Process);
     f.hardware.mount().remove_file(&f.path(12, "log")).unwrap();
     f.reopen(Crash::Process);
     for (index, left) in [(6, Some(range(14, 18))), (7, Some(range(16, 18))), (8, None)] {
-        let job = f.log.begin_heal(f.log.damage().unwrap()).unwrap();
+        let job = f.log.begin_heal(f.log.corruption().unwrap()).unwrap();
         let healed = block_on(job.run(vec![all[index].clone()])).unwrap();
         assert!(f.log.finish_heal(healed));
-        assert_eq!(f.log.damage(), left);
+        assert_eq!(f.log.corruption(), left);
     }
     assert_eq!(scrub(&mut f), all);
 }
@@ -170,7 +170,7 @@ fn healing_with_batches_of_another_size_rewrites_the_segment() {
     let (mut f, all) = committed();
     f.hardware.flip_bit(&f.path(6, "log"), 200, 0).unwrap();
     scrub(&mut f);
-    assert_eq!(f.log.damage(), Some(range(6, 8)));
+    assert_eq!(f.log.corruption(), Some(range(6, 8)));
     let mut other = batch(2, 150, 0).into_bytes().to_vec();
     highwater_record::stamp(&mut other, offset(6), EPOCH);
     let other = split(other.into()).unwrap();
@@ -184,7 +184,7 @@ fn healing_with_batches_of_another_size_rewrites_the_segment() {
 }
 
 #[test]
-fn batches_that_do_not_fit_the_damaged_range_are_refused() {
+fn batches_that_do_not_fit_the_corrupt_range_are_rejected() {
     let (mut f, all) = committed();
     f.hardware.flip_bit(&f.path(6, "log"), 200, 0).unwrap();
     scrub(&mut f);
@@ -197,8 +197,8 @@ fn batches_that_do_not_fit_the_damaged_range_are_refused() {
     let mut other = all[3].bytes().to_vec();
     highwater_record::stamp(&mut other, offset(6), LeaderEpoch::new(9));
     assert!(matches!(run(split(other.into()).unwrap()), HealError::OtherEpoch { .. }));
-    assert!(f.log.begin_heal(range(20, 22)).is_err(), "not damaged");
-    assert_eq!(f.log.damage(), Some(range(6, 8)));
+    assert!(f.log.begin_heal(range(20, 22)).is_err(), "not corrupt");
+    assert_eq!(f.log.corruption(), Some(range(6, 8)));
 }
 
 #[test]
@@ -218,14 +218,14 @@ fn a_truncation_stops_a_running_heal_job() {
 }
 
 #[test]
-fn truncation_and_retention_remove_damaged_ranges() {
+fn truncation_and_retention_remove_corrupt_ranges() {
     let (mut f, _) = committed();
-    f.log.note_damage(range(6, 8));
-    f.log.note_damage(range(30, 32));
+    f.log.note_corruption(range(6, 8));
+    f.log.note_corruption(range(30, 32));
     f.log.truncate_to(offset(20)).unwrap();
-    assert_eq!(f.log.damaged_ranges(), [range(6, 8)]);
+    assert_eq!(f.log.corrupt_ranges(), [range(6, 8)]);
     f.log.advance_start(offset(7)).unwrap();
-    assert_eq!(f.log.damaged_ranges(), [range(7, 8)]);
+    assert_eq!(f.log.corrupt_ranges(), [range(7, 8)]);
     f.log.advance_start(offset(8)).unwrap();
-    assert_eq!(f.log.damage(), None);
+    assert_eq!(f.log.corruption(), None);
 }
