@@ -200,11 +200,10 @@ fn parse_end(output: &Output, text: &str) -> End {
     if checks.iter().any(|check| text.contains(&format!("assertion failed: {check}"))) {
         broke.entry("L".to_owned()).or_default().insert("ControllerGaveUp".to_owned());
     }
-    match broke.is_empty() {
-        true => {
-            End::Other(text.lines().rev().take(30).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join("\n"))
-        }
-        false => End::Broke(broke),
+    if broke.is_empty() {
+        End::Other(text.lines().rev().take(30).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join("\n"))
+    } else {
+        End::Broke(broke)
     }
 }
 

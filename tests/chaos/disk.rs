@@ -68,8 +68,11 @@ async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_
     scene.client.admin().create_topic(NewTopic::new(alone, 3, 1)).await.expect("a new topic");
     let metadata = scene.client.metadata_when(|all| all.topic(alone).is_some()).await;
     let partitions = &metadata.topic(alone).expect("it was there").partitions;
-    let own =
-        partitions.iter().find(|it| it.leader.map(NodeId::Broker) == Some(SMALL)).expect("each broker has one").id;
+    let own = partitions
+        .iter()
+        .find(|partition| partition.leader.map(NodeId::Broker) == Some(SMALL))
+        .expect("each broker has one")
+        .id;
     let write = async |patience| {
         let client: &Client = &scene.client;
         let config = ProducerConfig::default().delivery_timeout(patience);

@@ -43,7 +43,7 @@ fn controllers(scene: &Scene) -> Vec<Side> {
 }
 
 fn led_by_another(than: BrokerId) -> impl Fn(&PartitionMetadata) -> bool {
-    move |it| it.leader.is_some_and(|leader| leader != than)
+    move |partition| partition.leader.is_some_and(|leader| leader != than)
 }
 
 /// The messages between a leader and the controllers are lost in one direction, while clients and followers still

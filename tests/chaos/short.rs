@@ -17,7 +17,7 @@ fn from_env(name: &str, default: u64) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_short_run_with_all_kinds_of_faults_breaks_no_guarantee_and_everything_recovers() {
     let report = run(LocalClusterConfig::new(BINARY), FaultKind::ALL.iter().copied().collect(), 25).await;
-    let injected = report.kinds.iter().map(|it| it.faults).sum::<usize>();
+    let injected = report.kinds.iter().map(|kind| kind.faults).sum::<usize>();
     assert!(injected >= 5 && report.counts.acknowledged > 1_000, "nothing was proved: {report}");
     assert!(report.counts.transactions[0] > 10, "nothing was proved of transactions: {report}");
 }
@@ -30,7 +30,7 @@ async fn a_broker_leaves_and_joins_while_nodes_are_killed_and_no_guarantee_break
         config.small_disks.extend((1..=4).map(|id| (NodeId::broker(id), 2 << 30)));
     }
     let report = run(config, [FaultKind::Kill, FaultKind::Remove].into(), 15).await;
-    let injected = report.kinds.iter().filter(|it| it.faults > 0).count();
+    let injected = report.kinds.iter().filter(|kind| kind.faults > 0).count();
     assert!(injected == 2 && report.counts.acknowledged > 100, "nothing was proved: {report}");
 }
 

@@ -124,7 +124,7 @@ async fn every_command_does_what_it_says_and_exits_as_documented() {
     let kinds: Vec<String> =
         dumped.lines().map(|line| json(line)["kind"].as_str().unwrap_or_default().to_owned()).collect();
     for kind in ["partition", "segment", "batch", "record"] {
-        assert!(kinds.iter().any(|it| it == kind), "no {kind} in {dumped}");
+        assert!(kinds.iter().any(|other| other == kind), "no {kind} in {dumped}");
     }
     assert!(succeeds(&at, &format!("log dump {data}"), "").contains("offsets 0 to"));
     assert!(fails(&at, "log dump /nowhere", "", 1).contains("/nowhere"));

@@ -72,7 +72,7 @@ async fn sizes_and_rates_are_printed_once_without_a_terminal_and_a_bundle_has_al
     let top = json(&succeeds(&at, "top --output json", ""));
     assert_eq!(top["brokers"].as_array().map(Vec::len), Some(3), "{top}");
     let topics = top["topics"].as_array().expect("a list");
-    let topic = topics.iter().find(|it| it["topic"] == TOPIC).unwrap_or_else(|| panic!("no {TOPIC} in {top}"));
+    let topic = topics.iter().find(|topic| topic["topic"] == TOPIC).unwrap_or_else(|| panic!("no {TOPIC} in {top}"));
     assert!(topic["size_bytes"].as_u64() > Some(0), "{topic}");
     let text = succeeds(&at, "top --sort name", "");
     assert!(text.contains("BROKER") && text.contains(TOPIC) && !text.contains('\x1b'), "{text}");

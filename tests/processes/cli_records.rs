@@ -49,7 +49,7 @@ async fn records_are_copied_between_topics_and_read_from_the_end() {
     succeeds(&at, "produce to --format json", &printed);
     let without_topic = |text: &str| -> Vec<String> {
         let mut records: Vec<Value> = text.lines().map(json).collect();
-        records.iter_mut().for_each(|it| it["topic"] = Value::Null);
+        records.iter_mut().for_each(|record| record["topic"] = Value::Null);
         let mut records: Vec<String> = records.iter().map(Value::to_string).collect();
         records.sort();
         records

@@ -97,16 +97,19 @@ impl Scene {
 
     /// Waits until `condition` holds for the partitions of the topic, as the client knows them.
     pub async fn wait_partitions(&self, what: &str, condition: impl Fn(&[PartitionMetadata]) -> bool) {
-        let holds = |metadata: &ClusterMetadata| metadata.topic(TOPIC).is_some_and(|it| condition(&it.partitions));
+        let holds =
+            |metadata: &ClusterMetadata| metadata.topic(TOPIC).is_some_and(|topic| condition(&topic.partitions));
         if timeout(SOON, self.client.metadata_when(holds)).await.is_err() {
-            let now = self.client.metadata().topic(TOPIC).map(|it| it.partitions.clone());
+            let now = self.client.metadata().topic(TOPIC).map(|topic| topic.partitions.clone());
             panic!("{what} did not come about within {SOON:?}; it is {now:?}");
         }
     }
 
     /// Waits until every partition has a leader and all replicas are in sync.
     pub async fn wait_all_in_sync(&self) {
-        let whole = |it: &PartitionMetadata| it.leader.is_some() && it.isr.len() == it.replicas.len();
+        let whole = |partition: &PartitionMetadata| {
+            partition.leader.is_some() && partition.isr.len() == partition.replicas.len()
+        };
         self.wait_partitions("all replicas in sync", |partitions| partitions.iter().all(whole)).await;
     }
 

@@ -32,7 +32,7 @@ async fn the_cluster_works_with_two_of_three_controllers_whichever_dies() {
     }
     writers.stop().await;
     let topics = scene.client.admin().list_topics().await.expect("a list");
-    let names: Vec<&str> = topics.iter().map(|it| it.name.as_str()).collect();
+    let names: Vec<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
     for round in 0..3 {
         assert!(names.contains(&format!("after-{round}").as_str()), "{names:?}");
     }
@@ -101,7 +101,8 @@ impl Scene {
     async fn voters(&self) -> Vec<ControllerId> {
         let cluster = tokio::time::timeout(Duration::from_secs(10), self.client.admin().describe_cluster()).await;
         let cluster = cluster.expect("a response").unwrap_or_else(|error| panic!("{error}"));
-        let mut voters: Vec<_> = cluster.controllers.iter().filter(|it| it.voter).map(|it| it.id).collect();
+        let mut voters: Vec<_> =
+            cluster.controllers.iter().filter(|controller| controller.voter).map(|controller| controller.id).collect();
         voters.sort();
         voters
     }

@@ -41,10 +41,10 @@ async fn alter(kafka: &mut Kafka, version: i16, dir: &str, partitions: Vec<i32>)
 /// Returns the partitions of the topic that a broker uses in a data dir.
 async fn used_in(kafka: &mut Kafka, dir: &str) -> Vec<i32> {
     let described = kafka.call(4, &DescribeLogDirsRequest::default().with_topics(None)).await;
-    let results = described.results.iter().filter(|it| Path::new(&*it.log_dir) == Path::new(dir));
-    let topics = results.flat_map(|it| &it.topics).filter(|topic| topic.name == name(TOPIC));
+    let results = described.results.iter().filter(|result| Path::new(&*result.log_dir) == Path::new(dir));
+    let topics = results.flat_map(|result| &result.topics).filter(|topic| topic.name == name(TOPIC));
     let replicas = topics.flat_map(|topic| &topic.partitions).filter(|it| !it.is_future_key);
-    let mut partitions: Vec<i32> = replicas.map(|it| it.partition_index).collect();
+    let mut partitions: Vec<i32> = replicas.map(|replica| replica.partition_index).collect();
     partitions.sort_unstable();
     partitions
 }

@@ -36,7 +36,7 @@ async fn records_that_only_a_dead_leader_had_are_truncated_when_it_comes_back() 
     for id in &followers {
         scene.cluster.resume(broker(*id)).expect("it is there");
     }
-    let elsewhere = |it: &PartitionMetadata| it.leader.is_some_and(|leader| leader != old);
+    let elsewhere = |partition: &PartitionMetadata| partition.leader.is_some_and(|leader| leader != old);
     scene.wait_partitions("new leaders", |partitions| partitions.iter().all(elsewhere)).await;
     lone_writers.stop().await;
 

@@ -15,7 +15,7 @@ async fn acknowledged_records_survive_kill_9_of_their_leader() {
     let dead = scene.leader(0);
     scene.kill(broker(dead));
     let killed = Instant::now();
-    let led = |it: &highwater_client::PartitionMetadata| it.leader.is_some_and(|leader| leader != dead);
+    let led = |partition: &highwater_client::PartitionMetadata| partition.leader.is_some_and(|leader| leader != dead);
     scene.wait_partitions("new leaders", |partitions| partitions.iter().all(led)).await;
     scene.wait_acknowledged(300).await;
     // This bound only suits a debug build on a busy machine. The quick start and the benchmarks measure the real
@@ -55,7 +55,7 @@ async fn a_paused_leader_is_replaced_and_follows_once_it_continues() {
     let paused = scene.leader(0);
     scene.history.fault(format!("pause of broker {paused}"));
     scene.cluster.pause(broker(paused)).expect("it runs");
-    let led = |it: &highwater_client::PartitionMetadata| it.leader.is_some_and(|leader| leader != paused);
+    let led = |partition: &highwater_client::PartitionMetadata| partition.leader.is_some_and(|leader| leader != paused);
     scene.wait_partitions("new leaders", |partitions| partitions.iter().all(led)).await;
     scene.wait_acknowledged(300).await;
     scene.history.fault(format!("broker {paused} goes on"));

@@ -20,7 +20,7 @@ async fn a_paused_follower_leaves_the_isr_and_joins_it_again_once_it_has_caught_
     let paused = scene.partition(0).replicas.into_iter().find(|id| *id != scene.leader(0)).expect("three replicas");
     scene.history.fault(format!("pause of broker {paused}"));
     scene.cluster.pause(broker(paused)).expect("it runs");
-    let gone = |it: &PartitionMetadata| it.leader == Some(paused) || !it.isr.contains(&paused);
+    let gone = |partition: &PartitionMetadata| partition.leader == Some(paused) || !partition.isr.contains(&paused);
     scene.wait_partitions("a smaller ISR", |partitions| partitions.iter().all(gone)).await;
     // Two of three replicas are enough for `min.insync.replicas`.
     scene.wait_acknowledged(200).await;

@@ -183,7 +183,8 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         let metadata = kafka.call(version, &MetadataRequest::default().with_topics(Some(vec![asked]))).await;
         assert_eq!(metadata.brokers.len(), 3, "version {version}");
         let port = scene.cluster.node(broker(leader)).expect("there").port();
-        let described = metadata.brokers.iter().find(|it| it.node_id.0 as u32 == leader.get()).expect("the leader");
+        let described =
+            metadata.brokers.iter().find(|broker| broker.node_id.0 as u32 == leader.get()).expect("the leader");
         assert_eq!((&*described.host, described.port), ("127.0.0.1", i32::from(port)));
         let topic = &metadata.topics[0];
         assert_eq!((topic.error_code, topic.partitions.len()), (0, 3));
@@ -195,7 +196,8 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
         let asked = MetadataRequestTopic::default().with_name(unnamed.clone()).with_topic_id(topic_id);
         let other = asked.clone().with_topic_id(uuid::Uuid::from_u128(7));
         let metadata = kafka.call(12, &MetadataRequest::default().with_topics(Some(vec![asked, other]))).await;
-        let told: Vec<_> = metadata.topics.iter().map(|it| (it.topic_id, it.name.clone(), it.error_code)).collect();
+        let told: Vec<_> =
+            metadata.topics.iter().map(|topic| (topic.topic_id, topic.name.clone(), topic.error_code)).collect();
         let unknown = ResponseError::UnknownTopicId.code();
         let there = (topic_id, Some(name(TOPIC)), 0);
         assert_eq!(told, [there, (uuid::Uuid::from_u128(7), Some(name("")), unknown)], "named {unnamed:?}");
@@ -246,7 +248,7 @@ async fn records_written_through_one_protocol_can_be_read_through_the_other_in_e
     let mut read = Vec::new();
     while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("it can be read") {
         let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec()).expect("there");
-        read.extend(response.records.into_iter().map(|it| value(it).parse::<u32>().expect("there")));
+        read.extend(response.records.into_iter().map(|record| value(record).parse::<u32>().expect("there")));
     }
     assert_eq!(read, all, "read through gRPC, written through both protocols");
 
@@ -330,7 +332,7 @@ async fn a_long_poll_ends_with_the_first_record_and_a_fetch_session_returns_only
     let rejected = timeout(SOON, knows).await.expect("it says who leads");
     assert_eq!(rejected.node_endpoints[0].node_id.0 as u32, leader.get());
     let metadata = other.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let id = metadata.topics.iter().find(|it| it.name == Some(name(TOPIC))).expect("it knows the topic").topic_id;
+    let id = metadata.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it knows the topic").topic_id;
     let rejected = other.call(16, &fetch(16, id, 0, 0).with_session_epoch(-1)).await;
     let partition = &rejected.responses[0].partitions[0];
     assert_eq!((partition.error_code, partition.current_leader.leader_id.0 as u32), (6, leader.get()));

@@ -26,22 +26,22 @@ pub(crate) async fn read_committed(kafka: &mut Kafka) -> (Vec<u32>, bool) {
         assert_eq!(partition.error_code, 0);
         // The offsets at which aborted transactions begin, for each producer. A marker ends a transaction.
         let mut begins: Vec<_> = partition.aborted_transactions.iter().flatten().collect();
-        begins.sort_by_key(|it| it.first_offset);
+        begins.sort_by_key(|begin| begin.first_offset);
         let mut aborted = BTreeSet::new();
         for batch in split(partition.records.clone().unwrap_or_default()).expect("whole batches") {
             let header = batch.header();
             let of = header.producer_id.get();
-            begins.retain(|it| {
-                let has_begun = it.first_offset <= header.last_offset().get();
+            begins.retain(|begin| {
+                let has_begun = begin.first_offset <= header.last_offset().get();
                 if has_begun {
-                    aborted.insert(it.producer_id.0);
+                    aborted.insert(begin.producer_id.0);
                 }
                 !has_begun
             });
-            match header.attributes.is_control() {
-                true => _ = aborted.remove(&of),
-                false if aborted.contains(&of) => {}
-                false => values.extend(values_of(batch.bytes())),
+            if header.attributes.is_control() {
+                aborted.remove(&of);
+            } else if !aborted.contains(&of) {
+                values.extend(values_of(batch.bytes()))
             }
             next = header.next_offset().get();
         }
@@ -129,7 +129,7 @@ async fn a_negative_committed_offset_is_returned_as_it_is_and_ignored_by_members
     let deadline = tokio::time::Instant::now() + SOON;
     loop {
         let response = kafka.call(5, &commit).await;
-        let codes: Vec<_> = response.topics[0].partitions.iter().map(|it| it.error_code).collect();
+        let codes: Vec<_> = response.topics[0].partitions.iter().map(|partition| partition.error_code).collect();
         if codes == [0; 3] {
             break;
         }
@@ -139,13 +139,16 @@ async fn a_negative_committed_offset_is_returned_as_it_is_and_ignored_by_members
     }
     let asked = OffsetFetchRequest::default().with_group_id(text(GROUP).into()).with_topics(None);
     let response = kafka.call(5, &asked).await;
-    let found: Vec<_> =
-        response.topics[0].partitions.iter().map(|it| (it.partition_index, it.committed_offset)).collect();
+    let found: Vec<_> = response.topics[0]
+        .partitions
+        .iter()
+        .map(|partition| (partition.partition_index, partition.committed_offset))
+        .collect();
     assert_eq!(found, stated);
     let asked = v1::FetchOffsetsRequest { group_id: GROUP.to_owned(), ..Default::default() };
     let found = native.fetch_offsets(asked).await.expect("a response").into_inner().offsets;
     assert_eq!(found.iter().map(|it| it.offset).collect::<Vec<_>>(), [-2, -1, 7]);
     // For members and for the computation of the lag, only the real offset counts.
     let offsets = scene.client.admin().group_offsets(GROUP).await.expect("a response");
-    assert_eq!(offsets.iter().map(|it| it.position.offset.get()).collect::<Vec<_>>(), [7]);
+    assert_eq!(offsets.iter().map(|offset| offset.position.offset.get()).collect::<Vec<_>>(), [7]);
 }

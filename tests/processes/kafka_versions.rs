@@ -212,8 +212,9 @@ async fn classic_groups_work_in_every_version() {
             if join_version == 0 { request } else { request.with_rebalance_timeout_ms(30_000) }
         };
         let mut joined =
-            retry_while_retriable!(aged.call(&mut kafka, &join(&text(""))).await, |it: &JoinGroupResponse| it
-                .error_code);
+            retry_while_retriable!(aged.call(&mut kafka, &join(&text(""))).await, |response: &JoinGroupResponse| {
+                response.error_code
+            });
         if join_version == 4 {
             // In this version a dynamic member is first given an id, and has to join again with it (KIP-394).
             assert_eq!(joined.error_code, ResponseError::MemberIdRequired.code());
@@ -262,9 +263,10 @@ async fn classic_groups_work_in_every_version() {
             .with_member_id(member.clone())
             .with_group_instance_id(instance.clone().filter(|_| commit_version >= 7))
             .with_topics(vec![topic]);
-        let committed = retry_while_retriable!(aged.call(&mut kafka, &commit).await, |it: &OffsetCommitResponse| {
-            it.topics[0].partitions[0].error_code
-        });
+        let committed =
+            retry_while_retriable!(aged.call(&mut kafka, &commit).await, |response: &OffsetCommitResponse| {
+                response.topics[0].partitions[0].error_code
+            });
         assert_eq!(committed.topics[0].partitions[0].error_code, 0, "age {age}");
 
         let fetch_version = aged.version::<OffsetFetchRequest>();
@@ -281,12 +283,26 @@ async fn classic_groups_work_in_every_version() {
             None => fetched.topics[0]
                 .partitions
                 .iter()
-                .map(|it| (it.partition_index, it.committed_offset, it.metadata.clone(), it.error_code))
+                .map(|partition| {
+                    (
+                        partition.partition_index,
+                        partition.committed_offset,
+                        partition.metadata.clone(),
+                        partition.error_code,
+                    )
+                })
                 .collect(),
             Some(group) => group.topics[0]
                 .partitions
                 .iter()
-                .map(|it| (it.partition_index, it.committed_offset, it.metadata.clone(), it.error_code))
+                .map(|partition| {
+                    (
+                        partition.partition_index,
+                        partition.committed_offset,
+                        partition.metadata.clone(),
+                        partition.error_code,
+                    )
+                })
                 .collect(),
         };
         let expected = [(0, -1, Some(text("")), 0), (1, 40 + i64::from(age), Some(text("a note")), 0)];
@@ -297,7 +313,7 @@ async fn classic_groups_work_in_every_version() {
         assert_eq!((described.error_code, &*described.group_state, &*described.protocol_data), (0, "Stable", "range"));
         assert_eq!(described.members[0].member_assignment, Bytes::from("what it gets"), "age {age}");
         let listed = aged.call(&mut kafka, &ListGroupsRequest::default()).await;
-        let listed = listed.groups.iter().find(|it| it.group_id == id).expect("the coordinator lists it");
+        let listed = listed.groups.iter().find(|group| group.group_id == id).expect("the coordinator lists it");
         assert_eq!(&*listed.protocol_type, KIND);
 
         let delete = DeleteGroupsRequest::default().with_groups_names(vec![id.clone()]);
@@ -315,7 +331,7 @@ async fn classic_groups_work_in_every_version() {
             leave.with_members(vec![one])
         };
         let left = aged.call(&mut kafka, &leave).await;
-        let codes: Vec<i16> = left.members.iter().map(|it| it.error_code).chain([left.error_code]).collect();
+        let codes: Vec<i16> = left.members.iter().map(|member| member.error_code).chain([left.error_code]).collect();
         assert!(codes.iter().all(|code| *code == 0), "age {age}: {codes:?}");
 
         if age == 9 {
@@ -337,7 +353,7 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
     let scene = Scene::new().await;
     let (_, mut any) = Kafka::of_leader(&scene).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let topic_id = topic_id.topics.iter().find(|it| it.name == Some(name(TOPIC))).expect("it is there").topic_id;
+    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it is there").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
     for age in 0..=1 {
         aged.age = age;
@@ -356,8 +372,9 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
             _ => join.with_subscribed_topic_regex(Some(text("e.*s"))),
         };
         let joined =
-            retry_while_retriable!(aged.call(&mut kafka, &join).await, |it: &ConsumerGroupHeartbeatResponse| it
-                .error_code);
+            retry_while_retriable!(aged.call(&mut kafka, &join).await, |response: &ConsumerGroupHeartbeatResponse| {
+                response.error_code
+            });
         assert_eq!(joined.error_code, 0, "age {age}: {:?}", joined.error_message);
         assert!(joined.heartbeat_interval_ms > 0);
         let member = joined.member_id.clone().expect("its id");
@@ -377,7 +394,7 @@ async fn groups_of_the_new_protocol_work_in_every_version() {
         };
         let mut all = loop {
             if let Some(found) = assignment.take()
-                && let Some(it) = found.topic_partitions.into_iter().find(|it| it.topic_id == topic_id)
+                && let Some(it) = found.topic_partitions.into_iter().find(|partition| partition.topic_id == topic_id)
                 && it.partitions.len() == 3
             {
                 break it.partitions;
@@ -473,10 +490,10 @@ impl Writer<'_> {
                 AddPartitionsToTxnRequest::default().with_transactions(vec![one])
             }
         };
-        let code = |it: &AddPartitionsToTxnResponse| {
-            let topics = it.results_by_topic_v3_and_below.iter();
-            let many = it.results_by_transaction.iter().flat_map(|it| &it.topic_results);
-            let mut all = topics.chain(many).flat_map(|it| &it.results_by_partition);
+        let code = |response: &AddPartitionsToTxnResponse| {
+            let topics = response.results_by_topic_v3_and_below.iter();
+            let many = response.results_by_transaction.iter().flat_map(|result| &result.topic_results);
+            let mut all = topics.chain(many).flat_map(|topic| &topic.results_by_partition);
             all.next().expect("a response for the partition").partition_error_code
         };
         let added = retry_while_retriable!(self.aged.call(&mut self.coordinator, &request).await, code);
@@ -491,7 +508,7 @@ impl Writer<'_> {
             .with_group_id(self.group.clone());
         let added = retry_while_retriable!(
             self.aged.call(&mut self.coordinator, &request).await,
-            |it: &AddOffsetsToTxnResponse| { it.error_code }
+            |response: &AddOffsetsToTxnResponse| { response.error_code }
         );
         assert_eq!(added.error_code, 0, "age {}", self.aged.age);
     }
@@ -503,9 +520,10 @@ impl Writer<'_> {
             let topic = std::mem::take(&mut request.topic_data[0]);
             request.topic_data[0] = topic.with_name(name("")).with_topic_id(self.topic_id);
         }
-        let response = retry_while_retriable!(self.leader.call(version, &request).await, |it: &ProduceResponse| {
-            it.responses[0].partition_responses[0].error_code
-        });
+        let response =
+            retry_while_retriable!(self.leader.call(version, &request).await, |response: &ProduceResponse| {
+                response.responses[0].partition_responses[0].error_code
+            });
         response.responses[0].partition_responses[0].error_code
     }
 
@@ -521,7 +539,7 @@ impl Writer<'_> {
             .with_topics(vec![topic]);
         let response = retry_while_retriable!(
             self.aged.call(&mut self.of_group, &request).await,
-            |it: &TxnOffsetCommitResponse| { it.topics[0].partitions[0].error_code }
+            |response: &TxnOffsetCommitResponse| { response.topics[0].partitions[0].error_code }
         );
         response.topics[0].partitions[0].error_code
     }
@@ -532,8 +550,9 @@ impl Writer<'_> {
             .with_producer_id(self.producer.0.into())
             .with_producer_epoch(self.producer.1)
             .with_committed(commits);
-        retry_while_retriable!(self.aged.call(&mut self.coordinator, &request).await, |it: &EndTxnResponse| it
-            .error_code)
+        retry_while_retriable!(self.aged.call(&mut self.coordinator, &request).await, |response: &EndTxnResponse| {
+            response.error_code
+        })
     }
 
     /// The offset that the group has committed.
@@ -543,9 +562,10 @@ impl Writer<'_> {
         // `require_stable`: the coordinator does not answer while a transaction that may change the offset is being
         // ended.
         let request = OffsetFetchRequest::default().with_groups(vec![asked]).with_require_stable(true);
-        let response = retry_while_retriable!(self.of_group.call(8, &request).await, |it: &OffsetFetchResponse| {
-            it.groups[0].topics[0].partitions[0].error_code
-        });
+        let response =
+            retry_while_retriable!(self.of_group.call(8, &request).await, |response: &OffsetFetchResponse| {
+                response.groups[0].topics[0].partitions[0].error_code
+            });
         response.groups[0].topics[0].partitions[0].committed_offset
     }
 }
@@ -569,7 +589,7 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
     let scene = Scene::new().await;
     let (_, mut any) = Kafka::of_leader(&scene).await;
     let topic_id = any.call(12, &MetadataRequest::default().with_topics(None)).await;
-    let topic_id = topic_id.topics.iter().find(|it| it.name == Some(name(TOPIC))).expect("it is there").topic_id;
+    let topic_id = topic_id.topics.iter().find(|topic| topic.name == Some(name(TOPIC))).expect("it is there").topic_id;
     let mut aged = Aged { versions: versions(&mut any).await, age: 0 };
     let mut value = 0;
     let mut visible = Vec::new();
@@ -581,8 +601,10 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
         let init = InitProducerIdRequest::default()
             .with_transactional_id(Some(text(&id).into()))
             .with_transaction_timeout_ms(60_000);
-        let begun = retry_while_retriable!(aged.call(&mut coordinator, &init).await, |it: &InitProducerIdResponse| it
-            .error_code);
+        let begun =
+            retry_while_retriable!(aged.call(&mut coordinator, &init).await, |response: &InitProducerIdResponse| {
+                response.error_code
+            });
         assert_eq!(begun.error_code, 0, "age {age}");
         let mut writer = Writer {
             aged: &aged,
@@ -652,7 +674,7 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
             list.transactional_id_pattern = Some(text("of-age-.*"));
         }
         let listed = aged.call(&mut writer.coordinator, &list).await;
-        let named: Vec<_> = listed.transaction_states.iter().map(|it| it.transactional_id.clone()).collect();
+        let named: Vec<_> = listed.transaction_states.iter().map(|state| state.transactional_id.clone()).collect();
         assert_eq!((listed.error_code, named), (0, vec![writer.id.clone()]));
 
         assert_eq!(read_to_the_end(&mut writer.leader).await, visible, "age {age}");

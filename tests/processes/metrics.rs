@@ -130,7 +130,7 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
 
     let dead = scene.partition(0).replicas.into_iter().find(|id| *id != scene.leader(0)).expect("three replicas");
     scene.kill(broker(dead));
-    let gone = |it: &PartitionMetadata| !it.isr.contains(&dead);
+    let gone = |partition: &PartitionMetadata| !partition.isr.contains(&dead);
     scene.wait_partitions("a smaller ISR", |partitions| partitions.iter().all(gone)).await;
     scene.wait_acknowledged(100).await;
     writers.stop().await;
@@ -173,7 +173,8 @@ fn the_documentation_lists_exactly_the_metrics_that_exist_with_their_types() {
             (name.to_owned(), cells.next().unwrap_or_default().to_owned())
         })
         .collect();
-    let all: BTreeSet<_> = families::ALL.iter().map(|it| (it.name.to_owned(), it.kind.name().to_owned())).collect();
+    let all: BTreeSet<_> =
+        families::ALL.iter().map(|family| (family.name.to_owned(), family.kind.name().to_owned())).collect();
     let missing: Vec<_> = all.difference(&documented).collect();
     let extra: Vec<_> = documented.difference(&all).collect();
     assert!(missing.is_empty() && extra.is_empty(), "not documented: {missing:?}; documented only: {extra:?}");

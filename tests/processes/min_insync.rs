@@ -18,7 +18,7 @@ async fn with_too_few_in_sync_replicas_writes_are_rejected_and_reads_go_on() {
     for id in &dead {
         scene.kill(broker(*id));
     }
-    let alone = |it: &PartitionMetadata| it.isr == [survivor] || it.leader.is_none();
+    let alone = |partition: &PartitionMetadata| partition.isr == [survivor] || partition.leader.is_none();
     scene.wait_partitions("an ISR of one", |partitions| alone(&partitions[0])).await;
 
     // The outcome of a retry that is in flight at the delivery timeout is unknown. So no retry begins before then.

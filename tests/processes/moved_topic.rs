@@ -43,17 +43,18 @@ async fn move_to(scene: &Scene, to: [BrokerId; 2]) {
     let moves: Vec<ReplicaMove> = topic
         .partitions
         .iter()
-        .map(|it| ReplicaMove {
+        .map(|entry| ReplicaMove {
             topic: TOPIC.to_owned(),
-            partition: TopicPartition::new(topic.id, it.id),
-            from: it.replicas.clone(),
+            partition: TopicPartition::new(topic.id, entry.id),
+            from: entry.replicas.clone(),
             to: to.to_vec(),
             reason: MoveReason::Requested,
         })
         .collect();
     let accepted = scene.client.admin().move_replicas(&moves).await.expect("the cluster takes moves");
     accepted.into_iter().for_each(|accepted| accepted.expect("the brokers are registered"));
-    let has_moved = |it: &highwater_client::PartitionMetadata| it.replicas == to && it.isr.len() == to.len();
+    let has_moved =
+        |partition: &highwater_client::PartitionMetadata| partition.replicas == to && partition.isr.len() == to.len();
     scene.wait_partitions("the end of all moves", |partitions| partitions.iter().all(has_moved)).await;
 }
 

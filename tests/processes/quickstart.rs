@@ -30,7 +30,7 @@ fn the_quick_start_works_with_a_users_own_file() {
     // The cluster still runs, and its addresses are printed for both kinds of clients.
     for (wanted, count) in [("HIGHWATER_BOOTSTRAP=", 3), ("bootstrap.servers=", 3)] {
         let addresses = said.lines().find_map(|line| line.trim().split_once(wanted)).expect(wanted).1;
-        assert_eq!(addresses.split(',').filter(|it| it.starts_with("127.0.0.1:")).count(), count, "{addresses}");
+        assert_eq!(addresses.split(',').filter(|part| part.starts_with("127.0.0.1:")).count(), count, "{addresses}");
     }
     for wanted in ["5,000 records", "kill -9", "stalled for", "every acknowledged record came back", "leads now"] {
         assert!(said.contains(wanted), "{wanted:?} is missing in:\n{said}");

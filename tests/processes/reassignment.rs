@@ -47,7 +47,7 @@ impl RunningCommand {
     async fn ends_with(self, code: i32) -> String {
         let status = || self.process.lock().expect("no panic").try_wait().expect("a child of this process");
         wait_until("the end of the command", || status().is_some()).await;
-        assert_eq!(status().and_then(|it| it.code()), Some(code), "{}", self.printed());
+        assert_eq!(status().and_then(|status| status.code()), Some(code), "{}", self.printed());
         self.printed()
     }
 }
@@ -108,14 +108,18 @@ async fn a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
 
     scene.start(broker(new));
     succeeds(&at, &format!("topic move {TOPIC} --partition 0 --to {}", list(&target)), "");
-    let is_moved = |it: &PartitionMetadata| it.replicas == target && it.isr.len() == 3;
+    let is_moved = |partition: &PartitionMetadata| partition.replicas == target && partition.isr.len() == 3;
     scene.wait_partitions("partition 0 on its new replicas", |all| is_moved(&all[0])).await;
     assert!(fails(&at, &format!("topic move {TOPIC} --to 1,1,2"), "", 1).contains(&format!("{TOPIC}-0")));
 
     // Other brokers lead while a broker is drained, and it keeps its replicas.
     let drained = scene.leader(0);
     succeeds(&at, &format!("cluster drain {drained}"), "");
-    scene.wait_partitions("other leaders", |all| all.iter().all(|it| it.leader.is_some_and(|id| id != drained))).await;
+    scene
+        .wait_partitions("other leaders", |all| {
+            all.iter().all(|partition| partition.leader.is_some_and(|id| id != drained))
+        })
+        .await;
     assert!(scene.partition(0).replicas == target, "{:?}", scene.partition(0));
     succeeds(&at, &format!("cluster undrain {drained}"), "");
 
@@ -126,7 +130,8 @@ async fn a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
     assert!(plan.contains("a broker is being removed"), "{plan}");
     let removal = RunningCommand::start(&at, &format!("cluster remove-broker {leaving}"));
     wait_until("the end of the moves", || removal.printed().contains("can be stopped now")).await;
-    let without = |it: &PartitionMetadata| !it.replicas.contains(&leaving) && it.replicas.len() == 3;
+    let without =
+        |partition: &PartitionMetadata| !partition.replicas.contains(&leaving) && partition.replicas.len() == 3;
     scene.wait_partitions("no replica on the broker", |all| all.iter().all(without)).await;
     assert!(
         succeeds(&at, &format!("cluster remove-broker {leaving} --no-wait"), "").contains("run this command again")
@@ -143,7 +148,7 @@ async fn a_partition_moves_and_a_broker_is_removed_while_records_are_written() {
     let needed = scene.leader(0);
     assert!(fails(&at, &format!("cluster remove-broker {needed}"), "", 1).contains("start another broker"));
     let check = scene.client.admin().check_cluster().await.unwrap_or_else(|error| panic!("{error}"));
-    assert!(check.brokers.iter().all(|it| !it.is_drained), "the broker goes on as before: {check:?}");
+    assert!(check.brokers.iter().all(|broker| !broker.is_drained), "the broker goes on as before: {check:?}");
     scene.wait_acknowledged(100).await;
     writers.stop().await;
     scene.check(&Expectations::default()).await;
@@ -163,10 +168,10 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
 
     // No move can end without a leader. Broker 1 is in service, and can't lead because it has left the ISR first.
     scene.kill(NodeId::broker(1));
-    scene.wait_partitions("broker 1 out of sync", |all| all.iter().all(|it| it.isr.len() == 2)).await;
+    scene.wait_partitions("broker 1 out of sync", |all| all.iter().all(|partition| partition.isr.len() == 2)).await;
     scene.kill(NodeId::broker(2));
     scene.kill(NodeId::broker(3));
-    scene.wait_partitions("no leaders", |all| all.iter().all(|it| it.leader.is_none())).await;
+    scene.wait_partitions("no leaders", |all| all.iter().all(|partition| partition.leader.is_none())).await;
     scene.start(NodeId::broker(1));
     let is_back = || scene.client.metadata().broker(BrokerId::new(1)).is_some_and(|broker| !broker.fenced);
     wait_until("broker 1 online", is_back).await;
@@ -194,7 +199,7 @@ async fn a_new_broker_gets_its_share_without_a_command_and_replaces_one_that_die
     // Nine replicas on four brokers are at least two for each.
     scene.start(NodeId::broker(4));
     let is_even = |all: &[PartitionMetadata]| {
-        let replicas_of = |id| all.iter().filter(|it| it.isr.contains(&BrokerId::new(id))).count();
+        let replicas_of = |id| all.iter().filter(|partition| partition.isr.contains(&BrokerId::new(id))).count();
         (1..=4).all(|id| replicas_of(id) >= 2) && !all.iter().any(PartitionMetadata::is_moving)
     };
     scene.wait_partitions("an even spread of the replicas", is_even).await;
@@ -206,7 +211,9 @@ async fn a_new_broker_gets_its_share_without_a_command_and_replaces_one_that_die
     scene.kill(broker(dead));
     let removal = RunningCommand::start(&at, &format!("cluster remove-broker {dead}"));
     assert!(removal.ends_with(0).await.contains("is removed"));
-    let is_whole = |it: &PartitionMetadata| it.replicas.len() == 3 && it.isr.len() == 3 && !it.isr.contains(&dead);
+    let is_whole = |partition: &PartitionMetadata| {
+        partition.replicas.len() == 3 && partition.isr.len() == 3 && !partition.isr.contains(&dead)
+    };
     scene.wait_partitions("three replicas in sync on the other brokers", |all| all.iter().all(is_whole)).await;
     let events = succeeds(&at, "events", "");
     assert!(events.contains("because a broker is being removed"), "{events}");

@@ -83,7 +83,7 @@ impl Rollout {
             self.certificates.configure(&self.scene.cluster, broker(id), cluster_tls, &settings);
             self.stop(broker(id)).await;
             // Otherwise the client might still have the metadata from before the restart when it looks below.
-            let is_out = |it: &PartitionMetadata| !it.isr.contains(&id);
+            let is_out = |partition: &PartitionMetadata| !partition.isr.contains(&id);
             self.scene.wait_partitions("the end of the replicas", |partitions| partitions.iter().all(is_out)).await;
             self.scene.start(broker(id));
             self.scene.wait_all_in_sync().await;

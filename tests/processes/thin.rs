@@ -38,8 +38,9 @@ async fn read(through: &mut RecordsClient<Channel>) -> Vec<u32> {
     let mut values = Vec::new();
     while let Some(response) = timeout(SOON, responses.message()).await.expect("a response").expect("it can be read") {
         let value = |record: v1::ReadRecord| String::from_utf8(record.value.expect("a value").to_vec());
-        values
-            .extend(response.records.into_iter().map(|it| value(it).expect("text").parse::<u32>().expect("a number")));
+        values.extend(
+            response.records.into_iter().map(|record| value(record).expect("text").parse::<u32>().expect("a number")),
+        );
     }
     values
 }

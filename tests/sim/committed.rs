@@ -73,8 +73,8 @@ fn replica_roles(image: &ClusterImage, topic: &TopicState, state: &PartitionStat
         isr: state.isr.clone(),
         eligible: [&state.elr[..], &state.last_known_elr[..]].concat(),
         min_insync: topic.config().min_insync_effective(state.replication_factor()),
-        willing: replicas_where(&|it| it.is_some_and(|it| it.takes_load() && !state.is_unusable(it.id))),
-        drained: replicas_where(&|it| it.is_some_and(|it| it.drained)),
+        willing: replicas_where(&|it| it.is_some_and(|broker| broker.takes_load() && !state.is_unusable(broker.id))),
+        drained: replicas_where(&|it| it.is_some_and(|broker| broker.drained)),
         unregistered: replicas_where(&|it| it.is_none()),
     }
 }

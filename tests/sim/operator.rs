@@ -102,9 +102,10 @@ impl Operator {
 
     /// Describes the changes that are still to be made, if there are any.
     fn unfinished(&self) -> Option<String> {
-        match self.is_busy.get() || !self.changes.borrow().is_empty() {
-            true => Some(format!("{:?}", self.changes)),
-            false => self.scaler.as_ref()?.unfinished(),
+        if self.is_busy.get() || !self.changes.borrow().is_empty() {
+            Some(format!("{:?}", self.changes))
+        } else {
+            self.scaler.as_ref()?.unfinished()
         }
     }
 
@@ -267,11 +268,15 @@ pub async fn wait_until_whole(client: &Client, patience: Duration) -> Fallible<(
 
 /// Describes the partitions that have no leader or lack in-sync replicas.
 fn incomplete(topic: &TopicMetadata) -> Vec<String> {
-    let lacks = |it: &&PartitionMetadata| it.leader.is_none() || it.isr.len() < it.replicas.len();
-    let text = |it: &PartitionMetadata| {
-        let leader = it.leader;
-        let in_sync = &it.isr;
-        format!("{}/{} has leader {leader:?}, and of {:?} in sync {in_sync:?}", topic.name, it.id, it.replicas)
+    let lacks =
+        |partition: &&PartitionMetadata| partition.leader.is_none() || partition.isr.len() < partition.replicas.len();
+    let text = |partition: &PartitionMetadata| {
+        let leader = partition.leader;
+        let in_sync = &partition.isr;
+        format!(
+            "{}/{} has leader {leader:?}, and of {:?} in sync {in_sync:?}",
+            topic.name, partition.id, partition.replicas
+        )
     };
     topic.partitions.iter().filter(lacks).map(text).collect()
 }

@@ -52,12 +52,17 @@ impl DesiredState {
     /// The brokers that are to be drained (true) or undrained (false). A broker is drained before it is removed.
     fn drains(&self, image: &ClusterImage) -> Vec<(BrokerId, bool)> {
         let wanted = |id: BrokerId| self.drained.contains(&id) || !self.staying.contains(&id);
-        image.brokers.values().filter(|it| it.drained != wanted(it.id)).map(|it| (it.id, !it.drained)).collect()
+        image
+            .brokers
+            .values()
+            .filter(|broker| broker.drained != wanted(broker.id))
+            .map(|broker| (broker.id, !broker.drained))
+            .collect()
     }
 
     /// The brokers that belong to the cluster, and are not in service.
     fn absent(&self, image: &ClusterImage) -> Vec<BrokerId> {
-        self.staying.iter().copied().filter(|id| !image.broker(*id).is_some_and(|it| it.is_active())).collect()
+        self.staying.iter().copied().filter(|id| !image.broker(*id).is_some_and(|broker| broker.is_active())).collect()
     }
 
     /// Returns whether a broker lacks its share: it has at least two replicas, and over a tenth, less than another one.
@@ -177,7 +182,7 @@ impl Scaler {
 
     async fn remove(&self, admin: &Admin, leaving: &[BrokerId], image: &ClusterImage) -> Result<(), AdminError> {
         // The administrator also tries to unregister brokers that still have replicas. The cluster must refuse that.
-        for id in leaving.iter().filter(|id| image.broker(**id).is_some_and(|it| it.fenced)) {
+        for id in leaving.iter().filter(|id| image.broker(**id).is_some_and(|broker| broker.fenced)) {
             if admin.unregister_broker(*id).await.is_ok() {
                 self.story.tell(format!("done: broker {id} is removed"));
                 return Ok(());
@@ -211,7 +216,9 @@ impl Scaler {
         wishes: &DesiredState,
         image: &ClusterImage,
     ) -> Result<(), AdminError> {
-        for topic in image.topics.values().filter(|it| it.partitions.iter().any(|state| wishes.waits_in_vain(state))) {
+        for topic in
+            image.topics.values().filter(|topic| topic.partitions.iter().any(|state| wishes.waits_in_vain(state)))
+        {
             let elected = admin.elect_unclean_leaders(&[topic.name.as_str()]).await?;
             self.story.tell(format!("done: {elected} unclean elections in {}", topic.name));
         }

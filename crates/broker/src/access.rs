@@ -306,9 +306,10 @@ impl AccessControl {
         operation: Operation,
         topic: &str,
     ) -> Result<(), RequestError> {
-        match self.allows(caller, operation, ResourceType::Cluster, CLUSTER_NAME) {
-            true => Ok(()),
-            false => self.check_topic(caller, operation, topic),
+        if self.allows(caller, operation, ResourceType::Cluster, CLUSTER_NAME) {
+            Ok(())
+        } else {
+            self.check_topic(caller, operation, topic)
         }
     }
 

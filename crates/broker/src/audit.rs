@@ -267,13 +267,13 @@ fn or_all_topics(partitions: String) -> String {
 fn describe_filter(filter: &AclFilter) -> String {
     let AclFilter { resource_type, name, pattern_type, principal, host, operation, permission } = filter;
     let parts = [
-        ("type", resource_type.map(|it| it.to_string())),
+        ("type", resource_type.map(|resource_type| resource_type.to_string())),
         ("name", name.clone()),
         ("pattern", Some(pattern_type.to_string())),
         ("principal", principal.as_ref().map(ToString::to_string)),
         ("host", host.clone()),
-        ("operation", operation.map(|it| it.to_string())),
-        ("permission", permission.map(|it| it.to_string())),
+        ("operation", operation.map(|operation| operation.to_string())),
+        ("permission", permission.map(|permission| permission.to_string())),
     ];
     let stated = parts.into_iter().filter_map(|(part, value)| Some(format!("{part}={}", value?)));
     stated.collect::<Vec<_>>().join(" ")

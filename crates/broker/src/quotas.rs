@@ -339,7 +339,8 @@ mod tests {
         assert_eq!(charge(&meter, "bob", "a", 500, seconds(0)), Duration::ZERO);
         assert_eq!(charge(&meter, "alice", "c", 0, seconds(5)), Duration::ZERO);
         let delayed = meter.client_errors().list(TimestampMs::new(0));
-        let delayed: Vec<_> = delayed.iter().map(|it| (&*it.principal, &*it.client_id, &*it.reason)).collect();
+        let delayed: Vec<_> =
+            delayed.iter().map(|client| (&*client.principal, &*client.client_id, &*client.reason)).collect();
         assert_eq!(delayed, [("User:alice", "b", "the quota producer_byte_rate of this client is used up")]);
     }
 

@@ -98,7 +98,7 @@ struct SearchedRecord<'a> {
 impl<'a> SearchedRecord<'a> {
     fn new(record: &'a ConsumerRecord) -> Self {
         let bytes = record.value.as_deref().unwrap_or_default();
-        let of_headers = record.headers.iter().flat_map(|it| [Some(&*it.name), it.value.as_deref()]);
+        let of_headers = record.headers.iter().flat_map(|header| [Some(&*header.name), header.value.as_deref()]);
         let others = of_headers.chain([record.key.as_deref()]).flatten();
         Self {
             headers: &record.headers,
@@ -111,7 +111,8 @@ impl<'a> SearchedRecord<'a> {
 
     fn has_field(&self, path: &[String], wanted: &str) -> bool {
         let name = path.join(".");
-        let in_header = |it: &Header| it.name_str() == name && it.value.as_deref() == Some(wanted.as_bytes());
+        let in_header =
+            |header: &Header| header.name_str() == name && header.value.as_deref() == Some(wanted.as_bytes());
         if self.headers.iter().any(in_header) {
             return true;
         }

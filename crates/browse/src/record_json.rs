@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 /// Converts a record to the JSON object that `highwater consume --format json` prints, and that `highwater produce
 /// --format json` reads.
 pub fn record_json(record: &ConsumerRecord) -> Value {
-    let header = |it: &Header| json!({ "name": it.name_str(), "value": json_bytes(it.value.as_ref()) });
+    let header = |header: &Header| json!({ "name": header.name_str(), "value": json_bytes(header.value.as_ref()) });
     json!({
         "topic": record.topic.as_str(),
         "partition": record.partition.get(),

@@ -141,8 +141,9 @@ async fn fetch_offsets(
     group: &str,
     topic: &str,
 ) -> Result<BTreeMap<PartitionId, PartitionOffsets>, AdminError> {
-    let committed = admin.group_offsets(group).await?.into_iter().filter(|it| it.topic.as_str() == topic);
-    let committed: BTreeMap<PartitionId, Offset> = committed.map(|it| (it.partition, it.position.offset)).collect();
+    let committed = admin.group_offsets(group).await?.into_iter().filter(|offset| offset.topic.as_str() == topic);
+    let committed: BTreeMap<PartitionId, Offset> =
+        committed.map(|committed| (committed.partition, committed.position.offset)).collect();
     let ranges = offset_ranges(admin, topic, IsolationLevel::ReadUncommitted).await?;
     let partition = |(id, range)| (id, PartitionOffsets { range, committed: committed.get(&id).copied() });
     Ok(ranges.into_iter().map(partition).collect())

@@ -147,7 +147,7 @@ struct ScanTotals {
 impl ScanTotals {
     fn add(&mut self, record: &ConsumerRecord) {
         let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
-        let headers: usize = record.headers.iter().map(|it| it.name.len() + length(&it.value)).sum();
+        let headers: usize = record.headers.iter().map(|header| header.name.len() + length(&header.value)).sum();
         self.records += 1;
         self.bytes += (length(&record.key) + length(&record.value) + headers) as u64;
     }
@@ -233,7 +233,10 @@ impl Merge {
         }
         let missing = self.records_max - self.merged.len();
         // Partitions that will soon lack records are read at once, too.
-        let lacking = self.partitions.iter().filter(|(_, it)| it.found.len() < missing && !it.left.is_empty());
+        let lacking = self
+            .partitions
+            .iter()
+            .filter(|(_, partition)| partition.found.len() < missing && !partition.left.is_empty());
         lacking.map(|(id, it)| (id.clone(), it.left.next_window(self.order, offsets))).collect()
     }
 
@@ -257,14 +260,15 @@ impl Merge {
 
     /// Takes the next record in the order, as far as the records are known.
     fn take_next(&mut self) -> Option<ConsumerRecord> {
-        let partitions = self.partitions.values_mut().filter(|it| !it.found.is_empty());
+        let partitions = self.partitions.values_mut().filter(|partition| !partition.found.is_empty());
         match self.order {
             Order::NewestFirst => {
-                partitions.max_by_key(|it| it.found.back().map(|last| last.timestamp))?.found.pop_back()
+                partitions.max_by_key(|partition| partition.found.back().map(|last| last.timestamp))?.found.pop_back()
             }
-            Order::OldestFirst => {
-                partitions.min_by_key(|it| it.found.front().map(|first| first.timestamp))?.found.pop_front()
-            }
+            Order::OldestFirst => partitions
+                .min_by_key(|partition| partition.found.front().map(|first| first.timestamp))?
+                .found
+                .pop_front(),
         }
     }
 
@@ -344,7 +348,7 @@ mod tests {
             }
         }
         let (records, rest) = merge.finish();
-        (records.iter().map(|it| (it.partition.get(), it.offset.get())).collect(), rest, read)
+        (records.iter().map(|record| (record.partition.get(), record.offset.get())).collect(), rest, read)
     }
 
     const LOGS: &Logs = &[&[1, 4, 5], &[2, 9, 3], &[]];

@@ -145,7 +145,7 @@ struct FaultKinds(BTreeSet<FaultKind>);
 fn parse_minutes(text: &str) -> Result<Duration, String> {
     let minutes = text.parse::<f64>().ok().and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
     minutes
-        .filter(|it| *it >= Duration::from_secs(5))
+        .filter(|duration| *duration >= Duration::from_secs(5))
         .ok_or_else(|| "must be a number of minutes, 0.1 at least".to_owned())
 }
 
@@ -223,12 +223,13 @@ impl Chaos {
     fn find_binary(&self) -> Outcome<PathBuf> {
         let beside = || std::env::current_exe().map(|this| this.with_file_name("highwater"));
         let binary = self.binary.clone().map_or_else(beside, Ok).map_err(failed)?;
-        match binary.is_file() {
-            true => Ok(binary),
-            false => Err(Failure(
+        if binary.is_file() {
+            Ok(binary)
+        } else {
+            Err(Failure(
                 2,
                 format!("there is no {}: build it (cargo build --release), or name it with --binary", binary.display()),
-            )),
+            ))
         }
     }
 

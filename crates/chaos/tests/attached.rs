@@ -51,7 +51,8 @@ async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
         serde_json::from_slice(&chaos.stdout).unwrap_or_else(|error| panic!("{error}: {said}"));
     assert!(chaos.status.success(), "{report:#}\n{said}");
     assert!(said.contains("left out"), "{said}");
-    let faults: u64 = report["kinds"].as_array().expect("kinds").iter().filter_map(|it| it["faults"].as_u64()).sum();
+    let faults: u64 =
+        report["kinds"].as_array().expect("kinds").iter().filter_map(|report| report["faults"].as_u64()).sum();
     assert!(faults > 0 && report["counts"]["acknowledged"].as_u64() > Some(100), "{report:#}");
     // The process that runs the cluster has not ended: it knows that the nodes were killed on purpose.
     let ended = runner.0.try_wait().expect("it is our child");

@@ -86,9 +86,10 @@ impl TlsArgs {
 
     /// Returns what to try if a node can't be reached: only one of the two sides may use TLS.
     pub fn advice(&self) -> &'static str {
-        match self.is_used() {
-            true => "; TLS is on because of a --tls flag, a HIGHWATER_TLS variable or the context",
-            false => "; if the node uses TLS, --tls-ca names the CA of its certificate",
+        if self.is_used() {
+            "; TLS is on because of a --tls flag, a HIGHWATER_TLS variable or the context"
+        } else {
+            "; if the node uses TLS, --tls-ca names the CA of its certificate"
         }
     }
 
@@ -261,9 +262,10 @@ impl ConfirmArgs {
             return Ok(());
         }
         let cluster = connect.cluster()?;
-        match Contexts::load()?.is_production(&cluster) {
-            true => prompt::confirm(&format!("{effect} The cluster at {} is for production.", cluster.bootstrap)),
-            false => Ok(()),
+        if Contexts::load()?.is_production(&cluster) {
+            prompt::confirm(&format!("{effect} The cluster at {} is for production.", cluster.bootstrap))
+        } else {
+            Ok(())
         }
     }
 }
@@ -386,7 +388,7 @@ pub fn parse_password_user(text: &str) -> Result<String, String> {
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
     let duration = units::milliseconds(text).map(Duration::from_millis).or_else(seconds);
-    duration.filter(|it| !it.is_zero()).ok_or_else(|| {
+    duration.filter(|duration| !duration.is_zero()).ok_or_else(|| {
         "must be a time above 0: seconds, as in 10 or 0.5, or with a unit, as in 500ms, 2m or 1h".to_owned()
     })
 }

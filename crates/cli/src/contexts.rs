@@ -139,7 +139,7 @@ impl Contexts {
     /// Returns whether a cluster is one for production: because its context says so, or because one of its addresses is
     /// in a context that does.
     pub fn is_production(&self, cluster: &Context) -> bool {
-        let mut marked = self.contexts.values().filter(|it| it.production).flat_map(Context::addresses);
+        let mut marked = self.contexts.values().filter(|context| context.production).flat_map(Context::addresses);
         cluster.production || marked.any(|address| cluster.addresses().any(|other| other == address))
     }
 }
@@ -202,8 +202,8 @@ mod tests {
     #[test]
     fn flags_count_before_the_environment_and_that_before_the_chosen_context() {
         let names = |bootstrap: &str, context: &str| ClusterNames {
-            bootstrap: text(bootstrap).filter(|it| !it.is_empty()),
-            context: text(context).filter(|it| !it.is_empty()),
+            bootstrap: text(bootstrap).filter(|text| !text.is_empty()),
+            context: text(context).filter(|text| !text.is_empty()),
         };
         let environment = |name: &str| text(if name == "HIGHWATER_CONTEXT" { "" } else { "local:9092" });
         assert_eq!(names("", "prod").or_environment(environment), names("", "prod"));

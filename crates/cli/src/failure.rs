@@ -67,7 +67,7 @@ impl Failure {
     /// Joins the failures of several attempts into one, with a line for each. The exit code is that of the first.
     /// Returns `Ok` if there are none.
     pub fn join(failures: Vec<Self>) -> Outcome {
-        let messages: Vec<String> = failures.iter().map(|it| it.message.clone()).collect();
+        let messages: Vec<String> = failures.iter().map(|failure| failure.message.clone()).collect();
         match failures.into_iter().next() {
             None => Ok(()),
             Some(first) => Err(Self { message: messages.join("\nerror: "), ..first }),

@@ -138,12 +138,13 @@ impl PageContext {
         let params = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
         let context = Self { broker, params, caller, session };
         if !context.has_logged_in() && (request.uri.path() == "/login" || context.sees_nothing()) {
-            return Err(match may_log_in {
-                true => Problem::login_needed(LOG_IN),
-                false => Problem::not_allowed(
+            return Err(if may_log_in {
+                Problem::login_needed(LOG_IN)
+            } else {
+                Problem::not_allowed(
                     "This cluster has users, and a password must not be sent without encryption. Open the console by \
                      HTTPS, or on the machine of the broker.",
-                ),
+                )
             });
         }
         Ok(context)

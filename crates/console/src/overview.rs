@@ -122,7 +122,7 @@ impl ClusterOverview {
         let image = &report.image;
         let activity = activity_by_topic(&report);
         let groups: Vec<GroupSummary> =
-            report.groups.iter().map(|it| summarize_group(it, &report, &activity)).collect();
+            report.groups.iter().map(|group| summarize_group(group, &report, &activity)).collect();
         let lags = lag_by_topic(&report.groups);
         let mut topics: Vec<TopicSummary> = image
             .topics
@@ -334,7 +334,7 @@ mod tests {
         let one: Vec<_> = (0..100).rev().map(|back| sample(now - 3_000 - back * 10_000, 5.0)).collect();
         let young: Vec<_> = (0..6).rev().map(|back| sample(now - 7_000 - back * 10_000, 2.0)).collect();
         let combined = combine_traffic(TimestampMs::new(now), [one.as_slice(), young.as_slice()].into_iter());
-        let bytes: Vec<f64> = combined.iter().map(|it| it.bytes_in).collect();
+        let bytes: Vec<f64> = combined.iter().map(|sample| sample.bytes_in).collect();
         assert_eq!(bytes.len(), TRAFFIC_POINTS);
         assert_eq!((bytes[0], bytes[TRAFFIC_POINTS - 1]), (5.0, 7.0));
         assert!(bytes.is_sorted(), "the young broker has no traffic before its first sample: {bytes:?}");

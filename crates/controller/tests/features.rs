@@ -77,7 +77,8 @@ async fn wait_for_rejection<T>(reason: &str, request: impl AsyncFn(u64) -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_below_the_level_of_the_cluster_are_rejected() {
     let mut quorum = Quorum::start(3).await;
-    let is_member = |it: &ControllerHandle| !it.is_incomplete() && it.image().controllers.len() == 3;
+    let is_member =
+        |controller: &ControllerHandle| !controller.is_incomplete() && controller.image().controllers.len() == 3;
     let is_bootstrapped = || async { quorum.running.values().all(is_member).then_some(()) };
     eventually("three controllers that vote", is_bootstrapped).await;
     quorum.kill(3).await;
@@ -90,7 +91,8 @@ async fn nodes_below_the_level_of_the_cluster_are_rejected() {
     }
 
     let older = v1::AddControllerRequest { controller_id: 4, endpoint: Some(start_older_controller().await) };
-    let add = async |id| quorum.client(id).add_controller(older.clone()).await.map_err(|it| error_from_status(&it));
+    let add =
+        async |id| quorum.client(id).add_controller(older.clone()).await.map_err(|error| error_from_status(&error));
     wait_for_rejection("controller 4 supports only level 0", add).await;
 
     let older = RegisterBroker { feature_level: 0, ..registration(1, 1) };

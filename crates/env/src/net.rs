@@ -95,7 +95,10 @@ impl Peer {
     /// Fails unless the peer, a broker, may tell other nodes to connect to `endpoint`. If it has shown a certificate,
     /// that has to be valid for the host. Otherwise a broker could make all nodes connect to any machine.
     pub fn check_internal_endpoint(&self, endpoint: &HostPort) -> Result<(), RequestError> {
-        let Some(certificate) = self.certificate().filter(|it| !it.is_valid_for(&endpoint.host)) else { return Ok(()) };
+        let Some(certificate) = self.certificate().filter(|certificate| !certificate.is_valid_for(&endpoint.host))
+        else {
+            return Ok(());
+        };
         let message = format!(
             "the broker tells other nodes to connect to {:?}, and its certificate names the hosts {:?}; put that host \
              into the certificate, or one of these into broker.internal_advertised, and restart the broker",

@@ -126,12 +126,17 @@ fn in_sync_fact(report: &ClusterReport, topic: &TopicState) -> String {
 /// Describes the groups that read a topic, those with the largest lag first.
 fn reader_facts(report: &ClusterReport, topic: TopicId) -> Vec<String> {
     let lag_in_topic = |group: &GroupReport| -> u64 {
-        group.partitions.iter().filter(|it| it.partition.topic == topic).filter_map(|it| it.lag()).sum()
+        group
+            .partitions
+            .iter()
+            .filter(|partition| partition.partition.topic == topic)
+            .filter_map(|partition| partition.lag())
+            .sum()
     };
     let mut readers: Vec<(u64, &GroupReport)> = report
         .groups
         .iter()
-        .filter(|group| group.partitions.iter().any(|it| it.partition.topic == topic))
+        .filter(|group| group.partitions.iter().any(|partition| partition.partition.topic == topic))
         .map(|group| (lag_in_topic(group), group))
         .collect();
     if readers.is_empty() {

@@ -56,7 +56,7 @@ impl GroupReport {
     }
 
     pub fn topics(&self) -> BTreeSet<TopicId> {
-        self.partitions.iter().map(|it| it.partition.topic).collect()
+        self.partitions.iter().map(|partition| partition.partition.topic).collect()
     }
 
     /// Returns the number of records that producers write in a second to the topics that the group reads.

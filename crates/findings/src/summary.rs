@@ -71,7 +71,7 @@ fn brokers_of(topic: &TopicName, report: &ClusterReport) -> BTreeSet<BrokerId> {
 
 /// Returns the topics that the group depends on.
 fn topics_of(group: &GroupId, report: &ClusterReport) -> BTreeSet<TopicName> {
-    let read = report.groups.iter().filter(|it| it.group == *group).flat_map(|it| it.topics());
+    let read = report.groups.iter().filter(|other| other.group == *group).flat_map(|group| group.topics());
     let names = read.filter_map(|topic| Some(report.image.topic(topic)?.name.clone()));
     names.chain(TopicName::new(GROUPS_TOPIC)).collect()
 }

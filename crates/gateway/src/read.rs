@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn responses_are_cut_by_bytes_and_a_large_record_goes_alone() {
         let records = vec![record(0, 100), record(1, 100), record(2, 5000), record(3, 100), record(4, 900)];
-        let offsets = |response: &v1::ReadResponse| response.records.iter().map(|it| it.offset).collect::<Vec<_>>();
+        let offsets =
+            |response: &v1::ReadResponse| response.records.iter().map(|record| record.offset).collect::<Vec<_>>();
         let responses: Vec<_> = split_into_responses(records, 1000).iter().map(offsets).collect();
         assert_eq!(responses, [vec![0, 1], vec![2], vec![3], vec![4]]);
         assert!(split_into_responses(Vec::new(), 1000).is_empty());

@@ -94,9 +94,10 @@ impl ThinClient {
     /// have different names, because an id has no slash. Those of anonymous clients are named by their ids alone.
     pub fn publisher_name(&self, publisher_id: &str) -> String {
         let principal = &self.identity.principal;
-        match *principal == Principal::anonymous() {
-            true => publisher_id.to_owned(),
-            false => format!("{principal}/{publisher_id}"),
+        if *principal == Principal::anonymous() {
+            publisher_id.to_owned()
+        } else {
+            format!("{principal}/{publisher_id}")
         }
     }
 }

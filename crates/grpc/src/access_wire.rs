@@ -42,7 +42,7 @@ pub(super) fn credential_changes(
 ) -> Result<Vec<(CredentialChange, Vec<u8>)>, RequestError> {
     let decode = |change: v1::CredentialChange| {
         let mechanism = scram_mechanism(change.mechanism)?;
-        let credential = change.credential.map(|it| scram_credential(mechanism, it)).transpose()?;
+        let credential = change.credential.map(|credential| scram_credential(mechanism, credential)).transpose()?;
         Ok((CredentialChange { user: change.user, mechanism, credential }, change.stored_key_if_unchanged.to_vec()))
     };
     changes.into_iter().map(decode).collect()

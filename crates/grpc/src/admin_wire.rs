@@ -28,12 +28,12 @@ pub(super) fn described_partition(
         Ok(described) => described,
         Err(error) => return v1::PartitionDescription { partition, error: Some(error.into()), ..Default::default() },
     };
-    let replica = |it: DescribedReplica| v1::ReplicaProgress {
-        broker_id: it.broker.get(),
-        acknowledged_offset: it.acknowledged.map_or(-1, Offset::get),
-        durable_offset: it.durable.map(Offset::get),
-        in_sync: it.in_sync,
-        behind_ms: it.behind_ms,
+    let replica = |replica: DescribedReplica| v1::ReplicaProgress {
+        broker_id: replica.broker.get(),
+        acknowledged_offset: replica.acknowledged.map_or(-1, Offset::get),
+        durable_offset: replica.durable.map(Offset::get),
+        in_sync: replica.in_sync,
+        behind_ms: replica.behind_ms,
     };
     v1::PartitionDescription {
         partition,
@@ -55,12 +55,12 @@ pub(super) fn described_partition_from_wire(
     if let Some(error) = it.error {
         return (partition, Err(error.into()));
     }
-    let replica = |it: v1::ReplicaProgress| DescribedReplica {
-        broker: BrokerId::new(it.broker_id),
-        acknowledged: Some(it.acknowledged_offset).filter(|offset| *offset >= 0).map(Offset::new),
-        durable: it.durable_offset.map(Offset::new),
-        in_sync: it.in_sync,
-        behind_ms: it.behind_ms,
+    let replica = |replica: v1::ReplicaProgress| DescribedReplica {
+        broker: BrokerId::new(replica.broker_id),
+        acknowledged: Some(replica.acknowledged_offset).filter(|offset| *offset >= 0).map(Offset::new),
+        durable: replica.durable_offset.map(Offset::new),
+        in_sync: replica.in_sync,
+        behind_ms: replica.behind_ms,
     };
     let described = DescribedPartition {
         leader: BrokerId::new(it.leader),
@@ -83,12 +83,12 @@ pub(super) fn broker_log_dirs(it: BrokerLogDirs) -> v1::BrokerLogDirs {
 }
 
 pub(super) fn log_dir(it: LogDir) -> v1::LogDir {
-    let replica = |it: LogDirReplica| v1::LogDirReplica {
-        topic_id: topic_id_bytes(it.partition.topic),
-        partition: it.partition.partition.get(),
-        size_bytes: it.size_bytes,
-        offset_lag: it.offset_lag,
-        is_future: it.is_future,
+    let replica = |replica: LogDirReplica| v1::LogDirReplica {
+        topic_id: topic_id_bytes(replica.partition.topic),
+        partition: replica.partition.partition.get(),
+        size_bytes: replica.size_bytes,
+        offset_lag: replica.offset_lag,
+        is_future: replica.is_future,
     };
     v1::LogDir {
         path: it.path,
@@ -103,10 +103,10 @@ pub(super) fn log_dir(it: LogDir) -> v1::LogDir {
 }
 
 pub(super) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
-    let replica = |it: v1::LogDirReplica| {
-        let topic = TopicId::from_slice(&it.topic_id)?;
-        let partition = TopicPartition::new(topic, PartitionId::new(it.partition));
-        let v1::LogDirReplica { size_bytes, offset_lag, is_future, .. } = it;
+    let replica = |replica: v1::LogDirReplica| {
+        let topic = TopicId::from_slice(&replica.topic_id)?;
+        let partition = TopicPartition::new(topic, PartitionId::new(replica.partition));
+        let v1::LogDirReplica { size_bytes, offset_lag, is_future, .. } = replica;
         Some(LogDirReplica { partition, size_bytes, offset_lag, is_future })
     };
     LogDir {
@@ -124,7 +124,7 @@ pub(super) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
 pub(super) fn partitions_to_elect(
     partitions: &[v1::PartitionToElect],
 ) -> Result<std::collections::BTreeSet<TopicPartition>, RequestError> {
-    partitions.iter().map(|it| it.topic_partition().map_err(RequestError::from)).collect()
+    partitions.iter().map(|partition| partition.topic_partition().map_err(RequestError::from)).collect()
 }
 
 pub(super) fn partition_elected((tp, outcome): (TopicPartition, ElectionOutcome)) -> v1::PartitionElected {

@@ -108,9 +108,9 @@ impl CoordinatorService {
             caller = caller.acting_for(wire::client_identity(&request.principal, &request.client_host)?);
         }
         let owned = request.owned.map(|owned| wire::partitions(&owned.partitions)).transpose()?;
-        let subscription = |it: GroupSubscription| SubscriptionChange {
-            topics: Some(it.topics.into_iter().collect()),
-            pattern: Some(it.topic_pattern),
+        let subscription = |subscription: GroupSubscription| SubscriptionChange {
+            topics: Some(subscription.topics.into_iter().collect()),
+            pattern: Some(subscription.topic_pattern),
         };
         let timeout = Some(request.rebalance_timeout_ms).filter(|ms| *ms > 0);
         let heartbeat = Heartbeat {

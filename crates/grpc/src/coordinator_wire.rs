@@ -44,10 +44,10 @@ pub(super) fn assignment(partitions: &BTreeSet<TopicPartition>) -> v1::GroupAssi
 
 pub(super) fn member(found: DescribedMember) -> v1::DescribedMember {
     let is_classic = found.opaque.is_some();
-    let (metadata, given) = found.opaque.map(|it| (it.metadata, it.assignment)).unwrap_or_default();
+    let (metadata, given) = found.opaque.map(|opaque| (opaque.metadata, opaque.assignment)).unwrap_or_default();
     v1::DescribedMember {
         member_id: found.member.to_string(),
-        instance_id: found.instance.map(|it| it.to_string()).unwrap_or_default(),
+        instance_id: found.instance.map(|instance| instance.to_string()).unwrap_or_default(),
         client_id: found.client_id,
         client_host: found.client_host,
         rack_id: found.rack.unwrap_or_default(),

@@ -73,7 +73,8 @@ impl Service<http::Request<Body>> for DataService {
             }
             "/highwater.v1.Data/Fetch" => Box::pin(async move {
                 let connection = request.extensions().get::<ConnectionInfo>();
-                let memory = connection.map_or_else(ConnectionMemory::unlimited, |it| Arc::clone(&it.memory));
+                let memory =
+                    connection.map_or_else(ConnectionMemory::unlimited, |connection| Arc::clone(&connection.memory));
                 Ok(vectored::response(fetch_session::fetch(data, caller, memory, messages(request))))
             }),
             "/highwater.v1.Data/ListOffsets" => Box::pin(async move {

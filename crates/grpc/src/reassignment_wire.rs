@@ -8,9 +8,9 @@ use highwater_types::{BrokerId, MoveReason, RequestError, TopicPartition};
 use super::admin_wire::replicas;
 
 pub(super) fn targets(partitions: Vec<v1::PartitionReassignment>) -> Result<ReplicaTargets, RequestError> {
-    let target = |it: v1::PartitionReassignment| {
-        let partition = it.topic_partition().map_err(RequestError::from)?;
-        Ok((partition, it.target.map(replicas)))
+    let target = |reassignment: v1::PartitionReassignment| {
+        let partition = reassignment.topic_partition().map_err(RequestError::from)?;
+        Ok((partition, reassignment.target.map(replicas)))
     };
     partitions.into_iter().map(target).collect()
 }

@@ -68,7 +68,7 @@ where
         Box::pin(async move {
             let (response, spent) = measure_time(response).await;
             let pause = account.charge(spent);
-            response.map(|it| it.map(|body| Body::new(MeasuredBody { body, account, pause })))
+            response.map(|response| response.map(|body| Body::new(MeasuredBody { body, account, pause })))
         })
     }
 }

@@ -88,7 +88,7 @@ async fn measure(mut consumer: Consumer, began: Instant, received: Arc<Mutex<Rec
         };
         let now = Instant::now();
         let mut received = received.lock();
-        for due in records.iter().filter_map(|it| Some(began + read_stamp(it.value.as_deref()?)?)) {
+        for due in records.iter().filter_map(|record| Some(began + read_stamp(record.value.as_deref()?)?)) {
             if received.warm.is_some_and(|warm| due >= warm) {
                 let latency = now.saturating_duration_since(due);
                 received.latency.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));

@@ -117,6 +117,6 @@ async fn read_share(
             read.last_record_at = Some(Instant::now());
         }
         read.records += records.len() as u64;
-        read.bytes += records.iter().map(|it| it.value.as_ref().map_or(0, Bytes::len) as u64).sum::<u64>();
+        read.bytes += records.iter().map(|record| record.value.as_ref().map_or(0, Bytes::len) as u64).sum::<u64>();
     }
 }

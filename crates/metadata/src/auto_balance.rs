@@ -135,7 +135,7 @@ impl AutoBalancer {
         let impossible = moves_without_space(image, disks);
         if !impossible.is_empty() {
             // The balancer ends these moves itself. They do not count as cancelled by an operator.
-            impossible.iter().for_each(|it| _ = self.moving.remove(&it.planned.partition));
+            impossible.iter().for_each(|planned| _ = self.moving.remove(&planned.planned.partition));
             return impossible;
         }
         let more_max = limits.moves_at_once_max.saturating_sub(self.moving.len());
@@ -154,7 +154,7 @@ impl AutoBalancer {
                 return Vec::new();
             }
             let has_new_leaders = has_new_leaders(image, now);
-            let is_traffic_known = !has_new_leaders && self.brokers.iter().all(|it| traffic.get(*it).is_some());
+            let is_traffic_known = !has_new_leaders && self.brokers.iter().all(|broker| traffic.get(*broker).is_some());
             self.waiting = self.plan(image, disks, Some(traffic).filter(|_| is_traffic_known), now);
             if self.waiting.is_empty() {
                 self.rest = Some(Rest { since: now, known, looks_again: has_new_leaders });
@@ -209,7 +209,8 @@ impl AutoBalancer {
     /// Returns whether nothing may move for a reason that lies outside of brokers and partitions.
     fn has_obstacle(&mut self, disks: &ClusterDisks, now: TimestampMs) -> bool {
         let is_paused = self.cancelled_at.is_some_and(|at| is_within(PAUSE_MS, at, now));
-        let unknown: Vec<BrokerId> = self.brokers.iter().copied().filter(|it| disks.get(*it).is_none()).collect();
+        let unknown: Vec<BrokerId> =
+            self.brokers.iter().copied().filter(|broker| disks.get(*broker).is_none()).collect();
         let has_unknown = !unknown.is_empty();
         let since = has_unknown.then(|| self.disks_unknown_since.unwrap_or(now));
         self.disks_unknown_since = since;
@@ -291,9 +292,8 @@ fn is_healthy(image: &ClusterImage, disks: &ClusterDisks, now: TimestampMs, sett
             && !state.recovering
             && state.unusable_replicas().iter().all(has_full_disk)
     };
-    let is_ready = |broker: &BrokerState| match broker.is_active() {
-        true => has_settled(broker),
-        false => image.partitions_of(broker.id).next().is_none(),
+    let is_ready = |broker: &BrokerState| {
+        if broker.is_active() { has_settled(broker) } else { image.partitions_of(broker.id).next().is_none() }
     };
     image.brokers.values().all(is_ready) && image.partitions().all(|(_, state)| is_whole(state))
 }

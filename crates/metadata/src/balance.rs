@@ -312,7 +312,11 @@ impl<'a> Planner<'a> {
     /// Returns the step that moves a replica of a partition from one broker to another.
     fn step(&self, index: usize, from: BrokerId, to: BrokerId, reason: MoveReason) -> PlanStep {
         let replicas = self.partitions[index].replicas.iter();
-        PlanStep { index, replicas: replicas.map(|it| if *it == from { to } else { *it }).collect(), reason }
+        PlanStep {
+            index,
+            replicas: replicas.map(|replica| if *replica == from { to } else { *replica }).collect(),
+            reason,
+        }
     }
 
     /// Returns the replicas of a partition after others have taken the places of leaving brokers. Returns `None` if there

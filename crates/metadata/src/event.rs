@@ -207,9 +207,10 @@ impl EventPartitions {
 
     /// Returns whether the partition may be among these. The answer is exact while all of them are named.
     fn may_include(&self, topic: &TopicName, partition: PartitionId) -> bool {
-        match self.first.len() == self.count as usize {
-            true => self.first.iter().any(|(named, id)| named == topic && *id == partition),
-            false => self.may_concern(topic),
+        if self.first.len() == self.count as usize {
+            self.first.iter().any(|(named, id)| named == topic && *id == partition)
+        } else {
+            self.may_concern(topic)
         }
     }
 }

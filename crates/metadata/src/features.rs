@@ -56,9 +56,12 @@ pub(crate) fn raise_level(
         return Ok(None);
     }
     let brokers = image.brokers.values().filter(|broker| broker.feature_level < level);
-    let brokers = brokers.map(|broker| match broker.fenced {
-        false => format!("broker {}", broker.id),
-        true => format!("broker {0} (fenced; if it is gone: `highwater cluster remove-broker {0}`)", broker.id),
+    let brokers = brokers.map(|broker| {
+        if broker.fenced {
+            format!("broker {0} (fenced; if it is gone: `highwater cluster remove-broker {0}`)", broker.id)
+        } else {
+            format!("broker {}", broker.id)
+        }
     });
     let is_too_old = |id: &&ControllerId| controller_levels.get(id).is_some_and(|stated| *stated < level);
     let controllers = image.controllers.keys().filter(is_too_old).map(|id| format!("controller {id}"));

@@ -102,7 +102,7 @@ pub fn place(
 fn share_leadership(load: &[PlacementBroker], chosen: &mut [usize]) {
     let broker = |position: usize| &load[chosen[position]];
     let was_passed_over =
-        |it: &PlacementBroker| it.active && it.fill == DiskFill::NearlyFull && it.fill > broker(0).fill;
+        |other: &PlacementBroker| other.active && other.fill == DiskFill::NearlyFull && other.fill > broker(0).fill;
     let candidates = (0..chosen.len()).filter(|position| *position == 0 || was_passed_over(broker(*position)));
     let leader = candidates.min_by_key(|position| (broker(*position).topic_leaders, broker(*position).leaders));
     chosen[..=leader.unwrap_or(0)].rotate_right(1);

@@ -65,13 +65,13 @@ impl From<&AclFilter> for v1::AclFilter {
             other => other.code().into(),
         };
         Self {
-            resource_type: filter.resource_type.map_or(0, |it| it.code().into()),
+            resource_type: filter.resource_type.map_or(0, |resource_type| resource_type.code().into()),
             name: filter.name.clone(),
             pattern_type,
             principal: filter.principal.as_ref().map(ToString::to_string),
             host: filter.host.clone(),
-            operation: filter.operation.map_or(0, |it| it.code().into()),
-            permission: filter.permission.map_or(0, |it| it.code().into()),
+            operation: filter.operation.map_or(0, |operation| operation.code().into()),
+            permission: filter.permission.map_or(0, |permission| permission.code().into()),
         }
     }
 }

@@ -144,8 +144,9 @@ fn check_rules_of_record(
     }
     let found = timestamp(header, timestamp_delta).ok_or(RecordProblem::Timestamp)?;
     let (min, max) = limits.timestamps;
-    match found == TimestampMs::NONE || (min <= found && found <= max) {
-        true => Ok(found),
-        false => Err(RecordProblem::TimestampNotAllowed { found, min, max }),
+    if found == TimestampMs::NONE || (min <= found && found <= max) {
+        Ok(found)
+    } else {
+        Err(RecordProblem::TimestampNotAllowed { found, min, max })
     }
 }

@@ -104,7 +104,7 @@ impl<'a> Certificate<'a> {
                     match name.tag {
                         URI => self.uris.push(str::from_utf8(name.content).ok()?),
                         DNS_NAME => self.hosts.extend(str::from_utf8(name.content).map(str::to_owned)),
-                        IP_ADDRESS => self.hosts.extend(parse_address(name.content).map(|it| it.to_string())),
+                        IP_ADDRESS => self.hosts.extend(parse_address(name.content).map(|address| address.to_string())),
                         _ => {}
                     }
                 }

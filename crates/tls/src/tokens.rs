@@ -191,8 +191,8 @@ fn allowed_algorithms(jwk: &Jwk) -> Vec<Algorithm> {
         _ => &[],
     };
     let stated = &jwk.common;
-    let is_for_signatures = stated.public_key_use.as_ref().is_none_or(|it| *it == PublicKeyUse::Signature)
-        && stated.key_operations.as_ref().is_none_or(|it| it.contains(&KeyOperations::Verify));
+    let is_for_signatures = stated.public_key_use.as_ref().is_none_or(|key_use| *key_use == PublicKeyUse::Signature)
+        && stated.key_operations.as_ref().is_none_or(|operation| operation.contains(&KeyOperations::Verify));
     let is_stated = |it: Algorithm| stated.key_algorithm.is_none_or(|stated| stated == KeyAlgorithm::from(it));
     by_type.iter().copied().filter(|it| is_for_signatures && is_stated(*it)).collect()
 }

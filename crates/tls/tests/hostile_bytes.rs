@@ -14,7 +14,7 @@ const CLAIMS: &str = r#"{"iss": "issuer", "aud": "audience", "sub": "admin", "ex
 /// Generates tokens, many of which are valid except for their signature.
 fn forged_token() -> impl Strategy<Value = String> {
     let algorithm = select(&["ES256", "ES384", "RS256", "HS256", "EdDSA", "none", ""][..]);
-    let header = prop_oneof![4 => algorithm.prop_map(|it| format!(r#"{{"alg": "{it}"}}"#)), 1 => ".*"];
+    let header = prop_oneof![4 => algorithm.prop_map(|algorithm| format!(r#"{{"alg": "{algorithm}"}}"#)), 1 => ".*"];
     let claims = prop_oneof![4 => Just(CLAIMS.to_owned()), 1 => ".*"];
     let signature = prop_oneof![Just(vec![0; 64]), vec(any::<u8>(), 64), vec(any::<u8>(), 0..100)];
     (header, claims, signature).prop_map(|(header, claims, signature)| {

@@ -122,9 +122,10 @@ impl Default for TopicConfig {
             timestamp_type: TimestampType::CreateTime,
             timestamp_before_ms_max: None,
             timestamp_after_ms_max: Some(3600 * 1000),
-            unclean_election: match mutation::is_on(Mutation::UncleanUnasked) {
-                true => UncleanElection::Proactive,
-                false => UncleanElection::None,
+            unclean_election: if mutation::is_on(Mutation::UncleanUnasked) {
+                UncleanElection::Proactive
+            } else {
+                UncleanElection::None
             },
         }
     }

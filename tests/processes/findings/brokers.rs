@@ -136,8 +136,10 @@ async fn until_isr_changes(at: &str, count: usize) {
     loop {
         let events = succeeds(at, "events --broker 3 --output json --timeout 30", "");
         let kinds = events.lines().map(|event| json(event)["kind"].clone());
-        let mut changes: Vec<Value> =
-            kinds.skip_while(|kind| kind != "left_isr").filter(|it| it == "left_isr" || it == "joined_isr").collect();
+        let mut changes: Vec<Value> = kinds
+            .skip_while(|kind| kind != "left_isr")
+            .filter(|kind| kind == "left_isr" || kind == "joined_isr")
+            .collect();
         changes.dedup();
         if changes.len() >= count {
             return;

@@ -41,7 +41,7 @@ async fn until(at: &str, what: &str, is_so: impl Fn(&[Value]) -> bool) -> Vec<Va
 /// Waits for a finding that has this code and contains each of the texts, and returns it. A cluster passes through
 /// several states after a fault, so the first finding with the code may describe an earlier one.
 async fn until_found(at: &str, code: &str, texts: &[&str]) -> Value {
-    let is_it = |it: &Value| it["code"] == code && texts.iter().all(|text| it.to_string().contains(text));
+    let is_it = |value: &Value| value["code"] == code && texts.iter().all(|text| value.to_string().contains(text));
     let findings = until(at, &format!("{code} with {texts:?}"), |all| all.iter().any(is_it)).await;
     findings.into_iter().find(is_it).expect("it is there")
 }

@@ -124,22 +124,22 @@ pub(super) fn rows() -> Vec<Row> {
 fn records() -> Vec<Row> {
     let [write, read, describe_topic] = [Write, Read, Describe].map(Requirement::topic);
     vec![
-        grpc!(DataClient.produce, |it| only(produce(&it, "")), first).needs(&[write]),
-        grpc!(DataClient.produce, |it| only(produce(&it, TRANSACTIONAL_ID)), first)
+        grpc!(DataClient.produce, |target| only(produce(&target, "")), first).needs(&[write]),
+        grpc!(DataClient.produce, |target| only(produce(&target, TRANSACTIONAL_ID)), first)
             .needs(&[Requirement::transactional_id(Write), write]),
-        grpc!(DataClient.fetch, |it| only(fetch(&it, 0, 1)), first).needs(&[read]),
-        grpc!(DataClient.list_offsets, |it| {
+        grpc!(DataClient.fetch, |target| only(fetch(&target, 0, 1)), first).needs(&[read]),
+        grpc!(DataClient.list_offsets, |target| {
             let at = Some(list_offsets_partition::At::Latest(true));
-            let partition = message!(ListOffsetsPartition { topic_id: it.id(), at: at });
+            let partition = message!(ListOffsetsPartition { topic_id: target.id(), at: at });
             message!(ListOffsetsRequest { partitions: vec![partition] })
         }).needs(&[describe_topic]),
-        grpc!(DataClient.offsets_for_leader_epoch, |it| {
-            OffsetsForLeaderEpochRequest { partitions: vec![message!(EpochOfPartition { topic_id: it.id() })] }
+        grpc!(DataClient.offsets_for_leader_epoch, |target| {
+            OffsetsForLeaderEpochRequest { partitions: vec![message!(EpochOfPartition { topic_id: target.id() })] }
         }).needs(&[describe_topic]),
-        grpc!(RecordsClient.publish, |it| publish(&it, 1)).needs(&[write]),
-        grpc!(RecordsClient.publish_stream, |it| only(publish(&it, 1)), first).needs(&[write]),
-        grpc!(RecordsClient.read, |it| message!(ReadRequest { topic: it.topic.into() }), first).needs(&[read]),
-        grpc!(RecordsClient.subscribe, |it| only(subscribe(&it)), first)
+        grpc!(RecordsClient.publish, |target| publish(&target, 1)).needs(&[write]),
+        grpc!(RecordsClient.publish_stream, |target| only(publish(&target, 1)), first).needs(&[write]),
+        grpc!(RecordsClient.read, |target| message!(ReadRequest { topic: target.topic.into() }), first).needs(&[read]),
+        grpc!(RecordsClient.subscribe, |target| only(subscribe(&target)), first)
             .needs(&[Requirement(Read, ResourceType::Group, GROUP_WITH_MEMBERS), read]),
     ]
 }
@@ -147,32 +147,32 @@ fn records() -> Vec<Row> {
 #[rustfmt::skip]
 fn topics() -> Vec<Row> {
     let [describe_topic, see_configs, delete, alter] = [Describe, DescribeConfigs, Delete, Alter].map(Requirement::topic);
-    let get = || grpc!(MetadataClient.get_metadata, |it| GetMetadataRequest { topics: vec![it.topic.into()] });
+    let get = || grpc!(MetadataClient.get_metadata, |target| GetMetadataRequest { topics: vec![target.topic.into()] });
     let watch =
-        || grpc!(MetadataClient.watch_metadata, |it| WatchMetadataRequest { topics: vec![it.topic.into()] }, first);
-    let add_partitions = || grpc!(AdminClient.alter_topic, |it| {
-        message!(AlterTopicRequest { name: it.topic.into(), partitions: 2, validate_only: true })
+        || grpc!(MetadataClient.watch_metadata, |target| WatchMetadataRequest { topics: vec![target.topic.into()] }, first);
+    let add_partitions = || grpc!(AdminClient.alter_topic, |target| {
+        message!(AlterTopicRequest { name: target.topic.into(), partitions: 2, validate_only: true })
     });
     vec![
         get().needs(&[describe_topic]),
         get().shows(&[describe_topic], see_configs, RETENTION_MS.1),
         watch().needs(&[describe_topic]),
         watch().shows(&[describe_topic], see_configs, RETENTION_MS.1),
-        grpc!(MetadataClient.get_metadata, |it| GetMetadataRequest::default()).shows(&[], describe_topic, TOPIC),
-        grpc!(AdminClient.create_topic, |it| message!(CreateTopicRequest { name: it.topic.into() }))
+        grpc!(MetadataClient.get_metadata, |target| GetMetadataRequest::default()).shows(&[], describe_topic, TOPIC),
+        grpc!(AdminClient.create_topic, |target| message!(CreateTopicRequest { name: target.topic.into() }))
             .needs(&[Requirement::topic(Create)]),
-        grpc!(AdminClient.delete_topic, |it| message!(DeleteTopicRequest { name: it.topic.into() })).needs(&[delete]),
-        grpc!(AdminClient.delete_topic, |it| message!(DeleteTopicRequest { topic_id: it.id() })).needs(&[delete]),
-        grpc!(AdminClient.delete_records, |it| message!(DeleteRecordsRequest { topic_id: it.id() })).needs(&[delete]),
+        grpc!(AdminClient.delete_topic, |target| message!(DeleteTopicRequest { name: target.topic.into() })).needs(&[delete]),
+        grpc!(AdminClient.delete_topic, |target| message!(DeleteTopicRequest { topic_id: target.id() })).needs(&[delete]),
+        grpc!(AdminClient.delete_records, |target| message!(DeleteRecordsRequest { topic_id: target.id() })).needs(&[delete]),
         add_partitions().needs(&[alter]),
         add_partitions().shows(&[alter], see_configs, RETENTION_MS.1),
-        grpc!(AdminClient.alter_topic, |it| {
+        grpc!(AdminClient.alter_topic, |target| {
             let unset = vec![RETENTION_MS.0.into()];
-            message!(AlterTopicRequest { name: it.topic.into(), unset_configs: unset, validate_only: true })
+            message!(AlterTopicRequest { name: target.topic.into(), unset_configs: unset, validate_only: true })
         }).needs(&[Requirement::topic(AlterConfigs)]),
-        grpc!(AdminClient.describe_topic_configs, |it| DescribeTopicConfigsRequest { name: it.topic.into() })
+        grpc!(AdminClient.describe_topic_configs, |target| DescribeTopicConfigsRequest { name: target.topic.into() })
             .needs(&[see_configs]),
-        grpc!(AdminClient.describe_partitions, |it| message!(DescribePartitionsRequest { topic_id: it.id() }))
+        grpc!(AdminClient.describe_partitions, |target| message!(DescribePartitionsRequest { topic_id: target.id() }))
             .needs(&[describe_topic]),
     ]
 }
@@ -180,65 +180,65 @@ fn topics() -> Vec<Row> {
 #[rustfmt::skip]
 fn groups() -> Vec<Row> {
     let [read, describe_group, delete] = [Read, Describe, Delete].map(Requirement::group);
-    let lag = || grpc!(CoordinatorClient.describe_group_lag, |it| DescribeGroupLagRequest { group_id: GROUP.into() });
+    let lag = || grpc!(CoordinatorClient.describe_group_lag, |target| DescribeGroupLagRequest { group_id: GROUP.into() });
     vec![
-        grpc!(CoordinatorClient.find_coordinator, |it| {
+        grpc!(CoordinatorClient.find_coordinator, |target| {
             FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: GROUP.into() }
         }).needs(&[describe_group]),
-        grpc!(CoordinatorClient.group_heartbeat, |it| {
-            let subscription = Some(message!(GroupSubscription { topics: vec![it.topic.into()] }));
+        grpc!(CoordinatorClient.group_heartbeat, |target| {
+            let subscription = Some(message!(GroupSubscription { topics: vec![target.topic.into()] }));
             let request = message!(GroupHeartbeatRequest { group_id: GROUP.into(), member_id: "m".into() });
             GroupHeartbeatRequest { member_epoch: 5, subscription, ..request }
         }).needs(&[read, Requirement::topic(Describe)]),
-        grpc!(CoordinatorClient.commit_offsets, |it| commit(&it)).needs(&[read, Requirement::topic(Read)]),
-        grpc!(CoordinatorClient.fetch_offsets, |it| {
-            message!(FetchOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&it) })
+        grpc!(CoordinatorClient.commit_offsets, |target| commit(&target)).needs(&[read, Requirement::topic(Read)]),
+        grpc!(CoordinatorClient.fetch_offsets, |target| {
+            message!(FetchOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&target) })
         }).needs(&[describe_group, Requirement::topic(Describe)]),
-        grpc!(CoordinatorClient.delete_offsets, |it| {
-            DeleteOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&it) }
+        grpc!(CoordinatorClient.delete_offsets, |target| {
+            DeleteOffsetsRequest { group_id: GROUP.into(), partitions: partitions(&target) }
         }).needs(&[delete, Requirement::topic(Read)]),
-        grpc!(CoordinatorClient.list_groups, |it| ListGroupsRequest {}).shows(&[], describe_group, GROUP),
-        grpc!(CoordinatorClient.describe_group, |it| DescribeGroupRequest { group_id: GROUP.into() })
+        grpc!(CoordinatorClient.list_groups, |target| ListGroupsRequest {}).shows(&[], describe_group, GROUP),
+        grpc!(CoordinatorClient.describe_group, |target| DescribeGroupRequest { group_id: GROUP.into() })
             .needs(&[describe_group]),
         lag().needs(&[describe_group]),
         lag().shows(&[describe_group], Requirement::topic(Describe), "PartitionLag"),
-        grpc!(CoordinatorClient.delete_group, |it| DeleteGroupRequest { group_id: GROUP.into() }).needs(&[delete]),
+        grpc!(CoordinatorClient.delete_group, |target| DeleteGroupRequest { group_id: GROUP.into() }).needs(&[delete]),
     ]
 }
 
 #[rustfmt::skip]
 fn transactions() -> Vec<Row> {
     let [write, describe_id] = [Write, Describe].map(Requirement::transactional_id);
-    let init_idempotent = || grpc!(CoordinatorClient.init_producer_id, |it| init_producer(""));
+    let init_idempotent = || grpc!(CoordinatorClient.init_producer_id, |target| init_producer(""));
     vec![
-        grpc!(CoordinatorClient.find_coordinator, |it| {
+        grpc!(CoordinatorClient.find_coordinator, |target| {
             FindCoordinatorRequest { kind: CoordinatorKind::Transaction.into(), key: TRANSACTIONAL_ID.into() }
         }).needs(&[describe_id]),
         init_idempotent().needs(&[Requirement::cluster(IdempotentWrite)]),
         init_idempotent().allowed_by(Requirement::topic(Write)),
-        grpc!(CoordinatorClient.init_producer_id, |it| init_producer(TRANSACTIONAL_ID)).needs(&[write]),
-        grpc!(CoordinatorClient.add_partitions_to_transaction, |it| {
+        grpc!(CoordinatorClient.init_producer_id, |target| init_producer(TRANSACTIONAL_ID)).needs(&[write]),
+        grpc!(CoordinatorClient.add_partitions_to_transaction, |target| {
             let id = TRANSACTIONAL_ID.into();
-            message!(AddPartitionsToTransactionRequest { transactional_id: id, partitions: partitions(&it) })
+            message!(AddPartitionsToTransactionRequest { transactional_id: id, partitions: partitions(&target) })
         }).needs(&[write, Requirement::topic(Write)]),
-        grpc!(CoordinatorClient.add_partitions_to_transaction, |it| {
+        grpc!(CoordinatorClient.add_partitions_to_transaction, |target| {
             let id = TRANSACTIONAL_ID.into();
             message!(AddPartitionsToTransactionRequest { transactional_id: id, group_id: GROUP.into() })
         }).needs(&[write, Requirement::group(Read)]),
-        grpc!(CoordinatorClient.commit_offsets_in_transaction, |it| commit_in_transaction(&it).await)
+        grpc!(CoordinatorClient.commit_offsets_in_transaction, |target| commit_in_transaction(&target).await)
             .needs(&[write, Requirement::group(Read), Requirement::topic(Read)]),
-        grpc!(CoordinatorClient.end_transaction, |it| {
+        grpc!(CoordinatorClient.end_transaction, |target| {
             message!(EndTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() })
         }).needs(&[write]),
-        grpc!(CoordinatorClient.list_transactions, |it| ListTransactionsRequest {})
+        grpc!(CoordinatorClient.list_transactions, |target| ListTransactionsRequest {})
             .shows(&[], describe_id, TRANSACTIONAL_ID),
-        grpc!(CoordinatorClient.describe_transaction, |it| {
+        grpc!(CoordinatorClient.describe_transaction, |target| {
             DescribeTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() }
         }).needs(&[describe_id]),
-        grpc!(CoordinatorClient.describe_producers, |it| message!(DescribeProducersRequest { topic_id: it.id() }))
+        grpc!(CoordinatorClient.describe_producers, |target| message!(DescribeProducersRequest { topic_id: target.id() }))
             .needs(&[Requirement::topic(Read)]),
-        grpc!(CoordinatorClient.abort_hanging_transaction, |it| {
-            message!(AbortHangingTransactionRequest { topic_id: it.id() })
+        grpc!(CoordinatorClient.abort_hanging_transaction, |target| {
+            message!(AbortHangingTransactionRequest { topic_id: target.id() })
         }).needs(&[Requirement::cluster(Alter)]),
     ]
 }
@@ -246,39 +246,39 @@ fn transactions() -> Vec<Row> {
 #[rustfmt::skip]
 fn cluster() -> Vec<Row> {
     let describing = [
-        grpc!(AdminClient.check_cluster, |it| CheckClusterRequest {}),
-        grpc!(AdminClient.list_reassignments, |it| ListReassignmentsRequest {}),
-        grpc!(AdminClient.plan_reassignments, |it| PlanReassignmentsRequest::default()),
-        grpc!(AdminClient.describe_log_dirs, |it| DescribeLogDirsRequest::default()),
-        grpc!(AdminClient.describe_acls, |it| DescribeAclsRequest { filter: Some(AclFilter::default()) }),
-        grpc!(AdminClient.describe_users, |it| DescribeUsersRequest {}),
-        grpc!(InsightClient.explain, |it| {
+        grpc!(AdminClient.check_cluster, |target| CheckClusterRequest {}),
+        grpc!(AdminClient.list_reassignments, |target| ListReassignmentsRequest {}),
+        grpc!(AdminClient.plan_reassignments, |target| PlanReassignmentsRequest::default()),
+        grpc!(AdminClient.describe_log_dirs, |target| DescribeLogDirsRequest::default()),
+        grpc!(AdminClient.describe_acls, |target| DescribeAclsRequest { filter: Some(AclFilter::default()) }),
+        grpc!(AdminClient.describe_users, |target| DescribeUsersRequest {}),
+        grpc!(InsightClient.explain, |target| {
             ExplainRequest { subject: Some(explain_request::Subject::Broker(99)) }
         }),
-        grpc!(InsightClient.list_events, |it| ListEventsRequest::default()),
-        grpc!(InsightClient.describe_activity, |it| DescribeActivityRequest {}),
+        grpc!(InsightClient.list_events, |target| ListEventsRequest::default()),
+        grpc!(InsightClient.describe_activity, |target| DescribeActivityRequest {}),
     ];
     let altering = [
-        grpc!(AdminClient.elect_leaders, |it| ElectLeadersRequest::default()),
-        grpc!(AdminClient.reassign_partitions, |it| ReassignPartitionsRequest::default()),
-        grpc!(AdminClient.set_broker_drained, |it| SetBrokerDrainedRequest { broker_id: 1, drained: false }),
-        grpc!(AdminClient.set_data_dir_cordoned, |it| message!(SetDataDirCordonedRequest { broker_id: 99 })),
-        grpc!(AdminClient.unregister_broker, |it| UnregisterBrokerRequest { broker_id: 99 }),
-        grpc!(AdminClient.move_log, |it| message!(MoveLogRequest { broker_id: 99, topic_id: it.id() })),
-        grpc!(AdminClient.add_controller, |it| {
+        grpc!(AdminClient.elect_leaders, |target| ElectLeadersRequest::default()),
+        grpc!(AdminClient.reassign_partitions, |target| ReassignPartitionsRequest::default()),
+        grpc!(AdminClient.set_broker_drained, |target| SetBrokerDrainedRequest { broker_id: 1, drained: false }),
+        grpc!(AdminClient.set_data_dir_cordoned, |target| message!(SetDataDirCordonedRequest { broker_id: 99 })),
+        grpc!(AdminClient.unregister_broker, |target| UnregisterBrokerRequest { broker_id: 99 }),
+        grpc!(AdminClient.move_log, |target| message!(MoveLogRequest { broker_id: 99, topic_id: target.id() })),
+        grpc!(AdminClient.add_controller, |target| {
             // The controller 1 exists at another address, so nothing changes.
             AddControllerRequest { controller_id: 1, endpoint: Some(Endpoint { host: "127.0.0.1".into(), port: 1 }) }
         }),
-        grpc!(AdminClient.remove_controller, |it| RemoveControllerRequest { controller_id: 99 }),
-        grpc!(AdminClient.create_acls, |it| CreateAclsRequest::default()),
-        grpc!(AdminClient.delete_acls, |it| DeleteAclsRequest::default()),
-        grpc!(AdminClient.alter_users, |it| AlterUsersRequest::default()),
+        grpc!(AdminClient.remove_controller, |target| RemoveControllerRequest { controller_id: 99 }),
+        grpc!(AdminClient.create_acls, |target| CreateAclsRequest::default()),
+        grpc!(AdminClient.delete_acls, |target| DeleteAclsRequest::default()),
+        grpc!(AdminClient.alter_users, |target| AlterUsersRequest::default()),
     ];
     let mut rows = vec![
-        grpc!(AdminClient.describe_cluster, |it| DescribeClusterRequest {})
+        grpc!(AdminClient.describe_cluster, |target| DescribeClusterRequest {})
             .shows(&[], Requirement::cluster(Describe), "ControllerInfo"),
-        grpc!(AdminClient.describe_quotas, |it| DescribeQuotasRequest {}).needs(&[Requirement::cluster(DescribeConfigs)]),
-        grpc!(AdminClient.alter_quotas, |it| AlterQuotasRequest::default()).needs(&[Requirement::cluster(AlterConfigs)]),
+        grpc!(AdminClient.describe_quotas, |target| DescribeQuotasRequest {}).needs(&[Requirement::cluster(DescribeConfigs)]),
+        grpc!(AdminClient.alter_quotas, |target| AlterQuotasRequest::default()).needs(&[Requirement::cluster(AlterConfigs)]),
     ];
     rows.extend(describing.map(|request| request.needs(&[Requirement::cluster(Describe)])));
     rows.extend(altering.map(|request| request.needs(&[Requirement::cluster(Alter)])));

@@ -53,38 +53,38 @@ pub(super) fn rows() -> Vec<Row> {
 }
 
 fn records() -> Vec<Row> {
-    let produce = |it: &Target| produce_to(it.topic, it.index, -1, batch(0..1));
-    let produce_by_id = move |it: &Target| {
-        let mut request = produce(it);
-        (request.topic_data[0].name, request.topic_data[0].topic_id) = (name(""), it.uuid());
+    let produce = |target: &Target| produce_to(target.topic, target.index, -1, batch(0..1));
+    let produce_by_id = move |target: &Target| {
+        let mut request = produce(target);
+        (request.topic_data[0].name, request.topic_data[0].topic_id) = (name(""), target.uuid());
         request.topic_data[0].partition_data[0].index = 0;
         request
     };
-    let produce_in_transaction = |it: &Target| {
-        let request = produce_to(it.topic, it.index, -1, in_transaction((4711, 0), 0, 0));
+    let produce_in_transaction = |target: &Target| {
+        let request = produce_to(target.topic, target.index, -1, in_transaction((4711, 0), 0, 0));
         request.with_transactional_id(Some(transactional_id()))
     };
-    let fetch_by_name = |it: &Target| {
-        let mut request = fetch(12, it.uuid(), 0, 0).with_session_epoch(-1);
-        (request.topics[0].topic, request.topics[0].partitions[0].partition) = (name(it.topic), it.index);
+    let fetch_by_name = |target: &Target| {
+        let mut request = fetch(12, target.uuid(), 0, 0).with_session_epoch(-1);
+        (request.topics[0].topic, request.topics[0].partitions[0].partition) = (name(target.topic), target.index);
         request
     };
-    let list_offsets = |it: &Target| {
+    let list_offsets = |target: &Target| {
         use list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-        let partitions = vec![message!(ListOffsetsPartition { partition_index: it.index, timestamp: -1 })];
-        let topic = message!(ListOffsetsTopic { name: name(it.topic), partitions: partitions });
+        let partitions = vec![message!(ListOffsetsPartition { partition_index: target.index, timestamp: -1 })];
+        let topic = message!(ListOffsetsTopic { name: name(target.topic), partitions: partitions });
         message!(ListOffsetsRequest { topics: vec![topic] })
     };
-    let epoch_end = |it: &Target| {
+    let epoch_end = |target: &Target| {
         use offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
-        let partitions = vec![message!(OffsetForLeaderPartition { partition: it.index })];
-        let topic = message!(OffsetForLeaderTopic { topic: name(it.topic), partitions: partitions });
+        let partitions = vec![message!(OffsetForLeaderPartition { partition: target.index })];
+        let topic = message!(OffsetForLeaderTopic { topic: name(target.topic), partitions: partitions });
         message!(OffsetForLeaderEpochRequest { topics: vec![topic] })
     };
-    let delete_records = |it: &Target| {
+    let delete_records = |target: &Target| {
         use delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-        let partitions = vec![message!(DeleteRecordsPartition { partition_index: it.index })];
-        let topic = message!(DeleteRecordsTopic { name: name(it.topic), partitions: partitions });
+        let partitions = vec![message!(DeleteRecordsPartition { partition_index: target.index })];
+        let topic = message!(DeleteRecordsTopic { name: name(target.topic), partitions: partitions });
         message!(DeleteRecordsRequest { topics: vec![topic] })
     };
     vec![
@@ -92,7 +92,7 @@ fn records() -> Vec<Row> {
         kafka(13, produce_by_id).needs(&[Requirement::topic(Write)]),
         kafka(9, produce_in_transaction).needs(&[Requirement::transactional_id(Write), Requirement::topic(Write)]),
         kafka(12, fetch_by_name).needs(&[Requirement::topic(Read)]),
-        kafka(13, |it| fetch(13, it.uuid(), 0, 0).with_session_epoch(-1)).needs(&[Requirement::topic(Read)]),
+        kafka(13, |target| fetch(13, target.uuid(), 0, 0).with_session_epoch(-1)).needs(&[Requirement::topic(Read)]),
         kafka(7, list_offsets).needs(&[Requirement::topic(Describe)]),
         kafka(4, epoch_end).needs(&[Requirement::topic(Describe)]),
         kafka(2, delete_records).needs(&[Requirement::topic(Delete)]),
@@ -103,10 +103,10 @@ fn metadata() -> Vec<Row> {
     use metadata_request::MetadataRequestTopic;
     let describe = Requirement::topic(Describe);
     let of_topic = |topic| message!(MetadataRequest { topics: Some(vec![topic]) });
-    let by_name = move |it: &Target| of_topic(message!(MetadataRequestTopic { name: Some(name(it.topic)) }));
-    let by_id = move |it: &Target| of_topic(message!(MetadataRequestTopic { name: None, topic_id: it.uuid() }));
-    let partitions = |it: &Target| {
-        let topic = message!(describe_topic_partitions_request::TopicRequest { name: name(it.topic) });
+    let by_name = move |target: &Target| of_topic(message!(MetadataRequestTopic { name: Some(name(target.topic)) }));
+    let by_id = move |target: &Target| of_topic(message!(MetadataRequestTopic { name: None, topic_id: target.uuid() }));
+    let partitions = |target: &Target| {
+        let topic = message!(describe_topic_partitions_request::TopicRequest { name: name(target.topic) });
         message!(DescribeTopicPartitionsRequest { topics: vec![topic] })
     };
     vec![
@@ -131,19 +131,20 @@ fn topics() -> Vec<Row> {
         message!(CreateTopicsRequest { topics: topics, validate_only: true, timeout_ms: 30_000 })
     };
     let on_new_topic = |operation: Operation| Requirement(operation, highwater_client::ResourceType::Topic, "new");
-    let delete = |it: &Target| message!(DeleteTopicsRequest { topic_names: vec![name(it.topic)], timeout_ms: 30_000 });
-    let delete_by_id = |it: &Target| {
-        let topic = message!(delete_topics_request::DeleteTopicState { name: None, topic_id: it.uuid() });
+    let delete =
+        |target: &Target| message!(DeleteTopicsRequest { topic_names: vec![name(target.topic)], timeout_ms: 30_000 });
+    let delete_by_id = |target: &Target| {
+        let topic = message!(delete_topics_request::DeleteTopicState { name: None, topic_id: target.uuid() });
         message!(DeleteTopicsRequest { topics: vec![topic], timeout_ms: 30_000 })
     };
-    let add_partitions = |it: &Target| {
-        let topic = message!(create_partitions_request::CreatePartitionsTopic { name: name(it.topic), count: 0 });
+    let add_partitions = |target: &Target| {
+        let topic = message!(create_partitions_request::CreatePartitionsTopic { name: name(target.topic), count: 0 });
         message!(CreatePartitionsRequest { topics: vec![topic], validate_only: true })
     };
     let create_new = move |_: &Target| create("new", 1);
     vec![
         // A request without partitions is invalid. The right is checked before that.
-        kafka(7, move |it| create(it.topic, 0)).needs(&[Requirement::topic(Create)]),
+        kafka(7, move |target| create(target.topic, 0)).needs(&[Requirement::topic(Create)]),
         kafka(3, add_partitions).needs(&[Requirement::topic(Alter)]),
         kafka(7, create_new).shows(&[on_new_topic(Create)], on_new_topic(DescribeConfigs), RETENTION_MS.1),
         kafka(7, create_new).shows(
@@ -161,30 +162,30 @@ fn configs() -> Vec<Row> {
     let mut rows = Vec::new();
     let on_topic: fn(Operation) -> Requirement = Requirement::topic;
     for (kind, permission) in [(TOPIC_CONFIGS, on_topic), (BROKER_CONFIGS, Requirement::cluster)] {
-        let resource = move |it: &Target| text(if kind == TOPIC_CONFIGS { it.topic } else { "1" });
-        let describe = move |it: &Target| {
+        let resource = move |target: &Target| text(if kind == TOPIC_CONFIGS { target.topic } else { "1" });
+        let describe = move |target: &Target| {
             use describe_configs_request::DescribeConfigsResource;
-            let one = message!(DescribeConfigsResource { resource_type: kind, resource_name: resource(it) });
+            let one = message!(DescribeConfigsResource { resource_type: kind, resource_name: resource(target) });
             message!(DescribeConfigsRequest { resources: vec![one] })
         };
         rows.push(kafka(4, describe).needs(&[permission(DescribeConfigs)]));
         // The requests have a valid config, an unknown one, and none.
         for keys in [&[RETENTION_MS.0][..], &["no.such.config"], &[]] {
-            let replace = move |it: &Target| {
+            let replace = move |target: &Target| {
                 use alter_configs_request::{AlterConfigsResource, AlterableConfig};
                 let config = |key: &&str| message!(AlterableConfig { name: text(key), value: Some(text("1000")) });
-                let one = message!(AlterConfigsResource { resource_type: kind, resource_name: resource(it) });
+                let one = message!(AlterConfigsResource { resource_type: kind, resource_name: resource(target) });
                 let resources = vec![one.with_configs(keys.iter().map(config).collect())];
                 message!(AlterConfigsRequest { resources: resources, validate_only: true })
             };
-            let change = move |it: &Target| {
+            let change = move |target: &Target| {
                 use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
                 let config = |key: &&str| message!(AlterableConfig { name: text(key), value: Some(text("1000")) });
-                let one = message!(AlterConfigsResource { resource_type: kind, resource_name: resource(it) });
+                let one = message!(AlterConfigsResource { resource_type: kind, resource_name: resource(target) });
                 let resources = vec![one.with_configs(keys.iter().map(config).collect())];
                 message!(IncrementalAlterConfigsRequest { resources: resources, validate_only: true })
             };
-            rows.extend([kafka(2, replace), kafka(1, change)].map(|it| it.needs(&[permission(AlterConfigs)])));
+            rows.extend([kafka(2, replace), kafka(1, change)].map(|target| target.needs(&[permission(AlterConfigs)])));
         }
     }
     rows
@@ -192,26 +193,28 @@ fn configs() -> Vec<Row> {
 
 fn offsets() -> Vec<Row> {
     use offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics};
-    let commit = |it: &Target| {
+    let commit = |target: &Target| {
         use offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-        let partitions = vec![message!(OffsetCommitRequestPartition { partition_index: it.index })];
-        let topic = message!(OffsetCommitRequestTopic { name: name(it.topic), partitions: partitions });
+        let partitions = vec![message!(OffsetCommitRequestPartition { partition_index: target.index })];
+        let topic = message!(OffsetCommitRequestTopic { name: name(target.topic), partitions: partitions });
         message!(OffsetCommitRequest { group_id: group(), topics: vec![topic] })
     };
-    let fetch = |it: &Target| {
-        let topic = message!(OffsetFetchRequestTopic { name: name(it.topic), partition_indexes: vec![it.index] });
+    let fetch = |target: &Target| {
+        let topic =
+            message!(OffsetFetchRequestTopic { name: name(target.topic), partition_indexes: vec![target.index] });
         message!(OffsetFetchRequest { group_id: group(), topics: Some(vec![topic]) })
     };
-    let fetch_of_groups = |it: &Target| {
-        let topic = message!(OffsetFetchRequestTopics { name: name(it.topic), partition_indexes: vec![it.index] });
+    let fetch_of_groups = |target: &Target| {
+        let topic =
+            message!(OffsetFetchRequestTopics { name: name(target.topic), partition_indexes: vec![target.index] });
         let of_group = message!(OffsetFetchRequestGroup { group_id: group(), topics: Some(vec![topic]) });
         message!(OffsetFetchRequest { groups: vec![of_group] })
     };
     let fetch_all = |_: &Target| message!(OffsetFetchRequest { group_id: group(), topics: None });
-    let delete = |it: &Target| {
+    let delete = |target: &Target| {
         use offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
-        let partitions = vec![message!(OffsetDeleteRequestPartition { partition_index: it.index })];
-        let topic = message!(OffsetDeleteRequestTopic { name: name(it.topic), partitions: partitions });
+        let partitions = vec![message!(OffsetDeleteRequestPartition { partition_index: target.index })];
+        let topic = message!(OffsetDeleteRequestTopic { name: name(target.topic), partitions: partitions });
         message!(OffsetDeleteRequest { group_id: group(), topics: vec![topic] })
     };
     vec![
@@ -231,9 +234,9 @@ fn groups() -> Vec<Row> {
         let request = message!(JoinGroupRequest { group_id: group(), member_id: text("m"), protocols: vec![protocol] });
         request.with_protocol_type(text("consumer")).with_session_timeout_ms(30_000).with_rebalance_timeout_ms(30_000)
     };
-    let heartbeat = |it: &Target| {
+    let heartbeat = |target: &Target| {
         let request = message!(ConsumerGroupHeartbeatRequest { group_id: group(), member_id: text("m") });
-        request.with_member_epoch(5).with_subscribed_topic_names(Some(vec![name(it.topic)]))
+        request.with_member_epoch(5).with_subscribed_topic_names(Some(vec![name(target.topic)]))
     };
     vec![
         kafka(3, |_| message!(FindCoordinatorRequest { key: text(GROUP) })).needs(&[describe]),
@@ -254,28 +257,29 @@ fn groups() -> Vec<Row> {
 fn transactions() -> Vec<Row> {
     let (write, describe) = (Requirement::transactional_id(Write), Requirement::transactional_id(Describe));
     let init = |id| message!(InitProducerIdRequest { transactional_id: id, transaction_timeout_ms: 60_000 });
-    let add_partitions = |it: &Target| {
+    let add_partitions = |target: &Target| {
         use add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-        let topic = message!(AddPartitionsToTxnTopic { name: name(it.topic), partitions: vec![it.index] });
+        let topic = message!(AddPartitionsToTxnTopic { name: name(target.topic), partitions: vec![target.index] });
         let request = message!(AddPartitionsToTxnRequest { v3_and_below_transactional_id: transactional_id() });
         request.with_v3_and_below_topics(vec![topic])
     };
     let add_offsets =
         |_: &Target| message!(AddOffsetsToTxnRequest { transactional_id: transactional_id(), group_id: group() });
-    let commit = |it: &Target| {
+    let commit = |target: &Target| {
         use txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
-        let partitions = vec![message!(TxnOffsetCommitRequestPartition { partition_index: it.index })];
-        let topics = vec![message!(TxnOffsetCommitRequestTopic { name: name(it.topic), partitions: partitions })];
+        let partitions = vec![message!(TxnOffsetCommitRequestPartition { partition_index: target.index })];
+        let topics = vec![message!(TxnOffsetCommitRequestTopic { name: name(target.topic), partitions: partitions })];
         message!(TxnOffsetCommitRequest { transactional_id: transactional_id(), group_id: group(), topics: topics })
     };
-    let producers = |it: &Target| {
+    let producers = |target: &Target| {
         use describe_producers_request::TopicRequest;
-        let topic = message!(TopicRequest { name: name(it.topic), partition_indexes: vec![it.index] });
+        let topic = message!(TopicRequest { name: name(target.topic), partition_indexes: vec![target.index] });
         message!(DescribeProducersRequest { topics: vec![topic] })
     };
-    let abort = |it: &Target| {
+    let abort = |target: &Target| {
         use write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
-        let topic = message!(WritableTxnMarkerTopic { name: name(it.topic), partition_indexes: vec![it.index] });
+        let topic =
+            message!(WritableTxnMarkerTopic { name: name(target.topic), partition_indexes: vec![target.index] });
         message!(WriteTxnMarkersRequest { markers: vec![message!(WritableTxnMarker { topics: vec![topic] })] })
     };
     let describe_one =
@@ -299,20 +303,20 @@ fn transactions() -> Vec<Row> {
 
 fn cluster() -> Vec<Row> {
     let (alter, describe) = (Requirement::cluster(Alter), Requirement::cluster(Describe));
-    let elect = |it: &Target| {
+    let elect = |target: &Target| {
         use elect_leaders_request::TopicPartitions;
-        let topic = message!(TopicPartitions { topic: name(it.topic), partitions: vec![it.index] });
+        let topic = message!(TopicPartitions { topic: name(target.topic), partitions: vec![target.index] });
         message!(ElectLeadersRequest { topic_partitions: Some(vec![topic]) })
     };
-    let reassign = |it: &Target| {
+    let reassign = |target: &Target| {
         use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
-        let partitions = vec![message!(ReassignablePartition { partition_index: it.index, replicas: None })];
-        let topic = message!(ReassignableTopic { name: name(it.topic), partitions: partitions });
+        let partitions = vec![message!(ReassignablePartition { partition_index: target.index, replicas: None })];
+        let topic = message!(ReassignableTopic { name: name(target.topic), partitions: partitions });
         message!(AlterPartitionReassignmentsRequest { topics: vec![topic] })
     };
-    let move_log = |it: &Target| {
+    let move_log = |target: &Target| {
         use alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
-        let topic = message!(AlterReplicaLogDirTopic { name: name(it.topic), partitions: vec![it.index] });
+        let topic = message!(AlterReplicaLogDirTopic { name: name(target.topic), partitions: vec![target.index] });
         let dir = message!(AlterReplicaLogDir { path: text("/nowhere"), topics: vec![topic] });
         message!(AlterReplicaLogDirsRequest { dirs: vec![dir] })
     };

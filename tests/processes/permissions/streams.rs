@@ -91,7 +91,10 @@ async fn check_transaction_without_its_id(guarded: &GuardedCluster) {
     let request = produce(-1, in_transaction((4711, 0), 0, 0));
     let rejected = guarded.target.kafka().await.call(12, &request).await;
     let rejected = &rejected.responses[0].partition_responses[0];
-    assert!(rejected.error_message.as_ref().is_some_and(|it| it.contains("transactional id")), "{rejected:?}");
+    assert!(
+        rejected.error_message.as_ref().is_some_and(|message| message.contains("transactional id")),
+        "{rejected:?}"
+    );
 }
 
 /// A thin client uses up the quotas of its user, which then hold in both protocols.

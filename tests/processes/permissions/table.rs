@@ -175,7 +175,9 @@ async fn all_apis(target: &Target) -> BTreeSet<String> {
     let name = |key: i16| format!("{:?}", ApiKey::try_from(key).expect("a known API"));
     let mut apis: BTreeSet<String> = listed.iter().map(|api| name(api.api_key)).collect();
     let snake_case = |name: &str| {
-        let letter = |it: char| if it.is_uppercase() { format!("_{}", it.to_lowercase()) } else { it.to_string() };
+        let letter = |letter: char| {
+            if letter.is_uppercase() { format!("_{}", letter.to_lowercase()) } else { letter.to_string() }
+        };
         name.chars().map(letter).collect::<String>().split_off(1)
     };
     for file in

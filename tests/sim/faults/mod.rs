@@ -386,7 +386,7 @@ impl Schedule {
     pub fn events(&self, only: Option<&BTreeSet<usize>>) -> Vec<(Duration, usize, Fault)> {
         let chosen = self.chosen(only);
         let mut events: Vec<_> = chosen
-            .flat_map(|(number, episode)| episode.iter().map(move |(at, it)| (*at, number, it.clone())))
+            .flat_map(|(number, episode)| episode.iter().map(move |(at, fault)| (*at, number, fault.clone())))
             .collect();
         events.sort_by_key(|(at, ..)| *at);
         events

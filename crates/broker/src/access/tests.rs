@@ -74,7 +74,7 @@ fn a_rejection_suggests_an_acl_only_if_that_helps() {
     assert!(rejection(Operation::Read).ends_with("acl create --allow User:alice --operation Read --topic t"));
     assert!(rejection(Operation::Delete).ends_with("an ACL denies it; this lists it: highwater acl list --topic t"));
     let remembered = access.client_errors().list(TimestampMs::new(0));
-    let requests: Vec<_> = remembered.iter().map(|it| (&*it.principal, it.requests)).collect();
+    let requests: Vec<_> = remembered.iter().map(|client| (&*client.principal, client.requests)).collect();
     assert_eq!(requests, [("", 1), ("User:alice", 2)]);
     let ClientErrorReport { reason, command, .. } = &remembered[1];
     assert_eq!(format!("{reason}; this lists it: {command}"), rejection(Operation::Delete));

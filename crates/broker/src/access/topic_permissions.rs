@@ -24,10 +24,7 @@ impl TopicPermissions<'_> {
     /// Fails if the caller may not use the topic. Allows topics that do not exist, so that the caller is told that.
     pub fn check(&mut self, topic: TopicId) -> Result<(), RequestError> {
         let Some(image) = &self.image else {
-            return match self.access.applies_to(self.caller) {
-                true => Err(no_metadata()),
-                false => Ok(()),
-            };
+            return if self.access.applies_to(self.caller) { Err(no_metadata()) } else { Ok(()) };
         };
         if self.last == Some(topic) {
             return Ok(());

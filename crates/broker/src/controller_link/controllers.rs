@@ -149,7 +149,8 @@ mod tests {
     fn without_a_quorum_the_missing_controllers_are_unreachable_for_as_long_as_the_others_say() {
         let responses = [Some(response(vec![silent(2, 16_000), silent(3, 5_000)])), None, None];
         let found = find_unreachable(&voters(), false, &responses);
-        let found: Vec<_> = found.iter().map(|it| (it.is_unreachable, it.unreachable_for)).collect();
+        let found: Vec<_> =
+            found.iter().map(|controller| (controller.is_unreachable, controller.unreachable_for)).collect();
         let seconds = |seconds| Some(Duration::from_secs(seconds));
         assert_eq!(found, [(false, None), (true, seconds(16)), (true, seconds(5))]);
     }
@@ -157,12 +158,12 @@ mod tests {
     #[test]
     fn a_controller_that_only_this_broker_does_not_reach_counts_as_reachable() {
         let found = find_unreachable(&voters(), true, &[Some(response(vec![silent(2, 3_000)])), None, None]);
-        assert_eq!(found.iter().map(|it| it.is_unreachable).collect::<Vec<_>>(), [false, true, false]);
+        assert_eq!(found.iter().map(|controller| controller.is_unreachable).collect::<Vec<_>>(), [false, true, false]);
         let all = find_unreachable(
             &voters(),
             true,
             &[Some(response(vec![])), Some(response(vec![])), Some(response(vec![]))],
         );
-        assert!(all.iter().all(|it| !it.is_unreachable), "all is well");
+        assert!(all.iter().all(|controller| !controller.is_unreachable), "all is well");
     }
 }

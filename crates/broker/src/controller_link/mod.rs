@@ -370,9 +370,8 @@ impl ClusterLink {
     /// Reports whether this broker can fetch from a leader that it follows. A leader counts as unreachable only after
     /// some seconds without a stream.
     pub fn set_unreachable(&self, leader: BrokerId, is_unreachable: bool) {
-        let changed = self.shared.report(|report| match is_unreachable {
-            true => report.unreachable.insert(leader),
-            false => report.unreachable.remove(&leader),
+        let changed = self.shared.report(|report| {
+            if is_unreachable { report.unreachable.insert(leader) } else { report.unreachable.remove(&leader) }
         });
         if changed {
             self.shared.wake.notify_one();

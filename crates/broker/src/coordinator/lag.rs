@@ -121,11 +121,11 @@ impl Coordinators {
         let with_log = |(tp, progress): (TopicPartition, PartitionProgress)| {
             (tp, PartitionLag { progress, log: logs.get(&tp).copied(), stuck_at: None })
         };
-        let group_lag = |it: GroupProgress| GroupLag {
-            group: it.group,
-            state: it.state,
-            members: it.members,
-            partitions: it.partitions.into_iter().map(with_log).collect(),
+        let group_lag = |entry: GroupProgress| GroupLag {
+            group: entry.group,
+            state: entry.state,
+            members: entry.members,
+            partitions: entry.partitions.into_iter().map(with_log).collect(),
         };
         let groups: Vec<GroupLag> = groups.into_iter().map(group_lag).collect();
         self.stalls.note(&groups, self.clock.now());

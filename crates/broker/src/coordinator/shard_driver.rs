@@ -372,9 +372,10 @@ impl<S: Shard> LoadedShard<S> {
     fn reject_call<T>(&self, response: Response<T, S::Error>, error: &PartitionError) -> Result<(), MustDiscard> {
         let is_over =
             self.partition.check_leads(self.epoch).is_err() && !mutation::is_on(Mutation::CoordinatorNotFenced);
-        let rejection = match is_over {
-            true => CallError::NotCoordinator { partition: self.partition_id(), leader: self.current_leader() },
-            false => CallError::Unavailable { why: error.to_string() },
+        let rejection = if is_over {
+            CallError::NotCoordinator { partition: self.partition_id(), leader: self.current_leader() }
+        } else {
+            CallError::Unavailable { why: error.to_string() }
         };
         let _ = response.send(Err(rejection));
         if is_over { Err(MustDiscard) } else { Ok(()) }

@@ -129,7 +129,9 @@ pub(crate) async fn sample(observer: &Observer) {
     }
     // The gap of a broker that is down grows. Such samples would hide how fast the broker copies once it is back.
     let copying = replicas.lagging.iter().filter(|(_, follower)| image.is_active(follower.broker));
-    samples.followers.sample(now, copying.map(|(tp, it)| ((*tp, it.broker), it.missing_records)));
+    samples.followers.sample(now, copying.map(|(tp, follower)| ((*tp, follower.broker), follower.missing_records)));
     let transactions = replicas.transactions.iter();
-    samples.transactions.sample(now, transactions.map(|(tp, it)| ((*tp, it.first_offset), it.held_records)));
+    samples
+        .transactions
+        .sample(now, transactions.map(|(tp, transaction)| ((*tp, transaction.first_offset), transaction.held_records)));
 }

@@ -334,9 +334,10 @@ impl AdminRequests {
         let known = image.topic(topic).ok_or_else(|| unknown_id(topic))?;
         let checked = self.access.check_topic(caller, Operation::Describe, known.name.as_str());
         self.access.hide_name(caller, known, checked)?;
-        let wanted: BTreeSet<PartitionId> = match partitions.is_empty() {
-            true => (0..).map(PartitionId::new).take(known.partitions.len()).collect(),
-            false => partitions,
+        let wanted: BTreeSet<PartitionId> = if partitions.is_empty() {
+            (0..).map(PartitionId::new).take(known.partitions.len()).collect()
+        } else {
+            partitions
         };
         let mut described = Vec::with_capacity(wanted.len().min(known.partitions.len()));
         let mut elsewhere: BTreeMap<BrokerId, (HostPort, Vec<PartitionId>)> = BTreeMap::new();
@@ -352,7 +353,9 @@ impl AdminRequests {
         }
         let asked = elsewhere.into_values().map(|(endpoint, partitions)| async move {
             let response = self.others.describe_partitions(&endpoint, topic, partitions.clone()).await;
-            response.unwrap_or_else(|error| partitions.into_iter().map(|it| (it, Err(error.clone()))).collect())
+            response.unwrap_or_else(|error| {
+                partitions.into_iter().map(|partition| (partition, Err(error.clone()))).collect()
+            })
         });
         described.extend(join_all(asked).await.into_iter().flatten());
         described.sort_by_key(|(partition, _)| *partition);

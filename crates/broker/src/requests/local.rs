@@ -43,8 +43,8 @@ impl LocalPartitions for Partitions {
                 let ReplicaSize { bytes, lacks } = partition.replica_size().ok()?;
                 Some(LogDirReplica { partition: *tp, size_bytes: bytes, offset_lag: lacks, is_future: false })
             });
-            let future = self.future_replicas(dir).into_iter().map(|it| {
-                let FutureReplica { partition, size_bytes, offset_lag } = it;
+            let future = self.future_replicas(dir).into_iter().map(|replica| {
+                let FutureReplica { partition, size_bytes, offset_lag } = replica;
                 LogDirReplica { partition, size_bytes, offset_lag, is_future: true }
             });
             LogDir {

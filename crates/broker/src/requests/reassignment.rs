@@ -114,9 +114,12 @@ impl AdminRequests {
         }
         let disks = self.disks(&image).await;
         let is_small = image.partitions().nth(PLANNED_IN_PLACE_MAX).is_none();
-        let plan = move || match leaving.is_empty() {
-            true => ReassignmentPlan { moves: plan_balance(&image, &disks), impossible: Vec::new() },
-            false => plan_removal(&image, &disks, &leaving),
+        let plan = move || {
+            if leaving.is_empty() {
+                ReassignmentPlan { moves: plan_balance(&image, &disks), impossible: Vec::new() }
+            } else {
+                plan_removal(&image, &disks, &leaving)
+            }
         };
         if is_small {
             return Ok(plan());

@@ -184,10 +184,10 @@ impl CoordinatorRequests {
         any_replica: bool,
     ) -> Result<Vec<ProducerDescription>, RequestError> {
         self.access().topics(caller, Operation::Read).check(tp.topic)?;
-        let producers = self.partitions.find(tp).and_then(|partition| match any_replica {
-            true => partition.producers_of_replica(),
-            false => partition.producers(),
-        });
+        let producers = self
+            .partitions
+            .find(tp)
+            .and_then(|partition| if any_replica { partition.producers_of_replica() } else { partition.producers() });
         producers.map_err(|error| partition_error(&error, &self.partitions.image()))
     }
 

@@ -38,7 +38,7 @@ pub(super) fn by_topic(lags: &[GroupLag]) -> BTreeMap<GroupTopic, TopicProgress>
     let mut all = BTreeMap::new();
     for group in lags {
         for (tp, partition) in &group.partitions {
-            let committed = partition.progress.committed.as_ref().map_or(0, |it| it.offset.get());
+            let committed = partition.progress.committed.as_ref().map_or(0, |committed| committed.offset.get());
             let progress = all.entry((group.group.clone(), tp.topic)).or_insert(TopicProgress::NONE);
             progress.add(partition.lag(), u64::try_from(committed).unwrap_or(0));
         }

@@ -148,9 +148,10 @@ impl Delete {
             self.confirm.ask(&self.connect, "This deletes ACLs, and changes who may do what.")?;
         }
         let deleted = self.connect.connect().await?.admin().delete_acls(&filters).await?;
-        match deleted.is_empty() {
-            true => print_line("no ACL fits; nothing was deleted"),
-            false => print_line(describe("deleted", &deleted)),
+        if deleted.is_empty() {
+            print_line("no ACL fits; nothing was deleted")
+        } else {
+            print_line(describe("deleted", &deleted))
         }
     }
 }

@@ -115,9 +115,11 @@ impl Certificates {
     fn nodes_to_sign(&self) -> Vec<(String, Vec<NodeName>, &NodeToSign)> {
         let broker = |node: &NodeToSign| NodeName::Broker(BrokerId::new(node.id));
         let controller = |node: &NodeToSign| NodeName::Controller(ControllerId::new(node.id.into()));
-        let both = self.nodes.iter().map(|it| (format!("node-{}", it.id), vec![broker(it), controller(it)], it));
-        let brokers = self.brokers.iter().map(|it| (format!("broker-{}", it.id), vec![broker(it)], it));
-        let controllers = self.controllers.iter().map(|it| (format!("controller-{}", it.id), vec![controller(it)], it));
+        let both =
+            self.nodes.iter().map(|node| (format!("node-{}", node.id), vec![broker(node), controller(node)], node));
+        let brokers = self.brokers.iter().map(|entry| (format!("broker-{}", entry.id), vec![broker(entry)], entry));
+        let controllers =
+            self.controllers.iter().map(|entry| (format!("controller-{}", entry.id), vec![controller(entry)], entry));
         both.chain(brokers).chain(controllers).collect()
     }
 

@@ -51,7 +51,7 @@ impl Config {
                     print_message(format!("note: ignored {problem}"));
                 }
                 let config = load(Some(&check.config), &check.settings).map_err(Failure::usage)?;
-                if config.security.protocols.0.values().any(|it| it.needs_login())
+                if config.security.protocols.0.values().any(|protocol| protocol.needs_login())
                     && config.security.super_users.is_empty()
                 {
                     print_message("note: security.super_users is empty, so everybody who logs in may do everything");

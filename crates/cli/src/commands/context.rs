@@ -97,9 +97,10 @@ pub struct Use {
 /// Parses the name of a context. It can be used in a shell without quotes.
 fn parse_name(text: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    match text.is_empty() || text.starts_with('-') || !text.chars().all(is_plain) {
-        true => Err("must consist of a-z, A-Z, 0-9, '.', '_' and '-'".to_owned()),
-        false => Ok(text.to_owned()),
+    if text.is_empty() || text.starts_with('-') || !text.chars().all(is_plain) {
+        Err("must consist of a-z, A-Z, 0-9, '.', '_' and '-'".to_owned())
+    } else {
+        Ok(text.to_owned())
     }
 }
 

@@ -136,7 +136,7 @@ impl GroupListRow {
         let mut lags = admin.group_lags().await.unwrap_or_default();
         let row = |group: GroupListing| {
             let lags = lags.remove(&group.group_id);
-            let lag = lags.as_ref().and_then(|lags| lag::total(lags.iter().map(|it| it.lag)));
+            let lag = lags.as_ref().and_then(|lags| lag::total(lags.iter().map(|lag| lag.lag)));
             let partition = |lag: PartitionLag| {
                 let mut row = LagRow::from(lag);
                 // This is an application's own text.

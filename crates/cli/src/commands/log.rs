@@ -181,12 +181,12 @@ impl DumpPrinter {
         let checkpoint = directory.checkpoint;
         if self.is_json() {
             let epochs = directory.epochs.iter().map(|(epoch, start)| json!({"epoch": epoch, "start_offset": start}));
-            let checkpoint = checkpoint.map(|it| {
+            let checkpoint = checkpoint.map(|checkpoint| {
                 json!({
-                    "start_offset": it.start_offset,
-                    "recovery_point": it.recovery_point,
-                    "high_watermark": it.high_watermark,
-                    "closed_at": it.closed_at,
+                    "start_offset": checkpoint.start_offset,
+                    "recovery_point": checkpoint.recovery_point,
+                    "high_watermark": checkpoint.high_watermark,
+                    "closed_at": checkpoint.closed_at,
                 })
             });
             let line = json!({
@@ -367,7 +367,7 @@ fn record_text(record: &Record) -> String {
 }
 
 fn record_json(record: &Record) -> Value {
-    let header = |it: &highwater_record::Header| json!({"name": it.name_str(), "value": json_bytes(it.value.as_ref())});
+    let header = |header: &highwater_record::Header| json!({"name": header.name_str(), "value": json_bytes(header.value.as_ref())});
     json!({
         "kind": "record",
         "offset": record.offset,
@@ -395,8 +395,9 @@ mod tests {
         let mut out = Vec::new();
         let mut counts = DumpCounts::default();
         printer.dump_listed_segments(&segments, &mut out, &mut counts).unwrap();
-        let kinds: Vec<Value> = out.split(|it| *it == b'\n').filter_map(|it| serde_json::from_slice(it).ok()).collect();
-        assert_eq!(kinds.iter().map(|it| &it["kind"]).collect::<Vec<_>>(), ["segment", "gone", "segment"]);
+        let kinds: Vec<Value> =
+            out.split(|it| *it == b'\n').filter_map(|part| serde_json::from_slice(part).ok()).collect();
+        assert_eq!(kinds.iter().map(|kind| &kind["kind"]).collect::<Vec<_>>(), ["segment", "gone", "segment"]);
         assert_eq!((counts.segments, counts.corrupt), (2, 0));
         assert!(printer.dump_segment(&segments[1], &mut out, &mut counts).is_err(), "one that was asked for by name");
     }

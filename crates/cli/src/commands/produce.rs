@@ -233,9 +233,10 @@ impl Produce {
             return failure;
         }
         let is_typed = self.file.is_none() && std::io::stdin().is_terminal();
-        let next = match self.value.is_some() || is_typed {
-            true => String::new(),
-            false => format!("; to go on, give the same input with --from-line {}", ledger.next_line(self.from_line)),
+        let next = if self.value.is_some() || is_typed {
+            String::new()
+        } else {
+            format!("; to go on, give the same input with --from-line {}", ledger.next_line(self.from_line))
         };
         failure.with_note(&format!("{}{next}", ledger.summary()))
     }

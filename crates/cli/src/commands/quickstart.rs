@@ -158,7 +158,10 @@ impl QuickstartRun {
         let since = Instant::now();
         let whole = self.client.metadata_when(|metadata| {
             metadata.topic(&self.topic).is_some_and(|topic| {
-                topic.partitions.iter().all(|it| it.leader.is_some() && it.isr.len() == it.replicas.len())
+                topic
+                    .partitions
+                    .iter()
+                    .all(|partition| partition.leader.is_some() && partition.isr.len() == partition.replicas.len())
             })
         });
         match tokio::time::timeout(STEP_MAX, whole).await {
@@ -173,6 +176,6 @@ impl QuickstartRun {
     fn leaders(&self) -> Vec<(u32, Option<BrokerId>)> {
         let metadata = self.client.metadata();
         let topic = metadata.topic(&self.topic);
-        topic.map(|it| it.partitions.iter().map(|p| (p.id.get(), p.leader)).collect()).unwrap_or_default()
+        topic.map(|topic| topic.partitions.iter().map(|p| (p.id.get(), p.leader)).collect()).unwrap_or_default()
     }
 }

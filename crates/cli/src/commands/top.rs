@@ -82,9 +82,10 @@ impl Top {
             // An error at the first attempt ends the command, before the screen is cleared.
             let view = fetch(&admin).await?;
             let is_live = io::stdout().is_terminal() && !self.once && self.output.output == OutputFormat::Table;
-            match is_live {
-                true => show_live(&admin, view, self.sort).await,
-                false => self.output.print(&view.sorted(self.sort), ClusterView::to_text),
+            if is_live {
+                show_live(&admin, view, self.sort).await
+            } else {
+                self.output.print(&view.sorted(self.sort), ClusterView::to_text)
             }
         })
     }

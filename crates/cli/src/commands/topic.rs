@@ -283,7 +283,7 @@ impl Create {
             format!("topic {} {done}: {partitions} partition(s) of {replicas} replica(s)", it.topic.name)
         };
         let text = created.iter().map(words).collect::<Vec<_>>().join("\n");
-        let topics: Vec<TopicOut> = created.into_iter().map(|it| it.topic).collect();
+        let topics: Vec<TopicOut> = created.into_iter().map(|created| created.topic).collect();
         match &topics[..] {
             [] => {}
             [topic] if self.names.len() == 1 => self.output.print(topic, |_| text)?,
@@ -296,7 +296,7 @@ impl Create {
         let mut topic = if self.assignment.is_empty() {
             NewTopic::new(name, self.partitions.unwrap_or(0), self.replication_factor.unwrap_or(0))
         } else {
-            NewTopic::with_assignments(name, self.assignment.iter().map(|it| it.0.clone()).collect())
+            NewTopic::with_assignments(name, self.assignment.iter().map(|assignment| assignment.0.clone()).collect())
         };
         for (name, value) in &self.configs {
             topic = topic.config(name, value);
@@ -324,11 +324,11 @@ impl Describe {
 async fn fetch_topic(admin: &Admin, name: &str) -> Result<TopicOut, AdminError> {
     let mut topic = TopicOut::from_metadata(&admin.describe_topic(name).await?);
     topic.add_descriptions(admin.describe_partitions(name).await?);
-    let config = |it: highwater_client::TopicConfigEntry| ConfigOut {
-        name: it.key,
-        value: it.value,
-        overridden: it.overridden,
-        help: it.help,
+    let config = |entry: highwater_client::TopicConfigEntry| ConfigOut {
+        name: entry.key,
+        value: entry.value,
+        overridden: entry.overridden,
+        help: entry.help,
     };
     match admin.describe_topic_configs(name).await {
         Ok(configs) => topic.configs = configs.into_iter().map(config).collect(),

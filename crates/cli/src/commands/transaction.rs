@@ -243,8 +243,9 @@ impl Abort {
         confirm.ask(&connect, &format!("This discards an open transaction in topic {topic}."))?;
         let admin = connect.connect().await?.admin();
         let found = admin.find_hanging_transactions(Some(&topic), older_than).await?;
-        let is_it =
-            |it: &&HangingTransaction| it.partition.get() == partition && it.producer.producer_id.get() == producer_id;
+        let is_it = |transaction: &&HangingTransaction| {
+            transaction.partition.get() == partition && transaction.producer.producer_id.get() == producer_id
+        };
         let Some(hanging) = found.iter().find(is_it) else {
             return Err(Failure::failed(format!(
                 "no transaction of producer {producer_id} hangs in {topic}/{partition}; `highwater transaction \

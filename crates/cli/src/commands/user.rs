@@ -158,7 +158,7 @@ struct UserRow {
 
 impl From<UserDescription> for UserRow {
     fn from(user: UserDescription) -> Self {
-        Self { name: user.name, mechanisms: user.mechanisms.into_iter().map(|it| it.as_str()).collect() }
+        Self { name: user.name, mechanisms: user.mechanisms.into_iter().map(|mechanism| mechanism.as_str()).collect() }
     }
 }
 
@@ -169,7 +169,7 @@ impl List {
         self.output.print(&rows, |rows| {
             format_table(
                 &["user", "mechanisms"],
-                rows.iter().map(|it| vec![it.name.clone(), join_or_dash(&it.mechanisms)]),
+                rows.iter().map(|row| vec![row.name.clone(), join_or_dash(&row.mechanisms)]),
             )
         })
     }

@@ -78,7 +78,7 @@ impl Admin {
         let what = "list users";
         let users = self.user_infos(what).await?;
         let describe = |user: v1::UserInfo| {
-            let mechanisms = user.mechanisms.iter().map(|it| scram_mechanism(it.mechanism));
+            let mechanisms = user.mechanisms.iter().map(|mechanism| scram_mechanism(mechanism.mechanism));
             let mechanisms = mechanisms.collect::<Result<_, _>>().map_err(|error| unreadable(what, &error))?;
             Ok(UserDescription { name: user.name, mechanisms })
         };

@@ -98,17 +98,17 @@ impl Admin {
 
 impl From<v1::CheckClusterResponse> for ClusterCheck {
     fn from(wire: v1::CheckClusterResponse) -> Self {
-        let controller = |it: v1::ControllerCheck| ControllerCheck {
-            id: ControllerId::new(it.controller_id),
-            is_unreachable: it.is_unreachable,
-            unreachable_for: it.unreachable_ms.map(Duration::from_millis),
+        let controller = |controller: v1::ControllerCheck| ControllerCheck {
+            id: ControllerId::new(controller.controller_id),
+            is_unreachable: controller.is_unreachable,
+            unreachable_for: controller.unreachable_ms.map(Duration::from_millis),
         };
-        let broker = |it: v1::BrokerCheck| BrokerCheck {
-            id: BrokerId::new(it.broker_id),
-            status: broker_status_from_wire(it.status()),
-            status_for: it.status_ms.map(Duration::from_millis),
-            is_drained: it.drained,
-            data_dirs: it.dirs.into_iter().map(DataDirCheck::from).collect(),
+        let broker = |broker: v1::BrokerCheck| BrokerCheck {
+            id: BrokerId::new(broker.broker_id),
+            status: broker_status_from_wire(broker.status()),
+            status_for: broker.status_ms.map(Duration::from_millis),
+            is_drained: broker.drained,
+            data_dirs: broker.dirs.into_iter().map(DataDirCheck::from).collect(),
         };
         Self {
             cluster: wire.cluster.unwrap_or_default().into(),

@@ -149,13 +149,13 @@ fn locations_of_topic(response: v1::DescribeLogDirsResponse, topic: TopicId) -> 
     let mut locations = Vec::new();
     for broker in response.brokers {
         for dir in broker.dirs {
-            let of_topic = dir.replicas.iter().filter(|it| TopicId::from_slice(&it.topic_id) == Some(topic));
-            locations.extend(of_topic.map(|it| ReplicaLocation {
+            let of_topic = dir.replicas.iter().filter(|replica| TopicId::from_slice(&replica.topic_id) == Some(topic));
+            locations.extend(of_topic.map(|topic| ReplicaLocation {
                 broker: BrokerId::new(broker.broker_id),
-                partition: PartitionId::new(it.partition),
+                partition: PartitionId::new(topic.partition),
                 data_dir: PathBuf::from(&dir.path),
-                size_bytes: it.size_bytes,
-                is_future: it.is_future,
+                size_bytes: topic.size_bytes,
+                is_future: topic.is_future,
             }));
         }
     }

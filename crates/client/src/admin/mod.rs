@@ -366,9 +366,12 @@ impl Admin {
             may_be_applied.fetch_or(!is_not_applied(error), Ordering::Relaxed);
             true
         };
-        self.call(what, send, may_retry).await.map_err(|error| match may_be_applied.load(Ordering::Relaxed) {
-            true => AdminError { outcome: Outcome::Unknown, ..error },
-            false => error,
+        self.call(what, send, may_retry).await.map_err(|error| {
+            if may_be_applied.load(Ordering::Relaxed) {
+                AdminError { outcome: Outcome::Unknown, ..error }
+            } else {
+                error
+            }
         })
     }
 

@@ -96,11 +96,12 @@ impl Admin {
         is_planned: bool,
     ) -> Result<Vec<Result<(), AdminError>>, AdminError> {
         let what = "move replicas";
-        let target = |it: &ReplicaMove| {
-            let replicas = it.to.iter().map(|broker| broker.get()).collect();
+        let target = |replica_move: &ReplicaMove| {
+            let replicas = replica_move.to.iter().map(|broker| broker.get()).collect();
             let planned_from =
-                if is_planned { it.from.iter().map(|broker| broker.get()).collect() } else { Vec::new() };
-            let unconditional = reassignment(it.partition, Some(v1::ReplicaAssignment { replicas }), it.reason);
+                if is_planned { replica_move.from.iter().map(|broker| broker.get()).collect() } else { Vec::new() };
+            let unconditional =
+                reassignment(replica_move.partition, Some(v1::ReplicaAssignment { replicas }), replica_move.reason);
             v1::PartitionReassignment { planned_from, ..unconditional }
         };
         let request = reassign_request(moves.iter().map(target).collect());
@@ -115,7 +116,12 @@ impl Admin {
     /// accepted.
     pub async fn cancel_moves(&self, moving: &[MovingPartition]) -> Result<Vec<Result<(), AdminError>>, AdminError> {
         let what = "cancel moves of replicas";
-        let request = reassign_request(moving.iter().map(|it| reassignment(it.partition, None, it.reason)).collect());
+        let request = reassign_request(
+            moving
+                .iter()
+                .map(|moving_partition| reassignment(moving_partition.partition, None, moving_partition.reason))
+                .collect(),
+        );
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).reassign_partitions(request).await }
@@ -175,7 +181,8 @@ impl Admin {
                 to: brokers(it.target),
             })
         };
-        let impossible = response.impossible.iter().map(|it| format!("{}-{}", it.topic, it.partition)).collect();
+        let impossible =
+            response.impossible.iter().map(|planned| format!("{}-{}", planned.topic, planned.partition)).collect();
         Ok(MovePlan { moves: response.moves.into_iter().map(planned).collect::<Result<_, AdminError>>()?, impossible })
     }
 
@@ -216,7 +223,7 @@ fn reassign_request(partitions: Vec<v1::PartitionReassignment>) -> v1::ReassignP
 }
 
 fn results(what: &str, response: &v1::ReassignPartitionsResponse) -> Vec<Result<(), AdminError>> {
-    let result = |it: &v1::PartitionReassigned| match &it.error {
+    let result = |partition: &v1::PartitionReassigned| match &partition.error {
         None => Ok(()),
         Some(error) => Err(AdminError::from_wire(what, error)),
     };

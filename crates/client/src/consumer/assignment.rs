@@ -197,9 +197,10 @@ impl Assignment {
             self.fail_partition(id, |partition| {
                 let topic = partition.topic.to_string();
                 let message = || format!("the topic {topic:?} was deleted, or this user may no longer see it");
-                match recreated {
-                    true => ConsumeError::TopicRecreated { topic },
-                    false => ConsumeError::UnknownTopic { message: message(), topic },
+                if recreated {
+                    ConsumeError::TopicRecreated { topic }
+                } else {
+                    ConsumeError::UnknownTopic { message: message(), topic }
                 }
             });
         }

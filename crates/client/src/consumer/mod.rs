@@ -120,7 +120,7 @@ impl Consumer {
             let topic = start::find_topic(&self.shared.client, name.as_ref()).await?;
             topics.insert(topic.id, topic);
         }
-        let all = topics.values().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it.id)));
+        let all = topics.values().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition.id)));
         let starts = all.map(|(topic, partition)| StartPoint { topic: Arc::clone(topic), partition, at }).collect();
         self.replace_assignment(starts).await?;
         let mut assignment = self.shared.lock();

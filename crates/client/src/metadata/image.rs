@@ -197,13 +197,15 @@ impl TopicMetadata {
 
     /// Returns the largest number of replicas that a partition has once all moves have ended.
     pub fn replication_factor(&self) -> usize {
-        self.partitions.iter().map(|it| it.target_replicas().len()).max().unwrap_or(0)
+        self.partitions.iter().map(|partition| partition.target_replicas().len()).max().unwrap_or(0)
     }
 
     /// Returns whether the topic is compacted (`cleanup.policy`): it keeps the newest record of each key. Each of its
     /// records needs a key.
     pub fn is_compacted(&self) -> bool {
-        self.configs.get("cleanup.policy").is_some_and(|policies| policies.split(',').any(|it| it.trim() == "compact"))
+        self.configs
+            .get("cleanup.policy")
+            .is_some_and(|policies| policies.split(',').any(|part| part.trim() == "compact"))
     }
 
     /// Returns the size of the largest batch that the topic accepts, in bytes (`max.message.bytes`).

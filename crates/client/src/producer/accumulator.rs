@@ -204,9 +204,10 @@ impl Accumulator {
                 retried.push(batch);
             } else {
                 // The topic is gone: that explains the failure better than the last attempt's error.
-                let (code, message) = match removed && retriable {
-                    true => (ErrorCode::UnknownTopic, TOPIC_DELETED.into()),
-                    false => (failure.code, Arc::clone(&failure.message)),
+                let (code, message) = if removed && retriable {
+                    (ErrorCode::UnknownTopic, TOPIC_DELETED.into())
+                } else {
+                    (failure.code, Arc::clone(&failure.message))
                 };
                 let error = batch.to_error(code, message, failure.outcome);
                 settled.push((batch, Err(error)));

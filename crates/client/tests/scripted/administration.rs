@@ -47,7 +47,7 @@ async fn lag_is_as_the_coordinator_counts_it_with_and_without_a_commit() {
     assert_eq!(lags(soon(admin.group_lag("g")).await.unwrap()), [(0, Some(100), Some(60))]);
     let all = soon(admin.group_lags()).await.unwrap();
     assert_eq!(all["g"], soon(admin.group_lag("g")).await.unwrap());
-    assert_eq!(all["g"][0].committed.as_ref().map(|it| it.committed_at.get()), Some(1000));
+    assert_eq!(all["g"][0].committed.as_ref().map(|committed| committed.committed_at.get()), Some(1000));
 
     let mut member = client.group_consumer(GroupConfig::new("g").auto_commit(false)).unwrap();
     member.subscribe("t");

@@ -59,7 +59,8 @@ fn settings_of(context: &PageContext, report: Option<&BrokerReport>) -> Result<V
 }
 
 fn largest_topics<'a>(report: &BrokerReport, image: &'a ClusterImage) -> Vec<(&'a str, u64)> {
-    let named = report.topics.iter().filter_map(|(id, it)| Some((image.topic(*id)?.name.as_str(), it.replica_bytes)));
+    let named =
+        report.topics.iter().filter_map(|(id, topic)| Some((image.topic(*id)?.name.as_str(), topic.replica_bytes)));
     let mut topics: Vec<(&str, u64)> = named.filter(|(_, bytes)| *bytes > 0).collect();
     topics.sort_by_key(|(_, bytes)| Reverse(*bytes));
     topics.truncate(ROWS);
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn no_setting_that_is_shown_is_a_secret() {
         // The name of a file is no secret.
-        for setting in setting_rows(&BTreeMap::new()).into_iter().filter(|it| !it.name.ends_with("_file")) {
+        for setting in setting_rows(&BTreeMap::new()).into_iter().filter(|row| !row.name.ends_with("_file")) {
             let words = ["password", "secret", "token", "credential"];
             assert!(!words.iter().any(|word| setting.name.contains(word)), "{}", setting.name);
         }

@@ -45,9 +45,10 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
             |subject| matches!(subject, Subject::Group(group) if group.as_str() == id),
         ),
         partitions: partition_rows(&overview, report, &context),
-        topics_to_reset: match may_read(ResourceType::Group, id) {
-            true => topics.filter(|topic| may_read(ResourceType::Topic, topic)).collect(),
-            false => Vec::new(),
+        topics_to_reset: if may_read(ResourceType::Group, id) {
+            topics.filter(|topic| may_read(ResourceType::Topic, topic)).collect()
+        } else {
+            Vec::new()
         },
         is_reset: !context.params.get("reset").is_empty(),
     };

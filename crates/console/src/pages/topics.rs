@@ -35,17 +35,18 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
     let shown = Paging::new(topic.partitions.len(), context.params.get("page")).rows();
     let partitions: BTreeSet<PartitionId> =
         shown.filter_map(|index| u32::try_from(index).ok()).map(PartitionId::new).collect();
-    let described = match partitions.is_empty() {
+    let described = if partitions.is_empty() {
         // An empty list would stand for all partitions.
-        true => Vec::new(),
-        false => context.api().admin.describe_partitions(&context.caller, topic.id, partitions).await?,
+        Vec::new()
+    } else {
+        context.api().admin.describe_partitions(&context.caller, topic.id, partitions).await?
     };
     let readers: Vec<(&GroupReport, &GroupSummary)> = overview
         .report
         .groups
         .iter()
         .zip(&overview.groups)
-        .filter(|(group, _)| group.partitions.iter().any(|it| it.partition.topic == topic.id))
+        .filter(|(group, _)| group.partitions.iter().any(|partition| partition.partition.topic == topic.id))
         .filter(|(group, _)| context.sees_group(group.group.as_str()))
         .collect();
     let next_offsets = next_offsets(readers.iter().map(|(group, _)| *group));
@@ -53,7 +54,10 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
         let readers = next_offsets.get(&TopicPartition::new(topic.id, partition)).cloned().unwrap_or_default();
         Lane {
             partition: partition.get(),
-            move_reason: topic.partition(partition).filter(|it| it.is_moving()).map(|it| it.move_reason),
+            move_reason: topic
+                .partition(partition)
+                .filter(|partition| partition.is_moving())
+                .map(|partition| partition.move_reason),
             offsets: state.map(|state| lane_offsets(&state, readers)).map_err(|error| error.message),
         }
     };

@@ -49,10 +49,8 @@ impl ShownBytes {
         };
         let preview = text.chars().take(PREVIEW_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect();
         let is_json = text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<Value>(text).is_ok();
-        let (kind, laid_out) = match is_json {
-            true => (BytesKind::Json, lay_out_json(text, text_max)),
-            false => (BytesKind::Text, text.to_owned()),
-        };
+        let (kind, laid_out) =
+            if is_json { (BytesKind::Json, lay_out_json(text, text_max)) } else { (BytesKind::Text, text.to_owned()) };
         let end = laid_out.floor_char_boundary(text_max);
         let is_cut = end < laid_out.len();
         Self { kind, preview, text: laid_out[..end].to_owned(), length, is_cut }

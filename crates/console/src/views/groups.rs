@@ -163,7 +163,8 @@ impl GroupView<'_> {
 
 impl ResetView<'_> {
     pub fn render(&self) -> Markup {
-        let offsets: Vec<String> = self.planned.iter().map(|it| format!("{}:{}", it.partition, it.after)).collect();
+        let offsets: Vec<String> =
+            self.planned.iter().map(|reset| format!("{}:{}", reset.partition, reset.after)).collect();
         html! {
             section.intro {
                 (crumbs(&[("Groups", "/groups"), (self.group, &group_link(self.group))]))

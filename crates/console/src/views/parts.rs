@@ -190,7 +190,7 @@ pub fn letter(index: usize) -> char {
 
 /// A chart of the traffic in the last 15 minutes.
 pub fn traffic_plot(points: &[ByteRates]) -> Markup {
-    let top = points.iter().flat_map(|it| [it.bytes_in, it.bytes_out]).fold(1.0, f64::max) * 1.05;
+    let top = points.iter().flat_map(|point| [point.bytes_in, point.bytes_out]).fold(1.0, f64::max) * 1.05;
     let path = |value: fn(&ByteRates) -> f64| -> String {
         let step = PLOT_WIDTH / points.len().saturating_sub(1).max(1) as f64;
         let place = |(index, point): (usize, &ByteRates)| {
@@ -199,7 +199,7 @@ pub fn traffic_plot(points: &[ByteRates]) -> Markup {
         };
         points.iter().enumerate().map(place).collect()
     };
-    let written = path(|it| it.bytes_in);
+    let written = path(|sample| sample.bytes_in);
     let last = points.last().copied().unwrap_or_default();
     html! {
         figure.traffic {
@@ -212,7 +212,7 @@ pub fn traffic_plot(points: &[ByteRates]) -> Markup {
                     aria-label="Traffic of the last 15 minutes" {
                     path.area d={ (written) "L" (PLOT_WIDTH) " " (PLOT_HEIGHT) "L0 " (PLOT_HEIGHT) "Z" } {}
                     path.in d=(written) {}
-                    path.out d=(path(|it| it.bytes_out)) {}
+                    path.out d=(path(|sample| sample.bytes_out)) {}
                     line.grid x1="0" x2=(PLOT_WIDTH) y1=(PLOT_HEIGHT) y2=(PLOT_HEIGHT) {}
                 }
             }

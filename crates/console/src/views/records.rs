@@ -44,8 +44,8 @@ pub struct RecordView {
 
 impl RecordView {
     pub fn new(record: &ConsumerRecord, text_max: usize) -> Self {
-        let header = |it: &highwater_client::Header| {
-            (it.name_str().into_owned(), ShownBytes::new(it.value.as_ref(), LIST_TEXT_MAX.min(text_max)))
+        let header = |header: &highwater_client::Header| {
+            (header.name_str().into_owned(), ShownBytes::new(header.value.as_ref(), LIST_TEXT_MAX.min(text_max)))
         };
         Self {
             topic: record.topic.to_string(),

@@ -248,9 +248,10 @@ impl ActiveTerm {
     fn update_links(&mut self, broker: BrokerId, unreachable: BTreeSet<BrokerId>) {
         let cut: Vec<BrokerId> = unreachable.iter().copied().collect();
         if self.links.set_unreachable(broker, unreachable) {
-            match cut.is_empty() {
-                true => tracing::info!(%broker, "the broker reaches all leaders that it follows again"),
-                false => tracing::warn!(%broker, leaders = ?cut, "the broker can't fetch from leaders that it follows"),
+            if cut.is_empty() {
+                tracing::info!(%broker, "the broker reaches all leaders that it follows again")
+            } else {
+                tracing::warn!(%broker, leaders = ?cut, "the broker can't fetch from leaders that it follows")
             }
         }
         let partitions = self.links.take_cut_off_partitions(&self.image, Instant::now());
@@ -377,10 +378,12 @@ impl ActiveTerm {
         let is_awaited = decided.iter().any(|(proposal, _)| proposal.is_awaited());
         let committed = pauses
             .watch_during(async {
-                match records.is_empty() {
-                    false => self.commit(controller, records, image).await,
-                    true if is_awaited => self.confirm_leadership(controller).await,
-                    true => Ok(()),
+                if !records.is_empty() {
+                    self.commit(controller, records, image).await
+                } else if is_awaited {
+                    self.confirm_leadership(controller).await
+                } else {
+                    Ok(())
                 }
             })
             .await;

@@ -29,9 +29,12 @@ impl Balancing {
         if let Some(why) = self.balancer.obstacle().filter(|found| Some(*found) != obstacle.as_ref()) {
             tracing::warn!(%why, "no replicas move to balance the cluster");
         }
-        moves.iter().for_each(|it| log_move(image, it));
-        let planned = moves.iter().map(|it| it.planned.basis()).collect();
-        let partitions: Vec<_> = moves.into_iter().map(|it| (it.planned.partition, Some(it.planned.to))).collect();
+        moves.iter().for_each(|replica_move| log_move(image, replica_move));
+        let planned = moves.iter().map(|replica_move| replica_move.planned.basis()).collect();
+        let partitions: Vec<_> = moves
+            .into_iter()
+            .map(|replica_move| (replica_move.planned.partition, Some(replica_move.planned.to)))
+            .collect();
         let has_moves = !partitions.is_empty();
         has_moves.then_some(AdminCommand::ReassignPartitions {
             partitions,
@@ -46,10 +49,9 @@ fn log_move(image: &ClusterImage, BalanceMove { planned, reason }: &BalanceMove)
     let topic = image.topic(planned.partition.topic).map_or("", |topic| topic.name.as_str());
     let partition = planned.partition.partition.get();
     let (from, to) = (&planned.from, &planned.to);
-    match planned.copies_records() {
-        true => tracing::info!(topic, partition, ?from, ?to, reason, "moving replicas to balance the cluster"),
-        false => {
-            tracing::info!(topic, partition, ?from, ?to, reason, "changing the preferred leader to balance the cluster")
-        }
+    if planned.copies_records() {
+        tracing::info!(topic, partition, ?from, ?to, reason, "moving replicas to balance the cluster")
+    } else {
+        tracing::info!(topic, partition, ?from, ?to, reason, "changing the preferred leader to balance the cluster")
     }
 }

@@ -146,12 +146,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let bytes = encode(vote).map_err(StorageIOError::write)?;
         let ops = vec![MetaOp::Put(MetaKey::Vote, bytes)];
-        match mutation::is_on(Mutation::VoteNotSynced) {
-            true => self.store.write_lazily(ops),
-            false => {
-                let written = self.store.write(ops).await;
-                written.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
-            }
+        if mutation::is_on(Mutation::VoteNotSynced) {
+            self.store.write_lazily(ops)
+        } else {
+            let written = self.store.write(ops).await;
+            written.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
         }
         self.log().vote = Some(*vote);
         Ok(())
@@ -187,9 +186,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             added.push((entry, bytes.len()));
             ops.push(MetaOp::Put(MetaKey::Log(added[added.len() - 1].0.log_id.index), bytes));
         }
-        match mutation::is_on(Mutation::EntriesNotSynced) {
-            true => self.store.write_lazily(ops),
-            false => self.store.write(ops).await.map_err(|error| write_error(&error))?,
+        if mutation::is_on(Mutation::EntriesNotSynced) {
+            self.store.write_lazily(ops)
+        } else {
+            self.store.write(ops).await.map_err(|error| write_error(&error))?
         }
         self.log().entries.extend(added.into_iter().map(|entry| (entry.0.log_id.index, entry)));
         callback.log_io_completed(Ok(()));

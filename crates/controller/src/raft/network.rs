@@ -160,9 +160,10 @@ impl Peers {
 
     /// Returns the address that `controller` states for itself, if it has stated one.
     pub(crate) fn stated_address(&self, controller: u64) -> Option<ControllerNode> {
-        match controller == self.me {
-            true => Some(self.at.clone()),
-            false => lock(&self.addresses).stated_address(controller).cloned(),
+        if controller == self.me {
+            Some(self.at.clone())
+        } else {
+            lock(&self.addresses).stated_address(controller).cloned()
         }
     }
 
@@ -250,9 +251,10 @@ impl Peers {
         let mut reach = lock(&self.reach);
         let Some(silence) = reach.on_failure(to, now) else { return };
         let image = self.applied.image();
-        let voters = match image.controllers.is_empty() {
-            true => self.configured.clone(),
-            false => image.controllers.keys().map(|id| id.get()).collect(),
+        let voters = if image.controllers.is_empty() {
+            self.configured.clone()
+        } else {
+            image.controllers.keys().map(|id| id.get()).collect()
         };
         let consequence = reach.describe_consequence(&voters, now);
         tracing::warn!(

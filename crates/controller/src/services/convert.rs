@@ -157,7 +157,8 @@ fn disks(message: internal::BrokerDisks) -> Result<BrokerDisks> {
         free_bytes: dir.free_bytes,
         is_full: dir.is_full,
     };
-    let large_replicas = message.large_replicas.into_iter().map(|it| Ok((partition_of(it.partition)?, it.bytes)));
+    let large_replicas =
+        message.large_replicas.into_iter().map(|replica| Ok((partition_of(replica.partition)?, replica.bytes)));
     Ok(BrokerDisks {
         data_dirs: message.data_dirs.iter().map(space).collect(),
         large_replicas: large_replicas.collect::<Result<_>>()?,
@@ -167,7 +168,10 @@ fn disks(message: internal::BrokerDisks) -> Result<BrokerDisks> {
 
 fn traffic(message: internal::BrokerTraffic) -> Result<BrokerTraffic> {
     check_length("traffic.busy_partitions", &message.busy_partitions)?;
-    let busy = message.busy_partitions.into_iter().map(|it| Ok((partition_of(it.partition)?, it.bytes_per_second)));
+    let busy = message
+        .busy_partitions
+        .into_iter()
+        .map(|partition| Ok((partition_of(partition.partition)?, partition.bytes_per_second)));
     Ok(BrokerTraffic { busy_partitions: busy.collect::<Result<_>>()?, other_bytes: message.other_bytes_per_second })
 }
 

@@ -20,9 +20,10 @@ impl MetadataRedirect {
     pub(crate) fn message(&self) -> String {
         let image = self.applied.image();
         let brokers: Vec<String> = image.brokers.values().map(|broker| broker.client_endpoint.to_string()).collect();
-        let brokers = match brokers.is_empty() {
-            true => "no broker is registered yet".to_owned(),
-            false => format!("clients connect to brokers: {}", brokers.join(",")),
+        let brokers = if brokers.is_empty() {
+            "no broker is registered yet".to_owned()
+        } else {
+            format!("clients connect to brokers: {}", brokers.join(","))
         };
         format!("controller {} listens here; {brokers}", self.me)
     }

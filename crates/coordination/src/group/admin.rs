@@ -54,7 +54,7 @@ impl GroupShard {
             assignment: member.assignment(),
             target: group.target_of(id),
             opaque: member.classic.as_ref().map(|classic| OpaqueParts {
-                metadata: classic.protocols.first().map(|it| it.metadata.clone()).unwrap_or_default(),
+                metadata: classic.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default(),
                 assignment: member.encoded_assignment(&self.topics),
             }),
         };
@@ -77,7 +77,7 @@ impl GroupShard {
         if partitions.iter().any(|tp| subscribed.values().any(|wanted| wanted.contains(tp))) {
             return Err(Error::SubscribedToTopic(id.clone()));
         }
-        if let Some(classic) = self.classic.get(id).filter(|it| it.has_members()) {
+        if let Some(classic) = self.classic.get(id).filter(|classic| classic.has_members()) {
             let subscribed = classic.subscribed_topics().ok_or_else(|| Error::NonEmpty(id.clone()))?;
             let is_read = |tp: &TopicPartition| {
                 self.topics.get(tp.topic).is_some_and(|topic| subscribed.contains(topic.name.as_str()))

@@ -78,7 +78,7 @@ impl GroupShard {
             return Err(Error::UnknownMember { group: id, member });
         };
         let next = after.reconcile(&member, &known, request.owned.as_ref());
-        let told = before.members.get(&member).map(|it| (it.epoch, it.assignment()));
+        let told = before.members.get(&member).map(|member| (member.epoch, member.assignment()));
         // The member is told its assignment again if it states another epoch than the present one: the last answer may
         // have been lost.
         let repeats = request.epoch != next.epoch;

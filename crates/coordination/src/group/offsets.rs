@@ -47,10 +47,12 @@ impl GroupShard {
         if found > max {
             return Err(Error::TooLarge { group: id, found, max });
         }
-        let results: Vec<_> = offsets.iter().map(|it| (it.partition, self.check_offset(it))).collect();
+        let results: Vec<_> = offsets.iter().map(|offset| (offset.partition, self.check_offset(offset))).collect();
         let taken = offsets.iter().zip(&results).filter(|(_, (_, result))| result.is_ok());
-        let records = taken.map(|(it, _)| record::offset(&id, &it.partition, Some(&committed_offset(it, now.wall))));
-        let write = Write { transaction_of: transaction.map(|it| it.producer), records: records.collect() };
+        let records =
+            taken.map(|(taken, _)| record::offset(&id, &taken.partition, Some(&committed_offset(taken, now.wall))));
+        let write =
+            Write { transaction_of: transaction.map(|transaction| transaction.producer), records: records.collect() };
         if let Some((member, _)) = member {
             self.extend_classic_session(now, &id, &member);
             self.with_classic_group(now, &id, |operation| operation.on_commit(&member));
@@ -137,7 +139,7 @@ impl ReplayedGroup {
             !known.has(tp)
                 && self.group.members.values().any(|other| !std::sync::Arc::ptr_eq(other, known) && other.has(tp))
         };
-        if offsets.iter().any(|it| is_others(&it.partition)) {
+        if offsets.iter().any(|offset| is_others(&offset.partition)) {
             if known.classic.is_some() {
                 return Err(Error::RebalanceInProgress(id.clone()));
             }
@@ -147,7 +149,7 @@ impl ReplayedGroup {
             let found = *found;
             return Err(Error::FencedEpoch { group, member, current, found });
         }
-        self.check_epoch(id, member, *found, offsets.iter().map(|it| it.partition))
+        self.check_epoch(id, member, *found, offsets.iter().map(|offset| offset.partition))
     }
 
     /// Checks whether `who` may read the offsets of these partitions. `None`: of all partitions.
@@ -240,8 +242,8 @@ impl ReplayedGroup {
         }
         let retention = i64::try_from(config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
         let is_expired = |since: TimestampMs| now.get().saturating_sub(since.get()) > retention;
-        let since = |it: &CommittedOffset| self.group.empty_since.map_or(it.at, |empty| empty.max(it.at));
-        let expired = self.offsets.iter().filter(|(tp, it)| is_expired(since(it)) && !self.is_pending(tp));
+        let since = |offset: &CommittedOffset| self.group.empty_since.map_or(offset.at, |empty| empty.max(offset.at));
+        let expired = self.offsets.iter().filter(|(tp, offset)| is_expired(since(offset)) && !self.is_pending(tp));
         expired.map(|(tp, _)| *tp).collect()
     }
 }

@@ -192,16 +192,16 @@ fn member_key(kind: Kind, group: &GroupId, member: &MemberId) -> Key {
 
 /// Returns the record of a committed offset. `None` is a tombstone.
 pub(super) fn offset(group: &GroupId, tp: &TopicPartition, committed: Option<&CommittedOffset>) -> CoordinatorRecord {
-    let value = committed.map(|it| OffsetValue {
+    let value = committed.map(|committed| OffsetValue {
         version: VERSION,
-        offset: it.offset.get(),
-        leader_epoch: it.leader_epoch.get(),
-        metadata: it.metadata.clone(),
-        at: it.at.get(),
+        offset: committed.offset.get(),
+        leader_epoch: committed.leader_epoch.get(),
+        metadata: committed.metadata.clone(),
+        at: committed.at.get(),
     });
     record(
         &Key { partition: Some(encode_partition(tp, 0)), ..key(Kind::Offset, group) },
-        value.map(|it| it.encode_to_vec()),
+        value.map(|value| value.encode_to_vec()),
     )
 }
 
@@ -223,7 +223,7 @@ fn member_value(member: &Member) -> Vec<u8> {
     };
     let value = MemberValue {
         version: VERSION,
-        instance: member.instance.as_ref().map(|it| it.as_str().to_owned()),
+        instance: member.instance.as_ref().map(|instance| instance.as_str().to_owned()),
         rack: member.rack.clone(),
         client_id: member.client_id.clone(),
         client_host: member.client_host.clone(),
@@ -309,7 +309,7 @@ pub(super) fn parse(
         Kind::Unknown => return Ok(None),
         Kind::Group => {
             let value = found.value.as_deref().map(GroupValue::decode).transpose().map_err(|error| text(&error))?;
-            Change::Group(value.map(|it| (it.epoch, it.empty_since.map(TimestampMs::new))))
+            Change::Group(value.map(|value| (value.epoch, value.empty_since.map(TimestampMs::new))))
         }
         Kind::Member => {
             let value = found.value.as_deref().map(MemberValue::decode).transpose().map_err(|error| text(&error))?;
@@ -317,28 +317,29 @@ pub(super) fn parse(
         }
         Kind::Target => {
             let value = found.value.as_deref().map(TargetValue::decode).transpose().map_err(|error| text(&error))?;
-            let target =
-                value.map(|it| it.partitions.iter().map(parse_partition).collect::<Result<_, String>>()).transpose()?;
+            let target = value
+                .map(|value| value.partitions.iter().map(parse_partition).collect::<Result<_, String>>())
+                .transpose()?;
             Change::Target(member()?, target)
         }
         Kind::Offset => {
             let tp = parse_partition(&key.partition.ok_or("the key of a committed offset has no partition")?)?;
             let value = found.value.as_deref().map(OffsetValue::decode).transpose().map_err(|error| text(&error))?;
-            let committed = value.map(|it| CommittedOffset {
-                offset: Offset::new(it.offset),
-                leader_epoch: LeaderEpoch::new(it.leader_epoch),
-                metadata: it.metadata,
-                at: TimestampMs::new(it.at),
+            let committed = value.map(|value| CommittedOffset {
+                offset: Offset::new(value.offset),
+                leader_epoch: LeaderEpoch::new(value.leader_epoch),
+                metadata: value.metadata,
+                at: TimestampMs::new(value.at),
             });
             Change::Offset(tp, committed)
         }
         Kind::FirstPartitions => {
             let value = found.value.as_deref().map(FirstPartitionsValue::decode).transpose();
             let topics = value.map_err(|error| text(&error))?.unwrap_or_default().topics;
-            let one = |it: TopicCount| {
+            let one = |entry: TopicCount| {
                 let topic =
-                    TopicId::from_slice(&it.topic).ok_or_else(|| "a topic id is not 16 bytes long".to_owned())?;
-                Ok((topic, it.partitions))
+                    TopicId::from_slice(&entry.topic).ok_or_else(|| "a topic id is not 16 bytes long".to_owned())?;
+                Ok((topic, entry.partitions))
             };
             Change::FirstPartitions(topics.into_iter().map(one).collect::<Result<_, String>>()?)
         }
@@ -358,9 +359,9 @@ fn parse_viewer(value: ViewerValue) -> Result<ClientIdentity, String> {
 
 fn parse_member(value: MemberValue, patterns: &mut CompiledPatterns) -> Result<Member, String> {
     let since = |it: &Part| Ok((parse_partition(it)?, MemberEpoch::new(it.since)));
-    let classic = |it: ClassicValue| ClassicMemberSettings {
-        session_timeout: Duration::from_millis(it.session_timeout_ms),
-        protocols: it.protocols.into_iter().map(Into::into).collect(),
+    let classic = |value: ClassicValue| ClassicMemberSettings {
+        session_timeout: Duration::from_millis(value.session_timeout_ms),
+        protocols: value.protocols.into_iter().map(Into::into).collect(),
     };
     let viewer = value.viewer.map(parse_viewer).transpose()?;
     Ok(Member {

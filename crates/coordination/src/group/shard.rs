@@ -145,7 +145,10 @@ impl GroupShard {
     ) -> (R, ClassicEffects) {
         let mut group = self.classic.remove(id).unwrap_or_else(|| {
             let entry = self.groups.get(id);
-            ClassicGroup::new(entry.map_or(0, |it| it.group.epoch), entry.and_then(|it| it.classic.as_ref()))
+            ClassicGroup::new(
+                entry.map_or(0, |entry| entry.group.epoch),
+                entry.and_then(|entry| entry.classic.as_ref()),
+            )
         });
         let mut out = ClassicEffects::default();
         let config = &self.config;

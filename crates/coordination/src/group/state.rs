@@ -108,7 +108,7 @@ impl ReplayedGroup {
     /// finds nothing at position 5.
     pub(super) fn set_offset(&mut self, position: Offset, tp: TopicPartition, committed: Option<CommittedOffset>) {
         self.pending.retain(|_, offsets| {
-            if offsets.get(&tp).is_some_and(|it| it.position < position) {
+            if offsets.get(&tp).is_some_and(|offset| offset.position < position) {
                 offsets.remove(&tp);
             }
             !offsets.is_empty()
@@ -152,16 +152,21 @@ impl Group {
         let settled = |(id, member): (&MemberId, &Arc<Member>)| {
             member.revoking.is_empty() && member.assignment() == self.target_of(id)
         };
-        match self.members.is_empty() {
-            true => "Empty",
-            false if self.members.iter().all(settled) => "Stable",
-            false => "Reconciling",
+        if self.members.is_empty() {
+            "Empty"
+        } else if self.members.iter().all(settled) {
+            "Stable"
+        } else {
+            "Reconciling"
         }
     }
 
     /// Returns the client id and the host of each member.
     pub(super) fn clients(&self) -> BTreeMap<MemberId, (String, String)> {
-        self.members.iter().map(|(id, it)| (id.clone(), (it.client_id.clone(), it.client_host.clone()))).collect()
+        self.members
+            .iter()
+            .map(|(id, member)| (id.clone(), (member.client_id.clone(), member.client_host.clone())))
+            .collect()
     }
 
     /// Returns the member with this id. If an instance id is stated, it must be the member's own.
@@ -172,15 +177,17 @@ impl Group {
         instance: Option<&InstanceId>,
     ) -> Result<&Arc<Member>, Error> {
         let known = self.members.get(member);
-        let Some(instance) = instance.filter(|it| known.is_none_or(|known| known.instance.as_ref() != Some(*it)))
+        let Some(instance) =
+            instance.filter(|instance| known.is_none_or(|known| known.instance.as_ref() != Some(*instance)))
         else {
             return known.ok_or_else(|| Error::UnknownMember { group: id.clone(), member: member.clone() });
         };
         // The instance id belongs to another member now, or never belonged to this one.
         let is_others = self.members.values().any(|other| other.instance.as_ref() == Some(instance));
-        match known.is_some() || is_others {
-            true => Err(Error::FencedInstance { group: id.clone(), instance: instance.clone() }),
-            false => Err(Error::UnknownMember { group: id.clone(), member: member.clone() }),
+        if known.is_some() || is_others {
+            Err(Error::FencedInstance { group: id.clone(), instance: instance.clone() })
+        } else {
+            Err(Error::UnknownMember { group: id.clone(), member: member.clone() })
         }
     }
 
@@ -189,8 +196,8 @@ impl Group {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         self.members
             .values()
-            .filter(|it| !it.assignor.is_empty())
-            .for_each(|it| *votes.entry(&it.assignor).or_default() += 1);
+            .filter(|member| !member.assignor.is_empty())
+            .for_each(|member| *votes.entry(&member.assignor).or_default() += 1);
         let most = votes.into_iter().rev().max_by_key(|(_, count)| *count);
         most.and_then(|(name, _)| Assignor::from_name(name)).unwrap_or_default()
     }
@@ -204,7 +211,7 @@ impl Group {
     fn compute_target(&self, topics: &Topics) -> BTreeMap<MemberId, Arc<BTreeSet<TopicPartition>>> {
         let current: Assignment =
             self.target.iter().map(|(id, target)| (id.clone(), BTreeSet::clone(target))).collect();
-        let racks = self.members.iter().filter_map(|(id, it)| Some((id.clone(), it.rack.clone()?)));
+        let racks = self.members.iter().filter_map(|(id, member)| Some((id.clone(), member.rack.clone()?)));
         let target = self.assignor().assign(&self.subscribed_partitions(topics), &current, &Racks::new(racks, topics));
         target.into_iter().map(|(id, target)| (id, Arc::new(target))).collect()
     }
@@ -222,7 +229,10 @@ impl Group {
     /// count as added later.
     pub(super) fn assign_after_topic_change(&mut self, before: Option<&Topics>, topics: &Topics) {
         let mut targeted: BTreeMap<TopicId, u32> = BTreeMap::new();
-        self.target.values().flat_map(|it| it.iter()).for_each(|tp| *targeted.entry(tp.topic).or_default() += 1);
+        self.target
+            .values()
+            .flat_map(|target| target.iter())
+            .for_each(|tp| *targeted.entry(tp.topic).or_default() += 1);
         let before = before.filter(|before| before.iter().next().is_some());
         self.assign_in_next_epoch(topics, |id| match before {
             Some(before) => before.get(id).map_or(0, TopicInfo::partitions),
@@ -236,7 +246,7 @@ impl Group {
     fn assign_in_next_epoch(&mut self, topics: &Topics, partitions: impl Fn(TopicId) -> u32) {
         self.epoch += 1;
         self.target = self.compute_target(topics);
-        for tp in self.target.values().flat_map(|it| it.iter()) {
+        for tp in self.target.values().flat_map(|target| target.iter()) {
             self.first_partitions.entry(tp.topic).or_insert_with(|| partitions(tp.topic));
         }
         // An empty list means that this broker has no metadata yet, not that all topics were deleted.
@@ -254,7 +264,8 @@ impl Group {
     /// the present one. `before` are the topics that the present target was made for, if they are known.
     pub(super) fn has_better_target(&self, before: Option<&Topics>, topics: &Topics) -> bool {
         let racks = |of: &Topics, id: TopicId| of.get(id).map(|topic| topic.racks.clone());
-        let targeted: BTreeSet<TopicId> = self.target.values().flat_map(|it| it.iter().map(|tp| tp.topic)).collect();
+        let targeted: BTreeSet<TopicId> =
+            self.target.values().flat_map(|target| target.iter().map(|tp| tp.topic)).collect();
         let is_other = |id: &TopicId| before.is_none_or(|before| racks(before, *id) != racks(topics, *id));
         let has_racks = self.members.values().any(|member| member.rack.is_some());
         has_racks && targeted.iter().any(is_other) && self.compute_target(topics) != self.target
@@ -264,7 +275,8 @@ impl Group {
     /// appeared or been deleted.
     pub(super) fn has_other_partitions(&self, topics: &Topics) -> bool {
         let wanted: BTreeSet<TopicPartition> = self.subscribed_partitions(topics).into_values().flatten().collect();
-        let targeted: BTreeSet<TopicPartition> = self.target.values().flat_map(|it| it.iter().copied()).collect();
+        let targeted: BTreeSet<TopicPartition> =
+            self.target.values().flat_map(|target| target.iter().copied()).collect();
         wanted != targeted
     }
 }

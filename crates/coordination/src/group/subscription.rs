@@ -96,7 +96,7 @@ impl CompiledSubscription {
         // Patterns do not match internal topics, which have to be named.
         let by_pattern = |name: &TopicName| {
             !is_internal_topic(name.as_str())
-                && self.matcher.as_ref().is_some_and(|it| it.matches(name.as_str()))
+                && self.matcher.as_ref().is_some_and(|matcher| matcher.matches(name.as_str()))
                 && topics.may_see(self.viewer.as_ref(), name)
         };
         let matches = |name: &TopicName| self.stated.topics.contains(name.as_str()) || by_pattern(name);

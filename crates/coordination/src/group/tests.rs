@@ -540,7 +540,7 @@ fn partitions_added_after_the_group_began_to_read_are_reported_as_added_later() 
         let partitions = Some(all.collect());
         let request = Request::FetchOffsets { group: group(), partitions, require_stable: false, member: None };
         let Ok(Response::Offsets { added_later, .. }) = world.ask(request) else { panic!() };
-        added_later.iter().map(|it| (u128::from_be_bytes(*it.topic.as_bytes()), it.partition.get())).collect()
+        added_later.iter().map(|added| (u128::from_be_bytes(*added.topic.as_bytes()), added.partition.get())).collect()
     };
     grow(&mut world, &[2]);
     let by_pattern = Subscription { topics: BTreeSet::new(), pattern: "topic-.*".to_owned() };
@@ -813,8 +813,8 @@ fn progress_covers_committed_and_held_partitions_and_all_that_an_empty_group_has
     let progress = |world: &mut World, of: Option<GroupId>| match world.ask(Request::DescribeProgress(of)) {
         Ok(Response::Progress(found)) => {
             let all = found.into_iter().flat_map(|group| group.partitions);
-            let one = |(tp, it): (TopicPartition, PartitionProgress)| {
-                (tp, it.committed.map(|it| it.offset.get()), it.member.is_some())
+            let one = |(tp, partition): (TopicPartition, PartitionProgress)| {
+                (tp, partition.committed.map(|committed| committed.offset.get()), partition.member.is_some())
             };
             Ok(all.map(one).collect::<Vec<_>>())
         }
@@ -934,7 +934,7 @@ proptest! {
                             .shard
                             .groups()
                             .get(&group())
-                            .is_some_and(|it| it.group.members.contains_key(&id(client.number)));
+                            .is_some_and(|group| group.group.members.contains_key(&id(client.number)));
                         prop_assert_eq!(taken, known, "exactly the members can commit for their partitions");
                     }
                 }
@@ -949,7 +949,7 @@ proptest! {
             // No two members may believe that they own the same partition. Clients that the coordinator has removed do
             // not count.
             let members: BTreeSet<MemberId> =
-                world.shard.groups().values().flat_map(|it| it.group.members.keys().cloned()).collect();
+                world.shard.groups().values().flat_map(|group| group.group.members.keys().cloned()).collect();
             let mut owners: BTreeMap<TopicPartition, usize> = BTreeMap::new();
             for client in clients.values().filter(|client| members.contains(&id(client.number))) {
                 for tp in &client.owned {

@@ -142,7 +142,7 @@ impl Translator {
         let from = self.position;
         let Some(inside) = self.take_until("}") else { return Ok(None) };
         let (least, most) = inside.split_once(',').unwrap_or((&inside, &inside));
-        let is_count = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+        let is_count = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         if !is_count(least) || !(most.is_empty() || is_count(most)) {
             self.position = from;
             return Ok(None);
@@ -176,7 +176,7 @@ impl Translator {
         if self.starts_with("P<") || self.starts_with("<") {
             self.position += if self.starts_with("P") { 2 } else { 1 };
             let name = self.take_until(">").unwrap_or_default();
-            if name.is_empty() || !name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_') {
+            if name.is_empty() || !name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
                 return Err(syntax_error(start, "this group has no valid name"));
             }
             self.open_groups.push(start);
@@ -189,7 +189,7 @@ impl Translator {
     /// Translates flags: `(?i-s)` sets them for the rest of the group, `(?i-s:` opens a group that has them.
     fn translate_flags(&mut self, start: usize) -> Result<(), PatternError> {
         let from = self.position;
-        while self.peek(0).is_some_and(|it| "imsU-".contains(it)) {
+        while self.peek(0).is_some_and(|letter| "imsU-".contains(letter)) {
             self.position += 1;
         }
         let flags: String = self.input[from..self.position].iter().collect();
@@ -273,10 +273,11 @@ impl Translator {
             rest
         });
         let class = format!(r"\{}{{{name}}}", if is_negated { 'P' } else { 'p' });
-        let is_name = !name.is_empty() && name.chars().all(|it| it.is_ascii_alphabetic() || it == '_');
-        match is_name && regex::Regex::new(&class).is_ok() {
-            true => Ok(class),
-            false => Err(syntax_error(start, format!("there is no character class named {name:?}"))),
+        let is_name = !name.is_empty() && name.chars().all(|letter| letter.is_ascii_alphabetic() || letter == '_');
+        if is_name && regex::Regex::new(&class).is_ok() {
+            Ok(class)
+        } else {
+            Err(syntax_error(start, format!("there is no character class named {name:?}")))
         }
     }
 
@@ -317,7 +318,7 @@ impl Translator {
             self.position += 2;
             digits
         };
-        let is_number = digits.chars().all(|it| it.is_ascii_hexdigit());
+        let is_number = digits.chars().all(|letter| letter.is_ascii_hexdigit());
         u32::from_str_radix(&digits, 16).ok().filter(|_| is_number).and_then(char::from_u32)
     }
 
@@ -366,9 +367,10 @@ impl Translator {
             self.position = position;
             return Ok(None);
         };
-        match POSIX_CLASSES.contains(&name.strip_prefix('^').unwrap_or(&name)) {
-            true => Ok(Some(format!("[:{name}:]"))),
-            false => Err(syntax_error(position, format!("there is no class [:{name}:]"))),
+        if POSIX_CLASSES.contains(&name.strip_prefix('^').unwrap_or(&name)) {
+            Ok(Some(format!("[:{name}:]")))
+        } else {
+            Err(syntax_error(position, format!("there is no class [:{name}:]")))
         }
     }
 
@@ -383,9 +385,10 @@ impl Translator {
         }
         self.position += 1;
         let high = self.parse_class_char(class)?;
-        match low <= high {
-            true => Ok(format!("{}-{}", escaped(low), escaped(high))),
-            false => Err(syntax_error(position, format!("the range {low}-{high} is reversed"))),
+        if low <= high {
+            Ok(format!("{}-{}", escaped(low), escaped(high)))
+        } else {
+            Err(syntax_error(position, format!("the range {low}-{high} is reversed")))
         }
     }
 

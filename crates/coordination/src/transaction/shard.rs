@@ -122,7 +122,7 @@ impl TransactionShard {
     /// Refuses the early additions that have waited for too long.
     fn reject_overdue_additions(&mut self, now: Now, effects: &mut Effects) {
         for (id, additions) in &mut self.early_additions {
-            for it in additions.extract_if(.., |it| it.until <= now.elapsed) {
+            for it in additions.extract_if(.., |addition| addition.until <= now.elapsed) {
                 effects.replies.push((it.request_id, Err(Error::StillCompleting { id: id.clone() })));
             }
         }
@@ -485,7 +485,7 @@ impl Shard for TransactionShard {
     }
 
     fn next_timer(&self) -> Option<Duration> {
-        let additions = self.early_additions.values().flatten().map(|it| it.until);
+        let additions = self.early_additions.values().flatten().map(|addition| addition.until);
         self.timeouts.next().into_iter().chain(self.next_expiry).chain(additions).min()
     }
 

@@ -26,7 +26,11 @@ impl QuorumVoters<'_> {
 
 pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let silent = |is_voter: bool| -> Vec<&ControllerReport> {
-        report.controllers.iter().filter(|it| it.is_unreachable && it.is_voter == is_voter).collect()
+        report
+            .controllers
+            .iter()
+            .filter(|controller| controller.is_unreachable && controller.is_voter == is_voter)
+            .collect()
     };
     let total = report.controllers.iter().filter(|controller| controller.is_voter).count();
     let voters = QuorumVoters { total, needed: total / 2 + 1, unreachable: silent(true) };

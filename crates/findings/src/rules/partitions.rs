@@ -109,7 +109,8 @@ fn unavailable(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     };
     let causes: Causes = affected.partitions.iter().flat_map(why_absent).collect();
     let down = causes.down();
-    let is_one_enough = affected.partitions.iter().all(|it| down.iter().all(|broker| it.state.elr.contains(broker)));
+    let is_one_enough =
+        affected.partitions.iter().all(|partition| down.iter().all(|broker| partition.state.elr.contains(broker)));
     let holders = causes.brokers();
     let why = format!(
         "No broker can serve {}, because {}. Only {} {} all of {} records.",

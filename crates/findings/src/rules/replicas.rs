@@ -177,7 +177,7 @@ fn count_departures(report: &ClusterReport) -> BTreeMap<BrokerId, Departures> {
 fn describe_flapping(report: &ClusterReport, broker: BrokerId, departures: &Departures) -> Finding {
     let slowest = |report: &BrokerReport| report.data_dirs.iter().filter_map(|dir| dir.fsync_p99).max();
     let own = report.brokers.get(&broker).and_then(slowest);
-    let others = report.brokers.iter().filter(|(id, _)| **id != broker).filter_map(|(_, it)| slowest(it)).max();
+    let others = report.brokers.iter().filter(|(id, _)| **id != broker).filter_map(|(_, broker)| slowest(broker)).max();
     let (cause, advice, command) = match own.zip(others) {
         Some((own, others)) if own >= SLOW_FSYNC && own >= others * SLOW_FSYNC_FACTOR => (
             format!(

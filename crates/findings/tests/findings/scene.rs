@@ -133,7 +133,7 @@ pub fn leave_isr(partition: &mut PartitionState, broker: u32, at: TimestampMs) {
     if !partition.isr.contains(&b(broker)) {
         return;
     }
-    partition.isr.retain(|it| *it != b(broker));
+    partition.isr.retain(|id| *id != b(broker));
     if partition.isr.len() < partition.replicas.len().min(2) {
         partition.elr.push(b(broker));
     }

@@ -185,7 +185,7 @@ impl SubscriberSession {
     }
 
     pub fn is_released(&self) -> bool {
-        self.revocation.as_ref().is_none_or(|it| it.is_released)
+        self.revocation.as_ref().is_none_or(|revocation| revocation.is_released)
     }
 
     /// Forgets partitions that are gone. What was sent of them can't be committed any more.

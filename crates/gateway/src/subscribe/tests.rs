@@ -25,13 +25,13 @@ fn records(partition: u32, offsets: std::ops::Range<i64>) -> Vec<ConsumerRecord>
 
 fn deliver(session: &mut SubscriberSession) -> Option<(u64, Vec<(u32, i64)>)> {
     let delivery = session.deliver(1 << 20)?;
-    Some((delivery.delivery_id, delivery.records.iter().map(|it| (it.partition, it.offset)).collect()))
+    Some((delivery.delivery_id, delivery.records.iter().map(|record| (record.partition, record.offset)).collect()))
 }
 
 fn commit(session: &mut SubscriberSession, up_to_delivery: u64) -> Vec<(u32, i64)> {
     let request = v1::SubscribeCommit { up_to_delivery, ..Default::default() };
     let offsets = session.commit(&request).unwrap();
-    offsets.iter().map(|it| (it.partition.get(), it.position.offset.get())).collect()
+    offsets.iter().map(|offset| (offset.partition.get(), offset.position.offset.get())).collect()
 }
 
 fn by_offset(partition: u32, offset: i64) -> v1::SubscribeCommit {

@@ -172,7 +172,7 @@ async fn a_member_is_sent_records_as_far_as_its_credit_goes_and_leaves_after_its
     let change = member.change().await;
     assert_eq!((change.kind(), partitions(&change)), (Kind::Assigned, BTreeSet::from([0])));
     let (last, records) = member.records(10).await;
-    assert_eq!(records.iter().map(|it| it.offset).collect::<Vec<_>>(), (0..10).collect::<Vec<_>>());
+    assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), (0..10).collect::<Vec<_>>());
     let all_so_far = v1::SubscribeCommit { commit_id: 5, up_to_delivery: last, ..Default::default() };
     member.ask(Request::Commit(all_so_far)).await;
     // No record may come before the answer, because the client has no credit left.
@@ -228,7 +228,8 @@ async fn a_client_that_stops_reading_is_removed_from_its_group_and_told_why() {
     let test = TestGateway::new(2).await;
     let first = Request::Join(join(&["t"], 1000, 50));
     let mut one = Member::open_by(RecordsClient::new(test.routes.clone()), first).await;
-    let owned = || test.fake.lock().coordination.groups["g"].members.values().map(|it| it.owned.len()).sum::<usize>();
+    let owned =
+        || test.fake.lock().coordination.groups["g"].members.values().map(|member| member.owned.len()).sum::<usize>();
     until("it has both partitions", || test.members() == 1 && owned() == 2).await;
     let mut two = test.join(1000).await;
     assert_eq!(two.change().await.kind(), Kind::Assigned);
@@ -256,7 +257,7 @@ async fn a_topic_that_is_deleted_does_not_end_the_subscription_to_others() {
         assert_eq!(member.records(1).await.1[0].offset, 100 + round);
     }
     let state = test.fake.lock();
-    let still_read = |request: &v1::FetchRequest| request.partitions.iter().any(|it| it.topic_id == gone);
+    let still_read = |request: &v1::FetchRequest| request.partitions.iter().any(|partition| partition.topic_id == gone);
     let last = state.fetched[asked..].last().expect("further requests");
     assert!(!still_read(&last.1), "the client has heard that the topic is gone");
 }

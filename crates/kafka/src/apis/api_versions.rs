@@ -109,8 +109,9 @@ mod tests {
             let mut out = BytesMut::new();
             response(error::NONE, version).encode(&mut out, version).unwrap();
             let read = ApiVersionsResponse::decode(&mut out.freeze(), version).unwrap();
-            let levels: Vec<_> = read.finalized_features.iter().map(|it| (&*it.name, it.max_version_level)).collect();
-            let firsts: Vec<_> = read.supported_features.iter().map(|it| it.min_version).collect();
+            let levels: Vec<_> =
+                read.finalized_features.iter().map(|feature| (&*feature.name, feature.max_version_level)).collect();
+            let firsts: Vec<_> = read.supported_features.iter().map(|feature| feature.min_version).collect();
             match version {
                 ..3 => assert_eq!((levels.len(), read.finalized_features_epoch), (0, -1)),
                 _ => {

@@ -61,70 +61,70 @@ macro_rules! fields_without_time {
 }
 
 fields_without_time! {
-    SaslHandshakeResponse: |it| once(&mut it.error_code);
-    SaslAuthenticateResponse: |it| once(&mut it.error_code);
-    WriteTxnMarkersResponse: |it| it.markers.iter_mut().flat_map(|it| codes_of!(it.topics.partitions.error_code));
-    DescribeQuorumResponse: |it| once(&mut it.error_code);
+    SaslHandshakeResponse: |response| once(&mut response.error_code);
+    SaslAuthenticateResponse: |response| once(&mut response.error_code);
+    WriteTxnMarkersResponse: |response| response.markers.iter_mut().flat_map(|marker| codes_of!(marker.topics.partitions.error_code));
+    DescribeQuorumResponse: |response| once(&mut response.error_code);
 }
 
 common_fields! {
-    ProduceResponse: |it| codes_of!(it.responses.partition_responses.error_code);
-    ListOffsetsResponse: |it| codes_of!(it.topics.partitions.error_code);
-    MetadataResponse: |it| once(&mut it.error_code)
-        .chain(codes_of!(it.topics.error_code and partitions.error_code));
-    OffsetCommitResponse: |it| codes_of!(it.topics.partitions.error_code);
-    OffsetFetchResponse: |it| once(&mut it.error_code)
-        .chain(codes_of!(it.topics.partitions.error_code))
-        .chain(it.groups.iter_mut().flat_map(|it| {
-            once(&mut it.error_code).chain(codes_of!(it.topics.partitions.error_code))
+    ProduceResponse: |response| codes_of!(response.responses.partition_responses.error_code);
+    ListOffsetsResponse: |response| codes_of!(response.topics.partitions.error_code);
+    MetadataResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.topics.error_code and partitions.error_code));
+    OffsetCommitResponse: |response| codes_of!(response.topics.partitions.error_code);
+    OffsetFetchResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.topics.partitions.error_code))
+        .chain(response.groups.iter_mut().flat_map(|group| {
+            once(&mut group.error_code).chain(codes_of!(group.topics.partitions.error_code))
         }));
-    FindCoordinatorResponse: |it| once(&mut it.error_code).chain(codes_of!(it.coordinators.error_code));
-    JoinGroupResponse: |it| once(&mut it.error_code);
-    HeartbeatResponse: |it| once(&mut it.error_code);
-    LeaveGroupResponse: |it| once(&mut it.error_code).chain(codes_of!(it.members.error_code));
-    SyncGroupResponse: |it| once(&mut it.error_code);
-    DescribeGroupsResponse: |it| codes_of!(it.groups.error_code);
-    ListGroupsResponse: |it| once(&mut it.error_code);
-    ApiVersionsResponse: |it| once(&mut it.error_code);
-    CreateTopicsResponse: |it| codes_of!(it.topics.error_code);
-    DeleteTopicsResponse: |it| codes_of!(it.responses.error_code);
-    DeleteRecordsResponse: |it| codes_of!(it.topics.partitions.error_code);
-    InitProducerIdResponse: |it| once(&mut it.error_code);
-    OffsetForLeaderEpochResponse: |it| codes_of!(it.topics.partitions.error_code);
-    AddPartitionsToTxnResponse: |it| once(&mut it.error_code)
-        .chain(codes_of!(it.results_by_topic_v3_and_below.results_by_partition.partition_error_code))
-        .chain(it.results_by_transaction.iter_mut().flat_map(|it| {
-            codes_of!(it.topic_results.results_by_partition.partition_error_code)
+    FindCoordinatorResponse: |response| once(&mut response.error_code).chain(codes_of!(response.coordinators.error_code));
+    JoinGroupResponse: |response| once(&mut response.error_code);
+    HeartbeatResponse: |response| once(&mut response.error_code);
+    LeaveGroupResponse: |response| once(&mut response.error_code).chain(codes_of!(response.members.error_code));
+    SyncGroupResponse: |response| once(&mut response.error_code);
+    DescribeGroupsResponse: |response| codes_of!(response.groups.error_code);
+    ListGroupsResponse: |response| once(&mut response.error_code);
+    ApiVersionsResponse: |response| once(&mut response.error_code);
+    CreateTopicsResponse: |response| codes_of!(response.topics.error_code);
+    DeleteTopicsResponse: |response| codes_of!(response.responses.error_code);
+    DeleteRecordsResponse: |response| codes_of!(response.topics.partitions.error_code);
+    InitProducerIdResponse: |response| once(&mut response.error_code);
+    OffsetForLeaderEpochResponse: |response| codes_of!(response.topics.partitions.error_code);
+    AddPartitionsToTxnResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.results_by_topic_v3_and_below.results_by_partition.partition_error_code))
+        .chain(response.results_by_transaction.iter_mut().flat_map(|result| {
+            codes_of!(result.topic_results.results_by_partition.partition_error_code)
         }));
-    AddOffsetsToTxnResponse: |it| once(&mut it.error_code);
-    EndTxnResponse: |it| once(&mut it.error_code);
-    TxnOffsetCommitResponse: |it| codes_of!(it.topics.partitions.error_code);
-    DescribeAclsResponse: |it| once(&mut it.error_code);
-    CreateAclsResponse: |it| codes_of!(it.results.error_code);
-    DeleteAclsResponse: |it| codes_of!(it.filter_results.error_code);
-    DescribeConfigsResponse: |it| codes_of!(it.results.error_code);
-    AlterConfigsResponse: |it| codes_of!(it.responses.error_code);
-    AlterReplicaLogDirsResponse: |it| codes_of!(it.results.partitions.error_code);
-    DescribeLogDirsResponse: |it| once(&mut it.error_code).chain(codes_of!(it.results.error_code));
-    CreatePartitionsResponse: |it| codes_of!(it.results.error_code);
-    DeleteGroupsResponse: |it| codes_of!(it.results.error_code);
-    ElectLeadersResponse: |it| once(&mut it.error_code)
-        .chain(codes_of!(it.replica_election_results.partition_result.error_code));
-    IncrementalAlterConfigsResponse: |it| codes_of!(it.responses.error_code);
-    AlterPartitionReassignmentsResponse: |it| once(&mut it.error_code)
-        .chain(codes_of!(it.responses.partitions.error_code));
-    ListPartitionReassignmentsResponse: |it| once(&mut it.error_code);
-    OffsetDeleteResponse: |it| once(&mut it.error_code).chain(codes_of!(it.topics.partitions.error_code));
-    DescribeClientQuotasResponse: |it| once(&mut it.error_code);
-    AlterClientQuotasResponse: |it| codes_of!(it.entries.error_code);
-    DescribeUserScramCredentialsResponse: |it| once(&mut it.error_code).chain(codes_of!(it.results.error_code));
-    AlterUserScramCredentialsResponse: |it| codes_of!(it.results.error_code);
-    DescribeClusterResponse: |it| once(&mut it.error_code);
-    DescribeProducersResponse: |it| codes_of!(it.topics.partitions.error_code);
-    UnregisterBrokerResponse: |it| once(&mut it.error_code);
-    DescribeTransactionsResponse: |it| codes_of!(it.transaction_states.error_code);
-    ListTransactionsResponse: |it| once(&mut it.error_code);
-    ConsumerGroupHeartbeatResponse: |it| once(&mut it.error_code);
-    ConsumerGroupDescribeResponse: |it| codes_of!(it.groups.error_code);
-    DescribeTopicPartitionsResponse: |it| codes_of!(it.topics.error_code and partitions.error_code);
+    AddOffsetsToTxnResponse: |response| once(&mut response.error_code);
+    EndTxnResponse: |response| once(&mut response.error_code);
+    TxnOffsetCommitResponse: |response| codes_of!(response.topics.partitions.error_code);
+    DescribeAclsResponse: |response| once(&mut response.error_code);
+    CreateAclsResponse: |response| codes_of!(response.results.error_code);
+    DeleteAclsResponse: |response| codes_of!(response.filter_results.error_code);
+    DescribeConfigsResponse: |response| codes_of!(response.results.error_code);
+    AlterConfigsResponse: |response| codes_of!(response.responses.error_code);
+    AlterReplicaLogDirsResponse: |response| codes_of!(response.results.partitions.error_code);
+    DescribeLogDirsResponse: |response| once(&mut response.error_code).chain(codes_of!(response.results.error_code));
+    CreatePartitionsResponse: |response| codes_of!(response.results.error_code);
+    DeleteGroupsResponse: |response| codes_of!(response.results.error_code);
+    ElectLeadersResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.replica_election_results.partition_result.error_code));
+    IncrementalAlterConfigsResponse: |response| codes_of!(response.responses.error_code);
+    AlterPartitionReassignmentsResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.responses.partitions.error_code));
+    ListPartitionReassignmentsResponse: |response| once(&mut response.error_code);
+    OffsetDeleteResponse: |response| once(&mut response.error_code).chain(codes_of!(response.topics.partitions.error_code));
+    DescribeClientQuotasResponse: |response| once(&mut response.error_code);
+    AlterClientQuotasResponse: |response| codes_of!(response.entries.error_code);
+    DescribeUserScramCredentialsResponse: |response| once(&mut response.error_code).chain(codes_of!(response.results.error_code));
+    AlterUserScramCredentialsResponse: |response| codes_of!(response.results.error_code);
+    DescribeClusterResponse: |response| once(&mut response.error_code);
+    DescribeProducersResponse: |response| codes_of!(response.topics.partitions.error_code);
+    UnregisterBrokerResponse: |response| once(&mut response.error_code);
+    DescribeTransactionsResponse: |response| codes_of!(response.transaction_states.error_code);
+    ListTransactionsResponse: |response| once(&mut response.error_code);
+    ConsumerGroupHeartbeatResponse: |response| once(&mut response.error_code);
+    ConsumerGroupDescribeResponse: |response| codes_of!(response.groups.error_code);
+    DescribeTopicPartitionsResponse: |response| codes_of!(response.topics.error_code and partitions.error_code);
 }

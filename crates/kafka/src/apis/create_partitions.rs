@@ -31,9 +31,10 @@ impl Handler for CreatePartitions {
         let topics = deduplicate(request.topics, |topic| topic.name.clone());
         let quota = &partition_quota(call, Self::KEY);
         let add = |(topic, is_duplicate): (CreatePartitionsTopic, bool)| async move {
-            let added = match is_duplicate {
-                true => Err(ItemError::duplicate_topic(&topic.name)),
-                false => add_partitions(call, quota, deadline, &topic, request.validate_only).await,
+            let added = if is_duplicate {
+                Err(ItemError::duplicate_topic(&topic.name))
+            } else {
+                add_partitions(call, quota, deadline, &topic, request.validate_only).await
             };
             let (code, message) = code_and_message(&added);
             let result = CreatePartitionsTopicResult::default().with_name(topic.name);

@@ -47,9 +47,10 @@ impl Handler for CreateTopics {
         let quota = &partition_quota(call, Self::KEY);
         let create = |(topic, is_duplicate): (CreatableTopic, bool)| async move {
             let name = topic.name.clone();
-            let created = match is_duplicate {
-                true => Err(ItemError::duplicate_topic(&name)),
-                false => create(call, quota, deadline, &topic, request.validate_only).await,
+            let created = if is_duplicate {
+                Err(ItemError::duplicate_topic(&name))
+            } else {
+                create(call, quota, deadline, &topic, request.validate_only).await
             };
             let may_see_configs = created.is_err()
                 || call.access().allows(&call.caller(), Operation::DescribeConfigs, ResourceType::Topic, &name);

@@ -72,12 +72,11 @@ fn select_page(
     limit: usize,
     cursor: Option<(String, usize)>,
 ) -> PartitionPage<'_> {
-    let names = match names.is_empty() {
-        true => {
-            let names = image.topics.values().map(|topic| topic.name.as_str());
-            names.filter(|name| may_describe(name)).map(str::to_owned).collect()
-        }
-        false => names,
+    let names = if names.is_empty() {
+        let names = image.topics.values().map(|topic| topic.name.as_str());
+        names.filter(|name| may_describe(name)).map(str::to_owned).collect()
+    } else {
+        names
     };
     let (first_name, mut first_index) = cursor.unwrap_or_default();
     let mut left = limit;

@@ -251,10 +251,7 @@ impl Call {
     /// The broker checks the same, but only for topics that exist. So requests that name topics ask here before they
     /// look at anything else. Otherwise their errors would show which topics exist.
     pub(crate) fn check_topic(&self, operation: Operation, topic: &str) -> Result<(), RequestError> {
-        match self.access().is_enabled() {
-            true => self.access().check_topic(&self.caller(), operation, topic),
-            false => Ok(()),
-        }
+        if self.access().is_enabled() { self.access().check_topic(&self.caller(), operation, topic) } else { Ok(()) }
     }
 
     /// Fails if the client may not use this transactional id. As in Kafka, this error takes precedence over errors of

@@ -189,7 +189,9 @@ mod tests {
             let topics = topics.map(|topics| topics.into_iter().map(topic).collect());
             let request = ListPartitionReassignmentsRequest::default().with_topics(topics);
             let listed = describe(vec![moving("a", 0), moving("b", 1), moving("a", 2)], &request);
-            let indexes = |it: &OngoingTopicReassignment| it.partitions.iter().map(|it| it.partition_index).collect();
+            let indexes = |topic: &OngoingTopicReassignment| {
+                topic.partitions.iter().map(|partition| partition.partition_index).collect()
+            };
             listed.iter().map(|it| (it.name.to_string(), indexes(it))).collect::<Vec<(String, Vec<i32>)>>()
         };
         assert_eq!(found(None), [("a".to_owned(), vec![0, 2]), ("b".to_owned(), vec![1])]);

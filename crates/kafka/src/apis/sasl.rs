@@ -22,13 +22,13 @@ impl Handler for SaslHandshake {
     async fn handle(call: &Call, request: SaslHandshakeRequest) -> Result<SaslHandshakeResponse, CloseConnection> {
         let login = &call.client.login;
         let names = login.mechanisms().iter().map(|mechanism| StrBytes::from_static_str(mechanism.name())).collect();
-        let code = match login.mechanisms().is_empty() {
-            true => ResponseError::IllegalSaslState.code(),
-            false if login.choose(&request.mechanism, call.version == 0) => error::NONE,
-            false => {
-                call.listener.api.authentication.reject_mechanism(&request.mechanism, call.client.peer).await;
-                ResponseError::UnsupportedSaslMechanism.code()
-            }
+        let code = if login.mechanisms().is_empty() {
+            ResponseError::IllegalSaslState.code()
+        } else if login.choose(&request.mechanism, call.version == 0) {
+            error::NONE
+        } else {
+            call.listener.api.authentication.reject_mechanism(&request.mechanism, call.client.peer).await;
+            ResponseError::UnsupportedSaslMechanism.code()
         };
         Ok(SaslHandshakeResponse::default().with_error_code(code).with_mechanisms(names))
     }

@@ -76,14 +76,15 @@ impl Handler for AlterUserScramCredentials {
     /// Changes users one after the other. Each user gets all of its changes, or none.
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let mut users: BTreeMap<StrBytes, Result<Vec<CredentialChange>, ItemError>> = BTreeMap::new();
-        let deletions = request.deletions.into_iter().map(|it| (it.name, decode_mechanism(it.mechanism), None));
-        let upsertions = request.upsertions.iter().map(|it| {
-            let mechanism = decode_mechanism(it.mechanism);
-            (it.name.clone(), mechanism, Some(it))
+        let deletions =
+            request.deletions.into_iter().map(|deletion| (deletion.name, decode_mechanism(deletion.mechanism), None));
+        let upsertions = request.upsertions.iter().map(|upsertion| {
+            let mechanism = decode_mechanism(upsertion.mechanism);
+            (upsertion.name.clone(), mechanism, Some(upsertion))
         });
         for (name, mechanism, upsertion) in deletions.chain(upsertions) {
             let change = mechanism.and_then(|mechanism| {
-                let credential = upsertion.map(|it| decode_credential(mechanism, it)).transpose()?;
+                let credential = upsertion.map(|upsertion| decode_credential(mechanism, upsertion)).transpose()?;
                 Ok(CredentialChange { user: name.to_string(), mechanism, credential })
             });
             let of_user = users.entry(name).or_insert_with(|| Ok(Vec::new()));

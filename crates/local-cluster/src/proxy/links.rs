@@ -72,7 +72,7 @@ pub struct LinkQuality {
 /// Combines the impairments that apply to bytes from `from` to `to`. Delays add up, and the lowest rate counts.
 pub fn combine_effects<'a>(impairments: impl Iterator<Item = &'a Impairment>, from: Host, to: Host) -> LinkQuality {
     let mut quality = LinkQuality::default();
-    for impairment in impairments.filter(|it| it.from.contains(from) && it.to.contains(to)) {
+    for impairment in impairments.filter(|impairment| impairment.from.contains(from) && impairment.to.contains(to)) {
         match impairment.effect {
             Effect::Cut => quality.is_cut = true,
             Effect::Delay(delay) => quality.delay += delay,

@@ -100,7 +100,8 @@ impl Network {
 
     /// Ends an impairment. Does nothing if it has ended already.
     pub fn lift(&self, id: ImpairmentId, aftermath: Aftermath) {
-        let lifted = self.impairments.borrow().iter().find(|(other, _)| *other == id).map(|(_, it)| it.clone());
+        let lifted =
+            self.impairments.borrow().iter().find(|(other, _)| *other == id).map(|(_, impairment)| impairment.clone());
         let Some(lifted) = lifted else { return };
         if aftermath == Aftermath::Reset {
             // The reset comes first, so that none of the held-up bytes arrive.

@@ -59,12 +59,11 @@ impl<'a> Reasons<'a> {
     /// Says why a partition changes, with the numbers of the brokers that it leaves and of those to which it goes.
     pub(super) fn explain(&self, planned: &PlannedMove) -> String {
         let PlannedMove { from, to, .. } = planned;
-        let changed: Vec<(BrokerId, BrokerId)> = match planned.copies_records() {
-            true => {
-                let old = from.iter().copied().filter(|broker| !to.contains(broker));
-                old.zip(to.iter().copied().filter(|broker| !from.contains(broker))).collect()
-            }
-            false => from.first().copied().zip(to.first().copied()).into_iter().collect(),
+        let changed: Vec<(BrokerId, BrokerId)> = if planned.copies_records() {
+            let old = from.iter().copied().filter(|broker| !to.contains(broker));
+            old.zip(to.iter().copied().filter(|broker| !from.contains(broker))).collect()
+        } else {
+            from.first().copied().zip(to.first().copied()).into_iter().collect()
         };
         let reasons: Vec<String> = changed.iter().map(|(old, new)| self.compare(*old, *new, planned.reason)).collect();
         reasons.join("; ")

@@ -51,7 +51,7 @@ impl DiskUse {
         let mut small_replicas: BTreeMap<BrokerId, u64> = BTreeMap::new();
         for (partition, state) in image.partitions() {
             let is_large =
-                |broker: BrokerId| disks.get(broker).is_some_and(|it| it.large_replicas.contains_key(&partition));
+                |broker: BrokerId| disks.get(broker).is_some_and(|disk| disk.large_replicas.contains_key(&partition));
             for broker in state.replicas.iter().filter(|broker| !is_large(**broker)) {
                 *small_replicas.entry(*broker).or_default() += 1;
             }
@@ -69,7 +69,7 @@ impl DiskUse {
 
     /// Estimates the size of each replica of a partition.
     pub(super) fn replica_size(&self, partition: TopicPartition, state: &PartitionState) -> u64 {
-        let small = |broker: &BrokerId| self.brokers.get(broker).map(|it| it.small_replica);
+        let small = |broker: &BrokerId| self.brokers.get(broker).map(|broker| broker.small_replica);
         let large = self.large_replicas.get(&partition).copied();
         large.or_else(|| state.replicas.iter().filter_map(small).max()).unwrap_or(0)
     }
@@ -98,22 +98,23 @@ impl DiskUse {
     /// Returns whether a replica of `bytes` can go to the broker, so that `percent` of its disks are in use at most.
     pub(super) fn has_room(&self, broker: BrokerId, bytes: u64, percent: u64) -> bool {
         // Empty replicas need no room.
-        let fits = |it: &BrokerUse| bytes == 0 || it.peak.saturating_add(bytes) <= part_of(it.total, percent);
-        self.brokers.get(&broker).is_none_or(|it| !it.is_too_full && (it.total == 0 || fits(it)))
+        let fits =
+            |broker: &BrokerUse| bytes == 0 || broker.peak.saturating_add(bytes) <= part_of(broker.total, percent);
+        self.brokers.get(&broker).is_none_or(|broker| !broker.is_too_full && (broker.total == 0 || fits(broker)))
     }
 
     /// Returns whether the broker refuses writes, because a disk is full.
     pub(super) fn rejects_writes(&self, broker: BrokerId) -> bool {
-        self.brokers.get(&broker).is_some_and(|it| it.rejects_writes)
+        self.brokers.get(&broker).is_some_and(|broker| broker.rejects_writes)
     }
 
     /// Returns how many bytes have to leave the broker, because its disks are too full.
     pub(super) fn excess(&self, broker: BrokerId) -> u64 {
-        self.brokers.get(&broker).map_or(0, |it| it.after.saturating_sub(it.goal))
+        self.brokers.get(&broker).map_or(0, |broker| broker.after.saturating_sub(broker.goal))
     }
 
     /// Returns which part of the broker's disks is in use after the plan, in percent.
     pub(super) fn percent(&self, broker: BrokerId) -> u64 {
-        self.brokers.get(&broker).map_or(0, |it| percent_of(it.after, it.total))
+        self.brokers.get(&broker).map_or(0, |broker| percent_of(broker.after, broker.total))
     }
 }

@@ -84,7 +84,8 @@ impl Planner<'_> {
     ) -> Option<Vec<(usize, BrokerId)>> {
         let count = |broker: &BrokerId| self.leaders.get(*broker);
         let fewest = brokers.iter().map(count).min()?;
-        let mut by_count: Vec<BrokerId> = brokers.iter().copied().filter(|it| count(it) >= fewest + 2).collect();
+        let mut by_count: Vec<BrokerId> =
+            brokers.iter().copied().filter(|broker| count(broker) >= fewest + 2).collect();
         by_count.sort_by_key(count);
         by_count.into_iter().rev().find_map(|from| {
             let (reached, before) = self.reachable_from(from, successors);

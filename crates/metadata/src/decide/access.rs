@@ -22,9 +22,10 @@ pub(super) fn create_acls(image: &ClusterImage, acls: &[Acl]) -> Result<Decision
         let message = format!("a cluster can have {ACLS_MAX} ACLs at most; use prefixes to have fewer");
         return Err(CommandError::InvalidRequest { message });
     }
-    let records = match new.is_empty() {
-        true => Vec::new(),
-        false => vec![Record::AclsCreated { acls: new.into_iter().cloned().collect() }],
+    let records = if new.is_empty() {
+        Vec::new()
+    } else {
+        vec![Record::AclsCreated { acls: new.into_iter().cloned().collect() }]
     };
     Ok(Decision::new(records, CommandResponse::Done))
 }
@@ -43,9 +44,10 @@ pub(super) fn delete_acls(
                        client could do everything; set security.super_users on all brokers first";
         return Err(CommandError::InvalidRequest { message: message.to_owned() });
     }
-    let records = match all.is_empty() {
-        true => Vec::new(),
-        false => vec![Record::AclsDeleted { acls: all.into_iter().cloned().collect() }],
+    let records = if all.is_empty() {
+        Vec::new()
+    } else {
+        vec![Record::AclsDeleted { acls: all.into_iter().cloned().collect() }]
     };
     Ok(Decision::new(records, CommandResponse::AclsDeleted { deleted }))
 }

@@ -109,7 +109,7 @@ proptest! {
         for (id, state) in image.partitions() {
             let is_affected = state.replicas.iter().any(|id| leaving.contains(id));
             prop_assert_eq!(plan.impossible.contains(&id), is_affected && staying.len() < state.replicas.len());
-            let is_moved = plan.moves.iter().any(|it| it.partition == id);
+            let is_moved = plan.moves.iter().any(|replica_move| replica_move.partition == id);
             prop_assert_eq!(is_moved, is_affected && !plan.impossible.contains(&id));
         }
     }
@@ -147,7 +147,7 @@ proptest! {
             if moves.is_empty() {
                 break;
             }
-            let copying = moves.iter().filter(|it| it.planned.copies_records()).count();
+            let copying = moves.iter().filter(|replica_move| replica_move.planned.copies_records()).count();
             prop_assert!(copying <= LIMITS.moves_at_once_max);
             for BalanceMove { planned, reason } in moves {
                 prop_assert!(moved.insert(planned.partition), "moved twice: {planned:?}, {reason}");
@@ -237,7 +237,7 @@ fn replicas_go_only_to_online_brokers_with_file_descriptors_left() {
     cluster.fence(3);
     cluster.image.brokers.get_mut(&b(4)).unwrap().partitions_max = Some(1);
     let plan = plan_removal(&cluster.image, &unknown(), &BTreeSet::from([b(1), b(2)]));
-    let taken: Vec<BrokerId> = plan.moves.iter().flat_map(|it| it.to.clone()).collect();
+    let taken: Vec<BrokerId> = plan.moves.iter().flat_map(|log_move| log_move.to.clone()).collect();
     assert_eq!(taken.iter().filter(|id| **id == b(4)).count(), 1);
     assert_eq!(taken.iter().filter(|id| **id == b(5)).count(), 11);
 }
@@ -354,13 +354,13 @@ fn new_partitions_avoid_disks_that_are_too_full_and_a_full_broker_leads_none() {
         create(&mut cluster);
         counts(&cluster.image).into_values().collect::<Vec<_>>()
     };
-    let grown = counts_after(&|it| {
-        it.place("t", 2, 2).unwrap();
-        it.alter(&[], 6).unwrap();
+    let grown = counts_after(&|cluster| {
+        cluster.place("t", 2, 2).unwrap();
+        cluster.alter(&[], 6).unwrap();
     });
     assert_eq!(grown, [(6, 3), (6, 3), (0, 0), (0, 0)]);
-    assert_eq!(counts_after(&|it| _ = it.place("t", 6, 3).unwrap()), [(6, 2), (6, 2), (6, 2), (0, 0)]);
-    assert_eq!(counts_after(&|it| _ = it.place("t", 6, 4).unwrap()), [(6, 2), (6, 2), (6, 2), (6, 0)]);
+    assert_eq!(counts_after(&|cluster| _ = cluster.place("t", 6, 3).unwrap()), [(6, 2), (6, 2), (6, 2), (0, 0)]);
+    assert_eq!(counts_after(&|cluster| _ = cluster.place("t", 6, 4).unwrap()), [(6, 2), (6, 2), (6, 2), (6, 0)]);
     cluster.create("t", vec![ids(&[4, 3])], &[]).unwrap();
     assert_eq!(cluster.leader(), Some(3), "also if a client has chosen the replicas");
 }
@@ -375,8 +375,8 @@ fn a_disk_that_is_too_full_gives_away_as_few_bytes_as_are_too_much() {
     let size = |id: TopicPartition| if id.topic == topic { sizes[id.partition.get() as usize] } else { 0 };
     let moves = |total| {
         let plan = plan_balance(&cluster.image, &disks_of(&cluster.image, |_| total, size));
-        let for_disks = plan.into_iter().filter(|it| it.reason == MoveReason::DiskSpace);
-        for_disks.map(|it| it.partition.partition.get()).collect::<Vec<_>>()
+        let for_disks = plan.into_iter().filter(|plan| plan.reason == MoveReason::DiskSpace);
+        for_disks.map(|disk| disk.partition.partition.get()).collect::<Vec<_>>()
     };
     // 860 bytes are in use.
     assert_eq!(moves(1012), [0u32; 0], "85 % are allowed");
@@ -393,7 +393,7 @@ fn the_smallest_replicas_move_to_even_out_the_numbers_within_a_topic_and_among_t
         }
         let sizes: BTreeMap<_, u64> = cluster.image.partitions().map(|(id, _)| id).zip([300, 20, 200, 10]).collect();
         let plan = plan_balance(&cluster.image, &disks_of(&cluster.image, |_| 1000, |id| sizes[&id]));
-        assert_eq!(plan.iter().map(|it| sizes[&it.partition]).collect::<Vec<_>>(), [20, 10], "{topics} topics");
+        assert_eq!(plan.iter().map(|plan| sizes[&plan.partition]).collect::<Vec<_>>(), [20, 10], "{topics} topics");
     }
 }
 
@@ -425,5 +425,5 @@ fn replicas_leave_a_disk_that_is_full_although_they_are_not_in_sync_there() {
     };
     assert!(next_moves(false).is_empty(), "the cluster lacks in-sync replicas for another reason");
     let moves = next_moves(true);
-    assert!(moves.iter().any(|it| it.planned.reason == MoveReason::DiskSpace), "{moves:?}");
+    assert!(moves.iter().any(|replica_move| replica_move.planned.reason == MoveReason::DiskSpace), "{moves:?}");
 }

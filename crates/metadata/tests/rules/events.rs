@@ -76,16 +76,20 @@ fn a_broker_that_leaves_service_has_a_cause_and_one_that_returns_was_away_for_so
     let gone = |cause| [EventKind::BrokerFenced { broker: b(2), cause, unheard_ms: Some(100) }];
     let back = |away_ms| [EventKind::BrokerUnfenced { broker: b(2), away_ms }];
     for (second, cause) in [(10, FenceCause::Silent), (20, FenceCause::ConnectionClosed)] {
-        assert_eq!(events_at(&mut cluster, second, |it| fence(it, 2, cause)), gone(cause));
-        assert_eq!(events_at(&mut cluster, second + 2, |it| it.unfence(2)), back(Some(2000)));
+        assert_eq!(events_at(&mut cluster, second, |cluster| fence(cluster, 2, cause)), gone(cause));
+        assert_eq!(events_at(&mut cluster, second + 2, |cluster| cluster.unfence(2)), back(Some(2000)));
     }
-    assert_eq!(events_at(&mut cluster, 30, |it| it.shut_down(2)), []);
-    assert_eq!(events_at(&mut cluster, 31, |it| die(it, 2)), gone(FenceCause::Stopped));
-    assert_eq!(events_at(&mut cluster, 35, |it| it.restart_clean(2)), back(Some(4000)), "its registration is no event");
+    assert_eq!(events_at(&mut cluster, 30, |cluster| cluster.shut_down(2)), []);
+    assert_eq!(events_at(&mut cluster, 31, |cluster| die(cluster, 2)), gone(FenceCause::Stopped));
+    assert_eq!(
+        events_at(&mut cluster, 35, |cluster| cluster.restart_clean(2)),
+        back(Some(4000)),
+        "its registration is no event"
+    );
 
-    let is_new = events_at(&mut cluster, 40, |it| {
-        it.register(3, None, false).unwrap();
-        it.unfence(3);
+    let is_new = events_at(&mut cluster, 40, |cluster| {
+        cluster.register(3, None, false).unwrap();
+        cluster.unfence(3);
     });
     assert_eq!(is_new, [EventKind::BrokerUnfenced { broker: b(3), away_ms: None }]);
 }
@@ -104,33 +108,33 @@ fn a_new_process_that_replaces_an_online_broker_is_a_restart() {
     let restarted = EventKind::BrokerFenced { broker: b(1), cause: FenceCause::Restarted, unheard_ms: None };
     assert_eq!(events_at(&mut cluster, 10, restart), [restarted]);
     let back = EventKind::BrokerUnfenced { broker: b(1), away_ms: Some(1000) };
-    assert_eq!(events_at(&mut cluster, 11, |it| it.unfence(1)), [back]);
+    assert_eq!(events_at(&mut cluster, 11, |cluster| cluster.unfence(1)), [back]);
 }
 
 #[test]
 fn a_leader_that_dies_is_replaced_and_the_time_without_it_counts_from_its_last_sign_of_life() {
     let mut cluster = Cluster::with_topic(3, &[]);
-    let events = events_at(&mut cluster, 10, |it| die(it, 1));
+    let events = events_at(&mut cluster, 10, |cluster| die(cluster, 1));
     assert_eq!(leader_change(&events), (Some(1), Some(2), LeaderCause::LeaderGone, Some(100)));
     assert!(events.contains(&EventKind::LeftIsr { broker: b(1), cause: IsrCause::BrokerGone, partitions: of_t(&[0]) }));
     assert_eq!(events.len(), 3, "{events:?}");
 
     cluster.restart_unclean(1);
     cluster.set_isr(&[1, 2, 3]);
-    let elect = |it: &mut Cluster| _ = it.elect_preferred();
+    let elect = |cluster: &mut Cluster| _ = cluster.elect_preferred();
     let preferred = (Some(2), Some(1), LeaderCause::Preferred, None);
     assert_eq!(leader_change(&events_at(&mut cluster, 20, elect)), preferred);
     let stopping = (Some(1), Some(2), LeaderCause::LeaderGone, None);
-    assert_eq!(leader_change(&events_at(&mut cluster, 30, |it| it.shut_down(1))), stopping);
+    assert_eq!(leader_change(&events_at(&mut cluster, 30, |cluster| cluster.shut_down(1))), stopping);
 }
 
 #[test]
 fn a_partition_without_a_leader_tells_how_long_that_lasted() {
     let mut cluster = Cluster::with_topic(1, &[]);
     let lost = (Some(1), None, LeaderCause::LeaderGone, None);
-    assert_eq!(leader_change(&events_at(&mut cluster, 10, |it| die(it, 1))), lost);
+    assert_eq!(leader_change(&events_at(&mut cluster, 10, |cluster| die(cluster, 1))), lost);
     let back = (None, Some(1), LeaderCause::Unknown, Some(5000));
-    assert_eq!(leader_change(&events_at(&mut cluster, 15, |it| it.unfence(1))), back);
+    assert_eq!(leader_change(&events_at(&mut cluster, 15, |cluster| cluster.unfence(1))), back);
 }
 
 #[test]
@@ -139,29 +143,31 @@ fn an_unclean_election_is_told_from_a_clean_one() {
     let mut cluster = Cluster::with_topic(2, &configs);
     cluster.set_isr(&[1]);
     let lost = (Some(1), None, LeaderCause::LeaderGone, None);
-    assert_eq!(leader_change(&events_at(&mut cluster, 10, |it| die(it, 1))), lost);
+    assert_eq!(leader_change(&events_at(&mut cluster, 10, |cluster| die(cluster, 1))), lost);
     let elected = (None, Some(2), LeaderCause::Unclean, Some(3000));
-    assert_eq!(leader_change(&events_at(&mut cluster, 13, |it| it.report_end(2, 0, 7))), elected);
+    assert_eq!(leader_change(&events_at(&mut cluster, 13, |cluster| cluster.report_end(2, 0, 7))), elected);
 }
 
 #[test]
 fn a_leader_that_is_drained_corrupt_or_cut_off_gives_way_for_that_reason() {
     let mut cluster = Cluster::with_topic(3, &[]);
-    let drain = |it: &mut Cluster| _ = it.run(&AdminCommand::SetBrokerDrained { broker: b(1), drained: true }).unwrap();
+    let drain = |cluster: &mut Cluster| {
+        _ = cluster.run(&AdminCommand::SetBrokerDrained { broker: b(1), drained: true }).unwrap()
+    };
     let events = events_at(&mut cluster, 10, drain);
     assert_eq!(events[0], EventKind::BrokerDrained { broker: b(1), drained: true });
     assert_eq!(leader_change(&events), (Some(1), Some(2), LeaderCause::Moved, None));
 
     let mut cluster = Cluster::with_topic(3, &[]);
-    let events = events_at(&mut cluster, 10, |it| it.report_unusable(1, true, false));
+    let events = events_at(&mut cluster, 10, |cluster| cluster.report_unusable(1, true, false));
     assert_eq!(leader_change(&events), (Some(1), Some(2), LeaderCause::Unusable, None));
     assert!(events.contains(&EventKind::LeftIsr { broker: b(1), cause: IsrCause::Unusable, partitions: of_t(&[0]) }));
 
     let mut cluster = Cluster::with_topic(3, &[]);
-    let leave = |it: &mut Cluster| {
+    let leave = |cluster: &mut Cluster| {
         let unreachable = [(b(2), b(1)), (b(3), b(1))].into();
-        let partitions = [it.topic_partition()].into();
-        it.run(&NodeCommand::LeaveCutLeaders { unreachable, partitions }).unwrap();
+        let partitions = [cluster.topic_partition()].into();
+        cluster.run(&NodeCommand::LeaveCutLeaders { unreachable, partitions }).unwrap();
     };
     let events = events_at(&mut cluster, 10, leave);
     assert_eq!(leader_change(&events), (Some(1), Some(2), LeaderCause::Unusable, None));
@@ -172,10 +178,10 @@ fn a_slow_replica_leaves_the_isr_and_was_away_for_some_time_when_it_joins_again(
     let mut cluster = Cluster::with_topic(3, &[]);
     let left = |id| EventKind::LeftIsr { broker: b(id), cause: IsrCause::Slow, partitions: of_t(&[0]) };
     let joined = |id, away_ms| EventKind::JoinedIsr { broker: b(id), away_ms: Some(away_ms), partitions: of_t(&[0]) };
-    assert_eq!(events_at(&mut cluster, 10, |it| it.set_isr(&[1, 2])), [left(3)]);
-    assert_eq!(events_at(&mut cluster, 20, |it| it.set_isr(&[1])), [left(2)]);
-    assert_eq!(events_at(&mut cluster, 30, |it| it.set_isr(&[1, 2])), [joined(2, 10_000)]);
-    assert_eq!(events_at(&mut cluster, 40, |it| it.set_isr(&[1, 2, 3])), [joined(3, 30_000)]);
+    assert_eq!(events_at(&mut cluster, 10, |cluster| cluster.set_isr(&[1, 2])), [left(3)]);
+    assert_eq!(events_at(&mut cluster, 20, |cluster| cluster.set_isr(&[1])), [left(2)]);
+    assert_eq!(events_at(&mut cluster, 30, |cluster| cluster.set_isr(&[1, 2])), [joined(2, 10_000)]);
+    assert_eq!(events_at(&mut cluster, 40, |cluster| cluster.set_isr(&[1, 2, 3])), [joined(3, 30_000)]);
 }
 
 #[test]
@@ -190,17 +196,17 @@ fn a_move_has_a_beginning_and_an_end_and_can_be_cancelled() {
         let took_ms = Some(took_ms);
         EventKind::MoveEnded { from: ids(&[from]), to: ids(&[to]), is_cancelled, took_ms, partitions: partitions() }
     };
-    assert_eq!(events_at(&mut cluster, 10, |it| reassign(it, Some(&[2, 3]))), [began(1, 3)]);
-    let events = events_at(&mut cluster, 40, |it| {
-        let proposal = it.proposal(&[1, 2, 3]);
-        it.propose(proposal).unwrap_err();
+    assert_eq!(events_at(&mut cluster, 10, |cluster| reassign(cluster, Some(&[2, 3]))), [began(1, 3)]);
+    let events = events_at(&mut cluster, 40, |cluster| {
+        let proposal = cluster.proposal(&[1, 2, 3]);
+        cluster.propose(proposal).unwrap_err();
     });
     assert_eq!(leader_change(&events), (Some(1), Some(2), LeaderCause::Moved, None));
     let left = EventKind::LeftIsr { broker: b(1), cause: IsrCause::Moved, partitions: partitions() };
     assert_eq!(events[1..], [left, ended(1, 3, false, 30_000)], "broker 3 is new in the ISR, and not back");
 
-    assert_eq!(events_at(&mut cluster, 50, |it| reassign(it, Some(&[2, 1]))), [began(3, 1)]);
-    assert_eq!(events_at(&mut cluster, 60, |it| reassign(it, None)), [ended(3, 1, true, 10_000)]);
+    assert_eq!(events_at(&mut cluster, 50, |cluster| reassign(cluster, Some(&[2, 1]))), [began(3, 1)]);
+    assert_eq!(events_at(&mut cluster, 60, |cluster| reassign(cluster, None)), [ended(3, 1, true, 10_000)]);
 }
 
 #[test]
@@ -208,9 +214,9 @@ fn moves_for_different_reasons_are_different_events_and_a_repeated_move_keeps_it
     let mut cluster = Cluster::new(3);
     cluster.create("t", vec![ids(&[1, 2]); 3], &[]).unwrap();
     let topic = cluster.topic_partition().topic;
-    let events = events_at(&mut cluster, 10, |it| {
+    let events = events_at(&mut cluster, 10, |cluster| {
         for (id, reason) in (0..).zip([MoveReason::Load, MoveReason::Racks, MoveReason::Load]) {
-            reassign_for(it, TopicPartition::new(topic, PartitionId::new(id)), Some(&[2, 3]), Some(reason));
+            reassign_for(cluster, TopicPartition::new(topic, PartitionId::new(id)), Some(&[2, 3]), Some(reason));
         }
     });
     let began = |reason, of| EventKind::MoveBegan { from: ids(&[1]), to: ids(&[3]), reason, partitions: of_t(of) };
@@ -231,51 +237,52 @@ fn a_move_with_a_reason_of_a_later_release_is_told_without_a_reason() {
 fn topics_controllers_and_removed_brokers_have_events() {
     let mut cluster = Cluster::new(2);
     let topic = name("t");
-    let created = events_at(&mut cluster, 1, |it| _ = it.place("t", 4, 2).unwrap());
+    let created = events_at(&mut cluster, 1, |cluster| _ = cluster.place("t", 4, 2).unwrap());
     assert_eq!(created, [EventKind::TopicCreated { topic: topic.clone(), partitions: 4 }]);
-    let delete = |it: &mut Cluster| _ = it.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
+    let delete = |cluster: &mut Cluster| _ = cluster.run(&AdminCommand::DeleteTopic { name: "t".into() }).unwrap();
     assert_eq!(events_at(&mut cluster, 2, delete), [EventKind::TopicDeleted { topic }]);
 
     let controller = ControllerId::new(4);
     let add = |port| {
-        move |it: &mut Cluster| {
+        move |cluster: &mut Cluster| {
             let endpoint = HostPort::new("host", port);
-            it.run(&NodeCommand::AddController { controller, endpoint }).unwrap();
+            cluster.run(&NodeCommand::AddController { controller, endpoint }).unwrap();
         }
     };
     assert_eq!(events_at(&mut cluster, 3, add(1)), [EventKind::ControllerAdded { controller }]);
     assert_eq!(events_at(&mut cluster, 4, add(2)), [], "only its address is new");
-    let begin_term = |it: &mut Cluster| {
-        let decision = decide(&it.image, &NodeCommand::CreateCluster { cluster_id: None }, 1).unwrap();
-        let decision = decision.beginning_term(1, controller, it.now.unwrap());
-        it.image.replay_all(&decision.records).unwrap();
+    let begin_term = |cluster: &mut Cluster| {
+        let decision = decide(&cluster.image, &NodeCommand::CreateCluster { cluster_id: None }, 1).unwrap();
+        let decision = decision.beginning_term(1, controller, cluster.now.unwrap());
+        cluster.image.replay_all(&decision.records).unwrap();
     };
     assert_eq!(events_at(&mut cluster, 5, begin_term), [EventKind::ControllerActive { controller }]);
     assert_eq!(events_at(&mut cluster, 6, begin_term), [], "it was the active one before");
-    let remove = |it: &mut Cluster| _ = it.run(&NodeCommand::RemoveController { controller }).unwrap();
+    let remove = |cluster: &mut Cluster| _ = cluster.run(&NodeCommand::RemoveController { controller }).unwrap();
     assert_eq!(events_at(&mut cluster, 7, remove), [EventKind::ControllerRemoved { controller }]);
 
     cluster.fence(2);
-    let unregister = |it: &mut Cluster| _ = it.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
+    let unregister = |cluster: &mut Cluster| _ = cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
     assert_eq!(events_at(&mut cluster, 8, unregister), [EventKind::BrokerRemoved { broker: b(2) }]);
 }
 
 #[test]
 fn a_broker_with_thousands_of_partitions_that_dies_gives_few_events_and_keeps_the_older_ones() {
     let mut cluster = Cluster::new(4);
-    let created =
-        events_at(&mut cluster, 1, |it| (0..20).for_each(|n| _ = it.place(&format!("t{n}"), 200, 3).unwrap()));
+    let created = events_at(&mut cluster, 1, |cluster| {
+        (0..20).for_each(|n| _ = cluster.place(&format!("t{n}"), 200, 3).unwrap())
+    });
     assert_eq!(created.len(), 20);
     let (led, replicas) = (cluster.image.led_by(b(2)), cluster.image.partitions_of(b(2)).count());
     assert!(led > 500 && replicas > 2000, "{led} {replicas}");
-    let events = events_at(&mut cluster, 10, |it| die(it, 2));
+    let events = events_at(&mut cluster, 10, |cluster| die(cluster, 2));
     let counts = events.iter().map(|kind| match kind {
         EventKind::LeaderChanged { from: Some(from), partitions, .. } if *from == b(2) => (partitions.count, 0),
         EventKind::LeftIsr { broker, partitions, .. } if *broker == b(2) => (0, partitions.count),
         EventKind::BrokerFenced { .. } => (0, 0),
         other => panic!("{other:?}"),
     });
-    let counts = counts.fold((0usize, 0usize), |sum, it| (sum.0 + it.0 as usize, sum.1 + it.1 as usize));
+    let counts = counts.fold((0usize, 0usize), |sum, cluster| (sum.0 + cluster.0 as usize, sum.1 + cluster.1 as usize));
     assert_eq!(counts, (led, replicas));
     assert!(events.len() <= 5, "{events:?}");
     assert_eq!(cluster.image.events.len(), 4 + 20 + events.len(), "those of 4 brokers and 20 topics stay");
@@ -285,14 +292,14 @@ fn a_broker_with_thousands_of_partitions_that_dies_gives_few_events_and_keeps_th
 fn replicas_that_catch_up_one_after_the_other_are_one_event_until_something_else_happens() {
     let mut cluster = Cluster::new(3);
     cluster.create("t", vec![ids(&[1, 2, 3]); 100], &[]).unwrap();
-    events_at(&mut cluster, 10, |it| die(it, 3));
-    events_at(&mut cluster, 50, |it| it.unfence(3));
+    events_at(&mut cluster, 10, |cluster| die(cluster, 3));
+    events_at(&mut cluster, 50, |cluster| cluster.unfence(3));
     let topic = cluster.topic_partition().topic;
     let proposal = cluster.proposal(&[1, 2, 3]);
     let join = |partition: u32| {
         let partition = TopicPartition::new(topic, PartitionId::new(partition));
         let proposal = AlterPartition { partition, ..proposal.clone() };
-        move |it: &mut Cluster| _ = it.propose_as(1, proposal).unwrap()
+        move |cluster: &mut Cluster| _ = cluster.propose_as(1, proposal).unwrap()
     };
     let first = events_at(&mut cluster, 60, join(0));
     assert_eq!(first, [EventKind::JoinedIsr { broker: b(3), away_ms: Some(50_000), partitions: of_t(&[0]) }]);
@@ -305,12 +312,12 @@ fn replicas_that_catch_up_one_after_the_other_are_one_event_until_something_else
     assert_eq!((*at, *away_ms), (TimestampMs::new(60_000), Some(139_000)), "the longest time counts");
     assert_eq!(*partitions, EventPartitions { count: 90, ..of_t(&[0, 1, 2]) });
 
-    events_at(&mut cluster, 160, |it| die(it, 2));
-    assert_eq!(events_at(&mut cluster, 161, |it| it.unfence(2)).len(), 1);
-    let later = events_at(&mut cluster, 162, |it| {
+    events_at(&mut cluster, 160, |cluster| die(cluster, 2));
+    assert_eq!(events_at(&mut cluster, 161, |cluster| cluster.unfence(2)).len(), 1);
+    let later = events_at(&mut cluster, 162, |cluster| {
         let partition = TopicPartition::new(topic, PartitionId::new(95));
-        let partition_epoch = it.image.partition(partition).unwrap().partition_epoch;
-        it.propose_as(1, AlterPartition { partition, partition_epoch, ..it.proposal(&[1, 3]) }).unwrap();
+        let partition_epoch = cluster.image.partition(partition).unwrap().partition_epoch;
+        cluster.propose_as(1, AlterPartition { partition, partition_epoch, ..cluster.proposal(&[1, 3]) }).unwrap();
     });
     assert_eq!(later.len(), 1, "broker 2 has died in between");
 }
@@ -320,7 +327,7 @@ fn events_are_found_by_their_topics_and_brokers() {
     for (topics, is_exact) in [(20, true), (40, false)] {
         let mut cluster = Cluster::new(3);
         (0..topics).for_each(|n| _ = cluster.create(&format!("t{n}"), vec![ids(&[1, 2]); 5], &[]).unwrap());
-        events_at(&mut cluster, 10, |it| die(it, 1));
+        events_at(&mut cluster, 10, |cluster| die(cluster, 1));
         let events = &cluster.image.events;
         let is_leader_change = |event: &&Event| matches!(event.kind, EventKind::LeaderChanged { .. });
         let change = events.iter().find(is_leader_change).unwrap();
@@ -422,17 +429,17 @@ fn an_event_says_what_has_happened_and_why() {
 #[test]
 fn a_time_is_noted_only_where_the_leader_or_the_isr_changes_and_makes_no_record_by_itself() {
     let mut cluster = Cluster::with_topic(3, &[]);
-    events_at(&mut cluster, 10, |it| die(it, 3));
+    events_at(&mut cluster, 10, |cluster| die(cluster, 3));
     let at = |second: i64| Some(TimestampMs::new(second * 1000));
     assert_eq!(cluster.partition().changed_at, at(10));
     let version = cluster.image.version;
-    let again = events_at(&mut cluster, 20, |it| {
-        die(it, 3);
-        it.set_isr(&[1, 2]);
-        it.elect_preferred();
+    let again = events_at(&mut cluster, 20, |cluster| {
+        die(cluster, 3);
+        cluster.set_isr(&[1, 2]);
+        cluster.elect_preferred();
     });
     assert_eq!((again.len(), cluster.image.version), (0, version));
-    events_at(&mut cluster, 30, |it| _ = it.alter(&[("min.insync.replicas", "1")], 0).unwrap());
+    events_at(&mut cluster, 30, |cluster| _ = cluster.alter(&[("min.insync.replicas", "1")], 0).unwrap());
     assert!(cluster.image.version > version);
     assert_eq!(cluster.partition().changed_at, at(10));
 }
@@ -440,7 +447,7 @@ fn a_time_is_noted_only_where_the_leader_or_the_isr_changes_and_makes_no_record_
 #[test]
 fn events_and_causes_of_later_versions_do_not_make_a_snapshot_unreadable() {
     let mut cluster = Cluster::with_topic(2, &[]);
-    events_at(&mut cluster, 10, |it| die(it, 1));
+    events_at(&mut cluster, 10, |cluster| die(cluster, 1));
     let mut newer = String::from_utf8(cluster.image.to_json()).unwrap();
     for (known, unknown) in [
         (r#""event":"broker_fenced""#, r#""event":"broker_lost_in_the_post""#),

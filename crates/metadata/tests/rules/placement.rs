@@ -82,7 +82,7 @@ proptest! {
         };
         let brokers: Vec<_> = (0..).zip(&states).map(with_state).collect();
         for replicas in place(&brokers, partitions, rf, seed) {
-            let (chosen, others): (Vec<_>, Vec<_>) = brokers.iter().partition(|it| replicas.contains(&it.id));
+            let (chosen, others): (Vec<_>, Vec<_>) = brokers.iter().partition(|broker| replicas.contains(&broker.id));
             for it in &chosen {
                 let is_alone_in_rack = chosen.iter().filter(|other| other.rack == it.rack).count() == 1;
                 let is_for_rack = |other: &PlacementBroker| {
@@ -90,7 +90,7 @@ proptest! {
                 };
                 prop_assert!(others.iter().all(|other| other.fill >= it.fill || is_for_rack(other)), "{replicas:?}");
             }
-            let is_full = |it: &PlacementBroker| it.fill == DiskFill::Full;
+            let is_full = |broker: &PlacementBroker| broker.fill == DiskFill::Full;
             prop_assert!(!is_full(&brokers[replicas[0].get() as usize]) || brokers.iter().all(is_full));
         }
     }

@@ -262,10 +262,8 @@ impl LockedState {
         }
         let stored = match plan? {
             AppendPlan::AlreadyStored(stored) => {
-                let base_offset = match mutation::is_on(Mutation::DuplicateGetsNewOffset) {
-                    true => log.end_offset(),
-                    false => stored.base,
-                };
+                let base_offset =
+                    if mutation::is_on(Mutation::DuplicateGetsNewOffset) { log.end_offset() } else { stored.base };
                 let append_time = stored.append_time;
                 let produced = Produced { base_offset, append_time, log_start, leader_epoch };
                 return Ok(self.acknowledge_or_wait(to_append, stored.end, produced));
@@ -276,10 +274,8 @@ impl LockedState {
             }
         };
         let record_count = batches.iter().map(|batch| u64::try_from(batch.header().record_count).unwrap_or(0)).sum();
-        let records = match to_append.may_keep {
-            true => LeaderRecords::Owned(batches),
-            false => LeaderRecords::Borrowed(&batches),
-        };
+        let records =
+            if to_append.may_keep { LeaderRecords::Owned(batches) } else { LeaderRecords::Borrowed(&batches) };
         let appended = self.append_as_leader(partition, leader_epoch, to_append.acks, records, wakeups)?;
         self.rejected_batches.on_appended(producer);
         partition.counters.appended(appended.bytes, record_count);
@@ -325,11 +321,10 @@ fn producer_kind(batches: &[Batch]) -> Result<ProducerKind, PartitionError> {
     };
     let mut all = batches.iter().map(|batch| of(batch.header()));
     let Some(first) = all.next() else { return Ok(ProducerKind::Plain) };
-    match all.all(|other| other == first) {
-        true => Ok(first.0),
-        false => Err(PartitionError::Numbering(
-            "all batches for a partition must have the same producer id and producer epoch",
-        )),
+    if all.all(|other| other == first) {
+        Ok(first.0)
+    } else {
+        Err(PartitionError::Numbering("all batches for a partition must have the same producer id and producer epoch"))
     }
 }
 

@@ -132,9 +132,10 @@ impl LockedState {
             return Err(PartitionError::OffsetOutOfRange { asked, start, end: high_watermark });
         }
         if asked > end {
-            return Err(match may_be_committed {
-                false => PartitionError::OffsetOutOfRange { asked, start, end: high_watermark },
-                true => PartitionError::OffsetNotAvailable,
+            return Err(if may_be_committed {
+                PartitionError::OffsetNotAvailable
+            } else {
+                PartitionError::OffsetOutOfRange { asked, start, end: high_watermark }
             });
         }
         // T32: the last stable offset and the aborted transactions must be of the same moment as the records.
@@ -223,9 +224,7 @@ impl LockedState {
 /// Returns the last stable offset: committed, and below it every transaction has ended.
 pub(super) fn last_stable(log: &Log, high_watermark: Offset) -> Offset {
     let first_unstable = log.first_unstable_offset(high_watermark);
-    let first_unstable = match mutation::is_on(Mutation::StableOffByOne) {
-        true => first_unstable.map(Offset::next),
-        false => first_unstable,
-    };
+    let first_unstable =
+        if mutation::is_on(Mutation::StableOffByOne) { first_unstable.map(Offset::next) } else { first_unstable };
     first_unstable.map_or(high_watermark, |first| first.min(high_watermark))
 }

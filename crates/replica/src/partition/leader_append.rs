@@ -85,11 +85,10 @@ impl LockedState {
 
 /// Fails if fewer than `min.insync.replicas` replicas are in sync (T15).
 pub(super) fn check_min_isr(leader: &Leader) -> Result<(), PartitionError> {
-    match leader.has_min_isr() {
-        true => Ok(()),
-        false => {
-            Err(PartitionError::NotEnoughReplicas { in_sync: leader.isr().len(), needed: leader.config().min_insync })
-        }
+    if leader.has_min_isr() {
+        Ok(())
+    } else {
+        Err(PartitionError::NotEnoughReplicas { in_sync: leader.isr().len(), needed: leader.config().min_insync })
     }
 }
 

@@ -71,10 +71,7 @@ impl Partition {
             let Some(log) = state.log.open_mut() else { return };
             log.age_cache();
             let is_due = is_new_minute || log.needs_checkpoint();
-            let written = match is_due {
-                true => log.checkpoint(high_watermark),
-                false => log.note_positions(high_watermark),
-            };
+            let written = if is_due { log.checkpoint(high_watermark) } else { log.note_positions(high_watermark) };
             match written {
                 Ok(()) if is_due && log.needs_sync() => wakeups.request_flush(),
                 Ok(()) | Err(LogError::DiskFull) => {}

@@ -133,7 +133,7 @@ impl Partitions {
             return false;
         }
         let mut moves = self.log_moves.moves.lock();
-        let Some(it) = moves.get_mut(&tp).filter(|it| Arc::ptr_eq(&it.to, to)) else { return false };
+        let Some(it) = moves.get_mut(&tp).filter(|log_move| Arc::ptr_eq(&log_move.to, to)) else { return false };
         it.progress = Some(progress);
         true
     }
@@ -141,7 +141,7 @@ impl Partitions {
     /// Forgets the move of a log to `to`, whether the log is there now or not.
     pub(crate) fn forget_log_move(&self, tp: TopicPartition, to: &Arc<DataDir>) {
         let mut moves = self.log_moves.moves.lock();
-        if moves.get(&tp).is_some_and(|it| Arc::ptr_eq(&it.to, to)) {
+        if moves.get(&tp).is_some_and(|log_move| Arc::ptr_eq(&log_move.to, to)) {
             moves.remove(&tp);
         }
     }
@@ -152,10 +152,11 @@ impl Partitions {
         let all = self.all();
         let is_elsewhere =
             |tp: &TopicPartition| all.get(tp).is_some_and(|partition| !Arc::ptr_eq(&partition.dir(), dir));
-        let arriving = moves.into_iter().filter(|(tp, it)| Arc::ptr_eq(&it.to, dir) && is_elsewhere(tp));
-        let describe = |(partition, it): (TopicPartition, LogMove)| {
+        let arriving = moves.into_iter().filter(|(tp, log_move)| Arc::ptr_eq(&log_move.to, dir) && is_elsewhere(tp));
+        let describe = |(partition, log_move): (TopicPartition, LogMove)| {
             let (ends, _) = all.get(&partition)?.positions().ok()?;
-            let (size_bytes, end) = it.progress.map_or((0, ends.start), |progress| (progress.bytes, progress.end));
+            let (size_bytes, end) =
+                log_move.progress.map_or((0, ends.start), |progress| (progress.bytes, progress.end));
             Some(FutureReplica { partition, size_bytes, offset_lag: ends.end.distance_from(end) })
         };
         arriving.filter_map(describe).collect()

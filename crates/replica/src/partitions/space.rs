@@ -30,7 +30,7 @@ impl Partitions {
         let of_logs: Vec<Arc<DataDir>> = self.all().values().map(|partition| partition.dir()).collect();
         let describe = |dir: &Arc<DataDir>| DirState {
             space: space_of(dir),
-            logs: of_logs.iter().filter(|it| Arc::ptr_eq(it, dir)).count(),
+            logs: of_logs.iter().filter(|log_dir| Arc::ptr_eq(log_dir, dir)).count(),
             is_offline: dir.status().offline_reason().is_some(),
             is_stalled: dir.status().is_stalled(),
             is_cordoned: self.is_cordoned(image, dir),

@@ -153,14 +153,13 @@ impl Fetcher {
     fn clear_unreachable(&mut self) {
         self.without_stream_since = None;
         if std::mem::take(&mut self.is_unreachable) {
-            match self.followed.is_empty() {
-                true => {
-                    tracing::info!(
-                        leader = %self.leader,
-                        "this leader was unreachable; other brokers lead its partitions now"
-                    )
-                }
-                false => tracing::info!(leader = %self.leader, "this broker can fetch from the leader again"),
+            if self.followed.is_empty() {
+                tracing::info!(
+                    leader = %self.leader,
+                    "this leader was unreachable; other brokers lead its partitions now"
+                )
+            } else {
+                tracing::info!(leader = %self.leader, "this broker can fetch from the leader again")
             }
             (self.context.set_unreachable)(self.leader, false);
         }

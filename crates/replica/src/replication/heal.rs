@@ -105,10 +105,13 @@ async fn write_range(partition: &Arc<Partition>, range: CorruptRange, batches: V
     let _files = partition.lock_files().await;
     let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
     match job.run(batches).await {
-        Ok(healed) => match partition.finish_heal(healed) {
-            true => Ok(()),
-            false => Err("the log was truncated meanwhile".to_owned()),
-        },
+        Ok(healed) => {
+            if partition.finish_heal(healed) {
+                Ok(())
+            } else {
+                Err("the log was truncated meanwhile".to_owned())
+            }
+        }
         Err(error) => {
             partition.abandon_heal();
             if let HealError::BeginsEarlier { range, at } = error {

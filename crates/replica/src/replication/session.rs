@@ -100,7 +100,8 @@ async fn wait_for_registration(
     broker_epoch: BrokerEpoch,
 ) -> Result<(), RequestError> {
     let mut images = context.partitions.images();
-    let registered = images.wait_for(|image| image.broker(follower).is_some_and(|it| it.broker_epoch >= broker_epoch));
+    let registered =
+        images.wait_for(|image| image.broker(follower).is_some_and(|broker| broker.broker_epoch >= broker_epoch));
     match tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) | Err(_) => {

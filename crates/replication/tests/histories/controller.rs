@@ -130,9 +130,10 @@ impl Controller {
         let mut view = old.clone();
         view.isr = isr;
         let eligible: BTreeSet<BrokerId> = old.elr.iter().chain(&old.isr).copied().collect();
-        view.elr = match view.isr.len() >= min_insync {
-            true => Vec::new(),
-            false => eligible.into_iter().filter(|b| !view.isr.contains(b) && Some(*b) != lost).collect(),
+        view.elr = if view.isr.len() >= min_insync {
+            Vec::new()
+        } else {
+            eligible.into_iter().filter(|b| !view.isr.contains(b) && Some(*b) != lost).collect()
         };
         let can_lead = |b: &BrokerId| !self.fenced.contains(b);
         let stays = view.leader.filter(|b| can_lead(b) && view.isr.contains(b));

@@ -151,7 +151,7 @@ fn check_listener_tls(security: &SecuritySettings, mistakes: &mut Vec<SettingMis
     }
     let has_client_ca = security.client_ca.is_some() || !security.listener_client_cas.0.is_empty();
     if security.client_certificate_required
-        && !security.protocols.0.values().any(|it| it.is_encrypted())
+        && !security.protocols.0.values().any(|protocol| protocol.is_encrypted())
         && !has_client_ca
     {
         wrong("security.client_ca", "must be set, as client_certificate_required is".to_owned());

@@ -141,7 +141,8 @@ async fn a_client_that_may_not_describe_the_cluster_is_rejected_and_the_report_s
     assert_eq!(rejected[0].code(), tonic::Code::PermissionDenied);
     let report = soon(node.handle.api().insight.report(&Caller::local())).await.unwrap();
     let clients = &report.brokers[&node.handle.api().partitions.me()].client_errors;
-    let found: Vec<_> = clients.iter().map(|it| (it.kind, &*it.address, it.requests, &*it.reason)).collect();
+    let found: Vec<_> =
+        clients.iter().map(|client| (client.kind, &*client.address, client.requests, &*client.reason)).collect();
     assert_eq!(found, [(ClientErrorKind::Denied, "127.0.0.1", 2, rejected[0].message())]);
     node.stop().await;
 }

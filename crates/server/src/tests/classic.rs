@@ -110,7 +110,8 @@ async fn sync_with(node: &Node, of: &JoinReply, assignments: BTreeMap<MemberId, 
 
 /// Every member is assigned its own id.
 async fn sync(node: &Node, of: &JoinReply) -> Result<Bytes, RequestError> {
-    let own = |it: &JoinedMember| (it.member.clone(), Bytes::copy_from_slice(it.member.as_str().as_bytes()));
+    let own =
+        |member: &JoinedMember| (member.member.clone(), Bytes::copy_from_slice(member.member.as_str().as_bytes()));
     sync_with(node, of, of.members.iter().map(own).collect()).await
 }
 
@@ -189,7 +190,7 @@ async fn a_classic_group_keeps_its_generation_when_its_coordinator_moves() {
     let described = describe(&coordinating).await;
     let listed = described.group.unwrap();
     assert_eq!((listed.kind(), listed.state.as_str()), (v1::GroupKind::Classic, "CompletingRebalance"));
-    assert!(described.members.iter().all(|it| it.is_classic && it.protocol_metadata == "m"));
+    assert!(described.members.iter().all(|member| member.is_classic && member.protocol_metadata == "m"));
 
     // The coordinator moves during a rebalance, after the joins and before the members have synced.
     coordinating.stop().await;
@@ -259,7 +260,7 @@ async fn a_classic_consumer_continues_while_its_group_changes_to_kip_848_and_bac
     );
     let described = describe(&node).await;
     assert_eq!(described.group.unwrap().kind(), v1::GroupKind::Consumer);
-    assert_eq!(described.members.iter().filter(|it| it.is_classic).count(), 1);
+    assert_eq!(described.members.iter().filter(|member| member.is_classic).count(), 1);
     assert_eq!(heartbeat(&node, &one).await.unwrap_err().code, ErrorCode::RebalanceInProgress);
     let one = join(&node, consumer(one.member.as_str())).await;
     assert_eq!((one.generation.get(), one.leader.as_str()), (2, "new"));

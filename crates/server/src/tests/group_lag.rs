@@ -28,10 +28,14 @@ async fn wait_for_lag(node: &Node, partitions: [TopicPartition; 2], expected: La
             let request = v1::DescribeGroupLagRequest { group_id: "g".into() };
             let group = coordinator(node).describe_group_lag(request).await.unwrap().into_inner().groups.remove(0);
             let lag_of = |tp: &TopicPartition| {
-                let is_it = |it: &&v1::PartitionLag| {
-                    it.committed.as_ref().is_some_and(|it| it.topic_id == topic_id_bytes(tp.topic))
+                let is_it = |lag: &&v1::PartitionLag| {
+                    lag.committed.as_ref().is_some_and(|committed| committed.topic_id == topic_id_bytes(tp.topic))
                 };
-                group.partitions.iter().find(is_it).map(|it| (it.committed.as_ref().unwrap().offset, it.lag))
+                group
+                    .partitions
+                    .iter()
+                    .find(is_it)
+                    .map(|partition| (partition.committed.as_ref().unwrap().offset, partition.lag))
             };
             found = partitions.iter().filter_map(lag_of).collect();
         }
@@ -94,7 +98,8 @@ async fn lag_counts_from_the_first_record_until_the_group_commits_whichever_brok
     let report = soon(nodes[0].handle.api().insight.report(&Caller::local())).await.unwrap();
     let group = report.groups.iter().find(|group| group.group.as_str() == "g").unwrap();
     assert_eq!((group.coordinator, group.state), (node.handle.api().partitions.me(), GroupState::Empty));
-    let ends: BTreeMap<_, _> = group.partitions.iter().map(|it| (it.partition, (it.next, it.end))).collect();
+    let ends: BTreeMap<_, _> =
+        group.partitions.iter().map(|partition| (partition.partition, (partition.next, partition.end))).collect();
     let [two, three] = [2, 3].map(|offset| Some(Offset::new(offset)));
     assert_eq!(ends, BTreeMap::from([(topics[0], (two, three)), (topics[1], (Some(Offset::ZERO), three))]));
 

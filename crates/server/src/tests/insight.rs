@@ -48,10 +48,11 @@ async fn a_report_has_every_broker_that_responds_and_works_without_a_controller(
     assert!(Arc::ptr_eq(&again, &same), "callers at the same time share a report");
 
     let activity = soon(insight(&one).describe_activity(v1::DescribeActivityRequest {})).await.unwrap().into_inner();
-    let standings: Vec<_> = activity.brokers.iter().map(|it| (it.status(), it.leads, it.replicas)).collect();
+    let standings: Vec<_> =
+        activity.brokers.iter().map(|broker| (broker.status(), broker.leads, broker.replicas)).collect();
     let running = BrokerStatus::Online;
     assert_eq!(standings, [(running, 0, 1), (running, 1, 1), (BrokerStatus::Unreachable, 0, 0)]);
-    assert!(activity.topics.iter().any(|it| it.topic == "orders" && it.size_bytes > 0), "{activity:?}");
+    assert!(activity.topics.iter().any(|topic| topic.topic == "orders" && topic.size_bytes > 0), "{activity:?}");
 
     fake.set_active(None);
     soon(async {
@@ -87,7 +88,7 @@ async fn a_report_of_a_moment_at_which_a_broker_dies_says_that_it_is_fenced() {
     let node = start(&fake, 1, SimDisk::new(1)).await;
     // No process listens at the address of broker 3, as if it had just been killed.
     let broker_epoch = fake.add_broker(3);
-    eventually(|| node.handle.api().link.image().broker(broker(3)).is_some_and(|it| !it.fenced)).await;
+    eventually(|| node.handle.api().link.image().broker(broker(3)).is_some_and(|broker| !broker.fenced)).await;
 
     let fence = NodeCommand::FenceBroker { broker: broker(3), broker_epoch, reason: None };
     // The report is begun first, so it begins with metadata that has the broker in service.

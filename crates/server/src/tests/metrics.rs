@@ -108,7 +108,9 @@ async fn every_metric_family_of_a_broker_exists_from_the_start() {
         "highwater_kafka_",
         "process_",
     ];
-    for family in families::ALL.iter().filter(|it| !prefixes_of_others.iter().any(|other| it.name.starts_with(other))) {
+    for family in
+        families::ALL.iter().filter(|family| !prefixes_of_others.iter().any(|other| family.name.starts_with(other)))
+    {
         let is_there = found.families().any(|(name, kind)| (name, kind) == (family.name, family.kind.name()));
         assert!(is_there, "{}", family.name);
     }

@@ -60,7 +60,7 @@ async fn a_follower_describes_the_producers_in_its_own_log_only_if_any_replica_m
     test.change(tp, |state| state.leader = Some(BrokerId::new(2))).await;
     assert_eq!(test.partition(tp).producers().unwrap_err().code(), ErrorCode::NotLeader);
     let known = test.partition(tp).producers_of_replica().unwrap();
-    assert_eq!(known.iter().map(|it| it.producer_id.get()).collect::<Vec<_>>(), [7]);
+    assert_eq!(known.iter().map(|producer| producer.producer_id.get()).collect::<Vec<_>>(), [7]);
 }
 
 #[tokio::test]

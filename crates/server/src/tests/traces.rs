@@ -101,7 +101,11 @@ async fn the_trace_of_a_slow_request_shows_each_step_and_each_follower() {
     eventually(|| one.leads(tp)).await;
     let follower_end = || {
         let described = one.handle.api().partitions.find(tp).unwrap().describe().unwrap();
-        described.replicas.into_iter().find(|replica| replica.broker == BrokerId::new(2)).and_then(|it| it.log_end)
+        described
+            .replicas
+            .into_iter()
+            .find(|replica| replica.broker == BrokerId::new(2))
+            .and_then(|replica| replica.log_end)
     };
     eventually(|| follower_end() == Some(Offset::ZERO)).await;
     two.disk.stall(true);

@@ -155,10 +155,14 @@ impl<'a> BatchFilter<'a> {
 
     fn filter_data(&self, batch: &Batch) -> Result<BatchOutcome, BatchError> {
         let header = batch.header();
-        let without_records = || match self.rules.must_keep(header) {
-            true if header.record_count == 0 => BatchOutcome::Keep,
-            true => BatchOutcome::Replace(batch.without_records()),
-            false => BatchOutcome::Drop,
+        let without_records = || {
+            if !self.rules.must_keep(header) {
+                BatchOutcome::Drop
+            } else if header.record_count == 0 {
+                BatchOutcome::Keep
+            } else {
+                BatchOutcome::Replace(batch.without_records())
+            }
         };
         if header.record_count == 0 || self.rules.is_aborted(header) {
             return Ok(without_records());

@@ -184,9 +184,10 @@ impl RunningPass {
                 if is_full || header.next_offset() <= plan.dirty_from {
                     continue;
                 }
-                match self.rules.note_keys(&batch, &mut self.keys)? {
-                    true => clean_to = header.next_offset(),
-                    false => is_full = true,
+                if self.rules.note_keys(&batch, &mut self.keys)? {
+                    clean_to = header.next_offset();
+                } else {
+                    is_full = true;
                 }
             }
         }

@@ -129,7 +129,7 @@ pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> 
                     .and_then(|()| dir.disk.sync_dir_blocking(&dir.path))
                     .and_then(|()| remove_directory(&*dir.disk, &deleted))
                     .map_err(|source| DataDirError::Io { path: dir.path.clone(), source })?;
-                found.partitions.retain(|it| *it != partition);
+                found.partitions.retain(|other| *other != partition);
             }
             here.disk
                 .rename(&copy, &here.partition_path(partition))

@@ -127,7 +127,7 @@ impl ReadAhead {
     /// if the page cache should be used.
     pub(super) fn announce(&self, file: FileId, offset: u64, open_direct: impl FnOnce() -> Option<File>) -> Announced {
         self.drop_unused();
-        if let Some(kept) = self.chunks.lock().iter_mut().find(|it| (it.file, it.offset) == (file, offset)) {
+        if let Some(kept) = self.chunks.lock().iter_mut().find(|chunk| (chunk.file, chunk.offset) == (file, offset)) {
             // The second reader may be two chunks behind the first one.
             kept.dropped_at = offset + 3 * READ_AHEAD_BYTES;
             return Announced::Known;
@@ -185,28 +185,32 @@ impl ReadAhead {
 
     /// Drops the chunks of `file` that have bytes from `offset` on. Must be called after each change of a file.
     pub(super) fn forget_from(&self, file: FileId, offset: u64) {
-        self.chunks.lock().retain(|it| it.file != file || it.offset + READ_AHEAD_BYTES <= offset);
+        self.chunks.lock().retain(|chunk| chunk.file != file || chunk.offset + READ_AHEAD_BYTES <= offset);
         self.drop_unused();
     }
 
     /// Notes a read in the chunk at `offset`. Drops the chunks that the reader has left behind, and keeps this chunk and
     /// the next one from expiring.
     fn note_read_in(&self, file: FileId, offset: u64) {
-        self.chunks.lock().retain_mut(|it| {
-            if it.file == file && [offset, offset + READ_AHEAD_BYTES].contains(&it.offset) {
-                it.used_at = Instant::now();
+        self.chunks.lock().retain_mut(|chunk| {
+            if chunk.file == file && [offset, offset + READ_AHEAD_BYTES].contains(&chunk.offset) {
+                chunk.used_at = Instant::now();
             }
-            (it.file, it.dropped_at) != (file, offset)
+            (chunk.file, chunk.dropped_at) != (file, offset)
         });
         self.drop_unused();
     }
 
     fn drop_unused(&self) {
-        self.chunks.lock().retain(|it| it.used_at.elapsed() < UNUSED_TIME_MAX);
+        self.chunks.lock().retain(|chunk| chunk.used_at.elapsed() < UNUSED_TIME_MAX);
     }
 
     fn find(&self, file: FileId, offset: u64) -> Option<Arc<Chunk>> {
-        self.chunks.lock().iter().find(|it| (it.file, it.offset) == (file, offset)).map(|it| Arc::clone(&it.chunk))
+        self.chunks
+            .lock()
+            .iter()
+            .find(|chunk| (chunk.file, chunk.offset) == (file, offset))
+            .map(|chunk| Arc::clone(&chunk.chunk))
     }
 }
 

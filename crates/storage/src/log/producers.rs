@@ -72,9 +72,10 @@ impl Log {
     /// Returns the aborted transactions that have records among those that `plan` reads. The read begins at `from` and
     /// ends at or before `below`. A few other transactions may be returned too.
     pub fn aborted_among(&self, plan: &ReadPlan, from: Offset, below: Offset) -> Vec<AbortedTransaction> {
-        match self.producers.states.has_aborted_after(from) {
-            true => self.producers.states.aborted_in(from, below.min(plan.records_end())),
-            false => Vec::new(),
+        if self.producers.states.has_aborted_after(from) {
+            self.producers.states.aborted_in(from, below.min(plan.records_end()))
+        } else {
+            Vec::new()
         }
     }
 
@@ -242,9 +243,10 @@ impl Log {
     /// truncated records, those transactions would count as committed or aborted, although they may still end otherwise.
     pub(super) fn forget_snapshots_after(&mut self, end: Offset) -> io::Result<()> {
         let Some(snapshots) = &mut self.producers.snapshots else { return Ok(()) };
-        match snapshots.remove_after(&*self.disk, &self.dir, end)? {
-            true => self.disk.sync_dir_blocking(&self.dir),
-            false => Ok(()),
+        if snapshots.remove_after(&*self.disk, &self.dir, end)? {
+            self.disk.sync_dir_blocking(&self.dir)
+        } else {
+            Ok(())
         }
     }
 
@@ -321,11 +323,10 @@ fn apply_segment(
                 if header.base_offset < from || header.producer_id == ProducerId::NONE {
                     continue;
                 }
-                let marker = match header.attributes.is_control() {
-                    false => None,
-                    true => {
-                        Batch::from_bytes(scanner.batch_bytes(position, &header)?).ok().as_ref().and_then(marker_of)
-                    }
+                let marker = if header.attributes.is_control() {
+                    Batch::from_bytes(scanner.batch_bytes(position, &header)?).ok().as_ref().and_then(marker_of)
+                } else {
+                    None
                 };
                 states.apply(&header, marker);
             }

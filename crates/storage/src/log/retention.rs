@@ -115,10 +115,12 @@ impl Log {
         let mut start = self.start;
         for sealed in self.sealed.iter().take_while(|sealed| sealed.end <= high_watermark) {
             let too_large = self.config.retention_bytes.is_some_and(|limit| size - sealed.len >= limit);
-            let reason = match retention_ms.is_some() && is_old(self.sealed_record_time(sealed, now)) {
-                true => DeletionReason::Age,
-                false if too_large => DeletionReason::Size,
-                false => break,
+            let reason = if retention_ms.is_some() && is_old(self.sealed_record_time(sealed, now)) {
+                DeletionReason::Age
+            } else if too_large {
+                DeletionReason::Size
+            } else {
+                break;
             };
             size -= sealed.len;
             start = sealed.end;

@@ -41,18 +41,20 @@ impl Log {
         self.check_io(settled)?;
         let target = self.segment_at(offset);
         self.cancel_heal_from(target.base());
-        let file = match target.base() == self.active.base() {
-            true => Ok(self.active.file.clone()),
-            false => self.disk.open(&target.segment.log_path(), OpenMode::ReadWrite),
+        let file = if target.base() == self.active.base() {
+            Ok(self.active.file.clone())
+        } else {
+            self.disk.open(&target.segment.log_path(), OpenMode::ReadWrite)
         };
         let file = match file {
             // Nothing has changed yet, so the follower can try again.
             Err(error) if disk::is_out_of_descriptors(&error) => return Err(LogError::Io(error)),
             file => self.check_io(file)?,
         };
-        let loaded = match target.base() == self.active.base() {
-            true => Ok(None),
-            false => Indexer::load(&*self.disk, &target.segment, target.len).map(Some),
+        let loaded = if target.base() == self.active.base() {
+            Ok(None)
+        } else {
+            Indexer::load(&*self.disk, &target.segment, target.len).map(Some)
         };
         let mut loaded = self.check_io(loaded)?;
         let offsets = loaded.as_ref().map_or(&self.active.index.offsets, |index| &index.offsets);

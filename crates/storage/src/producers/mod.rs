@@ -244,10 +244,11 @@ impl ProducerStates {
             return Ok(without_history);
         };
         let last = advance_sequence(found.get(), header.last_offset_delta);
-        let same = |it: &&StoredBatch| (it.first_sequence, it.last_sequence) == (found.get(), last);
-        let taken_for = match mutation::is_on(Mutation::DedupWindowOfOne) && last < newest.first_sequence {
-            true => Some(newest),
-            false => producer.batches.iter().find(same),
+        let same = |batch: &&StoredBatch| (batch.first_sequence, batch.last_sequence) == (found.get(), last);
+        let taken_for = if mutation::is_on(Mutation::DedupWindowOfOne) && last < newest.first_sequence {
+            Some(newest)
+        } else {
+            producer.batches.iter().find(same)
         };
         if let Some(stored) = taken_for {
             if mutation::is_on(Mutation::DuplicateStoredAgain) {

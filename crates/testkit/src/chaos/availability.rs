@@ -127,7 +127,7 @@ impl Availability {
             partitions: self.gaps.len(),
             stall: stall.as_secs_f64(),
             stall_overall: overall.as_secs_f64(),
-            recovery: recovery.map(|it| it.as_secs_f64()),
+            recovery: recovery.map(|recovery| recovery.as_secs_f64()),
         }
     }
 
@@ -179,15 +179,15 @@ impl KindSummary {
     /// Returns a summary for each kind of which a fault was injected.
     pub fn summaries(impacts: &[Impact]) -> Vec<Self> {
         let of_kind = |kind: &FaultKind| {
-            let those = || impacts.iter().filter(|it| it.kind == kind.name() && it.skipped.is_none());
+            let those = || impacts.iter().filter(|impact| impact.kind == kind.name() && impact.skipped.is_none());
             let sorted = |mut numbers: Vec<f64>| {
                 numbers.sort_by(f64::total_cmp);
                 numbers
             };
             let most = |numbers: &mut dyn Iterator<Item = f64>| numbers.fold(0.0, f64::max);
-            let stalls = sorted(those().map(|it| it.stall).collect());
-            let recoveries = sorted(those().filter_map(|it| it.recovery).collect());
-            let alone = || those().filter(|it| !it.overlapped);
+            let stalls = sorted(those().map(|impact| impact.stall).collect());
+            let recoveries = sorted(those().filter_map(|impact| impact.recovery).collect());
+            let alone = || those().filter(|impact| !impact.overlapped);
             (!stalls.is_empty()).then(|| Self {
                 kind: kind.name(),
                 faults: stalls.len(),
@@ -198,8 +198,8 @@ impl KindSummary {
                 recovery_p99: quantile(&recoveries, 0.99),
                 recovery_max: quantile(&recoveries, 1.0),
                 alone: alone().count(),
-                alone_stall_max: most(&mut alone().map(|it| it.stall)),
-                alone_recovery_max: most(&mut alone().filter_map(|it| it.recovery)),
+                alone_stall_max: most(&mut alone().map(|impact| impact.stall)),
+                alone_recovery_max: most(&mut alone().filter_map(|impact| impact.recovery)),
             })
         };
         FaultKind::ALL.iter().filter_map(of_kind).collect()
@@ -270,7 +270,7 @@ mod tests {
         let availability = Availability::from_events(&events, "t", 2, ms(0), ms(9_990));
         let skipped = InjectedFault { skipped: Some("nobody led".to_owned()), ..kill(2_000, 2_000) };
         let impacts = availability.impacts(&[kill(2_000, 2_500), kill(2_400, 4_000), skipped]);
-        assert_eq!(impacts.iter().map(|it| it.overlapped).collect::<Vec<_>>()[..2], [true, true]);
+        assert_eq!(impacts.iter().map(|impact| impact.overlapped).collect::<Vec<_>>()[..2], [true, true]);
         assert_eq!((impacts[2].partitions_stalled, impacts[2].recovery), (0, None));
         assert_eq!(KindSummary::summaries(&impacts)[0].faults, 2);
     }

@@ -69,7 +69,7 @@ impl ClusterUnderTest {
     /// The last lines of the node's log.
     pub fn log_tail(&self, node: NodeId) -> String {
         match self {
-            Self::Own(cluster) => cluster.node(node).map(|it| it.log_tail(20)).unwrap_or_default(),
+            Self::Own(cluster) => cluster.node(node).map(|node| node.log_tail(20)).unwrap_or_default(),
             Self::Remote(cluster) => format!("(see {})", cluster.dir().display()),
         }
     }

@@ -204,7 +204,7 @@ impl<'a> Driver<'a> {
     /// Finds the nodes that the fault hits at this moment. An error says why there are none.
     async fn resolve(&self, fault: &Fault) -> Result<Vec<NodeId>, String> {
         if matches!(fault, Fault::Remove { .. })
-            && self.active.values().any(|it| matches!(it, ActiveFault::Removing(_)))
+            && self.active.values().any(|active| matches!(active, ActiveFault::Removing(_)))
         {
             return Err("another broker was still being removed".to_owned());
         }
@@ -221,7 +221,7 @@ impl<'a> Driver<'a> {
                 Target::Leader(partition) => {
                     let metadata = self.client.metadata();
                     let partitions = metadata.topic(self.topic).map_or(&[][..], |topic| &topic.partitions);
-                    let leader = partitions.get(partition as usize).and_then(|it| it.leader);
+                    let leader = partitions.get(partition as usize).and_then(|partition| partition.leader);
                     leader.map(NodeId::Broker).ok_or_else(|| format!("nobody led partition {partition}"))?
                 }
                 Target::ActiveController => {
@@ -338,7 +338,10 @@ impl<'a> Driver<'a> {
 
     fn impair(&self, impairments: Vec<Impairment>, aftermath: Aftermath) -> Option<ActiveFault> {
         let network = self.subject.network()?;
-        Some(ActiveFault::Impaired(impairments.into_iter().map(|it| network.impair(it)).collect(), aftermath))
+        Some(ActiveFault::Impaired(
+            impairments.into_iter().map(|impairment| network.impair(impairment)).collect(),
+            aftermath,
+        ))
     }
 
     fn schedule_toggle(&mut self, number: usize, at: Duration) {

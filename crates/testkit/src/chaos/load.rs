@@ -157,7 +157,7 @@ impl ClientShutdown {
                     panic
                         .downcast_ref::<String>()
                         .cloned()
-                        .or_else(|| panic.downcast_ref::<&str>().map(|it| (*it).to_owned()))
+                        .or_else(|| panic.downcast_ref::<&str>().map(|error| (*error).to_owned()))
                 });
                 self.add_finding(format!(
                     "{who} could not go on: {}",

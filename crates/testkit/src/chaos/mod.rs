@@ -171,7 +171,7 @@ pub async fn round(
         impacts: availability.impacts(&injected),
         stalls: availability.stalls(),
         stall_overall: availability.stall_overall(),
-        whole_after: whole_after.map(|it| it.as_secs_f64()),
+        whole_after: whole_after.map(|duration| duration.as_secs_f64()),
         counts: checked.counts,
         findings,
         history: path,

@@ -68,7 +68,8 @@ async fn briefly<T>(requests: impl Future<Output = Result<T, AdminError>>) -> Re
 async fn move_replicas_away(admin: &Admin, broker: BrokerId) -> Result<usize, AdminError> {
     admin.set_broker_drained(broker, true).await?;
     let plan = admin.plan_removal(&[broker]).await?;
-    let moving = admin.moving_partitions().await?.iter().filter(|it| it.removing.contains(&broker)).count();
+    let moving =
+        admin.moving_partitions().await?.iter().filter(|partition| partition.removing.contains(&broker)).count();
     if !plan.moves.is_empty() {
         // A move that is refused is in the next plan again.
         admin.move_as_planned(&plan.moves).await?;

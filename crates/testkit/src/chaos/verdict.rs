@@ -54,10 +54,10 @@ pub async fn read_back_and_check(
     }
     let now = history.now();
     let report = check(&history.events(), &Expectations::default());
-    findings.extend(report.violations.iter().map(|it| ChaosFinding {
-        promise: it.promise.to_string(),
-        at: it.at.as_secs_f64(),
-        what: format!("{:?}: {}", it.anomaly, it.what),
+    findings.extend(report.violations.iter().map(|violation| ChaosFinding {
+        promise: violation.promise.to_string(),
+        at: violation.at.as_secs_f64(),
+        what: format!("{:?}: {}", violation.anomaly, violation.what),
     }));
     let more = findings.len().saturating_sub(FINDINGS_MAX);
     findings.truncate(FINDINGS_MAX);

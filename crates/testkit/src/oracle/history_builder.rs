@@ -101,7 +101,8 @@ impl HistoryBuilder {
         self.anomalies_under(&Expectations::default())
     }
     pub fn anomalies_under(&self, expectations: &Expectations) -> Vec<Anomaly> {
-        let mut found: Vec<_> = check(&self.0, expectations).violations.iter().map(|it| it.anomaly).collect();
+        let mut found: Vec<_> =
+            check(&self.0, expectations).violations.iter().map(|violation| violation.anomaly).collect();
         found.dedup();
         found
     }

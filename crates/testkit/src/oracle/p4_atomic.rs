@@ -104,10 +104,10 @@ fn check_atomicity(
 /// says at which offset such a record was, because records of a transaction are not acknowledged one by one.
 fn may_be_deleted(facts: &Facts<'_>, id: RecordId, topic: &Arc<str>) -> bool {
     let is_there = |(partition, offset): &(&PartitionName, Offset)| {
-        facts.partitions.get(partition).is_some_and(|it| *offset >= it.start)
+        facts.partitions.get(partition).is_some_and(|partition| *offset >= partition.start)
     };
     let lets_go =
-        || facts.partitions.iter().any(|(partition, it)| &partition.topic == topic && it.start > Offset::ZERO);
+        || facts.partitions.iter().any(|(partition, other)| &partition.topic == topic && other.start > Offset::ZERO);
     facts.removal(topic) == Removal::Retention
         && committed_reads(facts, id, topic).is_empty()
         && lets_go()

@@ -213,10 +213,9 @@ impl MemberRecorder {
         }
         let mut state = self.lock();
         for ((topic, id), (read, count)) in &mut state.read {
-            if offsets
-                .iter()
-                .any(|it| it.topic == topic.as_str() && it.partition == *id && it.position == read.position)
-            {
+            if offsets.iter().any(|offset| {
+                offset.topic == topic.as_str() && offset.partition == *id && offset.position == read.position
+            }) {
                 *count = 0;
             }
         }

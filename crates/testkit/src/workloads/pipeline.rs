@@ -114,7 +114,8 @@ pub async fn run_pipeline(
                 // offsets tell whether it was committed.
                 producer = None;
             }
-            let partitions: BTreeSet<_> = records.iter().map(|it| (it.topic.clone(), it.partition)).collect();
+            let partitions: BTreeSet<_> =
+                records.iter().map(|record| (record.topic.clone(), record.partition)).collect();
             rewind(&mut consumer, &Vec::from_iter(partitions)).await;
         }
     }
@@ -172,7 +173,7 @@ async fn rewind(consumer: &mut GroupConsumer, partitions: &[(TopicName, Partitio
             Err(error) => panic!("the group's offsets can't be read: {error}"),
         };
         for (topic, id) in partitions {
-            let at = committed.iter().find(|it| it.topic == *topic && it.partition == *id);
+            let at = committed.iter().find(|committed| committed.topic == *topic && committed.partition == *id);
             let start = at.map_or(StartAt::Beginning, |it| StartAt::Offset(it.position.offset));
             match consumer.seek(topic.as_str(), *id, start).await {
                 // The partition belongs to another member by now, which starts at the committed offset.

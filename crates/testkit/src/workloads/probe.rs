@@ -138,8 +138,12 @@ impl Probe {
         let until = Instant::now() + self.patience;
         while Instant::now() < until {
             let found = self.client.admin().describe_topic(topic).await;
-            let partition = found.ok().and_then(|found| found.partitions.into_iter().find(|it| it.id == tp.partition));
-            if partition.is_some_and(|it| it.leader.is_some() && it.isr.len() == it.replicas.len()) {
+            let partition = found
+                .ok()
+                .and_then(|found| found.partitions.into_iter().find(|partition| partition.id == tp.partition));
+            if partition
+                .is_some_and(|partition| partition.leader.is_some() && partition.isr.len() == partition.replicas.len())
+            {
                 return self.history.record(Event::Works { signal: ProgressSignal::InSync { partition: tp.clone() } });
             }
             sleep(PAUSE).await;

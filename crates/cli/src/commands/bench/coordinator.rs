@@ -63,9 +63,10 @@ impl CoordinatorReport {
 impl Coordinator {
     /// Fails unless the cluster is started for this benchmark, which kills a broker.
     pub fn check(&self) -> Outcome {
-        match self.target_args.local {
-            true => Ok(()),
-            false => Err(Failure::usage("this kills a broker: it needs a cluster of its own, --local")),
+        if self.target_args.local {
+            Ok(())
+        } else {
+            Err(Failure::usage("this kills a broker: it needs a cluster of its own, --local"))
         }
     }
 

@@ -57,14 +57,14 @@ pub struct Latency {
 impl Settings {
     pub fn new(shape: &TopicShape, load: Option<&LoadArgs>) -> Self {
         Self {
-            record_size: load.map(|it| it.record_size),
-            rate: load.and_then(|it| it.rate),
-            acks: load.map(|it| it.acks.to_string()),
-            compression: load.map(|it| it.compression.to_string()),
+            record_size: load.map(|load| load.record_size),
+            rate: load.and_then(|load| load.rate),
+            acks: load.map(|load| load.acks.to_string()),
+            compression: load.map(|load| load.compression.to_string()),
             partitions: shape.partitions,
             replication_factor: shape.replication_factor,
             durability: shape.durability.clone(),
-            producers: load.map(|it| it.producers),
+            producers: load.map(|load| load.producers),
         }
     }
 
@@ -115,7 +115,7 @@ pub struct Measured {
 impl Report {
     pub fn new(what: &'static str, settings: Settings, measured: &Measured, servers: Vec<ServerUse>) -> Self {
         let seconds = measured.took.as_secs_f64().max(1e-9);
-        let cpu: f64 = servers.iter().map(|it| it.cpu_seconds).sum();
+        let cpu: f64 = servers.iter().map(|server| server.cpu_seconds).sum();
         let per_million = (!servers.is_empty() && measured.records > 0).then(|| cpu * 1e6 / measured.records as f64);
         Self {
             what,
@@ -176,9 +176,12 @@ impl Report {
         }
         lines.push(("client", format!("{:.1} s of CPU time", self.client_cpu_seconds)));
         if let Some(per_million) = self.servers_cpu_seconds_per_million_records {
-            let cpu: f64 = self.servers.iter().map(|it| it.cpu_seconds).sum();
+            let cpu: f64 = self.servers.iter().map(|server| server.cpu_seconds).sum();
             lines.push(("servers", format!("{cpu:.1} s of CPU time, {per_million:.2} s per million records")));
-            let memory = self.servers.iter().map(|it| format!("{} {}", it.node, format_bytes(it.resident_bytes_max)));
+            let memory = self
+                .servers
+                .iter()
+                .map(|server| format!("{} {}", server.node, format_bytes(server.resident_bytes_max)));
             lines.push(("memory", format!("at most: {}", memory.collect::<Vec<_>>().join(", "))));
         }
         format_facts(&lines)

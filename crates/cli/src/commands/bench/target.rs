@@ -118,14 +118,13 @@ type Connected = (Client, String, Option<LocalCluster>);
 
 async fn connect(args: &TargetArgs) -> Outcome<Connected> {
     let mut connect = args.connect.clone();
-    let local = match args.local {
-        false => None,
-        true => {
-            let config = LocalClusterConfig { settings: args.set.clone(), ..LocalClusterConfig::new(this_binary()?) };
-            let cluster = LocalCluster::start(config).await?;
-            connect = connect.for_local_cluster(cluster.bootstrap());
-            Some(cluster)
-        }
+    let local = if args.local {
+        let config = LocalClusterConfig { settings: args.set.clone(), ..LocalClusterConfig::new(this_binary()?) };
+        let cluster = LocalCluster::start(config).await?;
+        connect = connect.for_local_cluster(cluster.bootstrap());
+        Some(cluster)
+    } else {
+        None
     };
     Ok((connect.connect().await?, connect.cluster()?.bootstrap, local))
 }

@@ -92,7 +92,7 @@ impl RemoveBroker {
         }
         // The broker is drained before the plan is made. From then on it gets no replicas, also not by the plan of another
         // removal that goes on beside this one.
-        let was_drained = find_broker(&admin, broker).await?.is_some_and(|it| it.is_drained);
+        let was_drained = find_broker(&admin, broker).await?.is_some_and(|broker| broker.is_drained);
         admin.set_broker_drained(broker, true).await?;
         let moves = match plan_removal(&admin, broker, false).await {
             Ok(moves) => moves,
@@ -117,9 +117,10 @@ impl RemoveBroker {
     async fn unregister_once_stopped(&self, admin: &Admin, broker: BrokerId) -> Outcome {
         let mut progress = find_progress(admin, broker).await?;
         if progress == RemovalProgress::Running {
-            let next = match self.no_wait {
-                true => "after that, run this command again to remove it from the list of brokers",
-                false => "this command waits for that, and then removes it from the list of brokers",
+            let next = if self.no_wait {
+                "after that, run this command again to remove it from the list of brokers"
+            } else {
+                "this command waits for that, and then removes it from the list of brokers"
             };
             print_line(format!("broker {broker} has no replicas any more, and can be stopped now; {next}"))?;
             if self.no_wait {
@@ -167,6 +168,6 @@ async fn find_progress(admin: &Admin, broker: BrokerId) -> Outcome<RemovalProgre
     let Some(found) = find_drained_broker(admin, broker).await? else { return Ok(RemovalProgress::Unregistered) };
     // A broker counts as unreachable a moment before it is fenced, and can't be removed until then.
     let has_stopped = matches!(found.status, BrokerStatus::Stopped | BrokerStatus::Unreachable)
-        && admin.describe_cluster().await?.brokers.iter().any(|it| it.id == broker && it.fenced);
+        && admin.describe_cluster().await?.brokers.iter().any(|other| other.id == broker && other.fenced);
     Ok(if has_stopped { RemovalProgress::Stopped } else { RemovalProgress::Running })
 }

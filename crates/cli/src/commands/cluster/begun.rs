@@ -54,11 +54,13 @@ impl BegunMoves {
     /// Asks the cluster which moves have ended, and returns those that go on. Fails if one was cancelled.
     pub async fn update(&mut self, admin: &Admin) -> Outcome<Vec<MovingPartition>> {
         let mut moving = admin.moving_partitions().await?;
-        moving.retain(|it| self.moves.contains_key(&it.partition));
+        moving.retain(|moving_partition| self.moves.contains_key(&moving_partition.partition));
         // Somebody may have replaced a move by another one.
-        moving.iter().for_each(|it| self.add_moving(it));
+        moving.iter().for_each(|moving_partition| self.add_moving(moving_partition));
         let mut stopped: BTreeMap<String, Vec<TopicPartition>> = BTreeMap::new();
-        for (partition, it) in self.moves.iter().filter(|(id, _)| moving.iter().all(|it| it.partition != **id)) {
+        for (partition, it) in
+            self.moves.iter().filter(|(id, _)| moving.iter().all(|moving_partition| moving_partition.partition != **id))
+        {
             stopped.entry(it.topic.clone()).or_default().push(*partition);
         }
         for (name, partitions) in stopped {
@@ -68,28 +70,31 @@ impl BegunMoves {
             };
             partitions.into_iter().for_each(|partition| self.note_end(partition, topic.as_ref()));
         }
-        match self.cancelled.is_empty() {
-            true => Ok(moving),
-            false => Err(Failure::failed(format!(
+        if self.cancelled.is_empty() {
+            Ok(moving)
+        } else {
+            Err(Failure::failed(format!(
                 "the moves of {} were cancelled, so this command begins no further moves. Either somebody has cancelled \
                  them, or the disk of a new replica is full",
                 name_some(&self.cancelled)
-            ))),
+            )))
         }
     }
 
     /// Notes how a move has ended. `topic` is `None` if it was deleted, or if this user may not describe it.
     fn note_end(&mut self, partition: TopicPartition, topic: Option<&TopicMetadata>) {
-        let state = topic.filter(|it| it.id == partition.topic).and_then(|it| it.partition(partition.partition));
+        let state =
+            topic.filter(|topic| topic.id == partition.topic).and_then(|topic| topic.partition(partition.partition));
         // The broker that described the topic does not know yet that the move has ended. The next update asks again.
-        if state.is_some_and(|it| it.is_moving()) {
+        if state.is_some_and(|state| state.is_moving()) {
             return;
         }
         let Some(begun) = self.moves.remove(&partition) else { return };
-        let replicas: Option<BTreeSet<BrokerId>> = state.map(|it| it.replicas.iter().copied().collect());
-        match replicas.is_some_and(|replicas| replicas == begun.original && replicas != begun.target) {
-            true => self.cancelled.push(format!("{}-{}", begun.topic, partition.partition)),
-            false => _ = self.ended.insert(partition),
+        let replicas: Option<BTreeSet<BrokerId>> = state.map(|state| state.replicas.iter().copied().collect());
+        if replicas.is_some_and(|replicas| replicas == begun.original && replicas != begun.target) {
+            self.cancelled.push(format!("{}-{}", begun.topic, partition.partition))
+        } else {
+            self.ended.insert(partition);
         }
     }
 }

@@ -53,7 +53,8 @@ pub struct CopyMeter {
 impl CopyMeter {
     pub async fn start(admin: &Admin, moves: &[ReplicaMove]) -> Self {
         let sizes = sizes_for(admin, moves).await;
-        let at_start = moves.iter().map(|it| (it.partition, copied_by(it, &sizes))).collect();
+        let at_start =
+            moves.iter().map(|replica_move| (replica_move.partition, copied_by(replica_move, &sizes))).collect();
         let now = Instant::now();
         Self { moves: moves.to_vec(), at_start, started: now, measured: now, text: String::new() }
     }
@@ -62,10 +63,17 @@ impl CopyMeter {
     /// known. `unfinished` are the moves that have not ended.
     pub async fn progress(&mut self, admin: &Admin, unfinished: &BTreeSet<TopicPartition>) -> &str {
         if self.measured.elapsed() >= MEASURE_INTERVAL {
-            let moves: Vec<ReplicaMove> =
-                self.moves.iter().filter(|it| unfinished.contains(&it.partition)).cloned().collect();
+            let moves: Vec<ReplicaMove> = self
+                .moves
+                .iter()
+                .filter(|replica_move| unfinished.contains(&replica_move.partition))
+                .cloned()
+                .collect();
             let sizes = sizes_for(admin, &moves).await;
-            let now = moves.iter().map(|it| (it.partition, copied_by(it, &sizes).bytes)).collect();
+            let now = moves
+                .iter()
+                .map(|replica_move| (replica_move.partition, copied_by(replica_move, &sizes).bytes))
+                .collect();
             self.text = describe(&self.at_start, &now, self.started.elapsed());
             self.measured = Instant::now();
         }
@@ -79,10 +87,12 @@ fn describe(
     now: &BTreeMap<TopicPartition, u64>,
     elapsed: Duration,
 ) -> String {
-    let before: u64 = at_start.values().map(|it| it.bytes).sum();
-    let total: u64 = at_start.values().map(|it| it.total).sum();
+    let before: u64 = at_start.values().map(|progress| progress.bytes).sum();
+    let total: u64 = at_start.values().map(|progress| progress.total).sum();
     // Producers write meanwhile, so a log may have become larger than at the start.
-    let bytes = at_start.iter().map(|(partition, it)| now.get(partition).map_or(it.total, |now| it.total.min(*now)));
+    let bytes = at_start
+        .iter()
+        .map(|(partition, progress)| now.get(partition).map_or(progress.total, |now| progress.total.min(*now)));
     let copied = Copied { bytes: bytes.sum(), total };
     if total == 0 {
         return String::new();
@@ -108,7 +118,8 @@ pub fn bytes_to_copy(planned: &ReplicaMove, sizes: &ReplicaSizes) -> impl Iterat
 /// Returns the sizes of the logs on all brokers that take part in the moves. No command depends on them, so an error
 /// counts as unknown sizes.
 pub async fn sizes_for(admin: &Admin, moves: &[ReplicaMove]) -> ReplicaSizes {
-    let brokers = moves.iter().flat_map(|it| it.from.iter().chain(&it.to)).copied().collect();
+    let brokers =
+        moves.iter().flat_map(|replica_move| replica_move.from.iter().chain(&replica_move.to)).copied().collect();
     admin.replica_sizes(&brokers).await.unwrap_or_default()
 }
 

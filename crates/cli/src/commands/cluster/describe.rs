@@ -111,8 +111,8 @@ impl ClusterOut {
         let metadata = client.metadata();
         let partitions = || metadata.topics().flat_map(|topic| &topic.partitions);
         let partition_counts = |id| {
-            let leads = partitions().filter(|it| it.leader == Some(id)).count();
-            (leads, partitions().filter(|it| it.replicas.contains(&id)).count())
+            let leads = partitions().filter(|partition| partition.leader == Some(id)).count();
+            (leads, partitions().filter(|partition| partition.replicas.contains(&id)).count())
         };
         Ok(Self::from_check(check, partition_counts))
     }
@@ -122,30 +122,31 @@ impl ClusterOut {
     fn from_check(check: ClusterCheck, partition_counts: impl Fn(BrokerId) -> (usize, usize)) -> Self {
         let ClusterCheck { cluster, problems, controllers: controller_checks, brokers: mut broker_checks } = check;
         let active = cluster.active_controller;
-        let controllers = cluster.controllers.into_iter().map(|it| {
-            let check = controller_checks.iter().find(|check| check.id == it.id).filter(|check| check.is_unreachable);
+        let controllers = cluster.controllers.into_iter().map(|controller| {
+            let check =
+                controller_checks.iter().find(|check| check.id == controller.id).filter(|check| check.is_unreachable);
             ControllerOut {
-                id: it.id.get(),
-                address: it.address.map(|at| at.to_string()),
-                role: match (active == Some(it.id), it.voter) {
+                id: controller.id.get(),
+                address: controller.address.map(|at| at.to_string()),
+                role: match (active == Some(controller.id), controller.voter) {
                     (true, _) => "active",
                     (false, true) => "voter",
                     (false, false) => "learner",
                 },
                 state: if check.is_some() { "unreachable" } else { "running" },
                 state_seconds: check.and_then(|check| check.unreachable_for).map(|time| time.as_secs()),
-                matched_index: it.matched_index,
+                matched_index: controller.matched_index,
             }
         });
-        let brokers = cluster.brokers.into_iter().map(|it| {
-            let (leads, replicas) = partition_counts(it.id);
-            let check = broker_checks.iter().position(|check| check.id == it.id);
+        let brokers = cluster.brokers.into_iter().map(|broker| {
+            let (leads, replicas) = partition_counts(broker.id);
+            let check = broker_checks.iter().position(|check| check.id == broker.id);
             let check = check.map(|at| broker_checks.swap_remove(at));
             let state = check.as_ref().map(|check| broker_state(check.status, check.is_drained));
             BrokerOut {
-                id: it.id.get(),
-                address: it.address.to_string(),
-                rack: it.rack,
+                id: broker.id.get(),
+                address: broker.address.to_string(),
+                rack: broker.rack,
                 state: state.unwrap_or(broker_state(BrokerStatus::Unreachable, false)),
                 state_seconds: check.as_ref().and_then(|check| check.status_for).map(|time| time.as_secs()),
                 leads,
@@ -181,20 +182,26 @@ impl ClusterOut {
             ("under-replicated", self.under_replicated_partitions.to_string()),
             ("offline", self.offline_partitions.to_string()),
         ]);
-        let controllers = self.controllers.iter().map(|it| {
-            let address = it.address.clone().unwrap_or_else(|| "-".to_owned());
-            let state = with_time(it.state, it.state_seconds);
-            vec![it.id.to_string(), address, it.role.to_owned(), state, it.matched_index.to_string()]
-        });
-        let brokers = self.brokers.iter().map(|it| {
+        let controllers = self.controllers.iter().map(|controller| {
+            let address = controller.address.clone().unwrap_or_else(|| "-".to_owned());
+            let state = with_time(controller.state, controller.state_seconds);
             vec![
-                it.id.to_string(),
-                it.address.clone(),
-                it.rack.clone().unwrap_or_else(|| "-".to_owned()),
-                with_time(it.state, it.state_seconds),
-                it.leads.to_string(),
-                it.replicas.to_string(),
-                disks_text(&it.data_dirs),
+                controller.id.to_string(),
+                address,
+                controller.role.to_owned(),
+                state,
+                controller.matched_index.to_string(),
+            ]
+        });
+        let brokers = self.brokers.iter().map(|broker| {
+            vec![
+                broker.id.to_string(),
+                broker.address.clone(),
+                broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
+                with_time(broker.state, broker.state_seconds),
+                broker.leads.to_string(),
+                broker.replicas.to_string(),
+                disks_text(&broker.data_dirs),
             ]
         });
         format!(

@@ -78,20 +78,25 @@ impl Moves {
         let admin = self.connect.connect().await?.admin();
         let mut moving = admin.moving_partitions().await?;
         let Some(cancelled) = &self.cancel else {
-            let brokers = moving.iter().flat_map(|it| it.replicas.iter().copied()).collect();
+            let brokers =
+                moving.iter().flat_map(|moving_partition| moving_partition.replicas.iter().copied()).collect();
             // If the sizes can't be read, the moves are shown without them.
             let sizes = admin.replica_sizes(&brokers).await.unwrap_or_default();
-            let rows: Vec<MoveRow> = moving.iter().map(|it| MoveRow::new(it, &sizes)).collect();
-            return self.output.print(&rows, |rows| match rows.is_empty() {
-                true => "no replicas are being moved".to_owned(),
-                false => format_table(
-                    &["topic", "#partition", "new replicas", "catching up", "to be removed", "copied", "reason"],
-                    rows.iter().map(MoveRow::cells),
-                ),
+            let rows: Vec<MoveRow> =
+                moving.iter().map(|moving_partition| MoveRow::new(moving_partition, &sizes)).collect();
+            return self.output.print(&rows, |rows| {
+                if rows.is_empty() {
+                    "no replicas are being moved".to_owned()
+                } else {
+                    format_table(
+                        &["topic", "#partition", "new replicas", "catching up", "to be removed", "copied", "reason"],
+                        rows.iter().map(MoveRow::cells),
+                    )
+                }
             });
         };
         if let Some(topic) = cancelled {
-            moving.retain(|it| it.topic == *topic);
+            moving.retain(|moving_partition| moving_partition.topic == *topic);
         }
         if moving.is_empty() {
             return print_line(nothing_to_cancel(cancelled.as_deref()));
@@ -114,13 +119,13 @@ fn nothing_to_cancel(topic: Option<&str>) -> String {
 
 /// Formats planned moves, one on each line.
 pub fn plan_table(moves: &[ReplicaMove]) -> String {
-    let row = |it: &ReplicaMove| {
+    let row = |replica_move: &ReplicaMove| {
         vec![
-            it.topic.clone(),
-            it.partition.partition.to_string(),
-            join_or_dash(&it.from),
-            join_or_dash(&it.to),
-            it.reason.to_string(),
+            replica_move.topic.clone(),
+            replica_move.partition.partition.to_string(),
+            join_or_dash(&replica_move.from),
+            join_or_dash(&replica_move.to),
+            replica_move.reason.to_string(),
         ]
     };
     format_table(&["topic", "#partition", "replicas", "new replicas", "reason"], moves.iter().map(row))

@@ -30,7 +30,7 @@ pub async fn check_space(admin: &Admin, moves: &[ReplicaMove]) -> Outcome {
 /// Describes each broker that lacks disk space, with the space that it needs and has.
 fn find_lacks_of_space(moves: &[ReplicaMove], sizes: &ReplicaSizes, brokers: &[BrokerCheck]) -> Vec<String> {
     let mut needed: BTreeMap<BrokerId, u64> = BTreeMap::new();
-    for (broker, bytes) in moves.iter().flat_map(|it| bytes_to_copy(it, sizes)) {
+    for (broker, bytes) in moves.iter().flat_map(|replica_move| bytes_to_copy(replica_move, sizes)) {
         *needed.entry(broker).or_default() += bytes;
     }
     let lack = |(broker, needed): (BrokerId, u64)| {

@@ -135,7 +135,7 @@ fn describe_event(event: &NodeEvent, cluster: &LocalCluster) -> String {
             format!("{node} has shut down, and stays off. `highwater cluster start {name} --data-dir {dir}` starts it.")
         }
         NodeEvent::GivenUp { node, status } => {
-            let log = cluster.node(*node).map(|it| it.log_tail(5)).unwrap_or_default();
+            let log = cluster.node(*node).map(|node| node.log_tail(5)).unwrap_or_default();
             let name = node.directory_name();
             let dir = cluster.dir().display();
             format!(

@@ -39,9 +39,9 @@ async fn find_failure(client: &Client, broker: &BrokerMetadata) -> Option<String
 fn matters(broker: BrokerId, subject: &Subject, metadata: &ClusterMetadata) -> bool {
     match subject {
         Subject::Broker(id) => *id == broker,
-        Subject::Topic(name) => {
-            metadata.topic(name).is_some_and(|topic| topic.partitions.iter().any(|it| it.replicas.contains(&broker)))
-        }
+        Subject::Topic(name) => metadata
+            .topic(name)
+            .is_some_and(|topic| topic.partitions.iter().any(|partition| partition.replicas.contains(&broker))),
         // The clients of a group, or of the whole cluster, may need any broker.
         _ => true,
     }

@@ -30,17 +30,17 @@ pub struct LagRow {
 
 impl From<PartitionLag> for LagRow {
     fn from(of: PartitionLag) -> Self {
-        let committed_at_ms = of.committed.as_ref().map(|it| it.committed_at.get());
+        let committed_at_ms = of.committed.as_ref().map(|committed| committed.committed_at.get());
         Self {
             topic: of.topic.to_string(),
             partition: of.partition.get(),
-            committed: of.committed.as_ref().map(|it| it.position.offset.get()),
+            committed: of.committed.as_ref().map(|committed| committed.position.offset.get()),
             committed_at: committed_at_ms.map(utc::format),
             committed_at_ms,
             next: of.next.map(|offset| offset.get()),
             end: of.end.map(|offset| offset.get()),
             lag: of.lag,
-            metadata: of.committed.map(|it| it.metadata).unwrap_or_default(),
+            metadata: of.committed.map(|committed| committed.metadata).unwrap_or_default(),
             member: of.member,
             is_stalled: of.is_stalled,
         }

@@ -71,13 +71,13 @@ impl ResetOffsets {
         let planned = plan_reset(&admin, &self.group, &self.topic, &partitions, to).await.map_err(failure)?;
         let is_new = !self.group_exists(&admin, &planned).await?;
         if !self.dry_run {
-            let offsets = planned.iter().map(|it| (it.partition, it.after));
+            let offsets = planned.iter().map(|reset| (reset.partition, reset.after));
             apply_reset(&admin, &self.group, &self.topic, offsets).await?;
         }
-        let row = |it: &PlannedReset| ResetRow {
-            partition: it.partition.get(),
-            before: it.before.map(Offset::get),
-            after: it.after.get(),
+        let row = |reset: &PlannedReset| ResetRow {
+            partition: reset.partition.get(),
+            before: reset.before.map(Offset::get),
+            after: reset.after.get(),
         };
         self.output.print(&planned.iter().map(row).collect::<Vec<_>>(), |rows| {
             let before = |row: &ResetRow| row.before.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
@@ -103,7 +103,7 @@ impl ResetOffsets {
     }
 
     async fn group_exists(&self, admin: &Admin, planned: &[PlannedReset]) -> Outcome<bool> {
-        if planned.iter().any(|it| it.before.is_some()) {
+        if planned.iter().any(|reset| reset.before.is_some()) {
             return Ok(true);
         }
         match admin.describe_group(&self.group).await {

@@ -17,18 +17,18 @@ pub async fn find_partition_directories(
     let admin = connect.connect().await?.admin();
     let described = admin.describe_topic(topic).await?;
     let locations = admin.replica_locations(described.id).await?;
-    let is_wanted = |it: &&PartitionMetadata| partition.is_none_or(|wanted| it.id.get() == wanted);
+    let is_wanted = |other: &&PartitionMetadata| partition.is_none_or(|wanted| other.id.get() == wanted);
     let wanted: Vec<&PartitionMetadata> = described.partitions.iter().filter(is_wanted).collect();
     if wanted.is_empty() {
         let partition = partition.unwrap_or(0);
         let count = described.partitions.len();
         return Err(Failure::failed(format!("topic {topic:?} has no partition {partition}; it has {count}")));
     }
-    let directory = |it: &PartitionMetadata| {
+    let directory = |partition: &PartitionMetadata| {
         let replicas: Vec<&ReplicaLocation> =
-            locations.iter().filter(|location| location.partition == it.id && !location.is_future).collect();
-        choose_directory(described.id, &replicas, it.leader, Path::is_dir)
-            .map_err(|why| Failure::failed(format!("partition {} of topic {topic:?} {why}", it.id)))
+            locations.iter().filter(|location| location.partition == partition.id && !location.is_future).collect();
+        choose_directory(described.id, &replicas, partition.leader, Path::is_dir)
+            .map_err(|why| Failure::failed(format!("partition {} of topic {topic:?} {why}", partition.id)))
     };
     wanted.into_iter().map(directory).collect()
 }
@@ -39,16 +39,19 @@ fn choose_directory(
     leader: Option<BrokerId>,
     is_here: impl Fn(&Path) -> bool,
 ) -> Result<PathBuf, String> {
-    let directory = |it: &ReplicaLocation| it.data_dir.join(format!("{topic}-{}", it.partition));
-    let here = replicas.iter().filter(|it| is_here(&directory(it)));
-    if let Some(chosen) = here.max_by_key(|it| Some(it.broker) == leader) {
+    let directory = |replica: &ReplicaLocation| replica.data_dir.join(format!("{topic}-{}", replica.partition));
+    let here = replicas.iter().filter(|replica| is_here(&directory(replica)));
+    if let Some(chosen) = here.max_by_key(|replica| Some(replica.broker) == leader) {
         return Ok(directory(chosen));
     }
-    let elsewhere: Vec<String> =
-        replicas.iter().map(|it| format!("{} of broker {}", directory(it).display(), it.broker)).collect();
-    match elsewhere.is_empty() {
-        true => Err("has no replica on a broker that responds".to_owned()),
-        false => Err(format!("is not on this machine; it is in {}", elsewhere.join(", "))),
+    let elsewhere: Vec<String> = replicas
+        .iter()
+        .map(|replica| format!("{} of broker {}", directory(replica).display(), replica.broker))
+        .collect();
+    if elsewhere.is_empty() {
+        Err("has no replica on a broker that responds".to_owned())
+    } else {
+        Err(format!("is not on this machine; it is in {}", elsewhere.join(", ")))
     }
 }
 
@@ -71,7 +74,7 @@ mod tests {
         let replicas: Vec<&ReplicaLocation> = locations.iter().collect();
         let leader = Some(BrokerId::new(2));
         let chosen = |here: &[&str]| {
-            choose_directory(topic, &replicas, leader, |path| here.iter().any(|it| path.starts_with(it)))
+            choose_directory(topic, &replicas, leader, |path| here.iter().any(|replica| path.starts_with(replica)))
         };
         assert_eq!(chosen(&["/data-1", "/data-2"]), Ok(PathBuf::from(format!("/data-2/{topic}-4"))));
         assert_eq!(chosen(&["/data-3"]), Ok(PathBuf::from(format!("/data-3/{topic}-4"))));

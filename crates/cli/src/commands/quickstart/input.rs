@@ -64,8 +64,8 @@ impl Input {
     }
 
     pub fn bytes(&self) -> u64 {
-        let size = |it: &InputRecord| it.value.len() + it.key.as_ref().map_or(0, Bytes::len);
-        self.records.iter().map(|it| size(it) as u64).sum()
+        let size = |record: &InputRecord| record.value.len() + record.key.as_ref().map_or(0, Bytes::len);
+        self.records.iter().map(|record| size(record) as u64).sum()
     }
 }
 
@@ -96,8 +96,8 @@ mod tests {
         let flights = Input::flights(None).unwrap();
         assert_eq!(flights.records.len(), 27_004);
         assert_eq!(flights.records[0].key.as_deref(), Some(&b"N14228"[..]));
-        assert!(flights.records.iter().any(|it| it.key.is_none()));
-        assert!(flights.records.iter().all(|it| it.value.starts_with(b"{") && it.value.ends_with(b"}")));
+        assert!(flights.records.iter().any(|record| record.key.is_none()));
+        assert!(flights.records.iter().all(|record| record.value.starts_with(b"{") && record.value.ends_with(b"}")));
     }
 
     fn input(text: &'static str, key: Option<&str>) -> Outcome<Input> {
@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn lines_are_records_with_or_without_a_last_line_end() {
         for text in ["a\n\nc", "a\n\nc\n"] {
-            let values: Vec<Bytes> = input(text, None).unwrap().records.into_iter().map(|it| it.value).collect();
+            let values: Vec<Bytes> =
+                input(text, None).unwrap().records.into_iter().map(|record| record.value).collect();
             assert_eq!(values, ["a", "", "c"]);
         }
         assert!(input("", None).is_err());
@@ -116,7 +117,7 @@ mod tests {
     #[test]
     fn keys_are_taken_from_json_and_other_text_is_rejected_with_its_line() {
         let records = input("{\"k\":1}\n{\"k\":\"b\"}\n{\"k\":null}\n{}", Some("k")).unwrap().records;
-        let keys: Vec<_> = records.iter().map(|it| it.key.as_deref()).collect();
+        let keys: Vec<_> = records.iter().map(|record| record.key.as_deref()).collect();
         assert_eq!(keys, [Some(&b"1"[..]), Some(b"b"), None, None]);
         assert!(input("{}\nplain", Some("k")).is_err());
     }

@@ -96,7 +96,7 @@ impl QuickstartRun {
         // `close` fails only if a record has failed, and then that record's own result has the error.
         let _ = producer.close().await;
         results.extend(settling.join_all().await);
-        let failures = results.iter().filter_map(|it| it.as_ref().err()).map(ToString::to_string).collect();
+        let failures = results.iter().filter_map(|result| result.as_ref().err()).map(ToString::to_string).collect();
         let acknowledged: Vec<Acknowledged> = results.into_iter().flatten().collect();
         let took = began.elapsed();
         bar.finish_and_clear();
@@ -116,7 +116,7 @@ impl QuickstartRun {
             killed: killed.broker,
             killed_led: killed.led,
             back_in_sync: restarted.elapsed(),
-            stored: acknowledged.iter().map(|it| (it.line, (it.partition, it.offset))).collect(),
+            stored: acknowledged.iter().map(|ack| (ack.line, (ack.partition, ack.offset))).collect(),
             failures,
         })
     }
@@ -174,7 +174,7 @@ fn latency_histogram(acknowledged: &[Acknowledged]) -> Histogram<u64> {
 /// paused for 0.7 s.
 fn longest_pause(acknowledged: &[Acknowledged], killed: &KilledLeader) -> Duration {
     let mut times: BTreeMap<u32, Vec<Instant>> = BTreeMap::new();
-    for it in acknowledged.iter().filter(|it| killed.led.contains(&it.partition.get())) {
+    for it in acknowledged.iter().filter(|ack| killed.led.contains(&ack.partition.get())) {
         times.entry(it.partition.get()).or_default().push(it.at);
     }
     let longest = |mut times: Vec<Instant>| {

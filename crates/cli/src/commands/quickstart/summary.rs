@@ -71,10 +71,10 @@ pub fn print(run: &QuickstartRun, input: &Input, streamed: &StreamSummary, verif
             ),
             (
                 "verified",
-                match verified.broken.is_empty() {
-                    true =>
-                        "every acknowledged record came back once, unchanged, in order by key; none lost".to_owned(),
-                    false => "NO: see below".to_owned(),
+                if verified.broken.is_empty() {
+                    "every acknowledged record came back once, unchanged, in order by key; none lost".to_owned()
+                } else {
+                    "NO: see below".to_owned()
                 },
             ),
         ])

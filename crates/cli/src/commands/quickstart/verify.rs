@@ -40,8 +40,9 @@ impl QuickstartRun {
             records.extend(polled);
         }
         let took = began.elapsed();
-        let bytes =
-            |it: &ConsumerRecord| it.value.as_ref().map_or(0, Bytes::len) + it.key.as_ref().map_or(0, Bytes::len);
+        let bytes = |record: &ConsumerRecord| {
+            record.value.as_ref().map_or(0, Bytes::len) + record.key.as_ref().map_or(0, Bytes::len)
+        };
         let mut broken = find_differences(&input.records, &streamed.stored, &records);
         broken.extend(
             streamed.failures.first().map(|first| {
@@ -53,9 +54,9 @@ impl QuickstartRun {
         Ok(VerifySummary {
             acknowledged: streamed.stored.len(),
             read: records.len(),
-            bytes: records.iter().map(|it| bytes(it) as u64).sum(),
+            bytes: records.iter().map(|record| bytes(record) as u64).sum(),
             took,
-            keys: input.records.iter().filter_map(|it| it.key.as_ref()).collect::<BTreeSet<_>>().len(),
+            keys: input.records.iter().filter_map(|record| record.key.as_ref()).collect::<BTreeSet<_>>().len(),
             broken,
         })
     }
@@ -78,10 +79,10 @@ fn find_differences(
     }
     let is_changed = |(line, copies): &(&u64, &Vec<&ConsumerRecord>)| {
         let original = &sent[**line as usize];
-        copies.iter().any(|it| it.key != original.key || it.value.as_ref() != Some(&original.value))
+        copies.iter().any(|copy| copy.key != original.key || copy.value.as_ref() != Some(&original.value))
     };
     let is_lost = |(line, place): &(&u64, &(PartitionId, Offset))| {
-        !found.get(line).is_some_and(|copies| copies.iter().any(|it| (it.partition, it.offset) == **place))
+        !found.get(line).is_some_and(|copies| copies.iter().any(|copy| (copy.partition, copy.offset) == **place))
     };
     let counts = [
         (stored.iter().filter(is_lost).count(), "acknowledged records are not where they were stored"),

@@ -124,14 +124,16 @@ impl ActivityOut {
     /// is written to them, and groups by their lag.
     pub fn sort(&mut self, key: SortKey) {
         let descending = |one: f64, other: f64| other.total_cmp(&one);
-        self.brokers.sort_by_key(|it| it.broker);
+        self.brokers.sort_by_key(|broker| broker.broker);
         self.topics.sort_by(|one, other| one.topic.cmp(&other.topic));
         self.groups.sort_by(|one, other| one.group.cmp(&other.group));
         // These sorts are stable, so equal lines stay in the order of their names.
         match key {
             SortKey::In => self.brokers.sort_by(|a, b| descending(a.bytes_in_per_second, b.bytes_in_per_second)),
             SortKey::Out => self.brokers.sort_by(|a, b| descending(a.bytes_out_per_second, b.bytes_out_per_second)),
-            SortKey::Size => self.brokers.sort_by_key(|it| Reverse(it.total_bytes.saturating_sub(it.free_bytes))),
+            SortKey::Size => {
+                self.brokers.sort_by_key(|broker| Reverse(broker.total_bytes.saturating_sub(broker.free_bytes)))
+            }
             SortKey::Lag | SortKey::Name => {}
         }
         match key {
@@ -139,11 +141,11 @@ impl ActivityOut {
                 self.topics.sort_by(|a, b| descending(a.bytes_in_per_second, b.bytes_in_per_second));
             }
             SortKey::Out => self.topics.sort_by(|a, b| descending(a.bytes_out_per_second, b.bytes_out_per_second)),
-            SortKey::Size => self.topics.sort_by_key(|it| Reverse(it.size_bytes)),
+            SortKey::Size => self.topics.sort_by_key(|topic| Reverse(topic.size_bytes)),
             SortKey::Name => {}
         }
         if key != SortKey::Name {
-            self.groups.sort_by_key(|it| Reverse(it.lag));
+            self.groups.sort_by_key(|group| Reverse(group.lag));
         }
     }
 }

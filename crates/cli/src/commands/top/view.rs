@@ -92,22 +92,22 @@ impl ClusterView {
 
     fn brokers(&self) -> ViewTable {
         let latency = |ms: Option<f64>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"));
-        let row = |it: &BrokerActivityOut| {
-            let free_disk = match it.total_bytes {
+        let row = |activity: &BrokerActivityOut| {
+            let free_disk = match activity.total_bytes {
                 // The broker did not answer.
                 0 => "-".to_owned(),
-                total => format!("{} of {}", format_bytes(it.free_bytes), format_bytes(total)),
+                total => format!("{} of {}", format_bytes(activity.free_bytes), format_bytes(total)),
             };
             vec![
-                it.broker.to_string(),
-                it.state.to_owned(),
-                format_rate(it.bytes_in_per_second),
-                format_rate(it.bytes_out_per_second),
-                it.leads.to_string(),
-                it.replicas.to_string(),
-                latency(it.produce_p99_ms),
-                latency(it.fsync_p99_ms),
-                it.connections.to_string(),
+                activity.broker.to_string(),
+                activity.state.to_owned(),
+                format_rate(activity.bytes_in_per_second),
+                format_rate(activity.bytes_out_per_second),
+                activity.leads.to_string(),
+                activity.replicas.to_string(),
+                latency(activity.produce_p99_ms),
+                latency(activity.fsync_p99_ms),
+                activity.connections.to_string(),
                 free_disk,
             ]
         };
@@ -125,21 +125,21 @@ impl ClusterView {
                 "#free disk",
             ],
             rows: self.activity.brokers.iter().map(row).collect(),
-            wrong: self.activity.brokers.iter().map(|it| !it.is_online).collect(),
+            wrong: self.activity.brokers.iter().map(|broker| !broker.is_online).collect(),
         }
     }
 
     fn topics(&self) -> ViewTable {
-        let row = |it: &TopicActivityOut| {
+        let row = |activity: &TopicActivityOut| {
             let records = |per_second: f64| format!("{}/s", format_thousands(per_second.max(0.0).round() as u64));
             vec![
-                it.topic.clone(),
-                it.partitions.to_string(),
-                format_bytes(it.size_bytes),
-                format_rate(it.bytes_in_per_second),
-                format_rate(it.bytes_out_per_second),
-                records(it.records_in_per_second),
-                records(it.records_out_per_second),
+                activity.topic.clone(),
+                activity.partitions.to_string(),
+                format_bytes(activity.size_bytes),
+                format_rate(activity.bytes_in_per_second),
+                format_rate(activity.bytes_out_per_second),
+                records(activity.records_in_per_second),
+                records(activity.records_out_per_second),
             ]
         };
         ViewTable {
@@ -150,14 +150,14 @@ impl ClusterView {
     }
 
     fn groups(&self) -> ViewTable {
-        let row = |it: &GroupActivityOut| {
+        let row = |activity: &GroupActivityOut| {
             vec![
-                it.group.clone(),
-                it.state.clone(),
-                it.members.to_string(),
-                it.lag.map_or_else(|| "-".to_owned(), format_thousands),
-                trend(it.lag, it.catch_up_rate),
-                join_or_dash(&it.topics),
+                activity.group.clone(),
+                activity.state.clone(),
+                activity.members.to_string(),
+                activity.lag.map_or_else(|| "-".to_owned(), format_thousands),
+                trend(activity.lag, activity.catch_up_rate),
+                join_or_dash(&activity.topics),
             ]
         };
         ViewTable {

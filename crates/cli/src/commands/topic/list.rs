@@ -75,7 +75,7 @@ impl List {
 /// Returns the sizes and rates of the topics, by name. They are an addition to the list, so an error leaves them out.
 async fn fetch_traffic(admin: &Admin) -> BTreeMap<String, TrafficOut> {
     match tokio::time::timeout(TRAFFIC_TIME_MAX, admin.activity()).await {
-        Ok(Ok(activity)) => activity.topics.into_iter().map(|it| (it.topic.clone(), it.into())).collect(),
+        Ok(Ok(activity)) => activity.topics.into_iter().map(|topic| (topic.topic.clone(), topic.into())).collect(),
         _ => BTreeMap::new(),
     }
 }

@@ -54,7 +54,7 @@ impl MoveDir {
         let mut seen_at = Instant::now();
         loop {
             let mut locations = admin.replica_locations(topic).await?;
-            locations.retain(|it| it.broker == broker && it.partition == partition);
+            locations.retain(|location| location.broker == broker && location.partition == partition);
             let (name, to) = (&self.name, &self.to);
             if !locations.is_empty() {
                 seen_at = Instant::now();
@@ -81,9 +81,11 @@ impl MoveDir {
 
 /// Returns the progress of a replica that is at `locations`. For a moment at the end of its move, it is at none.
 fn progress(locations: &[ReplicaLocation], to: &Path) -> MoveProgress {
-    match locations.iter().find(|it| !it.is_future) {
+    match locations.iter().find(|location| !location.is_future) {
         Some(now) if now.data_dir == to => MoveProgress::Arrived,
-        Some(_) if !locations.iter().any(|it| it.is_future && it.data_dir == to) => MoveProgress::GivenUp,
+        Some(_) if !locations.iter().any(|location| location.is_future && location.data_dir == to) => {
+            MoveProgress::GivenUp
+        }
         _ => MoveProgress::OnItsWay,
     }
 }

@@ -42,7 +42,7 @@ impl MoveReplicas {
         if moves.is_empty() {
             return print_line(format!("topic {} has exactly these replicas already", self.name));
         }
-        let counts_before: BTreeSet<usize> = moves.iter().map(|it| it.from.len()).collect();
+        let counts_before: BTreeSet<usize> = moves.iter().map(|replica_move| replica_move.from.len()).collect();
         let change = describe_change(&counts_before, self.to.len());
         if counts_before.iter().any(|before| *before > self.to.len()) {
             let effect = format!("This moves {} partition(s) of topic {}{change}.", moves.len(), self.name);
@@ -69,15 +69,18 @@ impl MoveReplicas {
                 "topic {name} has {count} partition(s), numbered from 0; there is no partition {unknown}"
             )));
         }
-        let is_meant = |it: &&PartitionMetadata| self.partition.is_empty() || self.partition.contains(&it.id.get());
-        let to_move = |it: &PartitionMetadata| ReplicaMove {
+        let is_meant =
+            |partition: &&PartitionMetadata| self.partition.is_empty() || self.partition.contains(&partition.id.get());
+        let to_move = |entry: &PartitionMetadata| ReplicaMove {
             topic: self.name.clone(),
-            partition: TopicPartition::new(topic.id, it.id),
-            from: it.target_replicas(),
-            to: self.replicas_of(it.id.get() as usize),
+            partition: TopicPartition::new(topic.id, entry.id),
+            from: entry.target_replicas(),
+            to: self.replicas_of(entry.id.get() as usize),
             reason: MoveReason::Requested,
         };
-        let changes = |it: &&PartitionMetadata| it.is_moving() || it.replicas != self.replicas_of(it.id.get() as usize);
+        let changes = |partition: &&PartitionMetadata| {
+            partition.is_moving() || partition.replicas != self.replicas_of(partition.id.get() as usize)
+        };
         Ok(topic.partitions.iter().filter(is_meant).filter(changes).map(to_move).collect())
     }
 

@@ -72,17 +72,17 @@ struct ProgressOut {
 impl TopicOut {
     pub fn from_metadata(topic: &TopicMetadata) -> Self {
         let numbers = |ids: &[BrokerId]| ids.iter().map(|id| id.get()).collect();
-        let partition = |it: &highwater_client::PartitionMetadata| PartitionOut {
-            partition: it.id.get(),
-            leader: it.leader.map(BrokerId::get),
-            leader_epoch: it.leader_epoch.get(),
-            replicas: numbers(&it.replicas),
-            isr: numbers(&it.isr),
-            elr: numbers(&it.elr),
-            under_replicated: it.is_under_replicated(),
-            moving: it
+        let partition = |entry: &highwater_client::PartitionMetadata| PartitionOut {
+            partition: entry.id.get(),
+            leader: entry.leader.map(BrokerId::get),
+            leader_epoch: entry.leader_epoch.get(),
+            replicas: numbers(&entry.replicas),
+            isr: numbers(&entry.isr),
+            elr: numbers(&entry.elr),
+            under_replicated: entry.is_under_replicated(),
+            moving: entry
                 .is_moving()
-                .then(|| MoveOut { replicas: numbers(&it.target_replicas()), reason: it.move_reason }),
+                .then(|| MoveOut { replicas: numbers(&entry.target_replicas()), reason: entry.move_reason }),
             log: None,
             error: None,
         };
@@ -102,11 +102,16 @@ impl TopicOut {
     }
 
     pub fn under_replicated(&self) -> usize {
-        self.partitions.iter().filter(|it| it.under_replicated).count()
+        self.partitions.iter().filter(|partition| partition.under_replicated).count()
     }
 
     pub fn overridden_configs(&self) -> String {
-        join_or_dash(self.configs.iter().filter(|it| it.overridden).map(|it| format!("{}={}", it.name, it.value)))
+        join_or_dash(
+            self.configs
+                .iter()
+                .filter(|config| config.overridden)
+                .map(|config| format!("{}={}", config.name, config.value)),
+        )
     }
 
     /// Adds what the leaders report about their partitions.
@@ -137,18 +142,18 @@ impl TopicOut {
     /// any.
     pub fn to_text(&self) -> String {
         let of_log = |it: &PartitionOut, get: fn(&LogOut) -> String| it.log.as_ref().map_or("-".to_owned(), get);
-        let rows = self.partitions.iter().map(|it| {
+        let rows = self.partitions.iter().map(|partition| {
             vec![
-                it.partition.to_string(),
-                it.leader.map_or("none".to_owned(), |leader| leader.to_string()),
-                it.leader_epoch.to_string(),
-                join_or_dash(&it.replicas),
-                join_or_dash(&it.isr),
-                join_or_dash(&it.elr),
-                of_log(it, |log| log.log_start_offset.to_string()),
-                of_log(it, |log| log.high_watermark.to_string()),
-                of_log(it, |log| log.log_end_offset.to_string()),
-                of_log(it, |log| format_bytes(log.size_bytes)),
+                partition.partition.to_string(),
+                partition.leader.map_or("none".to_owned(), |leader| leader.to_string()),
+                partition.leader_epoch.to_string(),
+                join_or_dash(&partition.replicas),
+                join_or_dash(&partition.isr),
+                join_or_dash(&partition.elr),
+                of_log(partition, |log| log.log_start_offset.to_string()),
+                of_log(partition, |log| log.high_watermark.to_string()),
+                of_log(partition, |log| log.log_end_offset.to_string()),
+                of_log(partition, |log| format_bytes(log.size_bytes)),
             ]
         });
         let heads =
@@ -171,9 +176,9 @@ impl TopicOut {
             }
         }
         if !self.configs.is_empty() {
-            let rows = self.configs.iter().map(|it| {
-                let set = if it.overridden { "yes" } else { "" };
-                vec![it.name.clone(), it.value.clone(), set.to_owned(), it.help.clone()]
+            let rows = self.configs.iter().map(|config| {
+                let set = if config.overridden { "yes" } else { "" };
+                vec![config.name.clone(), config.value.clone(), set.to_owned(), config.help.clone()]
             });
             text.push_str(&format!("\n\n{}", format_table(&["config", "value", "set", "meaning"], rows)));
         }

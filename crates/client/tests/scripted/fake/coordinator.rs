@@ -275,10 +275,11 @@ macro_rules! coordinator {
                     let groups = state.coordination.groups.iter().filter(|(group, _)| wanted(group));
                     Ok(v1::DescribeGroupLagResponse { groups: groups.map(|(id, group)| group.lag(id)).collect() })
                 };
-                match id.is_empty() {
-                    true => self.run_scripted("describe_group_lag", serve),
-                    false => self.run_at_coordinator("describe_group_lag", serve),
-                }
+                if id.is_empty() {
+self.run_scripted("describe_group_lag", serve)
+} else {
+self.run_at_coordinator("describe_group_lag", serve)
+}
             }
             async fn delete_group(
                 &self,

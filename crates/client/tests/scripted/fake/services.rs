@@ -68,7 +68,7 @@ fn fault(bytes: &Bytes, forbidden: &str) -> Option<v1::BatchFault> {
 pub fn router(fake: Arc<Fake>, id: u32) -> Router {
     let broker = Broker { fake: Arc::clone(&fake), id };
     let check_login = move |request: Request<()>| {
-        let sent = request.metadata().get("authorization").and_then(|it| it.to_str().ok());
+        let sent = request.metadata().get("authorization").and_then(|metadata| metadata.to_str().ok());
         match &fake.lock().login {
             Some(login) if sent != Some(login.as_str()) => {
                 Err(status_from_error(error(ErrorCode::AuthenticationFailed)))

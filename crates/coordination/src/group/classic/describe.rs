@@ -51,7 +51,10 @@ impl ClassicGroup {
 
     /// Returns the client id and the host of each member.
     pub(in super::super) fn clients(&self) -> BTreeMap<MemberId, (String, String)> {
-        self.members.iter().map(|(id, it)| (id.clone(), (it.client_id.clone(), it.client_host.clone()))).collect()
+        self.members
+            .iter()
+            .map(|(id, member)| (id.clone(), (member.client_id.clone(), member.client_host.clone())))
+            .collect()
     }
 
     /// Returns the partitions of each member. They are empty if the member's assignment can't be decoded.
@@ -73,7 +76,7 @@ impl ClassicGroup {
         if self.protocol_type != CONSUMER {
             return None;
         }
-        let each = member.protocols.iter().map(|it| consumer_protocol::parse_topics(&it.metadata));
+        let each = member.protocols.iter().map(|protocol| consumer_protocol::parse_topics(&protocol.metadata));
         Some(each.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
     }
 

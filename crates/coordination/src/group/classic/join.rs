@@ -37,7 +37,7 @@ impl ClassicOperation<'_> {
         if !self.group.has_common_protocol(&request, known) {
             return Err(Error::InconsistentProtocol(self.id.clone()));
         }
-        let own: usize = request.protocols.iter().map(|it| it.name.len() + it.metadata.len()).sum();
+        let own: usize = request.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum();
         self.check_record_size(
             self.group.bytes(known, true) + own + request.client_id.len() + request.client_host.len(),
         )?;
@@ -61,12 +61,12 @@ impl ClassicOperation<'_> {
         let max = self.config.members_max;
         let is_in = match self.group.phase {
             // Members that have not joined again may be gone, so they do not count.
-            RebalancePhase::Preparing { .. } => member.is_some_and(|it| self.group.is_joining(it)),
-            _ => member.is_some_and(|it| self.group.members.contains_key(it)),
+            RebalancePhase::Preparing { .. } => member.is_some_and(|member| self.group.is_joining(member)),
+            _ => member.is_some_and(|member| self.group.members.contains_key(member)),
         };
         let count = match self.group.phase {
             RebalancePhase::Preparing { .. } => {
-                self.group.members.keys().filter(|it| self.group.is_joining(it)).count()
+                self.group.members.keys().filter(|key| self.group.is_joining(key)).count()
             }
             _ => self.group.members.len(),
         };
@@ -146,7 +146,7 @@ impl ClassicOperation<'_> {
         if let Some(wait) = self.group.waiting_requests.remove(old) {
             let fenced = instance
                 .as_ref()
-                .map(|it: &InstanceId| self.fenced_instance(it))
+                .map(|id: &InstanceId| self.fenced_instance(id))
                 .unwrap_or_else(|| self.unknown_member(old));
             self.reply(wait.request_id(), Err(fenced));
         }

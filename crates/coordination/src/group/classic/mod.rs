@@ -130,10 +130,7 @@ impl ClassicOperation<'_> {
         let members: Vec<MemberId> = self.group.members.keys().cloned().collect();
         members.iter().for_each(|member| self.restart_session(member));
         self.group.assignment_known_since = self.now.elapsed;
-        match self.group.must_rejoin {
-            true => self.rebalance(),
-            false => self.expect_syncs(),
-        }
+        if self.group.must_rejoin { self.rebalance() } else { self.expect_syncs() }
     }
 
     pub(super) fn on_timer(&mut self, timer: &Timer) {

@@ -79,7 +79,8 @@ impl ClassicOperation<'_> {
     /// Begins the next generation with the members that have joined, and removes the others. Absent static members keep
     /// their places until their sessions expire.
     fn complete_joins(&mut self) {
-        let late = self.group.members.iter().filter(|(id, it)| it.instance.is_none() && !self.group.is_joining(id));
+        let late =
+            self.group.members.iter().filter(|(id, member)| member.instance.is_none() && !self.group.is_joining(id));
         let late: Vec<MemberId> = late.map(|(id, _)| id.clone()).collect();
         late.iter().for_each(|member| self.remove_member(member));
         if !self.group.members.is_empty() {
@@ -106,7 +107,7 @@ impl ClassicOperation<'_> {
             return self.write_group();
         }
         self.group.phase = RebalancePhase::Completing;
-        self.group.members.values_mut().filter(|it| !it.assignment.is_empty()).for_each(|member| {
+        self.group.members.values_mut().filter(|member| !member.assignment.is_empty()).for_each(|member| {
             Arc::make_mut(member).assignment = Bytes::new();
         });
         self.write_group();

@@ -77,7 +77,7 @@ fn millis(duration: Duration) -> u64 {
 pub(in super::super) fn encode_group(group: &StoredClassicGroup) -> Vec<u8> {
     let member = |(id, it): (&MemberId, &Arc<ClassicMember>)| MemberValue {
         member: id.as_str().to_owned(),
-        instance: it.instance.as_ref().map(|it| it.as_str().to_owned()),
+        instance: it.instance.as_ref().map(|instance| instance.as_str().to_owned()),
         client_id: it.client_id.clone(),
         client_host: it.client_host.clone(),
         session_timeout_ms: millis(it.session_timeout),
@@ -89,7 +89,7 @@ pub(in super::super) fn encode_group(group: &StoredClassicGroup) -> Vec<u8> {
         version: VERSION,
         protocol_type: group.protocol_type.clone(),
         protocol: group.protocol.clone(),
-        leader: group.leader.as_ref().map(|it| it.as_str().to_owned()),
+        leader: group.leader.as_ref().map(|leader| leader.as_str().to_owned()),
         is_assigned: group.is_assigned,
         members: group.members.iter().map(member).collect(),
         is_over: group.must_rejoin,

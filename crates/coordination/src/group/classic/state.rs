@@ -26,17 +26,22 @@ pub(in super::super) struct ClassicMember {
 
 impl ClassicMember {
     pub(super) fn supports(&self, protocol: &str) -> bool {
-        self.protocols.iter().any(|it| it.name == protocol)
+        self.protocols.iter().any(|other| other.name == protocol)
     }
 
     /// The approximate size of the member in the group's record, in bytes.
     fn bytes(&self) -> usize {
-        let protocols: usize = self.protocols.iter().map(|it| it.name.len() + it.metadata.len()).sum();
+        let protocols: usize =
+            self.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum();
         protocols + self.client_id.len() + self.client_host.len() + self.assignment.len()
     }
 
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
-        self.protocols.iter().find(|it| it.name == protocol).map(|it| it.metadata.clone()).unwrap_or_default()
+        self.protocols
+            .iter()
+            .find(|other| other.name == protocol)
+            .map(|protocol| protocol.metadata.clone())
+            .unwrap_or_default()
     }
 }
 
@@ -121,14 +126,18 @@ impl ClassicGroup {
     /// Returns the group as its record has it, in the given generation. `None`: there is no such record.
     pub(in super::super) fn new(generation: i32, stored: Option<&StoredClassicGroup>) -> Self {
         let stored = stored.cloned().unwrap_or_default();
-        let phase = match stored.members.is_empty() {
-            true => RebalancePhase::Empty,
-            false if stored.is_assigned => RebalancePhase::Stable,
-            false => RebalancePhase::Completing,
+        let phase = if stored.members.is_empty() {
+            RebalancePhase::Empty
+        } else if stored.is_assigned {
+            RebalancePhase::Stable
+        } else {
+            RebalancePhase::Completing
         };
         // A static member may have been absent when the generation began, so its sync is not waited for.
-        let expected =
-            stored.members.iter().filter(|(_, it)| phase == RebalancePhase::Completing && it.instance.is_none());
+        let expected = stored
+            .members
+            .iter()
+            .filter(|(_, member)| phase == RebalancePhase::Completing && member.instance.is_none());
         Self {
             generation,
             phase,
@@ -202,7 +211,7 @@ impl ClassicGroup {
 
     /// Returns the id of the member that has this instance id.
     pub(super) fn member_of_instance(&self, instance: &InstanceId) -> Option<&MemberId> {
-        self.members.iter().find(|(_, it)| it.instance.as_ref() == Some(instance)).map(|(id, _)| id)
+        self.members.iter().find(|(_, member)| member.instance.as_ref() == Some(instance)).map(|(id, _)| id)
     }
 
     /// Checks that the group has this member. If an instance id is stated, it must belong to the member.
@@ -282,7 +291,7 @@ impl ClassicGroup {
         let is_shared = |name: &str| self.members.values().all(|member| member.supports(name));
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.values() {
-            if let Some(best) = member.protocols.iter().find(|it| is_shared(&it.name)) {
+            if let Some(best) = member.protocols.iter().find(|protocol| is_shared(&protocol.name)) {
                 *votes.entry(&best.name).or_default() += 1;
             }
         }
@@ -292,7 +301,7 @@ impl ClassicGroup {
 
     /// Returns the longest rebalance timeout of all members.
     pub(super) fn rebalance_timeout(&self) -> Duration {
-        self.members.values().map(|it| it.rebalance_timeout).max().unwrap_or_default()
+        self.members.values().map(|member| member.rebalance_timeout).max().unwrap_or_default()
     }
 
     /// Returns the answer to a member's join. Only the leader gets the list of members.
@@ -319,7 +328,7 @@ impl ClassicGroup {
         SyncReply {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
-            assignment: self.members.get(member).map(|it| it.assignment.clone()).unwrap_or_default(),
+            assignment: self.members.get(member).map(|member| member.assignment.clone()).unwrap_or_default(),
         }
     }
 }

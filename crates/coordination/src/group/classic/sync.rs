@@ -18,7 +18,7 @@ impl ClassicOperation<'_> {
 
     fn try_sync(&mut self, request_id: RequestId, request: SyncRequest) -> Result<(), Error> {
         self.group.check_generation(self.id, &request.member, request.instance.as_ref(), request.generation)?;
-        let is_other = |stated: &Option<String>, known: &str| stated.as_ref().is_some_and(|it| it != known);
+        let is_other = |stated: &Option<String>, known: &str| stated.as_ref().is_some_and(|stated| stated != known);
         if is_other(&request.protocol_type, &self.group.protocol_type)
             || is_other(&request.protocol, &self.group.protocol)
         {

@@ -19,7 +19,7 @@ impl GroupShard {
     pub(in super::super) fn last_member_replaced_by(&self, request: &JoinRequest) -> Option<MemberId> {
         let group = self.group(&request.group);
         let instance = request.instance.as_ref().filter(|_| request.member.is_none())?;
-        let mut others = group.members.iter().filter(|(_, it)| it.classic.is_none());
+        let mut others = group.members.iter().filter(|(_, member)| member.classic.is_none());
         let (last, known) = others.next().filter(|_| others.next().is_none())?;
         let is_replaced = known.instance.as_ref() == Some(instance) && known.epoch == MemberEpoch::LEAVE_STATIC;
         (is_replaced && self.check_join(&group, request).is_ok()).then(|| last.clone())

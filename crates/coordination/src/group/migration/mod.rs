@@ -39,8 +39,10 @@ use crate::Topics;
 /// Returns the subscription of a consumer, combined from all the protocols that it supports. Returns `None` if one of
 /// them can't be decoded, or if there are none.
 fn parse_protocols(protocols: &[Protocol]) -> Option<ConsumerSubscription> {
-    let each =
-        protocols.iter().map(|it| consumer_protocol::parse_subscription(&it.metadata)).collect::<Option<Vec<_>>>()?;
+    let each = protocols
+        .iter()
+        .map(|protocol| consumer_protocol::parse_subscription(&protocol.metadata))
+        .collect::<Option<Vec<_>>>()?;
     each.into_iter().reduce(|mut all, one| {
         all.topics.extend(one.topics);
         for (topic, partitions) in one.owned {

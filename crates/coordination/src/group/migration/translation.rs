@@ -81,7 +81,7 @@ impl GroupShard {
         };
         self.timers.set(&id, Timer::PromisedId(member.clone()), None);
         let next = joined_member(&request, subscription, before.members.get(&member), old.as_deref());
-        let asks = |it: &Member| (it.subscription.clone(), it.assignor.clone());
+        let asks = |member: &Member| (member.subscription.clone(), member.assignor.clone());
         let has_changed = old.as_ref().is_none_or(|old| asks(old) != asks(&next));
         let has_moved = old.as_ref().is_some_and(|old| old.rack != next.rack);
         after.members.insert(member.clone(), Arc::new(next));
@@ -122,17 +122,17 @@ impl GroupShard {
             request.member.as_ref() == Some(id) || (request.instance.is_some() && it.instance == request.instance)
         };
         let others = || {
-            let others = group.members.iter().filter(|(id, it)| !is_itself(id, it));
+            let others = group.members.iter().filter(|(id, member)| !is_itself(id, member));
             others.filter_map(|(_, it)| it.classic.as_ref())
         };
         let is_shared = |name: &str| others().all(|other| other.protocols.iter().any(|protocol| protocol.name == name));
         let read = parse_protocols(&request.protocols).filter(|_| request.protocol_type == CONSUMER);
         // All classic members need a protocol in common, for the time when the group becomes a classic one again.
-        let read = read.filter(|_| request.protocols.iter().any(|it| is_shared(&it.name)));
+        let read = read.filter(|_| request.protocols.iter().any(|protocol| is_shared(&protocol.name)));
         let read = read.ok_or_else(|| Error::InconsistentProtocol(request.group.clone()))?;
         // If the group becomes a classic one again, all of its members are in one record.
         let bytes = |protocols: &[super::Protocol]| -> usize {
-            protocols.iter().map(|it| it.name.len() + it.metadata.len()).sum()
+            protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum()
         };
         let found = others().map(|other| bytes(&other.protocols)).sum::<usize>() + bytes(&request.protocols);
         let max = self.config.classic_bytes_max;
@@ -159,7 +159,7 @@ impl GroupShard {
         let with_instance = request
             .instance
             .as_ref()
-            .and_then(|instance| group.members.iter().find(|(_, it)| it.instance.as_ref() == Some(instance)));
+            .and_then(|instance| group.members.iter().find(|(_, member)| member.instance.as_ref() == Some(instance)));
         if let Some((old, known)) = with_instance {
             if known.classic.is_none() && known.epoch != MemberEpoch::LEAVE_STATIC {
                 let instance = known.instance.clone().ok_or_else(full)?;
@@ -188,8 +188,10 @@ impl GroupShard {
             request.generation,
             request.instance.as_ref(),
         )?;
-        let supports = |name: &String| known.classic.iter().any(|it| it.protocols.iter().any(|it| it.name == *name));
-        let is_other_type = request.protocol_type.as_ref().is_some_and(|it| it != CONSUMER);
+        let supports = |name: &String| {
+            known.classic.iter().any(|classic| classic.protocols.iter().any(|protocol| protocol.name == *name))
+        };
+        let is_other_type = request.protocol_type.as_ref().is_some_and(|protocol_type| protocol_type != CONSUMER);
         if is_other_type || request.protocol.as_ref().is_some_and(|name| !supports(name)) {
             return Err(Error::InconsistentProtocol(request.group.clone()));
         }
@@ -249,8 +251,9 @@ impl GroupShard {
                     before.classic_member(id, member, instance.as_ref()).map(|_| Some(member.clone()))
                 }
                 (None, Some(instance)) => {
-                    let is_it = |it: &Member| it.classic.is_some() && it.instance.as_ref() == Some(instance);
-                    let found = before.members.iter().find(|(_, it)| is_it(it)).map(|(id, _)| Some(id.clone()));
+                    let is_it =
+                        |member: &Member| member.classic.is_some() && member.instance.as_ref() == Some(instance);
+                    let found = before.members.iter().find(|(_, member)| is_it(member)).map(|(id, _)| Some(id.clone()));
                     found.ok_or_else(|| Error::UnknownInstance { group: id.clone(), instance: instance.clone() })
                 }
                 (None, None) => Err(Error::UnnamedMember),
@@ -322,7 +325,7 @@ fn joined_member(
 impl Member {
     /// Returns the protocol that the member prefers. Any protocol would do, because the coordinator assigns.
     fn preferred_protocol(&self) -> String {
-        self.classic.iter().flat_map(|it| it.protocols.first()).map(|it| it.name.clone()).collect()
+        self.classic.iter().flat_map(|classic| classic.protocols.first()).map(|it| it.name.clone()).collect()
     }
 }
 
@@ -341,7 +344,7 @@ impl Group {
 
     /// Returns the partitions of the member's target that neither it nor any other member owns.
     fn unowned_targets(&self, id: &MemberId, member: &Member) -> BTreeSet<TopicPartition> {
-        let is_others = |tp: &TopicPartition| self.members.iter().any(|(other, it)| other != id && it.has(tp));
+        let is_others = |tp: &TopicPartition| self.members.iter().any(|(other, member)| other != id && member.has(tp));
         let missing = self.target_of(id).into_iter().filter(|tp| !member.assigned.contains_key(tp));
         missing.filter(|tp| !is_others(tp)).collect()
     }
@@ -370,6 +373,6 @@ impl Group {
     }
 
     fn any_kip_848_member(&self) -> Option<MemberId> {
-        self.members.iter().find(|(_, it)| it.classic.is_none()).map(|(id, _)| id.clone())
+        self.members.iter().find(|(_, member)| member.classic.is_none()).map(|(id, _)| id.clone())
     }
 }

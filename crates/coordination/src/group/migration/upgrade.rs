@@ -94,7 +94,7 @@ impl GroupShard {
             classic.promised_member_ids().for_each(|member| self.timers.clear_member(id, member));
             classic.all_members().keys().for_each(|member| self.timers.clear_member(id, member));
             [Timer::Join, Timer::Sync].into_iter().for_each(|timer| self.timers.set(id, timer, None));
-            for (member, known) in group.members.iter().filter(|(_, it)| it.classic.is_some()) {
+            for (member, known) in group.members.iter().filter(|(_, member)| member.classic.is_some()) {
                 let at = now.elapsed + known.session_timeout(&self.config);
                 self.timers.set(id, Timer::Session(member.clone()), Some(at));
             }

@@ -168,8 +168,12 @@ mod tests {
         let defaults = TopicDefaults { partitions: 6, replication_factor: 3 };
         let kafka = KafkaSettings { auto_create_topics: true, ..KafkaSettings::default() };
         let settings = describe(&broker, &kafka, Some(defaults));
-        let setting =
-            |key: &str| settings.iter().find(|setting| setting.key == key).map(|it| (it.value.as_str(), it.is_default));
+        let setting = |key: &str| {
+            settings
+                .iter()
+                .find(|setting| setting.key == key)
+                .map(|setting| (setting.value.as_str(), setting.is_default))
+        };
         assert_eq!(setting("node.id"), Some(("7", false)));
         assert_eq!(setting("listeners"), Some(("A://0.0.0.0:9094,B://0.0.0.0:9094", false)));
         assert_eq!(setting("advertised.listeners"), Some(("A://0.0.0.0:9094,B://b.example:1", false)));

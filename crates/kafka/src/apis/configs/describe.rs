@@ -166,7 +166,9 @@ mod tests {
         let mut image = ClusterImage::default();
         let described = |image: &ClusterImage, broker: Option<u32>| -> Vec<_> {
             let configs = throttle_configs(&image.throttles, broker.map(BrokerId::new)).into_iter();
-            configs.map(|it| (it.name.to_string(), it.value.unwrap().to_string(), it.config_source)).collect()
+            configs
+                .map(|config| (config.name.to_string(), config.value.unwrap().to_string(), config.config_source))
+                .collect()
         };
         assert!(described(&image, Some(1)).is_empty());
         for (broker, bytes_per_second) in [(None, 5), (Some(BrokerId::new(1)), 7)] {

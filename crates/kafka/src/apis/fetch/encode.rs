@@ -316,7 +316,12 @@ mod tests {
             let of_partitions: Vec<_> = response
                 .responses
                 .iter()
-                .flat_map(|topic| topic.partitions.iter().map(|it| (&**topic.topic, it.partition_index, it.error_code)))
+                .flat_map(|topic| {
+                    topic
+                        .partitions
+                        .iter()
+                        .map(|partition| (&**topic.topic, partition.partition_index, partition.error_code))
+                })
                 .collect();
             match version {
                 ..7 => {

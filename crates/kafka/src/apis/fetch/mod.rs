@@ -227,7 +227,8 @@ async fn fetch(
     let attempt = long_poll(call, &request).await;
     // The answer's share of the memory ends here. The connection takes its own for the encoded response.
     let fetched = api.records.respond(&request, attempt, &call.client.memory).await.partitions;
-    let mut results: BTreeMap<TopicPartition, _> = fetched.into_iter().map(|it| (it.partition, it.result)).collect();
+    let mut results: BTreeMap<TopicPartition, _> =
+        fetched.into_iter().map(|fetched| (fetched.partition, fetched.result)).collect();
     let in_order = context.partitions.iter().zip(found).filter_map(|(partition, tp)| {
         let result = match tp {
             Err(error) => FetchResult::NotFound(error),

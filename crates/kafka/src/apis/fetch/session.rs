@@ -226,7 +226,8 @@ impl SessionCache {
         while self.sessions.contains_key(&id) {
             id = random_id();
         }
-        let partitions: BTreeMap<_, _> = partitions.iter().map(|it| (it.key.clone(), (it.position, None))).collect();
+        let partitions: BTreeMap<_, _> =
+            partitions.iter().map(|partition| (partition.key.clone(), (partition.position, None))).collect();
         self.partition_count += partitions.len();
         let last_used = Instant::now();
         self.sessions.insert(id, FetchSession { owner, next_epoch: 1, by_id, last_used, rotation: 0, partitions });

@@ -66,9 +66,9 @@ impl Handler for JoinGroup {
 async fn join(call: &Call, request: JoinGroupRequest) -> Result<JoinResult, RequestError> {
     let coordinator = &call.listener.api.coordinator;
     let instance = names::instance_id(&string_or_empty(request.group_instance_id.as_ref()))?;
-    let protocol = |it: join_group_request::JoinGroupRequestProtocol| Protocol {
-        name: it.name.to_string(),
-        metadata: it.metadata,
+    let protocol = |protocol: join_group_request::JoinGroupRequestProtocol| Protocol {
+        name: protocol.name.to_string(),
+        metadata: protocol.metadata,
     };
     let join = group::JoinRequest {
         group: names::group_id(&request.group_id)?,
@@ -98,11 +98,13 @@ fn joined_response(response: JoinReply, version: i16) -> JoinGroupResponse {
     // A static member that leads the group has restarted, so the group keeps its assignment. A client of an older
     // version would assign the partitions anew if it knew that it leads. So its response names no leader.
     let hide_leadership = response.skip_assignment && version < SKIP_ASSIGNMENT_SINCE;
-    let member = |it: JoinedMember| {
+    let member = |member: JoinedMember| {
         JoinGroupResponseMember::default()
-            .with_member_id(str_bytes(it.member.to_string()))
-            .with_group_instance_id(it.instance.filter(|_| version >= 5).map(|it| str_bytes(it.to_string())))
-            .with_metadata(it.metadata)
+            .with_member_id(str_bytes(member.member.to_string()))
+            .with_group_instance_id(
+                member.instance.filter(|_| version >= 5).map(|instance| str_bytes(instance.to_string())),
+            )
+            .with_metadata(member.metadata)
     };
     let members = if hide_leadership { Vec::new() } else { response.members };
     JoinGroupResponse::default()
@@ -151,8 +153,8 @@ impl Handler for SyncGroup {
 
 async fn sync(call: &Call, request: SyncGroupRequest) -> Result<group::SyncReply, RequestError> {
     let optional = |text: Option<&StrBytes>| text.map(ToString::to_string).filter(|text| !text.is_empty());
-    let assignment = |it: sync_group_request::SyncGroupRequestAssignment| {
-        Ok::<_, RequestError>((names::joined_member_id(&it.member_id)?, it.assignment))
+    let assignment = |assignment: sync_group_request::SyncGroupRequestAssignment| {
+        Ok::<_, RequestError>((names::joined_member_id(&assignment.member_id)?, assignment.assignment))
     };
     let sync = group::SyncRequest {
         group: names::group_id(&request.group_id)?,
@@ -218,12 +220,12 @@ impl Handler for LeaveGroup {
             let code = left.first().map_or(error::NONE, |it| error_code(&it.result));
             return Ok(LeaveGroupResponse::default().with_error_code(code));
         }
-        let member = |it: LeftMember| {
-            let id = it.asked.member.as_ref().map(MemberId::to_string).unwrap_or_default();
+        let member = |member: LeftMember| {
+            let id = member.asked.member.as_ref().map(MemberId::to_string).unwrap_or_default();
             MemberResponse::default()
-                .with_error_code(error_code(&it.result))
+                .with_error_code(error_code(&member.result))
                 .with_member_id(str_bytes(id))
-                .with_group_instance_id(it.asked.instance.map(|it| str_bytes(it.to_string())))
+                .with_group_instance_id(member.asked.instance.map(|instance| str_bytes(instance.to_string())))
         };
         Ok(LeaveGroupResponse::default().with_members(left.into_iter().map(member).collect()))
     }
@@ -237,7 +239,8 @@ async fn leave(call: &Call, request: &LeaveGroupRequest) -> Result<Vec<LeftMembe
     let members = match call.version {
         ..MEMBER_LIST_SINCE => vec![leaving(&request.member_id, None)?],
         _ => {
-            let all = request.members.iter().map(|it| leaving(&it.member_id, it.group_instance_id.as_ref()));
+            let all =
+                request.members.iter().map(|member| leaving(&member.member_id, member.group_instance_id.as_ref()));
             all.collect::<Result<_, _>>()?
         }
     };

@@ -92,13 +92,16 @@ fn error_group(id: GroupId, error: ResponseError, message: String, version: i16)
 }
 
 fn classic_group(id: GroupId, found: group::DescribedGroup, version: i16) -> DescribedGroup {
-    let member = |it: group::DescribedMember| {
-        let (metadata, assignment) = it.opaque.map(|it| (it.metadata, it.assignment)).unwrap_or_default();
+    let member = |member: group::DescribedMember| {
+        let (metadata, assignment) =
+            member.opaque.map(|opaque| (opaque.metadata, opaque.assignment)).unwrap_or_default();
         DescribedGroupMember::default()
-            .with_member_id(str_bytes(it.member.to_string()))
-            .with_group_instance_id(it.instance.filter(|_| version >= 4).map(|it| str_bytes(it.to_string())))
-            .with_client_id(str_bytes(it.client_id))
-            .with_client_host(str_bytes(it.client_host))
+            .with_member_id(str_bytes(member.member.to_string()))
+            .with_group_instance_id(
+                member.instance.filter(|_| version >= 4).map(|instance| str_bytes(instance.to_string())),
+            )
+            .with_client_id(str_bytes(member.client_id))
+            .with_client_host(str_bytes(member.client_host))
             .with_member_metadata(metadata)
             .with_member_assignment(assignment)
     };
@@ -160,20 +163,20 @@ fn consumer_group(
         let by_topic = partitions.chunk_by(|one, next| one.topic == next.topic).filter_map(topic);
         consumers::Assignment::default().with_topic_partitions(by_topic.collect())
     };
-    let member = |it: group::DescribedMember| {
-        let names = it.subscription.topics.into_iter().map(|name| TopicName::from(str_bytes(name)));
-        let is_consumer = it.opaque.is_none();
+    let member = |entry: group::DescribedMember| {
+        let names = entry.subscription.topics.into_iter().map(|name| TopicName::from(str_bytes(name)));
+        let is_consumer = entry.opaque.is_none();
         let member = consumers::Member::default()
-            .with_member_id(str_bytes(it.member.to_string()))
-            .with_instance_id(it.instance.map(|it| str_bytes(it.to_string())))
-            .with_rack_id(it.rack.map(str_bytes))
-            .with_member_epoch(it.epoch.get())
-            .with_client_id(str_bytes(it.client_id))
-            .with_client_host(str_bytes(it.client_host))
+            .with_member_id(str_bytes(entry.member.to_string()))
+            .with_instance_id(entry.instance.map(|instance| str_bytes(instance.to_string())))
+            .with_rack_id(entry.rack.map(str_bytes))
+            .with_member_epoch(entry.epoch.get())
+            .with_client_id(str_bytes(entry.client_id))
+            .with_client_host(str_bytes(entry.client_host))
             .with_subscribed_topic_names(names.collect())
-            .with_subscribed_topic_regex(str_bytes_or_null(it.subscription.pattern))
-            .with_assignment(assignment(&it.assignment))
-            .with_target_assignment(assignment(&it.target));
+            .with_subscribed_topic_regex(str_bytes_or_null(entry.subscription.pattern))
+            .with_assignment(assignment(&entry.assignment))
+            .with_target_assignment(assignment(&entry.target));
         if version >= 1 { member.with_member_type(is_consumer.into()) } else { member }
     };
     consumers::DescribedGroup::default()

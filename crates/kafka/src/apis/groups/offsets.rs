@@ -153,11 +153,11 @@ impl Handler for OffsetCommit {
         let image = call.listener.api.image();
         let mut to_commit = OffsetsToCommit::default();
         for topic in &request.topics {
-            let requested = topic.partitions.iter().map(|it| RequestedOffset {
-                index: it.partition_index,
-                offset: it.committed_offset,
-                leader_epoch: it.committed_leader_epoch,
-                metadata: it.committed_metadata.as_ref(),
+            let requested = topic.partitions.iter().map(|partition| RequestedOffset {
+                index: partition.partition_index,
+                offset: partition.committed_offset,
+                leader_epoch: partition.committed_leader_epoch,
+                metadata: partition.committed_metadata.as_ref(),
             });
             to_commit.add(call, &image, &topic.name, requested);
         }
@@ -224,7 +224,8 @@ impl Handler for OffsetFetch {
     async fn handle(call: &Call, request: OffsetFetchRequest) -> Result<OffsetFetchResponse, CloseConnection> {
         let response = OffsetFetchResponse::default();
         if call.version < GROUP_LIST_SINCE {
-            let topics = request.topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)));
+            let topics =
+                request.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
             let query = OffsetQuery {
                 group: request.group_id,
                 topics: topics.map(Iterator::collect),
@@ -235,7 +236,7 @@ impl Handler for OffsetFetch {
         }
         let mut groups = Vec::with_capacity(request.groups.len());
         for it in request.groups {
-            let topics = it.topics.map(|topics| topics.into_iter().map(|it| (it.name, it.partition_indexes)));
+            let topics = it.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
             let query = OffsetQuery {
                 group: it.group_id.clone(),
                 topics: topics.map(Iterator::collect),
@@ -361,13 +362,13 @@ fn error_for_all(error: ResponseError, topics: ByTopic<i32>) -> ByTopic<Partitio
 /// responses with a single group, and one for responses with several.
 macro_rules! topics_as {
     ($topics:ident, $topic:ty, $partition:ty) => {{
-        let partition = |it: PartitionOffset| {
+        let partition = |offset: PartitionOffset| {
             <$partition>::default()
-                .with_partition_index(it.index)
-                .with_committed_offset(it.offset)
-                .with_committed_leader_epoch(it.leader_epoch)
-                .with_metadata(Some(it.metadata))
-                .with_error_code(it.error)
+                .with_partition_index(offset.index)
+                .with_committed_offset(offset.offset)
+                .with_committed_leader_epoch(offset.leader_epoch)
+                .with_metadata(Some(offset.metadata))
+                .with_error_code(offset.error)
         };
         let topic = |(name, offsets): (TopicName, Vec<PartitionOffset>)| {
             <$topic>::default().with_name(name).with_partitions(offsets.into_iter().map(partition).collect())
@@ -420,7 +421,7 @@ impl Handler for OffsetDelete {
         let image = call.listener.api.image();
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
-            let indexes: Vec<i32> = topic.partitions.iter().map(|it| it.partition_index).collect();
+            let indexes: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
             let partitions: Vec<_> = indexes
                 .iter()
                 .map(|index| find_partition(call, &image, Operation::Read, &topic.name, *index))
@@ -482,7 +483,7 @@ mod tests {
         let code = ResponseError::NotCoordinator.code();
         let first = single_group_response(OffsetFetchResponse::default(), rejected(), 1);
         assert_eq!(first.error_code, 0, "version 1 has no error code for the group");
-        assert!(first.topics[0].partitions.iter().all(|it| it.error_code == code));
+        assert!(first.topics[0].partitions.iter().all(|partition| partition.error_code == code));
         assert_eq!(single_group_response(OffsetFetchResponse::default(), rejected(), 5).error_code, code);
         assert_eq!(group_response(GroupId::default(), rejected()).error_code, code);
     }

@@ -144,8 +144,8 @@ impl Handler for ListTransactions {
         Ok(match call.listener.api.coordinator.list_transactions(&call.caller()).await {
             Err(error) => response.with_error_code(error::from_coordinator_error(&error).code()),
             Ok(found) => {
-                let has_matching_id = |it: &TransactionDescription| {
-                    pattern.as_ref().is_none_or(|pattern| pattern.matches(it.transactional_id.as_str()))
+                let has_matching_id = |transaction: &TransactionDescription| {
+                    pattern.as_ref().is_none_or(|pattern| pattern.matches(transaction.transactional_id.as_str()))
                 };
                 let matching = found.into_iter().filter(|it| matches_filters(&request, it, now_ms));
                 response.with_transaction_states(matching.filter(has_matching_id).map(listed_transaction).collect())

@@ -179,11 +179,11 @@ impl Handler for TxnOffsetCommit {
         let image = call.listener.api.image();
         let mut to_commit = OffsetsToCommit::default();
         for topic in &request.topics {
-            let requested = topic.partitions.iter().map(|it| RequestedOffset {
-                index: it.partition_index,
-                offset: it.committed_offset,
-                leader_epoch: it.committed_leader_epoch,
-                metadata: it.committed_metadata.as_ref(),
+            let requested = topic.partitions.iter().map(|partition| RequestedOffset {
+                index: partition.partition_index,
+                offset: partition.committed_offset,
+                leader_epoch: partition.committed_leader_epoch,
+                metadata: partition.committed_metadata.as_ref(),
             });
             to_commit.add(call, &image, &topic.name, requested);
         }
@@ -231,7 +231,7 @@ mod tests {
         let tp = TopicPartition::new(highwater_types::TopicId::from_u128(1), highwater_types::PartitionId::new(0));
         let partitions = vec![Ok(tp), Err(ResponseError::UnknownTopicOrPartition)];
         let result = topic_result(topic, partitions, Some(ResponseError::OperationNotAttempted));
-        let codes: Vec<_> = result.results_by_partition.iter().map(|it| it.partition_error_code).collect();
+        let codes: Vec<_> = result.results_by_partition.iter().map(|result| result.partition_error_code).collect();
         let expected = [ResponseError::OperationNotAttempted, ResponseError::UnknownTopicOrPartition];
         assert_eq!(codes, expected.map(|error| error.code()));
     }

@@ -7,7 +7,7 @@ fn after(ms: u64) -> TimestampMs {
 }
 
 fn targets(moves: &[BalanceMove]) -> Vec<(TopicPartition, Option<Vec<BrokerId>>)> {
-    moves.iter().map(|it| (it.planned.partition, Some(it.planned.to.clone()))).collect()
+    moves.iter().map(|replica_move| (replica_move.planned.partition, Some(replica_move.planned.to.clone()))).collect()
 }
 
 /// Begins moves, as the active controller and operators do. `None` cancels the move of a partition.
@@ -19,7 +19,7 @@ fn reassign(cluster: &mut Cluster, partitions: Vec<(TopicPartition, Option<Vec<B
 }
 
 fn copying(moves: &[BalanceMove]) -> Vec<&PlannedMove> {
-    moves.iter().map(|it| &it.planned).filter(|planned| planned.copies_records()).collect()
+    moves.iter().map(|replica_move| &replica_move.planned).filter(|planned| planned.copies_records()).collect()
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_move_to_a_disk_that_is_full_by_now_goes_back_and_others_can_begin() {
     assert!(!cluster.partition().is_moving() && !cluster.partition().replicas.contains(&b(3)));
     let moves = next_moves(&mut balancer, &cluster.image, &disks, after(20_000));
     let moves = copying(&moves);
-    assert!(!moves.is_empty() && moves.iter().all(|it| !it.to.contains(&b(3))), "{moves:?}");
+    assert!(!moves.is_empty() && moves.iter().all(|log_move| !log_move.to.contains(&b(3))), "{moves:?}");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn after_somebody_has_cancelled_a_move_none_begins_for_an_hour() {
     let moves = next_moves(&mut balancer, &cluster.image, &disks, NOW);
     reassign(&mut cluster, targets(&moves));
     assert!(next_moves(&mut balancer, &cluster.image, &disks, after(1_000)).is_empty(), "all that may move at once do");
-    reassign(&mut cluster, copying(&moves).iter().map(|it| (it.partition, None)).collect());
+    reassign(&mut cluster, copying(&moves).iter().map(|follower| (follower.partition, None)).collect());
     for ms in [2_000, 60_000, 3_600_000] {
         assert!(next_moves(&mut balancer, &cluster.image, &disks, after(ms)).is_empty(), "after {ms} ms");
         assert_eq!(balancer.obstacle(), Some(&BalanceObstacle::MovesCancelled));
@@ -120,7 +120,7 @@ fn a_disk_that_was_relieved_gets_no_replicas_for_the_sake_of_even_numbers() {
     let mut disks = empty_disks(&cluster.image);
     disks.set(b(1), disk(100, 20));
     let moves = next_moves(&mut AutoBalancer::default(), &cluster.image, &disks, NOW);
-    assert!(!moves.is_empty() && moves.iter().all(|it| it.planned.to == ids(&[3])), "{moves:?}");
+    assert!(!moves.is_empty() && moves.iter().all(|replica_move| replica_move.planned.to == ids(&[3])), "{moves:?}");
 }
 
 /// This is so on a machine on which all brokers share one disk.
@@ -131,7 +131,7 @@ fn a_broker_that_joins_gets_its_share_although_all_disks_are_rather_full() {
     cluster.unfence(4);
     let disks = cluster.image.brokers.keys().map(|broker| (*broker, disk(100_000, 21_000))).collect();
     let moves = next_moves(&mut AutoBalancer::default(), &cluster.image, &disks, NOW);
-    assert!(!moves.is_empty() && moves.iter().all(|it| it.planned.to == ids(&[4])), "{moves:?}");
+    assert!(!moves.is_empty() && moves.iter().all(|replica_move| replica_move.planned.to == ids(&[4])), "{moves:?}");
 }
 
 #[test]
@@ -147,7 +147,10 @@ fn if_all_disks_are_too_full_nothing_moves_until_one_has_room_for_a_replica() {
         disks.set(b(3), disk(1000, 100));
         now = TimestampMs::new(now.get() + LIMITS.settle_ms as i64);
         let moves = next_moves(&mut balancer, &cluster.image, &disks, now);
-        moves.iter().map(|it| (it.planned.partition.partition.get(), it.planned.to.clone())).collect::<Vec<_>>()
+        moves
+            .iter()
+            .map(|replica_move| (replica_move.planned.partition.partition.get(), replica_move.planned.to.clone()))
+            .collect::<Vec<_>>()
     };
     assert!(moves_with(100).is_empty(), "90 % of each disk are in use");
     assert!(moves_with(450).is_empty(), "the smaller replica would fill broker 2 to 85 %");

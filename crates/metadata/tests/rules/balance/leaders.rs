@@ -37,9 +37,11 @@ fn leaders_are_spread_by_another_order_of_the_replicas() {
     let mut cluster = Cluster::new(3);
     cluster.create("t", vec![ids(&[1, 2, 3]); 9], &[]).unwrap();
     let moves = next_moves(&mut AutoBalancer::default(), &cluster.image, &empty_disks(&cluster.image), NOW);
-    assert!(moves.iter().all(|it| it.planned.reason == MoveReason::Leaders && !it.planned.copies_records()));
+    assert!(moves.iter().all(
+        |replica_move| replica_move.planned.reason == MoveReason::Leaders && !replica_move.planned.copies_records()
+    ));
     assert!(moves[0].reason.starts_with("broker 1 was to lead 9 partitions, and broker "), "{}", moves[0].reason);
-    moves.iter().for_each(|it| carry_out(&mut cluster.image, &it.planned, NOW));
+    moves.iter().for_each(|replica_move| carry_out(&mut cluster.image, &replica_move.planned, NOW));
     assert_eq!(leaders(&cluster.image), [3, 3, 3], "all at once, because nothing is copied");
 }
 
@@ -51,8 +53,8 @@ fn leadership_also_goes_to_brokers_that_share_no_partition_with_the_one_that_lea
     cluster.create("t", pairs.iter().flat_map(|pair| vec![ids(pair); 4]).collect(), &[]).unwrap();
     assert_eq!(leaders(&cluster.image), [8, 4, 0, 4]);
     let moves = plan_balance(&cluster.image, &unknown());
-    assert!(moves.iter().all(|it| !it.copies_records()), "{moves:?}");
-    moves.iter().for_each(|it| carry_out(&mut cluster.image, it, NOW));
+    assert!(moves.iter().all(|replica_move| !replica_move.copies_records()), "{moves:?}");
+    moves.iter().for_each(|replica_move| carry_out(&mut cluster.image, replica_move, NOW));
     assert_eq!(leaders(&cluster.image), [4, 4, 4, 4]);
 }
 
@@ -74,7 +76,7 @@ fn a_broker_whose_disk_is_full_becomes_no_preferred_leader() {
     full.data_dirs[0].is_full = true;
     disks.set(b(3), full);
     let moves = next_moves(&mut AutoBalancer::default(), &cluster.image, &disks, NOW);
-    moves.iter().for_each(|it| carry_out(&mut cluster.image, &it.planned, NOW));
+    moves.iter().for_each(|replica_move| carry_out(&mut cluster.image, &replica_move.planned, NOW));
     assert_eq!(leaders(&cluster.image), [4, 4, 0]);
 }
 
@@ -96,9 +98,11 @@ fn brokers_exchange_the_leadership_of_busy_and_quiet_partitions() {
         AutoBalancer::default().next_moves(image, &disks, &traffic_of(image, rate), NOW, &LIMITS)
     };
     let moves = next_moves(&cluster.image);
-    assert!(moves.iter().all(|it| it.planned.reason == MoveReason::Traffic && !it.planned.copies_records()));
+    assert!(moves.iter().all(
+        |replica_move| replica_move.planned.reason == MoveReason::Traffic && !replica_move.planned.copies_records()
+    ));
     assert!(moves[0].reason.contains("exchange partitions"), "{}", moves[0].reason);
-    moves.iter().for_each(|it| carry_out(&mut cluster.image, &it.planned, NOW));
+    moves.iter().for_each(|replica_move| carry_out(&mut cluster.image, &replica_move.planned, NOW));
     let after = megabytes(&traffic_of(&cluster.image, rate), 2);
     assert!(after[0].abs_diff(after[1]) <= 20, "{after:?}");
     assert_eq!(leaders(&cluster.image), [4, 4]);
@@ -125,7 +129,7 @@ fn replicas_move_for_the_traffic_only_if_no_leader_can_change_and_then_stay_for_
         AutoBalancer::default().next_moves(image, &disks, &traffic, now, &LIMITS)
     };
     let moves = next_moves(&cluster.image, 0);
-    assert!(!moves.is_empty() && moves.iter().all(|it| it.planned.copies_records()), "{moves:?}");
+    assert!(!moves.is_empty() && moves.iter().all(|replica_move| replica_move.planned.copies_records()), "{moves:?}");
     assert_eq!(moves[0].planned.reason, MoveReason::Traffic);
     let topic = cluster.topic_partition().topic;
     let topic = Arc::make_mut(cluster.image.topics.get_mut(&topic).unwrap());

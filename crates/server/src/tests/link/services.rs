@@ -475,7 +475,7 @@ async fn any_broker_describes_the_data_dirs_of_all() {
     caught_up(&fake, &one).await;
     let described = within(admin(&one).describe_log_dirs(Request::new(DescribeLogDirsRequest::default()))).await;
     let brokers = described.unwrap().into_inner().brokers;
-    assert_eq!(brokers.iter().map(|it| it.broker_id).collect::<Vec<_>>(), [1, 7]);
+    assert_eq!(brokers.iter().map(|broker| broker.broker_id).collect::<Vec<_>>(), [1, 7]);
     assert_eq!((brokers[0].dirs[0].path.as_str(), &brokers[0].error), ("/data-of-1", &None));
     assert!(brokers[1].error.as_ref().unwrap().retriable, "nobody listens there: {:?}", brokers[1].error);
     let unknown = DescribeLogDirsRequest { brokers: vec![99], ..Default::default() };

@@ -180,7 +180,7 @@ impl Model {
     fn sync(&mut self, slot: usize) -> Option<RequestId> {
         let joined = self.clients[slot].as_ref().unwrap().joined.clone().unwrap();
         let owned: BTreeMap<&MemberId, BTreeSet<u32>> =
-            joined.members.iter().map(|it| (&it.member, partitions_of(&it.metadata, true))).collect();
+            joined.members.iter().map(|member| (&member.member, partitions_of(&member.metadata, true))).collect();
         let mut to: BTreeMap<MemberId, BTreeSet<u32>> = BTreeMap::new();
         for (number, partition) in (0..self.partitions).enumerate() {
             if joined.members.is_empty() {
@@ -207,7 +207,7 @@ impl Model {
         let client = self.clients[slot].as_mut().unwrap();
         let id = client.id.get_or_insert(fresh).clone();
         let epoch = if client.phase == ClientPhase::Out { 0 } else { client.epoch };
-        let owned = client.owned.iter().map(|it| tp(*it)).collect();
+        let owned = client.owned.iter().map(|owned| tp(*owned)).collect();
         self.send(Request::Heartbeat(Heartbeat { member: id, owned: Some(owned), ..other_beat(epoch) }))
     }
 

@@ -288,7 +288,7 @@ fn several_members_can_leave_in_one_request_by_id_or_instance() {
     assert_eq!(codes, [Ok(()), unknown, Ok(()), Err(ErrorCode::FencedInstanceId), unknown, unknown]);
     assert_eq!(world.state(), "PreparingRebalance");
     let joins = [rejoining("b"), JoinRequest { member: Some(member("r1")), ..static_joining("unused", "r") }];
-    let joins = joins.map(|it| world.join(it));
+    let joins = joins.map(|join| world.join(join));
     world.complete(&joins);
 }
 
@@ -337,7 +337,7 @@ fn waiting_requests_of_a_replaced_static_member_are_rejected() {
     world.synced(sync);
     // In `CompletingRebalance` the leader would assign to a member id that no longer exists.
     let joins = [JoinRequest { member: Some(twin.member), ..static_joining("x", "s") }];
-    let [leader] = joins.map(|it| world.join(it));
+    let [leader] = joins.map(|join| world.join(join));
     let again = world.join(JoinRequest { member: Some(other.member.clone()), ..static_joining("x", "r") });
     world.joined(leader);
     world.joined(again);
@@ -372,7 +372,7 @@ fn an_absent_static_member_keeps_its_place_until_its_session_expires() {
 #[test]
 fn absent_static_members_alone_form_no_generation() {
     let mut world = World::new();
-    let long = |it: JoinRequest| JoinRequest { session_timeout: Duration::from_secs(100), ..it };
+    let long = |request: JoinRequest| JoinRequest { session_timeout: Duration::from_secs(100), ..request };
     let joins = [joining("a"), long(static_joining("s1", "s"))].map(|it| world.join(it));
     world.settle_initial();
     world.complete(&joins);

@@ -9,7 +9,7 @@ pub(super) fn consumer_metadata(owned: &BTreeSet<u32>) -> Bytes {
     bytes.extend(1_i32.to_be_bytes());
     bytes.extend(b"\0\x05topic");
     bytes.extend((owned.len() as i32).to_be_bytes());
-    owned.iter().for_each(|it| bytes.extend(it.to_be_bytes()));
+    owned.iter().for_each(|owned| bytes.extend(owned.to_be_bytes()));
     bytes.into()
 }
 
@@ -32,7 +32,8 @@ pub(super) fn topic_of(partitions: u32) -> Topics {
 pub(super) fn has(world: &World, id: &MemberId) -> bool {
     let entry = world.shard.groups().get(&group());
     let live = world.shard.classic.get(&group());
-    entry.is_some_and(|it| it.group.members.contains_key(id)) || live.is_some_and(|it| it.members.contains_key(id))
+    entry.is_some_and(|entry| entry.group.members.contains_key(id))
+        || live.is_some_and(|it| it.members.contains_key(id))
 }
 
 /// The join request of a consumer that has no member id yet.
@@ -87,10 +88,11 @@ impl World {
 
     /// Sends a heartbeat of the KIP-848 member. Returns its epoch and its assigned partitions.
     fn other(&mut self, epoch: i32, owned: &[u32]) -> Result<(i32, Vec<u32>), ErrorCode> {
-        let owned = Some(owned.iter().map(|it| tp(*it)).collect());
+        let owned = Some(owned.iter().map(|owned| tp(*owned)).collect());
         match self.ask(Request::Heartbeat(Heartbeat { owned, ..other_beat(epoch) })) {
             Ok(Response::Heartbeat(response)) => {
-                let told = response.assignment.unwrap_or_default().into_iter().map(|it| it.partition.get());
+                let told =
+                    response.assignment.unwrap_or_default().into_iter().map(|assignment| assignment.partition.get());
                 Ok((response.epoch.get(), told.collect()))
             }
             Ok(other) => panic!("{other:?}"),
@@ -114,7 +116,8 @@ fn classic_members_continue_when_a_kip_848_member_joins_their_group() {
     assert_eq!(world.other(0, &[]), Ok((2, vec![])), "the classic members still own all partitions");
     let found = world.described();
     assert_eq!((found.listed.kind, found.listed.state, found.epoch), (GroupKind::Consumer, "Reconciling", 2));
-    let classic: Vec<_> = found.members.iter().map(|it| (it.member.as_str(), it.opaque.is_some())).collect();
+    let classic: Vec<_> =
+        found.members.iter().map(|member| (member.member.as_str(), member.opaque.is_some())).collect();
     assert_eq!(classic, [("a", true), ("b", true), ("other", false)]);
     assert_eq!(found.members[0].assignment, [tp(0), tp(1)].into());
     assert_eq!(world.commit(Some((&member("a"), 1)), 8), Ok(()), "the member still owns the partition");
@@ -221,8 +224,10 @@ fn a_group_becomes_classic_again_when_only_classic_members_are_left() {
         );
         let joins = [world.join(again("a", &[])), world.join(again("b", &[]))];
         let responses = joins.map(|join| world.joined(join));
-        assert!(responses.iter().all(|it| it.generation.get() == 4 && it.leader == responses[0].leader));
-        assert_eq!(responses.iter().map(|it| it.members.len()).max(), Some(2));
+        assert!(
+            responses.iter().all(|response| response.generation.get() == 4 && response.leader == responses[0].leader)
+        );
+        assert_eq!(responses.iter().map(|response| response.members.len()).max(), Some(2));
     }
 }
 
@@ -236,7 +241,7 @@ fn classic_members_keep_their_session_timeouts_and_must_rejoin_within_their_reba
     for second in 1..=30 {
         world.seconds(1);
         world.other(2, &[]).or_else(|_| world.other(3, &[])).unwrap();
-        let has_b = world.described().members.iter().any(|it| it.member.as_str() == "b");
+        let has_b = world.described().members.iter().any(|member| member.member.as_str() == "b");
         assert_eq!(has_b, second < 10, "{second}");
         let told = world.beat(&member("a"), 1);
         assert!(second == 30 || told == Err(ErrorCode::RebalanceInProgress), "{second}: {told:?}");

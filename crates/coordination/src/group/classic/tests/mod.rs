@@ -154,7 +154,7 @@ impl World {
             }
         }
         for (id, entry) in self.shard.groups() {
-            let has_members = entry.classic.as_ref().is_some_and(|it| !it.members.is_empty());
+            let has_members = entry.classic.as_ref().is_some_and(|classic| !classic.members.is_empty());
             assert!(
                 !has_members || self.shard.classic.contains_key(id),
                 "a classic group with members must be in memory"
@@ -306,9 +306,9 @@ impl World {
         let assignments: Vec<_> = ids.iter().map(|id| (id, id.as_str())).collect();
         let syncs: Vec<_> = responses
             .iter()
-            .map(|it| {
-                let leads = it.leader == it.member;
-                self.sync(syncing(&it.member, it.generation.get(), if leads { &assignments } else { &[] }))
+            .map(|response| {
+                let leads = response.leader == response.member;
+                self.sync(syncing(&response.member, response.generation.get(), if leads { &assignments } else { &[] }))
             })
             .collect();
         for (sync, id) in syncs.into_iter().zip(&ids) {

@@ -140,7 +140,7 @@ impl Model {
         self.assigned += 1;
         let number = Bytes::from(format!("{}", self.assigned));
         let leads = joined.leader == joined.member && !joined.skip_assignment;
-        let to = joined.members.iter().filter(|_| leads).map(|it| (it.member.clone(), number.clone()));
+        let to = joined.members.iter().filter(|_| leads).map(|member| (member.member.clone(), number.clone()));
         let request = SyncRequest {
             instance: instance_of(slot),
             protocol: Some(joined.protocol.clone()),
@@ -324,7 +324,7 @@ proptest! {
         let newest = model.generations.keys().next_back();
         for client in &living {
             prop_assert!(client.assignment.is_some());
-            prop_assert_eq!(client.joined.as_ref().map(|it| it.generation.get()), newest.copied());
+            prop_assert_eq!(client.joined.as_ref().map(|joined| joined.generation.get()), newest.copied());
         }
         let members = model.world.shard.classic.get(&group()).map_or(0, |live| live.members.len());
         prop_assert_eq!(members, living.len());
