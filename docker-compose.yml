@@ -5,8 +5,8 @@
 #   docker compose --profile observability up -d     # with Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3000
 #   docker compose down                              # data stays, in one volume for each node; `down -v` deletes it
 #
-# The first start makes certificates. All connections use TLS, and clients log in. `cli` acts as the user `admin`, who may do everything.
-# docs/guides/deployment.md shows how clients outside of the containers log in.
+# The first start creates certificates. All connections use TLS, and clients authenticate. `cli` acts as the user `admin`, who may do
+# everything. docs/guides/deployment.md shows how clients outside of the containers authenticate.
 #
 # Who reaches it how (Kafka clients and gRPC clients alike):
 #   this machine     127.0.0.1:9092, 127.0.0.1:9093, 127.0.0.1:9094. HIGHWATER_PORT_1 and so on are other ports.
@@ -100,7 +100,7 @@ x-broker-settings: &broker-settings
   HIGHWATER_SECURITY_SUPER_USERS: User:admin
 
 services:
-  # Makes the certificates and the token for metrics at the first start. Later starts change nothing.
+  # Creates the certificates and the token for metrics at the first start. Later starts change nothing.
   certificates:
     <<: *node
     command: >-

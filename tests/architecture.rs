@@ -393,7 +393,7 @@ fn references(word: &str) -> Vec<String> {
     word.split('_').map_while(reference).collect()
 }
 
-/// Calls `check` for each source file and script in a folder, tests included.
+/// Calls `check` for each source file and script in a directory, tests included.
 fn for_each_text(directory: &Path, check: &mut impl FnMut(&Path, &str)) {
     for entry in std::fs::read_dir(directory).expect("a source directory") {
         let path = entry.expect("an entry").path();

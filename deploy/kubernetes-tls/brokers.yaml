@@ -36,11 +36,11 @@ spec:
             exec: {command: [/highwater, health, "127.0.0.1:9091"]}
           volumeMounts:
             # The container sees the files of its own pod only. Kubernetes does not update files that are mounted one by one, so
-            # renewed certificates are used after `kubectl rollout restart`. A mounted folder would become empty instead.
+            # renewed certificates are used after `kubectl rollout restart`. A mounted directory would become empty instead.
             - {name: certificates, mountPath: /certificates/tls.crt, subPathExpr: $(POD_NAME)/tls.crt, readOnly: true}
             - {name: certificates, mountPath: /certificates/tls.key, subPathExpr: $(POD_NAME)/tls.key, readOnly: true}
             - {name: certificates, mountPath: /certificates/ca.crt, subPathExpr: $(POD_NAME)/ca.crt, readOnly: true}
-            # The token is mounted as a folder, so a new one is used without a restart.
+            # The token is mounted as a directory, so a new one is used without a restart.
             - {name: metrics-token, mountPath: /metrics, readOnly: true}
       volumes:
         - name: metrics-token

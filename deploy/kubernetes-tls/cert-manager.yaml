@@ -1,6 +1,6 @@
 # An example for cert-manager: the Secrets of all pods, in the namespace "highwater", whose name is in the host names.
 #   kubectl -n highwater apply -f deploy/kubernetes-tls/cert-manager.yaml
-# This authority must sign certificates of nodes only, because each of them may do everything.
+# This CA must sign certificates of nodes only, because each of them may do everything.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata: {name: highwater-self-signed}

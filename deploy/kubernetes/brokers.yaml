@@ -148,7 +148,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           resources:
-            # No limit of processors: a node that is held back at the wrong moment is taken for dead.
+            # No CPU limit: a node that is held back at the wrong moment is taken for dead.
             requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 2Gi}
           securityContext:

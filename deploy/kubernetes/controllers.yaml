@@ -128,7 +128,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           resources:
-            # No limit of processors: a node that is held back at the wrong moment is taken for dead.
+            # No CPU limit: a node that is held back at the wrong moment is taken for dead.
             requests: {cpu: 100m, memory: 256Mi}
             limits: {memory: 512Mi}
           securityContext:

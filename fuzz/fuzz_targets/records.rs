@@ -1,4 +1,4 @@
-//! Reads the records of a batch whose CRC was not checked, as a damaged log or a faulty leader may deliver it.
+//! Reads the records of a batch whose CRC was not checked, as a corrupt log or a faulty leader may deliver it.
 #![no_main]
 
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! Nobody logs in by SCRAM without the password, whatever the client's two messages are. The byte 0xff, which is in no
-//! valid message, separates them.
+//! Nobody authenticates by SCRAM without the password, whatever the client's two messages are. The byte 0xff, which is
+//! in no valid message, separates them.
 #![no_main]
 
 use std::sync::LazyLock;

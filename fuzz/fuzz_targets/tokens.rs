@@ -1,5 +1,5 @@
-//! Checks that no input is accepted as a login, neither as a token nor as an OAUTHBEARER message. The key is the public
-//! one of RFC 7515, A.3.
+//! Checks that no input is accepted as a credential, neither as a token nor as an OAUTHBEARER message. The key is the
+//! public one of RFC 7515, A.3.
 #![no_main]
 
 use highwater_kafka::decode_oauth_bearer;

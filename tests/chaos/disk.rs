@@ -58,7 +58,7 @@ async fn writes_go_on_while_the_disk_of_one_broker_is_full_and_it_recovers_by_it
     scene.check(&Expectations::default()).await;
 }
 
-/// If no other replica can take over, the writer is told why its record is refused.
+/// If no other replica can take over, the writer is told why its record is rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_without_space_is_rejected_with_a_clear_error_and_succeeds_once_there_is_space() {
     let Some(scene) = scene().await else { return };

@@ -63,7 +63,7 @@ class Unidentified(threading.Thread):
         while not self.stopping.is_set():
             while self.missing and self.missing[0][0] <= time.monotonic() and not self.stopping.is_set():
                 self.open(self.missing.popleft()[1])
-            # A connection is only readable if the server has closed it, or refuses what it has sent.
+            # A connection is only readable if the server has closed it, or rejects what it has sent.
             for key, _ in self.selector.select(timeout=0.1):
                 self.close(key.fileobj, key.data)
             if self.goes_on and time.monotonic() > next_byte:

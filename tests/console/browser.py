@@ -59,7 +59,7 @@ class Browser:
             raise AssertionError(f"{what} did not happen; the page at {self.driver.current_url} says:\n{self.text()}") from error
 
     def take_errors(self):
-        """Returns what the page has written to the browser's console, without notes that are no errors."""
+        """Returns what the page has written to the browser's console, without notes that are not errors."""
         return [entry["message"] for entry in self.driver.get_log("browser") if entry["level"] in ("SEVERE", "WARNING")]
 
     def width_of_page(self):

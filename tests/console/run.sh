@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Checks who sees what in the console of a real server, and opens the console of a real cluster in a browser.
-# Usage: run.sh path/to/highwater [folder for screenshots]
+# Usage: run.sh path/to/highwater [directory for screenshots]
 # Needs Chromium with its driver (Debian: chromium, chromium-driver), and Python with venv. pip installs Selenium into a
-# temporary folder.
+# temporary directory.
 set -euo pipefail
 binary=$(realpath "$1")
 screenshots=${2:+$(mkdir -p "$2" && realpath "$2")}

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Opens each page of the console of a real cluster in a browser, and checks what it shows.
 
-Usage: test_console.py path/to/highwater [folder for screenshots]
+Usage: test_console.py path/to/highwater [directory for screenshots]
 """
 
 import json

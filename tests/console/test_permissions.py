@@ -82,7 +82,7 @@ class Server:
         return done.stdout
 
     def request(self, user, path, form=None, password=PASSWORD):
-        """Returns the status and the text of the answer. `user` is None for a request without a login."""
+        """Returns the status and the text of the response. `user` is None for a request without a login."""
         headers = {"Origin": self.url}
         if user:
             headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
@@ -94,7 +94,7 @@ class Server:
             return error.code, error.read().decode()
 
     def expect(self, status, user, paths, form=None):
-        """Fails unless each page has this status. A refusal must not show the record."""
+        """Fails unless each page has this status. A rejection must not show the record."""
         for path in paths:
             found, text = self.request(user, path, form)
             assert found == status, f"{user} at {path}: {found} instead of {status}: {text}"
@@ -130,7 +130,7 @@ def check_unauthenticated(server):
 
 
 def check_viewer(server):
-    """The right to describe a topic shows neither its records nor other topics."""
+    """The permission to describe a topic shows neither its records nor other topics."""
     server.wait_for_text("viewer", "/groups", GROUP_PAGE)
     assert "salaries" not in server.wait_for_text("viewer", "/topics", "orders")
     assert "salaries" not in server.request("viewer", "/")[1]
@@ -140,7 +140,7 @@ def check_viewer(server):
 
 
 def check_operator(server):
-    """The right to describe the cluster shows neither records, nor the members of groups, nor settings."""
+    """The permission to describe the cluster shows neither records, nor the members of groups, nor settings."""
     server.expect(200, "operator", CLUSTER_PAGES)
     server.expect(403, "operator", [*RECORD_PAGES, GROUP_PAGE])
     assert "security.super_users" not in server.request("operator", "/brokers/1")[1]

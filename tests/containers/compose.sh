@@ -217,11 +217,11 @@ say "all partitions moved off broker-$victim and back within $((SECONDS - began)
 
 # The same as `cli`, but in the container of a broker. That saves the time to create a container.
 cli_in_broker() { docker exec "$(node broker-1)" /highwater "$@" 2>>"$work/said"; }
-# Prints the line of broker $1 in the list of brokers, or nothing. Fails if the cluster does not answer.
+# Prints the line of broker $1 in the list of brokers, or nothing. Fails if the cluster does not respond.
 broker_line() { cli_in_broker cluster describe | awk -v address="broker-$1:9092" '$2 == address'; }
 broker_is() { local line; line=$(broker_line "$1") && [[ $line =~ $2 ]]; } # id, pattern
 leads() { [ "$(leader 0)" = "$1" ]; }
-# Waits until the reader has 500 records more, so that the load has run in the present state of the cluster.
+# Waits until the reader has 500 records more, so that the load has run in the current state of the cluster.
 load_goes_on() {
   local wanted=$(($(wc -l <"$work/live") + 500))
   reader_has_them() { [ "$(wc -l <"$work/live")" -ge $wanted ]; }

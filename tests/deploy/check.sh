@@ -38,7 +38,7 @@ done
 # promtool is taken out of its package. Installing the package would start a server.
 promtool=$(command -v promtool || true)
 if [ -z "$promtool" ]; then
-  # apt-get downloads as an unprivileged user by default, who can't write to this folder.
+  # apt-get downloads as an unprivileged user by default, who can't write to this directory.
   (cd "$work" && from_apt -o APT::Sandbox::User=root download prometheus)
   dpkg-deb --fsys-tarfile "$work"/prometheus_*.deb | tar -x -C "$work" ./usr/bin/promtool
   promtool=$work/usr/bin/promtool
@@ -51,7 +51,7 @@ sed "s| /certificates/| $work/certificates/|" deploy/prometheus/prometheus.yml >
 "$promtool" check rules deploy/prometheus/alerts.yml >/dev/null
 
 command -v systemd-analyze >/dev/null && command -v systemd-sysusers >/dev/null || from_apt install -y --no-install-recommends systemd >/dev/null
-# The unit is checked in a folder of its own, with copies of the system units that it refers to.
+# The unit is checked in a directory of its own, with copies of the system units that it refers to.
 root=$work/root
 mkdir -p "$root/usr/bin" "$root/etc/highwater" "$root/usr/lib/systemd" "$root/etc/systemd/system"
 cp -r /lib/systemd/system "$root/usr/lib/systemd/"
@@ -67,7 +67,7 @@ systemd-analyze security --offline=true --threshold=20 --no-pager --root="$root"
   fail "highwater.service is less isolated than systemd-analyze's threshold asks for"
 }
 tail -n 1 "$work/security"
-# Creates the user in a folder that has no users yet.
+# Creates the user in a directory that has no users yet.
 systemd-sysusers --root="$root" "$PWD/deploy/systemd/highwater.sysusers"
 grep -q '^highwater:' "$root/etc/passwd" || fail "highwater.sysusers does not create the user highwater"
 "$root/usr/bin/highwater" config check --config deploy/systemd/highwater.toml

@@ -457,7 +457,7 @@ class KubernetesWithTls(Case):
             with self.subTest(name):
                 (container,) = patch["spec"]["template"]["spec"]["containers"]
                 added = {entry["name"]: entry["value"] for entry in container["env"]}
-                # A Secret is mounted as a folder, with one file for each of its items.
+                # A Secret is mounted as a directory, with one file for each of its items.
                 volumes = patch["spec"]["template"]["spec"]["volumes"]
                 files = {it["name"]: [f"/{item['path']}" for item in it["secret"]["items"]] for it in volumes if "secret" in it}
                 mounted = {it["mountPath"] + file for it in container["volumeMounts"] for file in files.get(it["name"], [""])}

@@ -4,8 +4,9 @@
 Usage: python3 tests/docs/run.py path/to/highwater [PAGE ...]
 Needs cargo, kcat, and Python with venv; the blocks install the rest by pip, in the versions that the other tests use.
 
-A block is run by its language: none is bash, ```python is Python, ```toml and ```rust are an example of the client, and ```text is no code.
-Blocks of one page and language share a process, so that they share what they define. An invisible comment right before a block can say
+A block is run by its language: none is bash, ```python is Python, ```toml and ```rust are an example of the client, and ```text is not
+code. Blocks of one page and language share a process, so that they share what they define. An invisible comment right before a block
+can say
     <!-- not run: REASON -->
     <!-- run beside the blocks after it, once it says: TEXT -->
 """
@@ -23,7 +24,7 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-# The pages of one list share a folder and what runs in it. Each list begins with a new folder, and with free ports.
+# The pages of one list share a directory and what runs in it. Each list begins with a new directory, and with free ports.
 PAGES = [
     ["README.md"],
     ["docs/getting-started/first-cluster.md", "docs/guides/command-line.md", "docs/guides/thin-clients.md"],
@@ -92,7 +93,7 @@ class Session:
 
 
 def source_names():
-    """The top-level files and folders of the sources, without those that builds and clusters have created."""
+    """The top-level files and directories of the sources, without those that builds and clusters have created."""
     tracked = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True)
     if tracked.returncode != 0:
         return sorted(path.name for path in ROOT.iterdir() if path.name not in {".git", "target", "data"})
@@ -100,7 +101,7 @@ def source_names():
 
 
 class Place:
-    """A fresh folder that looks like a clone, with the tools on the path."""
+    """A fresh directory that looks like a clone, with the tools on the path."""
 
     def __init__(self, binary, scratch):
         self.scratch = Path(scratch)
@@ -212,7 +213,7 @@ def run_page(place, page, beside):
 
 
 def run_together(binary, pages):
-    """Runs pages in a new folder, and then ends what they have started. Returns the counts of each page."""
+    """Runs pages in a new directory, and then ends what they have started. Returns the counts of each page."""
     beside = []
     with tempfile.TemporaryDirectory() as scratch:
         try:

@@ -35,7 +35,7 @@ class Record:
 
 
 class TooLarge(Exception):
-    """The broker or the client refused a record for its size."""
+    """The broker or the client rejected a record for its size."""
 
 
 class UnknownTopic(Exception):

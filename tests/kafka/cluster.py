@@ -94,7 +94,7 @@ class Node:
         return int(re.search(rf"{'VmHWM' if most else 'VmRSS'}:\s+(\d+) kB", status).group(1)) * 1024
 
     def forget_peak(self):
-        """Resets the peak of the resident memory, and returns the present value."""
+        """Resets the peak of the resident memory, and returns the current value."""
         Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
         return self.resident_bytes()
 

@@ -1,7 +1,7 @@
 """Compiles and runs the programs with the Java client.
 
 HIGHWATER_KAFKA_CLIENTS_JARS is the class path of kafka-clients and slf4j. run.sh sets it if there is a JDK. With
-`/opt/kafka/libs/*`, the folder of a whole Kafka, its command line tools are tested, too.
+`/opt/kafka/libs/*`, the directory of a whole Kafka, its command line tools are tested, too.
 """
 
 import functools
@@ -18,7 +18,7 @@ SOURCES = Path(__file__).parent / "java"
 
 class Java:
     def __init__(self, directory, program="JavaClient"):
-        """Compiles the program into the folder."""
+        """Compiles the program into the directory."""
         self.class_path = f"{JARS}:{directory}"
         self.program = program
         subprocess.run(["javac", "-cp", JARS, "-sourcepath", SOURCES, "-d", directory, SOURCES / f"{program}.java"], check=True)
@@ -32,6 +32,6 @@ def compiled(program):
     """Compiles the program once for all tests of this process."""
     directory = tempfile.TemporaryDirectory()
     java = Java(directory.name, program)
-    # The folder is deleted when nothing refers to it any more.
+    # The directory is deleted when nothing refers to it any more.
     java.directory = directory
     return java

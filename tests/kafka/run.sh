@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests a real cluster with Kafka's own clients.
 # Usage: run.sh path/to/highwater [pytest's arguments]
-# Needs kcat, and Python with venv. pip installs the Python clients into a temporary folder, or into that of
+# Needs kcat, and Python with venv. pip installs the Python clients into a temporary directory, or into that of
 # HIGHWATER_KAFKA_VENV. If there is a JDK, pip also downloads the Java client, unless HIGHWATER_KAFKA_CLIENTS_JARS is its
 # class path.
 set -euo pipefail

@@ -14,7 +14,7 @@ from cluster import SOON_S, until
 
 
 class Rejected(Exception):
-    """The broker refused a request. `code` is the number of its error."""
+    """The broker rejected a request. `code` is the number of its error."""
 
     def __init__(self, code):
         super().__init__(code)
@@ -257,7 +257,7 @@ def test_a_compacted_topic_keeps_the_newest_of_each_key(cluster, clients, new_to
         return len(read(writer)) < writer.ends(topic, 0)[1] / 2
 
     def read(client):
-        """Reads up to the present end of the log. Compaction never removes the last record."""
+        """Reads up to the current end of the log. Compaction never removes the last record."""
         end, got = client.ends(topic, 0)[1], []
         while not got or got[-1].offset < end - 1:
             got += client.consume(topic, {0: got[-1].offset + 1 if got else 0}, 1)

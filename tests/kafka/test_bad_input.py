@@ -44,7 +44,7 @@ class RawConnection:
             return False
 
     def next_response(self):
-        """The body of the next answer, or None if the broker has closed the connection."""
+        """The body of the next response, or None if the broker has closed the connection."""
         head = self.read(4)
         return head and self.read(struct.unpack(">i", head)[0])
 
@@ -138,7 +138,7 @@ def test_unknown_apis_and_versions_close_the_connection(leader):
         connection = RawConnection(broker.kafka)
         connection.send(frame(key, version, b"\0" * 16))
         assert connection.next_response() is None, (key, version)
-    # A newer version of ApiVersions gets an answer, so that the client can try an older one: UNSUPPORTED_VERSION, and
+    # A newer version of ApiVersions gets a response, so that the client can try an older one: UNSUPPORTED_VERSION, and
     # the supported versions.
     connection = RawConnection(broker.kafka)
     connection.send(frame(API_VERSIONS, 99, b"\0" * 16))
@@ -306,7 +306,7 @@ def test_a_batch_that_decompresses_to_a_large_size_takes_little_memory(cluster, 
         count, records = mebibytes, b"".join(zeros((1 << 20) - 100, it) for it in range(mebibytes))
     packed = PACKED_BY[codec](records)
     request = produce(topic, 0, batch(packed, count=count, attributes=CODEC_NUMBERS[codec.split()[0]]))
-    # The request itself is small enough, so it is not refused for its own size.
+    # The request itself is small enough, so it is not rejected for its own size.
     assert len(request) < 1 << 20, f"{len(request)} bytes"
     too_large = 10 if mebibytes > UNPACKED_MAX_MIB else 0
     before = broker.forget_peak()

@@ -91,7 +91,7 @@ def test_transactions_are_whole_or_not_at_all_when_brokers_are_killed(cluster, n
     for it in loads.values():
         it.until_committed(10)
     # kafka-python 3.0.12 loses the request that ends a transaction if it can't connect to the coordinator, and then
-    # waits for ever. So its producer stops before its coordinator is killed.
+    # waits forever. So its producer stops before its coordinator is killed.
     for number in sorted(cluster.brokers, key=lambda it: it == coordinator("kafka-python")):
         if "kafka-python" in loads and number == coordinator("kafka-python"):
             end("kafka-python")

@@ -1,4 +1,4 @@
-"""Logins with tokens (OAUTHBEARER), with each Kafka client that has them."""
+"""Authentication with tokens (OAUTHBEARER), with each Kafka client that has them."""
 
 import json
 import struct
@@ -152,7 +152,7 @@ def test_nobody_can_act_as_another_user(secured):
 
 
 def test_a_login_ends_with_its_token(secured):
-    """A client that does not log in again is disconnected at its next request (KIP-368)."""
+    """A client that does not re-authenticate is disconnected at its next request (KIP-368)."""
     connection = RawConnection(f"127.0.0.1:{SASL}")
     get_metadata = lambda: connection.send(frame(METADATA, 1, struct.pack(">i", 0))) and connection.next_response()
     ends = int(time.time()) + 3
@@ -160,7 +160,7 @@ def test_a_login_ends_with_its_token(secured):
     assert (code, message) == (0, b"")
     assert 0 < lifetime_ms <= 3000
     assert get_metadata()
-    # A new login counts from then on.
+    # A new session counts from then on.
     later = ends + 2
     assert log_in(connection, make_token(exp=later))[0] == 0
     until("the end of the login", lambda: not get_metadata())
@@ -199,7 +199,7 @@ def test_java_logs_in_with_a_token_and_again_on_the_same_connections(secured, to
         for line in java.stdout:
             said.append(line)
             if line == "token?\n":
-                # Java logs in again after 85 to 95 % of this time. The rest must suffice on a machine that stalls.
+                # Java re-authenticates after 85 to 95 % of this time. The rest must suffice on a machine that stalls.
                 ends = int(time.time()) + 24
                 print(ends, make_token(exp=ends), file=java.stdin, flush=True)
     assert java.returncode == 0, "".join(said)

@@ -50,7 +50,7 @@ def provider(binary, tmp_path, monkeypatch):
     """A provider, and a server that fetches its keys."""
     url = f"https://localhost:{PROVIDER}/keys"
     secured = Secured(binary, tmp_path, oauth_jwks=url, oauth_issuer=ISSUER, oauth_audience=AUDIENCE)
-    # The server trusts the authority of the provider's certificate.
+    # The server trusts the CA of the provider's certificate.
     monkeypatch.setenv("SSL_CERT_FILE", secured.path("cluster-ca.pem"))
     provider = Provider(secured)
     secured.start()

@@ -1,4 +1,4 @@
-"""Transactions and subscriptions by pattern, of a user who has logged in and has only some rights."""
+"""Transactions and subscriptions by pattern, of a user who has authenticated and has only some permissions."""
 
 import asyncio
 import functools

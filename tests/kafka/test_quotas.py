@@ -115,7 +115,7 @@ def test_a_consumer_is_held_to_its_rate_and_told_to_wait(cluster, new_topic, lim
     produce_by_confluent(cluster.kafka, topic, "unlimited")
     began = time.monotonic()
     told_s = consume(cluster.kafka, topic, client_id)
-    # An answer has the records of one second at most, and the client does not wait after the last one.
+    # A response has the records of one second at most, and the client does not wait after the last one.
     assert time.monotonic() - began >= 0.9 * (TOTAL - BURST - RATE) / RATE
     assert told_s > 0
 

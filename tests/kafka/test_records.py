@@ -56,10 +56,10 @@ def test_null_empty_and_repeated_parts_of_records_are_read_as_they_were_sent(lib
         Record(bytes(range(256)), bytes(range(255, -1, -1)), [("\u00e4\u20ac\U0001f600", bytes(range(256)))]),
     ]
     if library.name != "kafka-python":
-        # kafka-python refuses to send a header without a value. All clients can read one.
+        # kafka-python does not send a header without a value. All clients can read one.
         sent.append(Record(b"v", b"k", [("null", None), ("null", b"not")]))
     if library.name == "confluent-kafka":
-        # The other clients refuse to send a record without key and value. All can read one.
+        # The other clients do not send a record without key and value. All can read one.
         sent.append(Record(None, None, [("only", b"headers")]))
     library.produce(topic, sent)
     for reader in clients:

@@ -1,4 +1,4 @@
-"""The certificates of all nodes are renewed, and then their authority is replaced, while clients write and read."""
+"""The certificates of all nodes are renewed, and then their CA is replaced, while clients write and read."""
 
 import shutil
 import signal
@@ -17,13 +17,13 @@ REPLACED, REJECTED = "new connections use the changed certificate files", "the c
 
 
 class Renewed(Cluster):
-    """A cluster with TLS everywhere. Each node has its certificate, its key and the authorities in its own folder."""
+    """A cluster with TLS everywhere. Each node has its certificate, its key and the CAs in its own directory."""
 
     def __init__(self, binary, directory):
         super().__init__(binary, directory, PORT + 540, settings=NOTHING_MOVES_BY_ITSELF)
         self.nodes = {"controller-1": self.controller} | {f"broker-{number}": it for number, it in self.brokers.items()}
         self.first = self.make_certificates("first")
-        # Clients trust both authorities from the start, because Kafka clients read this file only once.
+        # Clients trust both CAs from the start, because Kafka clients read this file only once.
         self.second_authority = self.make_certificates("second-authority")
         self.both = authority(self.first) + authority(self.second_authority)
         (directory / "both.pem").write_text(self.both)
@@ -40,7 +40,7 @@ class Renewed(Cluster):
             broker.configure("security", client_ca=client_ca, protocols=["DEFAULT:SSL"], super_users=["User:admin"])
 
     def make_certificates(self, name, authority_of=None):
-        """Makes a folder with certificates for all nodes. The authority is a new one, or that of another folder."""
+        """Creates a directory with certificates for all nodes. The CA is a new one, or that of another directory."""
         directory = self.directory / name
         directory.mkdir()
         for file in authority_of.glob("cluster-ca.*") if authority_of else ():
@@ -153,7 +153,7 @@ def test_no_client_notices_new_certificates_a_broken_file_or_a_new_authority(ren
     reader.end(loads[0].sent)
     assert errors == []
 
-    # A restart makes the others connect once more, now that they trust only the new authority.
+    # A restart makes the others connect once more, now that they trust only the new CA.
     renewed.brokers[1].stop()
     renewed.brokers[1].start()
     until("the broker back online", lambda: renewed.online() == set(renewed.brokers))

@@ -45,7 +45,7 @@ def secrets(secured):
 
 
 def use_by_kafka_protocol(secured):
-    """Logs in with each secret, right and wrong. Returns what the refused clients were told."""
+    """Authenticates with each secret, right and wrong. Returns what the rejected clients were told."""
     logins = [secured.by_password(it, encrypted=True) for it in ("PLAIN", "SCRAM-SHA-512")]
     for number, config in enumerate([*logins, with_tokens(secured, lambda: TOKEN)]):
         assert copy_by_confluent(config, "orders", f"group-{number}") == b"value"
@@ -54,7 +54,7 @@ def use_by_kafka_protocol(secured):
 
 
 class CommandLine:
-    """Runs `highwater`, which logs in by gRPC, and keeps all that it prints."""
+    """Runs `highwater`, which authenticates by gRPC, and keeps all that it prints."""
 
     def __init__(self, secured):
         self.secured, self.printed = secured, b""
@@ -78,7 +78,7 @@ def command_line_of(process):
 
 
 def use_by_command_line(secured, directory):
-    """Logs in with each secret, right and wrong. Returns what the commands show, by the place where they show it."""
+    """Authenticates with each secret, right and wrong. Returns what the commands show, by the place where they show it."""
     cli = CommandLine(secured)
     admin = {"HIGHWATER_TLS_CERTIFICATE": secured.path("user-admin.pem"), "HIGHWATER_TLS_KEY": secured.path("user-admin.key")}
     alice = {"HIGHWATER_USER": "alice", "HIGHWATER_PASSWORD": PASSWORD}

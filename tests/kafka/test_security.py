@@ -1,4 +1,4 @@
-"""Encryption, logins and access control, with each Kafka client against one server."""
+"""Encryption, authentication and access control, with each Kafka client against one server."""
 
 import asyncio
 import contextlib
@@ -21,7 +21,7 @@ from cluster import SOON_S, Node, until
 from conftest import PORT
 from jvm import JARS, compiled
 
-# The listeners of the server: TLS with certificates, a login without encryption, and a login over TLS.
+# The listeners of the server: TLS with certificates, authentication without encryption, and authentication over TLS.
 SSL, SASL, SASL_SSL = PORT + 500, PORT + 501, PORT + 502
 PASSWORD = "correct horse"
 
@@ -108,7 +108,7 @@ class Secured:
         }
 
     def by_password(self, mechanism, encrypted, password=PASSWORD):
-        """librdkafka's settings for alice, who logs in with a password."""
+        """librdkafka's settings for alice, who authenticates with a password."""
         return {
             "bootstrap.servers": f"localhost:{self.port + (2 if encrypted else 1)}",
             "security.protocol": "SASL_SSL" if encrypted else "SASL_PLAINTEXT",
@@ -132,7 +132,7 @@ class Secured:
         return name
 
     def allow(self, resource, name, *operations, permission=AclPermissionType.ALLOW, pattern=ResourcePatternType.LITERAL):
-        """Gives alice rights, or denies them."""
+        """Gives alice permissions, or denies them."""
         acls = [AclBinding(resource, name, pattern, "User:alice", "*", it, permission) for it in operations]
         for created in self.admin.create_acls(acls).values():
             created.result(SOON_S)
@@ -287,7 +287,7 @@ def test_each_client_can_log_in_and_use_its_permissions(secured, topic, name, wa
 
 
 def test_the_first_request_after_a_login_can_be_large(secured, topic):
-    """librdkafka sends records right after the login. Until the login, a request can have only 30 KiB."""
+    """librdkafka sends records right after authentication. Until authentication, a request can have only 30 KiB."""
     secured.allow(ResourceType.TOPIC, topic, AclOperation.WRITE)
     producer = confluent_kafka.Producer(secured.by_password("SCRAM-SHA-512", False))
     errors = []

@@ -14,7 +14,7 @@ from jvm import HAS_TOOLS, Java
 
 pytestmark = pytest.mark.skipif(not HAS_TOOLS, reason="HIGHWATER_KAFKA_CLIENTS_JARS has no tools")
 
-# The classes that the scripts in Kafka's folder `bin` run, such as `kafka-topics.sh`.
+# The classes that the scripts in Kafka's directory `bin` run, such as `kafka-topics.sh`.
 TOPICS = "TopicCommand"
 CONFIGS = "ConfigCommand"
 GROUPS = "consumer.group.ConsumerGroupCommand"

@@ -36,7 +36,7 @@ class ConfluentTransactions:
             raise confluent_kafka.KafkaException(failures[0])
 
     def send_offsets(self, group, topic, offsets):
-        # This consumer is no member of the group, which its metadata says.
+        # This consumer is not a member of the group, which its metadata says.
         consumer = confluent_kafka.Consumer({"bootstrap.servers": self.bootstrap, "group.id": group})
         at = [confluent_kafka.TopicPartition(topic, it, offset) for it, offset in offsets.items()]
         self.producer.send_offsets_to_transaction(at, consumer.consumer_group_metadata(), SOON_S)
@@ -264,7 +264,7 @@ def test_administrators_see_transactions(cluster, new_topic):
 def test_librdkafka_can_abort_a_transaction_right_after_a_commit(cluster, new_topic):
     """The next transaction begins while the markers of the last commit are still being written.
 
-    If the broker refused its first request with a retriable error, librdkafka would not send the request again.
+    If the broker rejected its first request with a retriable error, librdkafka would not send the request again.
     """
     topic = new_topic(6)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": topic, "linger.ms": 0})

@@ -19,7 +19,7 @@ def fetch(topic, wait_ms):
 
 
 def cpu_seconds(broker):
-    """The processor time that the broker has used, in seconds."""
+    """The CPU time that the broker has used, in seconds."""
     fields = Path(f"/proc/{broker.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / 100
 
@@ -33,7 +33,7 @@ def test_long_polls_cost_nothing_while_they_wait_and_end_with_the_first_record(c
     bell = RawConnection(cluster.brokers[cluster.leader(other)].kafka)
 
     def while_polls_end(count):
-        """The processor time that the broker uses while `count` polls of 0.1 s end without a record."""
+        """The CPU time that the broker uses while `count` polls of 0.1 s end without a record."""
         before = cpu_seconds(broker)
         for _ in range(count):
             bell.send(fetch(other, 100))

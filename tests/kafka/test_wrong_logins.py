@@ -1,4 +1,4 @@
-"""Wrong logins: each client reports the reason before its own timeout of 5 s, and does not hammer the broker meanwhile.
+"""Wrong credentials: each client reports the reason before its own timeout of 5 s, and does not hammer the broker meanwhile.
 
 Only the Java client raises the reason. The others raise a general error. confluent-kafka gives the reason to `error_cb`,
 and kcat, kafka-python and aiokafka write it to their logs.
@@ -25,8 +25,8 @@ from test_oauth import ForAiokafka, ForKafkaPython
 from test_security import Secured, java_settings, kcat_command, python_settings, run_java
 
 TIMEOUT_S = 5
-# The broker answers a failed login after 100 ms, and a handshake that follows a failed one. So a client that has one connection can't
-# try more often than this.
+# The broker delays the response to a failed authentication by 100 ms, and a handshake that follows a failed one. So a client that
+# has one connection can't try more often than this.
 LOGINS_PER_S_MAX = 10
 WRONG = "the user or the password is wrong"
 # What a client has to report for each mistake: one of these texts, in lower case and with spaces for underscores.
@@ -40,7 +40,7 @@ REASONS = {
     "no certificate": ["certificate required"],
     "foreign authority": ["certificate verify failed", "pkix path building failed"],
 }
-# aiokafka drops the TLS alert by which a broker refuses a client's certificate. It only says that the connection was closed.
+# aiokafka drops the TLS alert by which a broker rejects a client's certificate. It only says that the connection was closed.
 HIDDEN = {("aiokafka", "foreign certificate"), ("aiokafka", "no certificate")}
 
 
@@ -135,7 +135,7 @@ def reports_of(connect, secured, caplog):
 
 def reports_of_java(secured, directory):
     configs = wrong_settings(secured)
-    # The client needs a further library to make tokens. It has this mechanism from the JDK.
+    # The client needs a further library to create tokens. It has this mechanism from the JDK.
     configs["unknown mechanism"]["sasl.mechanism"] = "DIGEST-MD5"
     files = [java_settings(it, Path(tempfile.mkdtemp(dir=directory))) for it in configs.values()]
     said = run_java(right_settings(secured), "connect", str(TIMEOUT_S * 1000), *files)
@@ -143,7 +143,7 @@ def reports_of_java(secured, directory):
 
 
 def attempts(secured):
-    """The broker's counts of connections, of refused mechanisms and of refused passwords."""
+    """The broker's counts of connections, of rejected mechanisms and of rejected passwords."""
     errors = [secured.node.metric("highwater_kafka_errors_total", api=it) for it in ("SaslHandshake", "SaslAuthenticate")]
     return secured.node.metric("highwater_connections_accepted_total"), *errors
 

@@ -1,4 +1,4 @@
-//! The audit log of real brokers tells who changed what, and who was refused.
+//! The audit log of real brokers tells who changed what, and who was denied.
 
 use highwater_client::Client;
 use highwater_testkit::LocalClusterConfig;
@@ -12,7 +12,7 @@ type Expected = (&'static str, [&'static str; 3]);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_and_rejections_are_in_the_audit_log_with_the_user() {
-    // A client that does not log in is an administrator here.
+    // A client that does not authenticate is an administrator here.
     let secure = |config: LocalClusterConfig| {
         let config = LocalClusterConfig { controllers: 1, brokers: 2, ..config };
         config.setting("security.super_users", "\"User:ANONYMOUS\"")

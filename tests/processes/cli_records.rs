@@ -71,7 +71,7 @@ async fn records_are_copied_between_topics_and_read_from_the_end() {
     assert_eq!(succeeds(&at, "consume to --search last --key a --until-end", ""), "");
     fails(&at, "consume to --search last --group billing", "", 2);
 
-    // The marker at the end of a transaction takes an offset, and is no record.
+    // The marker at the end of a transaction takes an offset, and is not a record.
     let producer = scene.client.transactional_producer(TransactionalConfig::new("one")).await;
     let mut producer = producer.expect("a coordinator is there");
     let transaction = producer.begin().await.expect("no other is open");

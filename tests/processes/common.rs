@@ -51,7 +51,7 @@ impl Scene {
         Self::of(cluster, turn, topic).await
     }
 
-    /// Makes the scene of a cluster that runs already. `turn` is the result of [`one_at_a_time`].
+    /// Creates the scene of a cluster that runs already. `turn` is the result of [`one_at_a_time`].
     pub async fn of(
         cluster: LocalCluster,
         turn: MutexGuard<'static, ()>,

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::common::{BINARY, Scene, TOPIC};
 
-/// A user with a config folder, and with no variable that names a cluster.
+/// A user with a config directory, and with no variable that names a cluster.
 struct User(TempDir);
 
 impl User {
@@ -30,7 +30,7 @@ impl User {
         said
     }
 
-    /// Fails unless the command refuses the arguments.
+    /// Fails unless the command rejects the arguments.
     fn rejects(&self, args: &str, expected: &str) {
         let (code, said) = self.run(args, &[]);
         assert!(code == Some(2) && said.contains(expected), "highwater {args}: {code:?}, {said}");

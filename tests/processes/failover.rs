@@ -18,7 +18,7 @@ async fn acknowledged_records_survive_kill_9_of_their_leader() {
     let led = |partition: &highwater_client::PartitionMetadata| partition.leader.is_some_and(|leader| leader != dead);
     scene.wait_partitions("new leaders", |partitions| partitions.iter().all(led)).await;
     scene.wait_acknowledged(300).await;
-    // This bound only suits a debug build on a busy machine. The quick start and the benchmarks measure the real
+    // This limit only suits a debug build on a busy machine. The quick start and the benchmarks measure the real
     // time.
     assert!(killed.elapsed() < Duration::from_secs(10), "writes went on only after {:?}", killed.elapsed());
     scene.start(broker(dead));

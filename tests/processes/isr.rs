@@ -16,7 +16,7 @@ async fn a_paused_follower_leaves_the_isr_and_joins_it_again_once_it_has_caught_
     let mut scene = Scene::with(slow, |topic| topic).await;
     let writers = scene.start_writers();
     scene.wait_acknowledged(200).await;
-    // A broker that leads no partition would be best. If this one leads some, they stand still while it is paused.
+    // A broker that leads no partition would be best. If this one leads some, they are stalled while it is paused.
     let paused = scene.partition(0).replicas.into_iter().find(|id| *id != scene.leader(0)).expect("three replicas");
     scene.history.fault(format!("pause of broker {paused}"));
     scene.cluster.pause(broker(paused)).expect("it runs");

@@ -86,7 +86,7 @@ impl Kafka {
         self.io.flush().await
     }
 
-    /// Reads the next answer. Fails if the broker has closed the connection.
+    /// Reads the next response. Fails if the broker has closed the connection.
     pub(crate) async fn read_frame(&mut self) -> std::io::Result<Bytes> {
         let read = async {
             let length = self.io.read_i32().await?;
@@ -97,7 +97,7 @@ impl Kafka {
         timeout(SOON, read).await.expect("a response in time")
     }
 
-    /// Reads the next answer, which must have this correlation id.
+    /// Reads the next response, which must have this correlation id.
     pub(crate) async fn receive<R: Request>(&mut self, version: i16, correlation_id: i32) -> R::Response {
         let mut frame = self.read_frame().await.expect("a response");
         let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version)).expect("a header");

@@ -95,7 +95,7 @@ async fn topics_are_created_extended_and_deleted_in_every_version() {
         assert!(again.topics[0].error_message.as_ref().is_some_and(|message| message.contains(&topic)));
     }
 
-    // Each topic is created or refused by itself. A topic that is named twice is not created, and `validate_only`
+    // Each topic is created or rejected by itself. A topic that is named twice is not created, and `validate_only`
     // creates nothing.
     let by_hand = CreatableReplicaAssignment::default().with_broker_ids(vec![2.into(), 1.into()]);
     let several = vec![

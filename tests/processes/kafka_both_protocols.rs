@@ -72,7 +72,7 @@ async fn kafka_clients_read_transactions_written_through_grpc_once_they_are_comm
     assert_eq!(read_committed(&mut kafka).await, (committed.clone(), false), "the open one holds readers up");
     open.commit().await.expect("a commit");
     let all = [committed, vec![15]].concat();
-    // The marker is written a moment after the answer.
+    // The marker is written a moment after the response.
     let deadline = tokio::time::Instant::now() + SOON;
     loop {
         let (values, is_end) = read_committed(&mut kafka).await;

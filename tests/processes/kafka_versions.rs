@@ -42,7 +42,7 @@ async fn versions(kafka: &mut Kafka) -> Versions {
     response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect()
 }
 
-/// Sends an empty request in each version of an API. The answer must be a complete answer of that version.
+/// Sends an empty request in each version of an API. The response must be a complete response of that version.
 async fn ask_each<R: Request + Default>(kafka: &mut Kafka, versions: &Versions, asked: &mut BTreeSet<i16>) {
     let (first, last) = versions[&R::KEY];
     for version in first..=last {
@@ -56,7 +56,7 @@ async fn every_version_that_a_broker_lists_gets_a_response() {
     let scene = Scene::new().await;
     let (_, mut kafka) = Kafka::of_leader(&scene).await;
     let versions = versions(&mut kafka).await;
-    // An empty produce request asks for no acknowledgement, so it has no answer. `kafka.rs` tests that API.
+    // An empty produce request asks for no acknowledgement, so it has no response. `kafka.rs` tests that API.
     // SaslAuthenticate closes a connection that has chosen no mechanism.
     let mut asked = BTreeSet::from([ProduceRequest::KEY, SaslAuthenticateRequest::KEY]);
     macro_rules! ask {
@@ -559,7 +559,7 @@ impl Writer<'_> {
     async fn committed_offset(&mut self) -> i64 {
         let topic = OffsetFetchRequestTopics::default().with_name(name(TOPIC)).with_partition_indexes(vec![0]);
         let asked = OffsetFetchRequestGroup::default().with_group_id(self.group.clone()).with_topics(Some(vec![topic]));
-        // `require_stable`: the coordinator does not answer while a transaction that may change the offset is being
+        // `require_stable`: the coordinator does not respond while a transaction that may change the offset is being
         // ended.
         let request = OffsetFetchRequest::default().with_groups(vec![asked]).with_require_stable(true);
         let response =
@@ -571,7 +571,7 @@ impl Writer<'_> {
 }
 
 /// Reads the committed records once no transaction is open any more. The markers are written a moment after the
-/// answer to a commit.
+/// response to a commit.
 async fn read_to_the_end(leader: &mut Kafka) -> Vec<u32> {
     let deadline = Instant::now() + SOON;
     loop {
@@ -641,7 +641,7 @@ async fn transactions_work_in_every_version_and_in_the_newest_each_has_an_epoch_
             }
             let next = (ended.producer_id.0, ended.producer_epoch);
             assert_eq!(next, (producer.0, producer.1 + 1), "the next transaction has an epoch of its own");
-            // This repeats the end of the transaction, as after a lost answer. The result must be the same.
+            // This repeats the end of the transaction, as after a lost response. The result must be the same.
             let again = writer.end(commits).await;
             assert_eq!((again.error_code, again.producer_id.0, again.producer_epoch), (0, next.0, next.1));
             let other_way = writer.end(!commits).await;

@@ -28,7 +28,7 @@ impl Up {
         Self { process, lines }
     }
 
-    /// Returns the next line with `text`. If none comes, the time limit of the test ends the wait.
+    /// Returns the next line with `text`. If none comes, the timeout of the test ends the wait.
     fn line_with(&mut self, text: &str) -> String {
         let found = self.lines.by_ref().map(|line| line.expect("text")).find(|line| line.contains(text));
         found.unwrap_or_else(|| panic!("the cluster ended without a line with {text:?}"))

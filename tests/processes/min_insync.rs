@@ -1,4 +1,4 @@
-//! With too few in-sync replicas, writes are refused and reads go on. A refused record is never stored.
+//! With too few in-sync replicas, writes are rejected and reads go on. A rejected record is never stored.
 
 use std::time::Duration;
 
@@ -47,6 +47,6 @@ async fn with_too_few_in_sync_replicas_writes_are_rejected_and_reads_go_on() {
     let writers = scene.start_writers_from(11);
     scene.wait_acknowledged(200).await;
     writers.stop().await;
-    // The refused record has no id. If it were stored, the oracle would report a record that nobody sent.
+    // The rejected record has no id. If it were stored, the oracle would report a record that nobody sent.
     scene.check(&Expectations::default()).await;
 }

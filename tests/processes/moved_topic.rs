@@ -58,7 +58,7 @@ async fn move_to(scene: &Scene, to: [BrokerId; 2]) {
     scene.wait_partitions("the end of all moves", |partitions| partitions.iter().all(has_moved)).await;
 }
 
-/// Returns the number of partitions of the topic that have a folder at a broker.
+/// Returns the number of partitions of the topic that have a directory at a broker.
 fn directories(scene: &Scene, id: BrokerId) -> usize {
     let dir = scene.cluster.node(broker(id)).expect("the broker is there").data_dir();
     let topic = scene.client.metadata().topic(TOPIC).expect("the topic is there").id;

@@ -17,7 +17,8 @@ fn list(brokers: &[BrokerId]) -> String {
     brokers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Waits until every broker in service has the newest metadata. The command changes nothing, and is answered only then.
+/// Waits until every unfenced broker has the newest metadata. The command changes nothing, and gets its response only
+/// then.
 fn wait_until_all_brokers_know(bootstrap: &str) {
     succeeds(bootstrap, "cluster undrain 4", "");
 }
@@ -166,7 +167,7 @@ async fn commands_stop_if_their_moves_are_cancelled_or_their_broker_is_undrained
     succeeds(&at, "cluster undrain 4", "");
     assert!(removal.ends_with(1).await.contains("somebody has undrained it"));
 
-    // No move can end without a leader. Broker 1 is in service, and can't lead because it has left the ISR first.
+    // No move can end without a leader. Broker 1 is unfenced, and can't lead because it has left the ISR first.
     scene.kill(NodeId::broker(1));
     scene.wait_partitions("broker 1 out of sync", |all| all.iter().all(|partition| partition.isr.len() == 2)).await;
     scene.kill(NodeId::broker(2));

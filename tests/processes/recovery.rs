@@ -47,8 +47,8 @@ async fn kill_9_of_every_process_in_the_middle_of_a_load_loses_nothing_acknowled
     scene.check(&Expectations::default()).await;
 }
 
-/// A flipped bit on one replica must not lose data (T43, NATS #7549). The damage is found when the batch is read, at
-/// the latest, and the batch is fetched from another replica.
+/// A flipped bit on one replica must not lose data (T43, NATS #7549). The corruption is found when the batch is read,
+/// at the latest, and the batch is fetched from another replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bit_flipped_on_the_disk_of_one_replica_is_healed_and_never_served() {
     let mut scene = Scene::new().await;
@@ -87,7 +87,7 @@ fn is_sound(directory: &Path) -> bool {
     sound
 }
 
-/// Flips a bit in a batch near the middle of the folder's first segment.
+/// Flips a bit in a batch near the middle of the directory's first segment.
 fn flip_a_bit(directory: &Path) {
     let segment = dump::directory(&RealDisk::new(), directory).expect("the directory is there").segments.remove(0);
     let mut batches = Vec::new();

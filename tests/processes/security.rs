@@ -1,4 +1,4 @@
-//! Strangers and clients can't act as nodes, and no node can act as another one.
+//! Outsiders and clients can't act as nodes, and no node can act as another one.
 
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -41,7 +41,7 @@ const PASSWORD: &str = "correct-horse-battery-staple-4711";
 /// `carol` and the password, as in the header of a gRPC call.
 const PASSWORD_IN_HEADER: &str = "Y2Fyb2w6Y29ycmVjdC1ob3JzZS1iYXR0ZXJ5LXN0YXBsZS00NzEx";
 
-/// An authority for nodes, one for clients, and the certificates that they have signed, in a temporary folder.
+/// A CA for nodes, one for clients, and the certificates that they have signed, in a temporary directory.
 pub struct Certificates {
     dir: TempDir,
     nodes: Authority,
@@ -59,13 +59,13 @@ impl Certificates {
         Self { dir, nodes, clients }
     }
 
-    /// Returns the certificate of the broker and the controller with this number. Makes it at the first call.
+    /// Returns the certificate of the broker and the controller with this number. Creates it at the first call.
     fn of_node(&self, number: u32) -> CertificateFiles {
         let names = [NodeName::Broker(BrokerId::new(number)), NodeName::Controller(ControllerId::new(number.into()))];
         self.issue(&format!("node-{number}"), || self.nodes.node_certificate(&names, &["127.0.0.1"], DAYS))
     }
 
-    /// Returns the certificate of a user. Makes it at the first call.
+    /// Returns the certificate of a user. Creates it at the first call.
     pub fn of_user(&self, name: &str) -> CertificateFiles {
         self.issue(name, || self.clients.client_certificate(name, DAYS))
     }
@@ -78,12 +78,12 @@ impl Certificates {
         files
     }
 
-    /// Returns the certificate of the authority for nodes.
+    /// Returns the certificate of the CA for nodes.
     pub fn ca(&self) -> PathBuf {
         files_in(&self.dir, "nodes").certificate
     }
 
-    /// Returns the certificate of the authority for clients.
+    /// Returns the certificate of the CA for clients.
     pub fn clients_ca(&self) -> PathBuf {
         files_in(&self.dir, "clients").certificate
     }
@@ -139,7 +139,7 @@ fn number_of(node: NodeId) -> u32 {
 }
 
 /// A controller and two brokers that accept each other only by TLS, and write all they can into their logs. Clients of
-/// broker 1 need no login, and those of broker 2 do. The topic has one partition, which broker 1 leads.
+/// broker 1 need no authentication, and those of broker 2 do. The topic has one partition, which broker 1 leads.
 pub struct SecureCluster {
     pub cluster: LocalCluster,
     pub certificates: Certificates,
@@ -223,7 +223,7 @@ impl SecureCluster {
     }
 }
 
-/// Calls each service that only nodes may call. Each call gets an answer, or does harm, if it reaches its service.
+/// Calls each service that only nodes may call. Each call gets a response, or does harm, if it reaches its service.
 async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str, Result<(), Status>); 4] {
     let channel = channel(net, "127.0.0.1", port);
     let calls = async {
@@ -244,7 +244,7 @@ async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str
     timeout(SOON, calls).await.expect("a response, or the end of the connection")
 }
 
-/// Fails if one of the services answers on a port for nodes.
+/// Fails if one of the services responds on a port for nodes.
 pub async fn assert_rejected(who: &str, net: &Arc<dyn Net>, port: u16) {
     for (service, response) in call_services_of_nodes(net, port).await {
         let Err(status) = response else { panic!("{service} serves a caller {who}") };
@@ -277,7 +277,7 @@ async fn clients_and_outsiders_reach_no_service_of_nodes_on_any_port() {
         }
     }
 
-    // The ports for nodes let only nodes in. The other authority has the same name as that of this cluster.
+    // The ports for nodes let only nodes in. The other CA has the same name as that of this cluster.
     let others = Certificates::new();
     let plaintext: Arc<dyn Net> = Arc::new(TcpNet);
     for port in [secure.port(NodeId::controller(1)), secure.ports_for_nodes[0]] {
@@ -321,7 +321,7 @@ async fn alter_partitions(net: &Arc<dyn Net>, port: u16, id: u32, broker_epoch: 
     altered.map(drop).map_err(|status| error_from_status(&status).error_code())
 }
 
-/// Opens a replication stream, and returns the first answer.
+/// Opens a replication stream, and returns the first response.
 async fn replicate(
     net: &Arc<dyn Net>,
     port: u16,
@@ -411,12 +411,12 @@ fn sasl_handshake(version: i16) -> Vec<u8> {
     kafka_request(17, version, b"\0\x05PLAIN")
 }
 
-/// Returns the message by which a user logs in with the mechanism PLAIN.
+/// Returns the message by which a user authenticates with the mechanism PLAIN.
 fn plain_login(user: &str, password: &str) -> Vec<u8> {
     with_length(format!("\0{user}\0{password}").as_bytes())
 }
 
-/// Logs in by Kafka's protocol. Returns whether the broker accepts the password.
+/// Authenticates by Kafka's protocol. Returns whether the broker accepts the password.
 pub async fn log_in_by_kafka(net: &Arc<dyn Net>, port: u16, user: &str) -> bool {
     let mut connection = net.connect("127.0.0.1", port).await.expect("it listens");
     connection.write_all(&sasl_handshake(0)).await.expect("the broker reads");
@@ -443,7 +443,7 @@ async fn a_name_with_a_line_break_makes_no_line_in_the_log() {
     let secure = SecureCluster::start().await;
     let net = secure.certificates.net(None);
     let mut connection = net.connect("127.0.0.1", secure.port(NodeId::broker(1))).await.expect("it listens");
-    // FindCoordinator for a group that nobody may see without a login. The broker logs its name.
+    // FindCoordinator for a group that nobody may see without authentication. The broker logs its name.
     connection.write_all(&kafka_request(10, 0, b"\0\x08x\nforged")).await.expect("the broker reads");
     let path = secure.cluster.node(NodeId::broker(1)).expect("it is in the cluster").log_path();
     let log = || std::fs::read_to_string(&path).expect("the node has a log");

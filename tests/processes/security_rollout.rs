@@ -24,7 +24,7 @@ const GROUP: &str = "billing";
 const USER: &str = "alice";
 const PASSWORD: &str = "correct-horse";
 
-/// A producer and a member of the group. The member panics if it is refused.
+/// A producer and a member of the group. The member panics if it is rejected.
 struct Application {
     writers: Writers,
     member: BackgroundTask,
@@ -98,7 +98,7 @@ impl Rollout {
         assert_eq!(status.code(), Some(0), "{node}: {}", process.log_tail(20));
     }
 
-    /// Creates a user, and logs in at the listener SECURE.
+    /// Creates a user, and authenticates at the listener SECURE.
     async fn create_user(&self, user: &str) -> Client {
         self.scene.client.admin().set_password(user, PASSWORD).await.unwrap_or_else(|error| panic!("{error}"));
         let bootstrap = self.secure_ports.values().map(|port| format!("127.0.0.1:{port}"));
@@ -128,7 +128,7 @@ async fn a_running_cluster_gets_tls_users_and_acls_node_by_node_and_no_client_fa
     let mut rollout = Rollout::start().await;
     let anonymous = Application::start(&rollout.scene, &rollout.scene.client, 1);
 
-    // TLS between the nodes. The last round also adds the listener for clients that log in.
+    // TLS between the nodes. The last round also adds the listener for clients that authenticate.
     for (cluster_tls, security) in [("accept", ""), ("prefer", ""), ("require", "protocols = \"SECURE:SASL_SSL\"")] {
         rollout.restart_controller(cluster_tls).await;
         rollout.restart_brokers(cluster_tls, security).await;
@@ -144,7 +144,7 @@ async fn a_running_cluster_gets_tls_users_and_acls_node_by_node_and_no_client_fa
     anonymous.writers.stop().await;
     anonymous.member.stop().await;
 
-    // ACLs. The first round also closes the listener without a login.
+    // ACLs. The first round also closes the listener without authentication.
     let closed = format!("protocols = \"DEFAULT:SASL_SSL,SECURE:SASL_SSL\"\nsuper_users = \"User:{SUPER_USER}\"");
     rollout.restart_brokers("require", &format!("{closed}\nallow_everyone_if_no_acl = true")).await;
     rollout.allow(SUPER_USER, Operation::All, ResourceType::Cluster, CLUSTER_NAME).await;

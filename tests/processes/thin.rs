@@ -97,7 +97,7 @@ async fn a_request_is_stored_only_as_a_whole_or_the_thin_client_is_told() {
 }
 
 /// Reads until there are this many records. Readers of committed records see a transaction once its markers are
-/// written, a moment after the publisher's answer.
+/// written, a moment after the publisher's response.
 async fn read_committed(through: &mut RecordsClient<Channel>, records: usize) -> Vec<u32> {
     let all = async {
         loop {
@@ -193,7 +193,7 @@ async fn p3_numbered_requests_are_stored_once_and_in_order_although_brokers_die(
 
 /// Publishes numbered requests one after the other. Each goes to the same broker as the one before, until that broker
 /// fails, and then to the next. The first attempt of every third request is cancelled after some milliseconds, as if
-/// its answer were lost.
+/// its response were lost.
 async fn publish_all(ports: Vec<u16>, asked: Arc<AtomicUsize>, stored: Arc<AtomicU64>, requests: u64, records: u32) {
     for sequence in 1..=requests {
         let start = (sequence as u32 - 1) * records;

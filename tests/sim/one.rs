@@ -16,7 +16,7 @@ use tracing_subscriber::fmt::time::FormatTime;
 use crate::args::{Args, FAILED};
 use crate::run::{Outcome, Progress, RunConfig, run as simulate};
 
-/// A run hangs if its simulated time stands still for this long.
+/// A run hangs if its simulated time is stalled for this long.
 const HUNG_AFTER: Duration = Duration::from_secs(90);
 
 /// Returns whether the seed passed.

@@ -24,7 +24,7 @@ pub const HOST: &str = "operator";
 /// How often the administrator looks at leaders and controllers.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The administrator. Clones are the same one.
+/// The simulated administrator. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Operator {
     changes: Rc<RefCell<VecDeque<Fault>>>,
@@ -58,8 +58,8 @@ impl Operator {
         operator
     }
 
-    /// Adds a change of the quorum or of replicas to those to be made. Changes are made one after the other. Changes of
-    /// brokers go on beside them, and other faults are ignored.
+    /// Queues a change of the quorum or of replicas. Queued changes run one after the other. Changes of
+    /// brokers run concurrently with them, and other faults are ignored.
     pub fn enqueue(&self, fault: &Fault) {
         if let Some(scaler) = &self.scaler {
             scaler.note(fault);
@@ -138,7 +138,7 @@ impl Operator {
             }
             Fault::RemoveController { id } => {
                 match admin.remove_controller(ControllerId::new(*id)).await {
-                    // An earlier attempt has removed the controller, and its answer was lost.
+                    // An earlier attempt has removed the controller, and its response was lost.
                     Err(error) if error.code != ErrorCode::UnknownController => return Err(error),
                     _ => self.removed.borrow_mut().push(*id),
                 }
@@ -187,7 +187,7 @@ async fn move_replicas(client: &Client, brokers: &[u32], draw: u64, is_full: boo
             });
         }
     }
-    // A topic may have been deleted since. Then its partitions are refused, which does not matter.
+    // A topic may have been deleted since. Then its partitions are rejected, which does not matter.
     client.admin().move_replicas(&moves).await.map(drop)
 }
 

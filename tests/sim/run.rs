@@ -182,7 +182,7 @@ fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress, history: &History) -> b
 /// may tell why.
 fn give_up(history: &History, why: &str, also: &str) -> ! {
     let mut report = oracle::check(&history.events(), &Expectations::default());
-    // Requests were cut off with the run, so missing answers are no violation.
+    // Requests were cut off with the run, so missing responses are not a violation.
     report.violations.retain(|violation| violation.anomaly != Anomaly::AwaitingResponse);
     panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
 }

@@ -60,7 +60,7 @@ impl DesiredState {
             .collect()
     }
 
-    /// The brokers that belong to the cluster, and are not in service.
+    /// The brokers that belong to the cluster, and are fenced.
     fn absent(&self, image: &ClusterImage) -> Vec<BrokerId> {
         self.staying.iter().copied().filter(|id| !image.broker(*id).is_some_and(|broker| broker.is_active())).collect()
     }
@@ -181,7 +181,7 @@ impl Scaler {
     }
 
     async fn remove(&self, admin: &Admin, leaving: &[BrokerId], image: &ClusterImage) -> Result<(), AdminError> {
-        // The administrator also tries to unregister brokers that still have replicas. The cluster must refuse that.
+        // The administrator also tries to unregister brokers that still have replicas. The cluster must reject that.
         for id in leaving.iter().filter(|id| image.broker(**id).is_some_and(|broker| broker.fenced)) {
             if admin.unregister_broker(*id).await.is_ok() {
                 self.story.tell(format!("done: broker {id} is removed"));
@@ -198,7 +198,7 @@ impl Scaler {
         Ok(())
     }
 
-    /// Begins the first moves of a plan. The next plan has the others, and those that are refused.
+    /// Begins the first moves of a plan. The next plan has the others, and those that are rejected.
     async fn begin_moves(&self, admin: &Admin, mut moves: Vec<ReplicaMove>, why: &str) -> Result<(), AdminError> {
         moves.truncate(MOVES_MAX);
         if !moves.is_empty() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct Story(Arc<Mutex<Vec<(Duration, String)>>>);
 
 impl Story {
-    /// Adds a line with the simulation's present time.
+    /// Adds a line with the simulation's current time.
     pub fn tell(&self, what: impl Into<String>) {
         self.tell_at(turmoil::sim_elapsed().unwrap_or_default(), what);
     }

@@ -1,4 +1,5 @@
-"""Logins of a thin client over TLS: with a password, with a certificate and with a token. thin_client.py runs these checks."""
+"""Authentication of a thin client over TLS: with a password, with a certificate and with a token. thin_client.py runs these
+checks."""
 
 import base64
 import json
@@ -16,12 +17,13 @@ PORT, CONTROLLER_PORT, METRICS_PORT = 19492, 19493, 19494
 PASSWORD = "correct horse"
 ISSUER, AUDIENCE = "https://id.example.org", "highwater"
 KEY = ec.generate_private_key(ec.SECP256R1())
-# A wrong login has to be reported as such before this deadline of the call.
+# An attempt with wrong credentials has to be reported as such before this deadline of the call.
 TOLD_WITHIN_S = 5
 
 
 class Secured:
-    """A server that needs TLS and a login, until the end of the `with` block. alice may write and read the topic `orders`."""
+    """A server that needs TLS and authentication, until the end of the `with` block. alice may write and read the topic
+    `orders`."""
 
     def __init__(self, binary, directory):
         self.binary, self.directory = os.path.abspath(binary), Path(directory)
@@ -70,7 +72,7 @@ class Secured:
         subprocess.run([self.binary, *arguments], cwd=self.directory, input=stdin, text=True, stdout=subprocess.PIPE, check=True)
 
     def channel(self, header=None, certificate=None, authority="own"):
-        """`header` is the value of `authorization`. `certificate` and `authority` name the folders of these files."""
+        """`header` is the value of `authorization`. `certificate` and `authority` name the directories of these files."""
         files = [f"{authority}/cluster-ca.pem"] + ([f"{certificate}/user-alice.key", f"{certificate}/user-alice.pem"] if certificate else [])
         credentials = grpc.ssl_channel_credentials(*((self.directory / it).read_bytes() for it in files))
         if header:
@@ -111,7 +113,7 @@ def rejection(channel, topic, timeout=20):
 
 
 def check_right_logins(server):
-    """Each way to log in makes the caller alice, with her rights and no others."""
+    """Each way to authenticate makes the caller alice, with her permissions and no others."""
     from highwater.v1 import records_pb2, records_pb2_grpc
 
     ways = {b"password": {"header": basic("alice", PASSWORD)}, b"certificate": {"certificate": "own"}, b"token": {"header": bearer()}}
@@ -125,7 +127,8 @@ def check_right_logins(server):
 
 
 def check_wrong_logins(server):
-    """Each wrong login fails with its reason, and not with the deadline. The client does not connect again and again."""
+    """Each attempt with wrong credentials fails with its reason, and not with the deadline. The client does not connect again
+    and again."""
     rejected, unavailable = grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.UNAVAILABLE
     for login, code, reason in (
         ({"header": basic("alice", "wrong")}, rejected, "the user or the password is wrong"),

@@ -1,7 +1,8 @@
 """A thin client in another language, which has only the .proto files, against a real cluster.
 
-Starts `highwater cluster up`, makes stubs from /proto in a temporary folder, and checks what docs/guides/thin-clients.md promises.
-Usage: python thin_client.py path/to/highwater  (with what requirements.txt lists installed)
+Starts `highwater cluster up`, creates stubs from /proto in a temporary directory, and checks what
+docs/guides/thin-clients.md promises. Usage: python thin_client.py path/to/highwater (with what requirements.txt lists
+installed)
 """
 
 import queue
@@ -201,7 +202,7 @@ def check_publisher(stubs):
             topic="numbered", records=[record] * 3, publisher_id="checkout-7", sequence=sequence, **of
         )
 
-    # Each request is repeated through every broker. It is stored once, and each answer is the same.
+    # Each request is repeated through every broker. It is stored once, and each response is the same.
     for sequence in range(1, 6):
         first, *again = [stub.Publish(request(sequence), timeout=30).results for stub in stubs]
         assert all(result.HasField("offset") for result in first), first
@@ -226,7 +227,7 @@ def check_publisher(stubs):
     assert [response.is_duplicate for response in responses] == [True, False, False], responses
     committed = records_pb2.ReadRequest(topic="numbered", isolation_level=data_pb2.ISOLATION_LEVEL_READ_COMMITTED)
     read, deadline = [], time.monotonic() + 20
-    # Readers of committed records see a transaction a moment after the publisher's answer.
+    # Readers of committed records see a transaction a moment after the publisher's response.
     while len(read) < 21 and time.monotonic() < deadline:
         read = [record for response in stubs[0].Read(committed, timeout=20) for record in response.records]
     assert [int(record.value) for record in read] == [sequence for sequence in range(1, 8) for _ in range(3)], read
@@ -285,7 +286,7 @@ def check_read(stubs):
 
 
 class Member:
-    """A stream, which is a member of a group. A thread receives its answers."""
+    """A stream, which is a member of a group. A thread receives its responses."""
 
     def __init__(self, stub, credit):
         from highwater.v1 import records_pb2
@@ -315,7 +316,7 @@ class Member:
             self.responses.put(failure)
 
     def next(self):
-        """Returns the next answer. Notes changes of the assignment, and releases revoked partitions."""
+        """Returns the next response. Notes changes of the assignment, and releases revoked partitions."""
         from highwater.v1 import records_pb2
 
         response = self.responses.get(timeout=STATES_WITHIN_S)

@@ -1,4 +1,4 @@
-//! Counts the memory that a piece of code allocates, for tests that bound it (T47).
+//! Counts the memory that a piece of code allocates, for tests that limit it (T47).
 //!
 //! The counts are per thread: the allocations of other threads do not disturb them. A test program has to
 //! declare [`Counting`] as its allocator, because a library must not choose the allocator of the programs that

@@ -1,13 +1,13 @@
 //! Decides what callers may do, by the ACLs in the metadata (KIP-11).
 //!
 //! **Invariants**
-//! - Both protocols ask here, with the same questions, so they give the same answers.
+//! - Both protocols ask here, with the same questions, so they give the same results.
 //! - There is access control if this broker has super users (`security.super_users`), or if the cluster has ACLs. So no
 //!   setting of one broker turns the ACLs off. Without either, everybody may do everything. Clients can't cause
 //!   that: a broker without super users does not let them delete the last ACL.
-//! - Each decision uses the newest metadata that this broker has. A command that changes ACLs is answered once all
-//!   brokers in service have that metadata.
-//! - Before a broker has metadata, it refuses with an error after which clients try again. "Not authorized" would end
+//! - Each decision uses the newest metadata that this broker has. A command that changes ACLs completes once all
+//!   unfenced brokers have that metadata.
+//! - Before a broker has metadata, it rejects with an error after which clients try again. "Not authorized" would end
 //!   them.
 
 mod suggestion;
@@ -33,7 +33,7 @@ use crate::client_errors::RecentClientErrors;
 pub use self::suggestion::allowing_command;
 pub use self::topic_permissions::TopicPermissions;
 
-/// The reason for which a caller is refused.
+/// The reason for which a caller is denied.
 struct Rejection {
     reason: String,
     /// A command that helps, after what it does. `None`: there is none.
@@ -43,7 +43,7 @@ struct Rejection {
 /// The client, or the other broker, that sends a request.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// The user that has logged in, or [`Principal::anonymous`].
+    /// The user that has authenticated, or [`Principal::anonymous`].
     pub principal: Principal,
     /// The name of the listener by which the caller connected. It is told the addresses of brokers under this name.
     pub listener: Arc<str>,
@@ -53,7 +53,7 @@ pub struct Caller {
     pub client_id: Arc<str>,
     /// The caller is a node of the cluster, which may do everything.
     pub is_node: bool,
-    /// Another broker forwards a request of its client. This broker then answers for itself and forwards nothing.
+    /// Another broker forwards a request of its client. This broker then responds for itself and forwards nothing.
     pub is_forwarding_broker: bool,
 }
 
@@ -70,7 +70,8 @@ impl Caller {
         }
     }
 
-    /// Returns the client for which this caller, a node, sends a request. The client's rights count, not the node's.
+    /// Returns the client for which this caller, a node, sends a request. The client's permissions count, not the
+    /// node's.
     pub fn acting_for(self, client: ClientIdentity) -> Self {
         let ClientIdentity { principal, address } = client;
         Self { principal, address, is_node: false, is_forwarding_broker: false, ..self }
@@ -122,7 +123,7 @@ impl AccessControl {
         }
     }
 
-    /// Returns the clients whose logins failed, or that lacked a right.
+    /// Returns the clients that failed to authenticate, or that lacked a permission.
     pub(crate) fn client_errors(&self) -> &RecentClientErrors {
         &self.client_errors
     }
@@ -299,7 +300,7 @@ impl AccessControl {
         self.check(caller, operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// Fails if `caller` has the right to `operation` neither on the whole cluster nor on this topic.
+    /// Fails if `caller` has the permission to `operation` neither on the whole cluster nor on this topic.
     pub fn check_cluster_or_topic(
         &self,
         caller: &Caller,
@@ -319,7 +320,7 @@ impl AccessControl {
         !self.applies_to(caller) || self.with_newest(decide).unwrap_or(false)
     }
 
-    /// Takes the topic's name out of a refusal, unless the caller may know it. Requests that state only the topic's id
+    /// Takes the topic's name out of a denial, unless the caller may know it. Requests that state only the topic's id
     /// need this.
     pub(crate) fn hide_name(
         &self,
@@ -337,7 +338,7 @@ impl AccessControl {
         }
     }
 
-    /// Returns the error for a caller that lacks a right, with the reason.
+    /// Returns the error for a caller that lacks a permission, with the reason.
     fn reject(&self, caller: &Caller, operation: Operation, resource: ResourceType, name: &str) -> RequestError {
         let principal = &caller.principal;
         let denies = |index: &AclIndex| index.denies(principal, caller.address, operation, resource, name);
@@ -364,7 +365,7 @@ impl AccessControl {
         self.note_rejection(caller, operation, resource, name, &rejection)
     }
 
-    /// Logs a refusal, and remembers it for reports. Returns the error for the caller.
+    /// Logs a denial, and remembers it for reports. Returns the error for the caller.
     fn note_rejection(
         &self,
         caller: &Caller,
@@ -388,7 +389,7 @@ impl AccessControl {
     }
 }
 
-/// Answers services in this process that act for clients of their own.
+/// Serves callers in this process that act for clients of their own.
 impl Authorizer for AccessControl {
     fn authorize(
         &self,
@@ -434,7 +435,7 @@ pub(crate) fn no_metadata() -> RequestError {
     RequestError::new(ErrorCode::LeaderNotAvailable, message)
 }
 
-/// Returns the error code for a missing right on a resource of this type.
+/// Returns the error code for a missing permission on a resource of this type.
 fn not_authorized(resource: ResourceType) -> ErrorCode {
     match resource {
         ResourceType::Topic => ErrorCode::TopicNotAuthorized,

@@ -49,7 +49,7 @@ pub struct BrokerApi {
 }
 
 impl BrokerApi {
-    /// Returns the newest metadata that this broker knows, for the answers to clients. The broker's partitions may
+    /// Returns the newest metadata that this broker knows, for the responses to clients. The broker's partitions may
     /// apply it a little later.
     pub fn image(&self) -> Arc<ClusterImage> {
         self.link.image()

@@ -1,8 +1,8 @@
-//! Writes the audit log: what administrators have changed, and what callers were refused. Its lines have the log target
+//! Writes the audit log: what administrators have changed, and what callers were denied. Its lines have the log target
 //! `audit`.
 //!
 //! **Invariants**
-//! - Each change that was made has a line, also if the client did not wait for the answer.
+//! - Each change that was made has a line, also if the client did not wait for the response.
 //! - Texts from clients are fields, which the log quotes. So none of them can look like another field or line.
 //! - No line has a password, a key or a credential.
 
@@ -21,7 +21,7 @@ pub(crate) use self::limiter::AuditLimiter;
 use self::limiter::{LineLimit, Subject};
 use crate::access::Caller;
 
-/// The most characters of a name that the line of a refusal shows. Whoever is refused can choose long names.
+/// The most characters of a name that the log line of a denial shows. Whoever is denied can choose long names.
 const REJECTED_NAME_MAX: usize = 300;
 /// The limit for rejected requests. The subjects are resources.
 const REJECTIONS: LineLimit = LineLimit { interval: Duration::from_secs(10), subjects_max: 256 };
@@ -43,7 +43,7 @@ struct Who<'a> {
 impl<'a> Who<'a> {
     fn new(caller: &'a Caller) -> Self {
         Self {
-            // Nodes do not log in. Their address shows which one it is.
+            // Nodes do not authenticate. Their address shows which one it is.
             principal: if caller.is_node { "a node" } else { caller.principal.as_str() },
             address: caller.address.map(|address| address.to_string()),
             listener: &caller.listener,
@@ -100,7 +100,7 @@ fn truncate(name: &str) -> String {
     name.chars().take(REJECTED_NAME_MAX).collect()
 }
 
-/// A change that an administrator asks for, and has the right to. Writes its line once the outcome is known, or when the
+/// A change that an administrator asks for, and is authorized to. Writes its line once the outcome is known, or when the
 /// request is dropped before that.
 pub struct AdminChange<'a> {
     caller: &'a Caller,

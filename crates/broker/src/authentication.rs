@@ -1,13 +1,13 @@
 //! Finds out which user a client is: by a password, by a token, by the certificate of its TLS connection, or none.
 //!
-//! A user is the same principal in both protocols, so the same ACLs apply. Kafka clients log in by SASL, which
+//! A user is the same principal in both protocols, so the same ACLs apply. Kafka clients authenticate by SASL, which
 //! `highwater-kafka` speaks. gRPC clients send the header `authorization` with each call ([`LoginLayer`]).
 //!
 //! **Invariants**
-//! - The answer to a failed login does not show whether the user exists, and comes after a pause.
+//! - The response to a failed authentication does not show whether the user exists, and comes after a pause.
 //! - A password or a token is read only from an encrypted connection, or from a client on the same machine.
-//! - Logins can't take all processors: few passwords are checked at a time.
-//! - Whoever guesses passwords from one address does not keep clients at other addresses from logging in.
+//! - Authentication can't take all CPUs: few passwords are checked at a time.
+//! - Whoever guesses passwords from one address does not keep clients at other addresses from authenticating.
 
 mod http_header;
 mod session;
@@ -32,18 +32,19 @@ pub use self::session::Session;
 use self::session::VerifiedPassword;
 use crate::access::{AccessControl, no_metadata};
 
-/// The number of passwords that are checked at the same time. Each check takes some milliseconds of a processor.
+/// The number of passwords that are checked at the same time. Each check takes some milliseconds of a CPU.
 const CHECKS_MAX: usize = 2;
 /// The time for which a password that was right is remembered.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// The number of passwords to remember.
 const REMEMBERED_MAX: usize = 4_096;
-/// The pause before the answer to a failed login, so that guessing takes longer.
+/// The pause before the response to a failed authentication, so that guessing takes longer.
 const FAILED_PAUSE: Duration = Duration::from_millis(100);
-/// The longest login with a token. It is so long that it bounds only tokens without a sensible end.
+/// The longest authentication message with a token. It is so long that it limits only tokens without a sensible end.
 const TOKEN_LOGIN_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Checks the tokens with which clients log in (JWT, RFC 7519). The program that starts the broker has the keys for it.
+/// Checks the tokens with which clients authenticate (JWT, RFC 7519). The program that starts the broker has the keys
+/// for it.
 pub trait TokenVerifier: Send + Sync + 'static {
     /// Returns what `token` says, if it is valid at the time `now_ms` (Unix time in milliseconds). Otherwise returns the
     /// reason, as in "it has expired". The client is told the reason, too. May wait for new keys.
@@ -72,7 +73,7 @@ pub struct Authentication {
     access: Arc<AccessControl>,
     settings: SecuritySettings,
     rules: PrincipalRules,
-    /// `None`: clients can't log in with tokens.
+    /// `None`: clients can't authenticate with tokens.
     tokens: Option<Arc<dyn TokenVerifier>>,
     clock: Arc<dyn WallClock>,
     entropy: Arc<dyn Entropy>,
@@ -124,7 +125,7 @@ impl Authentication {
         token_ends_at.into_iter().chain(latest).min()
     }
 
-    /// Returns whether clients can log in with tokens.
+    /// Returns whether clients can authenticate with tokens.
     pub fn accepts_tokens(&self) -> bool {
         self.tokens.is_some()
     }
@@ -135,7 +136,7 @@ impl Authentication {
         self.protocol(listener).is_encrypted() || is_local
     }
 
-    /// Returns the session of a connection on which nobody has logged in. Its user is the one in the client's
+    /// Returns the session of a connection on which nobody has authenticated. Its user is the one in the client's
     /// certificate, or [`Principal::anonymous`]. Fails if no rule makes a user of the certificate.
     pub fn by_certificate(&self, peer: &Peer) -> Result<Session, RequestError> {
         let Some(certificate) = peer.certificate() else { return Ok(Session::unlimited(Principal::anonymous())) };
@@ -193,7 +194,7 @@ impl Authentication {
         }
         let checked = tokio::task::spawn_blocking(move || {
             // The check goes on if the client disconnects, so its turn goes on, too. Otherwise, clients that disconnect
-            // at once could start any number of checks. The turn ends before the pause after a failed login.
+            // at once could start any number of checks. The turn ends before the pause after an authentication failure.
             let _turn = turn;
             credential.verify_password(mechanism, &password)
         });
@@ -231,7 +232,7 @@ impl Authentication {
         Err(self.fail("", address, &message, message.clone()).await)
     }
 
-    /// Begins a login by SCRAM. Returns the challenge for the client, and the state that waits for its answer.
+    /// Begins a SCRAM authentication. Returns the challenge for the client, and the state that waits for its response.
     pub fn begin_scram(
         &self,
         mechanism: ScramMechanism,
@@ -267,8 +268,8 @@ impl Authentication {
         }
     }
 
-    /// Logs why a login from `address` failed. Returns the error for the client after a pause. The error is the same for
-    /// all reasons.
+    /// Logs why authentication from `address` failed. Returns the error for the client after a pause. The error is the
+    /// same for all reasons.
     pub async fn reject(&self, user: &str, address: Option<IpAddr>, why: &str) -> RequestError {
         self.fail(user, address, why, "the user or the password is wrong".to_owned()).await
     }
@@ -282,7 +283,7 @@ impl Authentication {
         self.fail("", address, &why, why.clone()).await;
     }
 
-    /// Logs `why` a login failed. Returns the error with `message` after a pause.
+    /// Logs `why` an authentication attempt failed. Returns the error with `message` after a pause.
     async fn fail(&self, user: &str, address: Option<IpAddr>, why: &str, message: String) -> RequestError {
         let exists = self.access.newest().is_some_and(|access| access.credentials.contains_key(user));
         self.access.audit().log_failed_login(user, exists, address, why);
@@ -291,7 +292,8 @@ impl Authentication {
         error
     }
 
-    /// Remembers a failed login for reports. Returns the error for the client. `user` is empty if it is not known.
+    /// Remembers an authentication failure for reports. Returns the error for the client. `user` is empty if it is not
+    /// known.
     fn failed_login(&self, user: &str, address: Option<IpAddr>, message: String) -> RequestError {
         let principal = if user.is_empty() { Principal::anonymous() } else { Principal::user(user) };
         self.access.client_errors().note(ClientErrorKind::AuthenticationFailed, &principal, address, "", &message, "");
@@ -343,7 +345,7 @@ mod tests {
             let access = Arc::new(AccessControl::new(Vec::new(), false));
             access.follow(images.subscribe(), images.subscribe());
             let authentication = Authentication::new(access, SecuritySettings::default(), None, &Env::real()).unwrap();
-            // This drops the login after its check was queued.
+            // This drops the authentication attempt after its check was queued.
             let log_in = |host: u8| {
                 let address = Some(IpAddr::from([10, 0, 0, host]));
                 assert!(authentication.by_password("alice", "secret", address).now_or_never().is_none());

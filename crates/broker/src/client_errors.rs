@@ -1,4 +1,4 @@
-//! Remembers the clients whose requests this broker has refused or delayed, so that operators can find out why.
+//! Remembers the clients whose requests this broker has rejected or delayed, so that operators can find out why.
 //!
 //! **Invariants**
 //! - The number of clients that are remembered is limited, also if clients make up new names all the time.
@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const CLIENTS_MAX: usize = 256;
-/// Requests are counted in the present period and in the one before: so in the last 5 to 10 minutes.
+/// Requests are counted in the current period and in the one before: so in the last 5 to 10 minutes.
 const PERIOD: Duration = Duration::from_secs(5 * 60);
-/// Longer names are cut. Clients choose their client ids freely.
+/// Longer names are truncated. Clients choose their client ids freely.
 const NAME_BYTES_MAX: usize = 256;
-/// Longer reasons are cut, and longer commands are left out. They contain the name that a client has asked for, which can
-/// have several megabytes. A report with that would be too large to be sent.
+/// Longer reasons are truncated, and longer commands are left out. They contain the name that a client has asked for,
+/// which can have several megabytes. A report with that would be too large to be sent.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// The latest refusals and delays, by client.
+/// The latest rejections and delays, by client.
 #[derive(Debug, Default)]
 pub(crate) struct RecentClientErrors(Mutex<BTreeMap<ClientKey, NotedError>>);
 
@@ -31,7 +31,7 @@ pub(crate) struct RecentClientErrors(Mutex<BTreeMap<ClientKey, NotedError>>);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct ClientKey {
     kind: ClientErrorKind,
-    /// Empty: the client has not logged in.
+    /// Empty: the client has not authenticated.
     principal: String,
     address: Option<IpAddr>,
     client_id: String,
@@ -43,7 +43,7 @@ struct NotedError {
     reason: String,
     command: String,
     period_began: Instant,
-    /// The requests in the present period, and in the one before.
+    /// The requests in the current period, and in the one before.
     requests: [u64; 2],
     last_at: Instant,
 }
@@ -68,8 +68,8 @@ impl NotedError {
 }
 
 impl RecentClientErrors {
-    /// Notes that a request was refused or delayed. `principal` is the user whose name the client has stated. `reason` is
-    /// what the client was told, and `command` is one that helps. Empty: none.
+    /// Notes that a request was rejected or delayed. `principal` is the user whose name the client has stated. `reason`
+    /// is what the client was told, and `command` is one that helps. Empty: none.
     pub fn note(
         &self,
         kind: ClientErrorKind,
@@ -99,7 +99,7 @@ impl RecentClientErrors {
         }
     }
 
-    /// Returns what was noted in the last minutes. `now` is the present time.
+    /// Returns what was noted in the last minutes. `now` is the current time.
     pub fn list(&self, now: TimestampMs) -> Vec<ClientErrorReport> {
         let mut all = self.0.lock();
         forget_old(&mut all, Instant::now());

@@ -34,7 +34,7 @@ pub struct BrokerConfig {
     /// The port of the console. Browsers that connect to the broker's own port are told of it. `None`: there is no
     /// console.
     pub console_port: Option<u16>,
-    /// Number of partitions for which this process has file descriptors. Topics that need more are refused. `None`:
+    /// Number of partitions for which this process has file descriptors. Topics that need more are rejected. `None`:
     /// not known.
     pub partitions_max: Option<u32>,
     /// The settings of the whole process that differ from their defaults. The broker only reports them, for the

@@ -2,10 +2,10 @@
 //!
 //! [`RecordRequests::fetch`] looks at each partition once, and does not wait. For a long poll, the caller repeats the
 //! attempt when one of the partitions has something new. Each attempt checks the leader, the leader epoch and the
-//! offsets again. So the answer is true at the end of the wait, not only at its start (T25).
+//! offsets again. So the response is true at the end of the wait, not only at its start (T25).
 //!
 //! Records in the cache are passed on without a copy. Records in files are read after the attempt, without any lock
-//! ([`RecordRequests::respond`]). An answer takes a share of `limits.unsent_bytes_max` until it is sent.
+//! ([`RecordRequests::respond`]). A response takes a share of `limits.unsent_bytes_max` until it is sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::access::Caller;
 use crate::records::RecordRequests;
 
-/// The least that is reserved for an answer from files, because its first batch may be larger than the request allows.
+/// The least that is reserved for a response from files, because its first batch may be larger than the request allows.
 const FILE_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 /// A fetch request.
@@ -35,9 +35,9 @@ pub struct FetchRequest {
     pub caller: Caller,
     /// The longest time for which the caller may wait for `min_bytes`.
     pub max_wait: Duration,
-    /// The number of bytes that are enough to answer the request before `max_wait` has passed.
+    /// The number of bytes that are enough to respond to the request before `max_wait` has passed.
     pub min_bytes: usize,
-    /// The largest size of all records in the answer. The first batch is returned even if it is larger.
+    /// The largest size of all records in the response. The first batch is returned even if it is larger.
     pub max_bytes: usize,
     pub partitions: Vec<FetchFrom>,
     /// The location of the consumer. `None`: only the leaders of the partitions serve it.
@@ -59,7 +59,7 @@ pub struct Attempt {
     /// Partitions with records, with an error, or with another replica that the consumer should read from. With
     /// [`FetchRequest::with_empty`], partitions without records too.
     pub found: Vec<(FetchFrom, Result<PartitionRead, PartitionError>)>,
-    /// The request can be answered now. Otherwise the caller may wait for more records.
+    /// The response can be sent now. Otherwise the caller may wait for more records.
     pub is_enough: bool,
     /// Some of the records are in files. [`RecordRequests::respond`] reads them.
     pub needs_read: bool,
@@ -70,7 +70,7 @@ pub struct Attempt {
     cached_bytes: usize,
 }
 
-/// The answer to a fetch request.
+/// The response to a fetch request.
 #[derive(Debug)]
 pub struct FetchReply {
     pub partitions: Vec<FetchedPartition>,
@@ -85,7 +85,7 @@ struct ReadPermit {
     trace: Option<FetchTrace>,
 }
 
-/// The answer for one partition.
+/// The response for one partition.
 #[derive(Debug)]
 pub struct FetchedPartition {
     pub partition: TopicPartition,
@@ -110,9 +110,9 @@ pub struct Fetched {
 impl RecordRequests {
     /// Looks at each partition of `request` once. Registers `waiter` with the partitions that have no records.
     ///
-    /// The token selects the partition that is read first. So if the first partitions always fill the answer, the
-    /// others still get their turn. Example: a request names partitions 0, 1 and 2, and one batch fills the answer.
-    /// The requests with the tokens 6, 7 and 8 are answered with records of partition 0, 1 and 2.
+    /// The token selects the partition that is read first. So if the first partitions always fill the response, the
+    /// others still get their turn. Example: a request names partitions 0, 1 and 2, and one batch fills the response.
+    /// The requests with the tokens 6, 7 and 8 get records of partition 0, 1 and 2.
     pub fn fetch(&self, request: &FetchRequest, waiter: Option<&Arc<FetchWaiter>>) -> Attempt {
         let count = request.partitions.len();
         let first = (request.token % count.max(1) as u64) as usize;
@@ -167,8 +167,8 @@ impl RecordRequests {
         NearbyBrokers { brokers: brokers.map(|broker| broker.id).collect(), spread: reader.spread }
     }
 
-    /// Returns the answer of an attempt at `request`. Reads the records that are in files, once the read budget has room
-    /// for them. If `memory` has no room for the answer, makes a new attempt for a small one.
+    /// Returns the response of an attempt at `request`. Reads the records that are in files, once the read budget has
+    /// room for them. If `memory` has no room for the response, makes a new attempt for a small one.
     ///
     /// The future holds a share of the read budget at times, so the caller must not stop polling it.
     pub async fn respond(
@@ -178,7 +178,7 @@ impl RecordRequests {
         memory: &Arc<ConnectionMemory>,
     ) -> FetchReply {
         loop {
-            // The read budget comes first, so that attempts that wait for it hold no share of the budget for answers.
+            // The read budget comes first, so that attempts that wait for it hold no share of the budget for responses.
             let turn = self.acquire_read_permit(&attempt).await;
             if let Some(share) = memory.try_reserve(attempt.response_bytes_max()) {
                 return self.read(attempt, turn, share).await;
@@ -207,7 +207,7 @@ impl RecordRequests {
         ReadPermit { _permit: permit, trace }
     }
 
-    /// Returns the answer of an attempt, after reading the records that are in files.
+    /// Returns the response of an attempt, after reading the records that are in files.
     async fn read(&self, attempt: Attempt, turn: ReadPermit, share: ResponseShare) -> FetchReply {
         if !attempt.needs_read {
             return attempt.into_response(share);
@@ -230,7 +230,7 @@ impl RecordRequests {
             trace.finish();
         }
         if is_file_missing {
-            // The consumer asks again as soon as it has this answer.
+            // The consumer asks again as soon as it has this response.
             tokio::time::sleep(MISSING_FILE_PAUSE).await;
         }
         FetchReply::new(response, share)
@@ -278,7 +278,7 @@ impl FetchReply {
 }
 
 impl Attempt {
-    /// Returns the answer, if no records are in files and `memory` has room. Otherwise returns the attempt, for
+    /// Returns the response, if no records are in files and `memory` has room. Otherwise returns the attempt, for
     /// [`RecordRequests::respond`].
     pub fn try_into_response(self, memory: &Arc<ConnectionMemory>) -> Result<FetchReply, Self> {
         let share = if self.needs_read { None } else { memory.try_reserve(self.cached_bytes) };
@@ -288,12 +288,12 @@ impl Attempt {
         }
     }
 
-    /// Returns the bytes to reserve for the answer.
+    /// Returns the bytes to reserve for the response.
     fn response_bytes_max(&self) -> usize {
         self.cached_bytes + if self.needs_read { self.file_bytes_max.max(FILE_RESPONSE_BYTES_MIN) } else { 0 }
     }
 
-    /// Returns the answer of an attempt that found no records in files ([`needs_read`](Self::needs_read) is false).
+    /// Returns the response of an attempt that found no records in files ([`needs_read`](Self::needs_read) is false).
     fn into_response(self, share: ResponseShare) -> FetchReply {
         let fetched = |read: PartitionRead| Fetched {
             high_watermark: read.high_watermark,

@@ -41,7 +41,7 @@ pub struct BrokerMetrics {
     pub kafka: OnceLock<KafkaScrape>,
 }
 
-/// Refused requests, by API and error code.
+/// Rejected requests, by API and error code.
 struct RejectionCounters(Vec<Counter>);
 
 impl Default for RejectionCounters {

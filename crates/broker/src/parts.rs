@@ -42,7 +42,7 @@ pub struct BrokerParts {
     pub access: Arc<AccessControl>,
     pub quotas: Arc<QuotaMeter>,
     pub metrics: Arc<BrokerMetrics>,
-    /// The places for connections of all protocols.
+    /// The slots for connections of all protocols.
     pub connections: Arc<ConnectionLimiter>,
     pub fatal: FatalSignal,
     pub(crate) observer: Arc<Observer>,

@@ -1,10 +1,10 @@
 //! Produce requests, from the records of any protocol to the partitions.
 //!
 //! **Invariants**
-//! - Nothing is written to a partition whose records are refused.
+//! - Nothing is written to a partition whose records are rejected.
 //! - The requests of one connection are appended in the order in which it calls [`RecordRequests::produce`], if it awaits
 //!   each call before the next one.
-//! - Each request is answered exactly once: see [`PendingProduce`].
+//! - Each request gets exactly one response: see [`PendingProduce`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub struct ProduceTo {
 /// A produce request.
 #[derive(Debug)]
 pub struct ProduceRequest {
-    /// Any number. The answer repeats it, so that the caller knows which request is answered.
+    /// Any number. The response repeats it, so that the caller knows which request the response is for.
     pub token: u64,
     pub caller: Caller,
     /// The time at which the request arrived. It may have waited in a queue since.
@@ -52,7 +52,7 @@ pub struct ProduceRequest {
 /// Number of decompressed bytes that are validated before other tasks get a turn. This takes a few milliseconds.
 const BYTES_PER_TURN: usize = 1 << 20;
 
-/// Answers a request if its caller goes away before all its records were handed to the partitions.
+/// Responds to a request if its caller goes away before all its records were handed to the partitions.
 struct ExpireOnDrop<'a>(&'a PendingProduce);
 
 impl Drop for ExpireOnDrop<'_> {
@@ -62,8 +62,8 @@ impl Drop for ExpireOnDrop<'_> {
 }
 
 impl RecordRequests {
-    /// Validates the records of a request and appends them, partition by partition. The answer goes to `responses`. It
-    /// may be there before this returns, or much later. The caller decides how long to wait: see
+    /// Validates the records of a request and appends them, partition by partition. The response goes to `responses`.
+    /// It may be there before this returns, or much later. The caller decides how long to wait: see
     /// [`PendingProduce::expire`].
     ///
     /// Large requests are validated piece by piece, so that other tasks get their turns. If the returned future is

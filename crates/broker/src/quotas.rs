@@ -4,8 +4,8 @@
 //! - The clients that share a quota share a [`TokenBucket`], however many connections they have.
 //! - Other nodes of the cluster have no quotas.
 //!
-//! This module only tells the time. The protocols answer a request at once, and begin no further one for that time, as
-//! KIP-219 demands. A [`QuotaGate`] keeps a client from escaping that pause through other connections.
+//! This module only tells the time. The protocols respond to a request at once, and begin no further one for that time,
+//! as KIP-219 demands. A [`QuotaGate`] keeps a client from escaping that pause through other connections.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -198,7 +198,7 @@ impl MeteredClient<'_> {
     /// Charges the client for the time for which this broker has worked on a request (KIP-124), and returns how long it
     /// has to wait.
     pub fn charge_time(&self, spent: Duration, now: Duration) -> Duration {
-        // A quota of 100 percent is all the time of one processor.
+        // A quota of 100 percent is all the time of one CPU.
         let percent_seconds = spent.as_secs_f64() * 100.0;
         self.charge_amount(QuotaKey::RequestPercentage, percent_seconds, now).min(TIME_THROTTLE_MAX)
     }
@@ -216,8 +216,8 @@ impl MeteredClient<'_> {
         wait
     }
 
-    /// Returns the most bytes that one answer with records may have: the quota of one second. So the client never has
-    /// to wait long for the next answer.
+    /// Returns the most bytes that one response with records may have: the quota of one second. So the client never has
+    /// to wait long for the next response.
     pub fn fetch_bytes_max(&self) -> usize {
         let state = self.meter.state.lock();
         let quota = state.quotas.quota(QuotaKey::ConsumerByteRate, self.user.name(), self.client_id);
@@ -309,7 +309,7 @@ mod tests {
     /// An entity in the form of [`QuotaEntity::from_parts`].
     type Parts<'a> = &'a [(&'a str, Option<&'a str>)];
 
-    /// Makes a meter with these quotas.
+    /// Creates a meter with these quotas.
     fn meter(quotas: &[(Parts<'_>, QuotaKey, f64)]) -> QuotaMeter {
         let mut image = ClusterImage::default();
         for (parts, key, value) in quotas {
@@ -418,7 +418,7 @@ mod tests {
     fn the_time_of_requests_counts_in_percent_of_one_cpu_and_the_wait_is_short() {
         let meter = meter(&[(&[("user", None)], QuotaKey::RequestPercentage, 50.0)]);
         let alice = meter.client(&user("alice"), "").unwrap();
-        // The client was idle, and may use half of a processor for 10 s at once.
+        // The client was idle, and may use half of a CPU for 10 s at once.
         assert_eq!(alice.charge_time(seconds(5), seconds(0)), Duration::ZERO);
         assert_eq!(alice.charge_time(Duration::from_millis(100), seconds(0)), Duration::from_millis(200));
         assert_eq!(alice.charge_time(seconds(5), seconds(0)), TIME_THROTTLE_MAX);

@@ -15,7 +15,7 @@ use crate::access::{AccessControl, Caller};
 
 /// Checks what a caller may do, and passes its requests for records to the partitions.
 pub struct RecordRequests {
-    /// Limits the bytes of produce requests that were received and not answered. The protocols take the shares.
+    /// Limits the bytes of produce requests that were received and have no response yet. The protocols take the shares.
     pub produce_budget: Budget,
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) access: Arc<AccessControl>,

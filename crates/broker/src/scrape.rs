@@ -1,4 +1,4 @@
-//! Writes the metrics page of a broker, from its counters and its present state.
+//! Writes the metrics page of a broker, from its counters and its current state.
 
 mod groups;
 
@@ -19,7 +19,7 @@ use crate::coordinator::Coordinators;
 use crate::metrics::{Api, BrokerMetrics};
 use crate::requests::InsightRequests;
 
-/// Time limit for a coordinator to count its groups or transactions. A busy coordinator is left out of the page.
+/// Timeout for a coordinator to count its groups or transactions. A busy coordinator is left out of the page.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age up to which findings are written again. Prometheus asks more often than the state of a cluster is collected.
 const FINDINGS_AGE_MAX: Duration = Duration::from_secs(30);
@@ -216,7 +216,7 @@ impl BrokerScrape {
     }
 
     /// Writes how many findings there are of each kind. They are about the whole cluster, so only one broker writes them:
-    /// the one with the lowest id in service.
+    /// the unfenced one with the lowest id.
     async fn findings(&self, page: &mut Page) {
         let image = self.link.image();
         let first = image.brokers.values().find(|broker| broker.is_active());

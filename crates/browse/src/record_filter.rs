@@ -26,7 +26,7 @@ struct Term {
 }
 
 impl RecordFilter {
-    /// Makes a filter. An empty `key` stands for any key. `search` has the words, as in `error order.total=12`.
+    /// Creates a filter. An empty `key` stands for any key. `search` has the words, as in `error order.total=12`.
     pub fn new(key: &str, search: &str) -> Self {
         Self {
             key: Some(key.to_owned()).filter(|key| !key.is_empty()),
@@ -116,7 +116,7 @@ impl<'a> SearchedRecord<'a> {
         if self.headers.iter().any(in_header) {
             return true;
         }
-        // Most values are no match, and need not be parsed to see that.
+        // Most values do not match, and need not be parsed to see that.
         let last = path.last().map_or("", String::as_str);
         self.value.contains(&last.to_ascii_lowercase())
             && self
@@ -127,7 +127,7 @@ impl<'a> SearchedRecord<'a> {
     }
 }
 
-/// Returns the text in lower case. Bytes that are no UTF-8 are replaced.
+/// Returns the text in lower case. Bytes that are not UTF-8 are replaced.
 fn to_lower_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).to_ascii_lowercase()
 }

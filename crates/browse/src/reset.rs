@@ -135,7 +135,7 @@ pub async fn apply_reset(
     admin.alter_group_offsets(group, &offsets).await
 }
 
-/// Fetches the present offsets of all partitions of the topic.
+/// Fetches the current offsets of all partitions of the topic.
 async fn fetch_offsets(
     admin: &Admin,
     group: &str,

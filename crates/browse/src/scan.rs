@@ -53,7 +53,7 @@ pub struct ScanLimits {
     pub records_max: usize,
     /// About the largest number of bytes that are read, including those of records that do not match.
     pub bytes_max: u64,
-    /// The time limit. `None`: there is none.
+    /// The timeout. `None`: there is none.
     pub time_max: Option<Duration>,
 }
 
@@ -88,7 +88,7 @@ impl OffsetRange {
     }
 }
 
-/// Returns the present start and end of each partition of a topic, as a reader with this isolation level sees them.
+/// Returns the current start and end of each partition of a topic, as a reader with this isolation level sees them.
 pub async fn offset_ranges(
     admin: &Admin,
     topic: &str,
@@ -272,7 +272,7 @@ impl Merge {
         }
     }
 
-    /// Returns the merged records, and the offsets that are left. If a bound has ended the scan early, some partitions
+    /// Returns the merged records, and the offsets that are left. If a limit has ended the scan early, some partitions
     /// may lack records between those of the others.
     fn finish(mut self) -> (Vec<ConsumerRecord>, BTreeMap<NamedPartition, OffsetRange>) {
         while self.merged.len() < self.records_max {

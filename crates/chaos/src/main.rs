@@ -62,8 +62,8 @@ struct Chaos {
     /// The longest time that the cluster may take to be whole again after the last fault of a round, in seconds.
     #[arg(long, default_value = "60", value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
     heals_within: u64,
-    /// Break the cluster that `highwater cluster up --data-dir DIR` runs in this folder. Its topics stay; two are made
-    /// and deleted.
+    /// Break the cluster that `highwater cluster up --data-dir DIR` runs in this directory. Its topics stay; two are
+    /// created and deleted.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["brokers", "controllers", "data_dir", "set"])]
     running: Option<PathBuf>,
     /// Brokers of the cluster that is started.
@@ -72,13 +72,13 @@ struct Chaos {
     /// Controllers of it: 1, 3 or 5.
     #[arg(long, default_value = "3", value_parser = clap::value_parser!(u32).range(1..=9))]
     controllers: u32,
-    /// Keep its files in this folder; otherwise a temporary one, removed at the end unless there were anomalies.
+    /// Keep its files in this directory; otherwise a temporary one, removed at the end unless there were anomalies.
     #[arg(long, short = 'd', value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// A setting of all of its nodes, by name and as TOML; can be given several times.
     #[arg(long, value_parser = parse_setting, value_name = "NAME=VALUE")]
     set: Vec<(String, String)>,
-    /// The `highwater` program. Otherwise the one in the folder of this program.
+    /// The `highwater` program. Otherwise the one in the directory of this program.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// The format of the report: text for people, or JSON for scripts.

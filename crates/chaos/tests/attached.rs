@@ -9,7 +9,7 @@ use highwater_testkit::chaos::ClusterUnderTest;
 use tokio::time::{Instant, sleep};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_highwater-chaos");
-/// Time limit for the start of a cluster, on a slow machine in a debug build.
+/// Timeout for the start of a cluster, on a slow machine in a debug build.
 const SOON: Duration = Duration::from_secs(30);
 
 /// The process that runs the cluster. It is killed at the end of the test.

@@ -37,17 +37,17 @@ pub struct ConnectArgs {
     /// HIGHWATER_CONTEXT does the same.
     #[arg(long, value_name = "NAME", add = complete_name())]
     pub context: Option<String>,
-    /// The time limit for reaching the cluster, for each request, and for writing a record, in seconds.
+    /// The timeout for reaching the cluster, for each request, and for writing a record, in seconds.
     #[arg(long, default_value = "10", value_parser = parse_seconds, value_name = "SECONDS")]
     pub timeout: Duration,
-    /// The user to log in as. The password is in HIGHWATER_PASSWORD or in a file, or it is asked for.
+    /// The user to authenticate as. The password is in HIGHWATER_PASSWORD or in a file, or it is asked for.
     #[arg(long, env = "HIGHWATER_USER", value_name = "NAME", value_parser = parse_password_user)]
     pub user: Option<String>,
     /// A file with the password of --user in its first line.
     #[arg(long, requires = "user", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// A file with a token (JWT) to log in with, instead of a user and a password. It is read again for each request, so
-    /// that a new token can replace the old one while a command runs.
+    /// A file with a token (JWT) to authenticate with, instead of a user and a password. It is read again for each
+    /// request, so that a new token can replace the old one while a command runs.
     #[arg(long, env = "HIGHWATER_TOKEN_FILE", value_name = "FILE", conflicts_with = "user")]
     pub token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -58,10 +58,10 @@ pub struct ConnectArgs {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "TLS")]
 pub struct TlsArgs {
-    /// Connect by TLS, and trust the authorities that this system trusts.
+    /// Connect by TLS, and trust the CAs that this system trusts.
     #[arg(long, env = "HIGHWATER_TLS")]
     pub tls: bool,
-    /// Connect by TLS, and trust only the authority in this file (PEM), such as the cluster-ca.pem of `highwater
+    /// Connect by TLS, and trust only the CA in this file (PEM), such as the cluster-ca.pem of `highwater
     /// certificates`.
     #[arg(long, env = "HIGHWATER_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
@@ -111,8 +111,8 @@ impl TlsArgs {
 }
 
 impl ConnectArgs {
-    /// Returns the cluster to connect to, and how to log in. Settings that neither flags nor environment variables give
-    /// come from the context.
+    /// Returns the cluster to connect to, and how to authenticate. Settings that neither flags nor environment
+    /// variables give come from the context.
     ///
     /// If a flag or `HIGHWATER_BOOTSTRAP` names brokers, the chosen context does not count. So its password goes to no
     /// other cluster.
@@ -131,7 +131,7 @@ impl ConnectArgs {
         Ok(cluster)
     }
 
-    /// Returns the settings of the arguments for the login and for TLS.
+    /// Returns the settings of the arguments for authentication and for TLS.
     pub fn given(&self) -> Context {
         let TlsArgs { tls, tls_ca, tls_certificate, tls_key } = self.tls.clone();
         Context {
@@ -209,7 +209,7 @@ impl ConnectArgs {
     }
 }
 
-/// Returns a builder for a client that logs in. `password` is that of the cluster's user, if it has one.
+/// Returns a builder for a client that authenticates. `password` is that of the cluster's user, if it has one.
 fn client_builder(cluster: &Context, password: String) -> Outcome<ClientBuilder> {
     let env = Env { net: TlsArgs::of(cluster).net()?, ..Env::real() };
     let mut builder = Client::builder().env(env).bootstrap([&cluster.bootstrap]);
@@ -225,7 +225,7 @@ fn client_builder(cluster: &Context, password: String) -> Outcome<ClientBuilder>
     Ok(builder)
 }
 
-/// Fails if a password or a token would be sent to another machine without encryption. The broker would refuse it, but
+/// Fails if a password or a token would be sent to another machine without encryption. The broker would reject it, but
 /// others could have read it by then.
 async fn check_encryption(cluster: &Context) -> Outcome {
     if TlsArgs::of(cluster).is_used() || (cluster.user.is_none() && cluster.token_file.is_none()) {
@@ -346,7 +346,7 @@ pub fn block_on<T>(future: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     result
 }
 
-/// Makes SIGINT and SIGTERM end a command that may run for ever.
+/// Makes SIGINT and SIGTERM end a command that may run forever.
 ///
 /// Usually these signals end a process without any help. But the kernel does not deliver them to the first process of a
 /// container (process id 1) unless that has a handler for them.
@@ -362,7 +362,7 @@ pub async fn run_until_signal<T>(command: impl Future<Output = Outcome<T>>) -> O
     }
 }
 
-/// Parses the name of a user. Refuses `User:alice`, which is how ACLs name the user `alice`.
+/// Parses the name of a user. Rejects `User:alice`, which is how ACLs name the user `alice`.
 pub fn parse_user_name(text: &str) -> Result<String, String> {
     match text.strip_prefix("User:") {
         Some(name) => Err(format!("write {name}; only ACLs put \"User:\" before the name")),
@@ -398,7 +398,7 @@ pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     T::try_from(highwater_settings::parse_size(text)?).map_err(|_| format!("{text} is too large here"))
 }
 
-/// Returns a parser that works as [`parse_size`], and refuses sizes outside of `bounds`.
+/// Returns a parser that works as [`parse_size`], and rejects sizes outside of `bounds`.
 pub fn size_within(
     bounds: std::ops::RangeInclusive<u32>,
 ) -> impl Fn(&str) -> Result<u32, String> + Clone + Send + Sync + 'static {

@@ -1,7 +1,7 @@
 //! Completes words of a command line, also the names of topics, groups and contexts.
 //!
 //! The script of `highwater completions` makes a shell run this program for each completion, with the words that were
-//! typed after `--`. The names come from the cluster that these words choose. If the cluster does not answer at once,
+//! typed after `--`. The names come from the cluster that these words choose. If the cluster does not respond at once,
 //! the program prints nothing, because an error would appear in the middle of the command line.
 
 use std::ffi::OsStr;
@@ -23,7 +23,7 @@ const SHELL_VARIABLE: &str = "HIGHWATER_COMPLETE";
 /// The longest time that a user waits for names.
 const NAMES_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// If a shell has started this process for a completion, prints the answer and ends the process.
+/// If a shell has started this process for a completion, prints the completions and ends the process.
 pub fn respond_to_shell(command: fn() -> Command) {
     CompleteEnv::with_factory(command).var(SHELL_VARIABLE).bin("highwater").complete();
 }
@@ -33,7 +33,7 @@ pub fn write_script(shell: &str, out: &mut dyn Write) -> io::Result<()> {
     let shells = Shells::builtins();
     let Some(shell) = shells.completer(shell) else { return Err(io::Error::other(format!("unknown shell {shell}"))) };
     let program = std::env::args_os().next().map_or_else(|| PathBuf::from("highwater"), PathBuf::from);
-    // The shell finds a plain name on its path. Any other one must be right in each folder.
+    // The shell finds a plain name on its path. Any other one must be right in each directory.
     let program = if program.components().count() > 1 { std::path::absolute(program)? } else { program };
     shell.write_registration(SHELL_VARIABLE, "highwater", "highwater", &program.to_string_lossy(), out)
 }

@@ -1,5 +1,5 @@
-//! Contexts: clusters that have a name, with their addresses and how to log in. They are in a file of the user's config
-//! folder. `highwater context` changes them, and `highwater use` chooses one.
+//! Contexts: clusters that have a name, with their addresses and how to authenticate. They are in a file of the user's
+//! config directory. `highwater context` changes them, and `highwater use` chooses one.
 //!
 //! **Invariant**: the file contains no passwords. It has the names of files or environment variables that contain them.
 
@@ -18,7 +18,7 @@ use crate::failure::{Failure, Outcome};
 /// of another user.
 const ABSENT: [ErrorKind; 3] = [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::PermissionDenied];
 
-/// A cluster, and how to log in to it.
+/// A cluster, and how to authenticate to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Context {
@@ -115,7 +115,7 @@ impl Contexts {
                 "there is no directory for the contexts: HOME and XDG_CONFIG_HOME are not set",
             ));
         };
-        // The file may be a link to one in another folder, which then is the one to replace.
+        // The file may be a link to one in another directory, which then is the one to replace.
         let path = path.canonicalize().unwrap_or(path);
         let failed =
             |error: &dyn std::fmt::Display| Failure::failed(format!("can't write {}: {error}", path.display()));
@@ -144,7 +144,7 @@ impl Contexts {
     }
 }
 
-/// Returns the path of the file with the contexts. `None` if this user has no config folder.
+/// Returns the path of the file with the contexts. `None` if this user has no config directory.
 fn file_path() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let home = || std::env::home_dir().map(|home| home.join(".config"));

@@ -18,7 +18,7 @@ pub enum FailureKind {
     Usage = 2,
     /// No node of the cluster could be reached.
     Unreachable = 3,
-    /// The command has done its work, and found that data is damaged or that the cluster did not keep its guarantees.
+    /// The command has done its work, and found that data is corrupt or that the cluster did not keep its guarantees.
     Verification = 4,
 }
 

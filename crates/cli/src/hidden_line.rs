@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    /// Makes a pseudoterminal. Returns the side of the keyboard, and the side of the program.
+    /// Creates a pseudoterminal. Returns the side of the keyboard, and the side of the program.
     fn open_terminal() -> (File, OwnedFd) {
         let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&keyboard).unwrap();

@@ -17,8 +17,8 @@ use crate::hidden_line::read_hidden_line;
 
 const VARIABLE: &str = "HIGHWATER_PASSWORD";
 
-/// Returns the password with which `user` logs in to run a command. If [`saved_password`] finds none, the user is asked
-/// for it.
+/// Returns the password with which `user` authenticates to run a command. If [`saved_password`] finds none, the user is
+/// asked for it.
 pub fn own_password(user: &str, file: Option<&Path>, variable: Option<&str>) -> Outcome<String> {
     match saved_password(file, variable)? {
         Some(password) => Ok(password),

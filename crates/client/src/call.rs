@@ -16,18 +16,18 @@ use crate::client::ClientInner;
 use crate::connector::BrokerChannel;
 use crate::deadline::from_now;
 
-/// The time limit of one attempt at one broker. The rest of the deadline is for attempts at other brokers.
+/// The timeout of one attempt at one broker. The rest of the deadline is for attempts at other brokers.
 pub(crate) const ATTEMPT_WAIT: Duration = Duration::from_secs(10);
 
 /// The failure of one attempt at one broker.
 struct AttemptError {
     error: AdminError,
-    /// TLS has refused the connection, and does so until somebody changes a certificate or a configuration.
+    /// TLS has rejected the connection, and does so until somebody changes a certificate or a configuration.
     is_tls_rejection: bool,
 }
 
 /// Calls one broker after the other until one of them succeeds. Gives up after an error that is not retriable or that
-/// `may_retry` rejects, once TLS has refused the connections to all brokers, and at the deadline.
+/// `may_retry` rejects, once TLS has rejected the connections to all brokers, and at the deadline.
 pub(crate) async fn call_any_broker<T, F, Fut>(
     client: &ClientInner,
     what: &str,
@@ -44,7 +44,7 @@ where
     let mut last = AdminError::new(what, ErrorCode::Unavailable, "no broker is known");
     last.outcome = Outcome::NotApplied;
     let began = Instant::now();
-    // The number of the last attempts, if TLS has refused all of them.
+    // Counts the latest consecutive attempts that failed in the TLS handshake.
     let mut tls_rejections = 0;
     loop {
         let brokers = callable_brokers(client);
@@ -60,8 +60,8 @@ where
                 if !error.code.is_retriable() || !may_retry(&error) {
                     return Err(error);
                 }
-                // A broker's refusal says more than a failed connection to another broker. So a failed connection does
-                // not replace it as the error to return.
+                // A broker's rejection says more than a failed connection to another broker. So a failed connection
+                // does not replace it as the error to return.
                 if error.code != ErrorCode::Unavailable || last.code == ErrorCode::Unavailable {
                     last = error;
                 }
@@ -171,7 +171,7 @@ pub(crate) async fn call_broker_once<T>(
     try_broker(client, what, broker, deadline, request).await.map_err(|failed| failed.error)
 }
 
-/// Does the same as [`call_broker_once`], and also tells whether TLS has refused the connection.
+/// Does the same as [`call_broker_once`], and also tells whether TLS has rejected the connection.
 async fn try_broker<T>(
     client: &ClientInner,
     what: &str,
@@ -196,7 +196,7 @@ pub(crate) fn coordinator_client(channel: BrokerChannel) -> CoordinatorClient<Br
     CoordinatorClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX)
 }
 
-/// Returns the brokers that may answer: the unfenced ones, or all of them if every broker is fenced.
+/// Returns the brokers that may respond: the unfenced ones, or all of them if every broker is fenced.
 pub(crate) fn callable_brokers(client: &ClientInner) -> Vec<BrokerId> {
     let image = client.image();
     let alive: Vec<_> = image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
@@ -217,7 +217,7 @@ fn explain_connection_error(
         source = cause.source();
         let Some(io) = cause.downcast_ref::<io::Error>() else { continue };
         if TlsRejection::find(io).is_some() {
-            // The message is that of TLS already, and names the broker's address.
+            // The error's message already describes the TLS failure, and names the broker's address.
             error.outcome = Outcome::NotApplied;
             is_tls_rejection = true;
             continue;

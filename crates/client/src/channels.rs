@@ -18,7 +18,7 @@ use highwater_types::{BrokerId, HostPort};
 use crate::connector::{BrokerChannel, Connector};
 use crate::metadata::ClusterMetadata;
 
-/// The most streams that stay open on one connection. `highwater config check` refuses a broker's stream limit that is
+/// The most streams that stay open on one connection. `highwater config check` rejects a broker's stream limit that is
 /// close to it.
 const LASTING_STREAMS_MAX: usize = 100;
 
@@ -42,7 +42,7 @@ struct Connection {
     streams: Arc<()>,
 }
 
-/// A connection for one stream that stays open. The stream's place on the connection is taken until this is dropped.
+/// A connection for one stream that stays open. The stream's slot on the connection is taken until this is dropped.
 pub(crate) struct StreamChannel {
     pub channel: BrokerChannel,
     _stream: Arc<()>,

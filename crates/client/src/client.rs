@@ -1,4 +1,4 @@
-//! The entry point of this crate: [`Client`] connects to a cluster, and makes producers, consumers and admin clients
+//! The entry point of this crate: [`Client`] connects to a cluster, and creates producers, consumers and admin clients
 //! that share its connections.
 
 use parking_lot::{Mutex, MutexGuard};
@@ -24,18 +24,18 @@ use crate::{
     ProducerConfig, TransactionError, TransactionalConfig, TransactionalProducer, bootstrap, metadata,
 };
 
-/// A new client logs a warning once no broker has answered for this long.
+/// A new client logs a warning once no broker has responded for this long.
 const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(1);
 
 /// A client of one cluster.
 ///
 /// Cloning is cheap, and clones share everything. A client needs a tokio runtime: a background task follows the
 /// cluster's metadata. The task ends once all clones are dropped, and all producers, consumers and admin clients that
-/// were made from them.
+/// were created from them.
 ///
-/// The runtime may end before the client. This happens to a `static` client under `#[tokio::test]`, which makes a
+/// The runtime may end before the client. This happens to a `static` client under `#[tokio::test]`, which creates a
 /// runtime for each test. The client then goes on in the runtime of its next caller. Its producers and consumers do
-/// not: they return an error that says to make new ones.
+/// not: they return an error that says to create new ones.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientInner>,
@@ -87,7 +87,7 @@ impl Drop for MetadataTask {
 
 impl Client {
     /// Connects to the cluster of these brokers: `host:port`, or several separated by commas. Fails if none of them
-    /// answers within 10 s. [`builder`](Self::builder) allows for more settings.
+    /// responds within 10 s. [`builder`](Self::builder) allows for more settings.
     pub async fn connect(bootstrap: impl AsRef<str>) -> Result<Self, ConnectError> {
         Self::builder().bootstrap([bootstrap]).build().await
     }
@@ -105,17 +105,17 @@ impl Client {
         }
     }
 
-    /// Makes a producer. It can be cloned, to send from several tasks. Fails if a setting can't be used.
+    /// Creates a producer. It can be cloned, to send from several tasks. Fails if a setting can't be used.
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer, InvalidSetting> {
         Producer::new(Arc::clone(&self.inner), config)
     }
 
-    /// Makes a consumer that has no partitions assigned yet.
+    /// Creates a consumer that has no partitions assigned yet.
     pub fn consumer(&self, config: ConsumerConfig) -> Consumer {
         Consumer::new(Arc::clone(&self.inner), config)
     }
 
-    /// Makes a producer of transactions. It fences the previous producer with the same transactional id, and waits
+    /// Creates a producer of transactions. It fences the previous producer with the same transactional id, and waits
     /// until the transaction that the previous one left open is aborted.
     pub async fn transactional_producer(
         &self,
@@ -124,8 +124,8 @@ impl Client {
         TransactionalProducer::new(Arc::clone(&self.inner), config).await
     }
 
-    /// Makes a member of a consumer group. It joins the group once it subscribes to topics. Fails if a setting can't be
-    /// used.
+    /// Creates a member of a consumer group. It joins the group once it subscribes to topics. Fails if a setting can't
+    /// be used.
     pub fn group_consumer(&self, config: GroupConfig) -> Result<GroupConsumer, InvalidSetting> {
         GroupConsumer::new(Arc::clone(&self.inner), config)
     }
@@ -137,7 +137,7 @@ impl Client {
 
     /// Returns the topic with this name. `None` if there is none. If the client does not know the topic, it may have
     /// been created a moment ago: then this waits for it, for a time that [`topic_wait`](ClientBuilder::topic_wait)
-    /// bounds.
+    /// limits.
     pub async fn topic(&self, name: &str) -> Option<Arc<TopicMetadata>> {
         self.inner.topic(name).await
     }
@@ -147,19 +147,19 @@ impl Client {
         self.inner.image()
     }
 
-    /// Waits until `condition` holds for the client's metadata, and returns that metadata. Waits without a time limit:
+    /// Waits until `condition` holds for the client's metadata, and returns that metadata. Waits without a deadline:
     /// put a timeout around it.
     pub async fn metadata_when(&self, condition: impl Fn(&ClusterMetadata) -> bool) -> Arc<ClusterMetadata> {
         self.inner.image_when(condition).await
     }
 
     /// Waits until every known broker has been tried in vain, and returns their addresses with the errors. The client,
-    /// and everything made from it, goes on trying.
+    /// and everything created from it, goes on trying.
     pub async fn wait_until_unreachable(&self) -> String {
         self.inner.wait_for_reachability(Option::is_some).await.unwrap_or_default()
     }
 
-    /// Waits until a broker answers again. Returns at once if one can be reached.
+    /// Waits until a broker responds again. Returns at once if one can be reached.
     pub async fn wait_until_reachable(&self) {
         self.inner.wait_for_reachability(Option::is_none).await;
     }
@@ -174,8 +174,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the user as whom the client logs in. Without it, the client is the user of its TLS certificate, or nobody in
-    /// particular.
+    /// Sets the user as whom the client authenticates. Without it, the client is the user of its TLS certificate, or
+    /// nobody in particular.
     ///
     /// The client sends the password with every call. Brokers accept that only over TLS, or from the same machine.
     #[must_use]
@@ -184,7 +184,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets a function that returns the token (JWT) with which the client logs in, instead of a user and a password.
+    /// Sets a function that returns the token (JWT) with which the client authenticates, instead of a user and a
+    /// password.
     ///
     /// The client calls it for each request and each stream that it opens, so the function should return at once. Tokens
     /// end: the function has to return a new one before that. If it fails, the client sends the last token again.
@@ -209,7 +210,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the time limit of each administrative request and offset look-up, including retries. Default: 30 s.
+    /// Sets the timeout of each administrative request and offset look-up, including retries. Default: 30 s.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
@@ -217,7 +218,7 @@ impl ClientBuilder {
     }
 
     /// Sets how long the client waits at most for an unknown topic to appear, before it reports the topic as missing.
-    /// It reports that sooner if all brokers answer that they don't know the topic. Default: 2 s.
+    /// It reports that sooner if all brokers respond that they don't know the topic. Default: 2 s.
     #[must_use]
     pub fn topic_wait(mut self, wait: Duration) -> Self {
         self.topic_wait = wait;
@@ -225,8 +226,8 @@ impl ClientBuilder {
     }
 
     /// Connects to the cluster, and returns once the cluster's metadata has arrived. Fails if an address can't be
-    /// parsed, if there is no token, if a broker refuses the login, if TLS refuses the connections to all brokers, or if
-    /// no broker answers within the connect timeout.
+    /// parsed, if there is no token, if a broker rejects the credentials, if TLS rejects the connections to all
+    /// brokers, or if no broker responds within the connect timeout.
     pub async fn build(self) -> Result<Client, ConnectError> {
         let bootstrap = bootstrap::parse_lists(&self.bootstrap)?;
         let login = match (self.token, self.user) {
@@ -327,7 +328,7 @@ impl ClientInner {
         }
     }
 
-    /// Waits until a broker refuses this client's login, or TLS refuses the connections to all brokers.
+    /// Waits until a broker rejects this client's credentials, or TLS rejects the connections to all brokers.
     async fn wait_for_rejection(&self) -> ConnectError {
         let rejected =
             self.rejected.subscribe().wait_for(Option::is_some).await.ok().and_then(|rejected| rejected.clone());

@@ -1,4 +1,4 @@
-//! Connections to brokers that log in: each call carries the user and the password of the client, or its token.
+//! Connections to brokers that authenticate: each call carries the user and the password of the client, or its token.
 
 use std::io;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use highwater_types::HostPort;
 
 use crate::ConnectError;
 
-/// A function that returns the token with which a client logs in.
+/// A function that returns the token with which a client authenticates.
 pub(crate) type TokenSource = Arc<dyn Fn() -> io::Result<String> + Send + Sync>;
 
-/// The credentials with which a client logs in.
+/// The credentials with which a client authenticates.
 #[derive(Clone)]
 pub(crate) enum Login {
     /// A user and a password, as the value of the header `authorization` (RFC 7617).
@@ -77,7 +77,7 @@ fn secret_header(value: String) -> Option<HeaderValue> {
     Some(header)
 }
 
-/// Opens connections, which log in if the client has a user or a token.
+/// Opens connections, which authenticate if the client has a user or a token.
 #[derive(Clone)]
 pub(crate) struct Connector {
     pub env: Env,

@@ -63,9 +63,9 @@ impl Coordinator {
     /// Calls the coordinator until it succeeds. Gives up after an error that is not retriable or that `may_retry`
     /// rejects, and at the deadline.
     ///
-    /// The returned error is that of the last attempt, but its outcome covers all attempts. Example: the answer to the
-    /// first attempt at a commit is lost, and the second attempt is refused. The first one may have been carried out,
-    /// so the outcome is unknown.
+    /// The returned error is that of the last attempt, but its outcome covers all attempts. Example: the response to
+    /// the first attempt at a commit is lost, and the second attempt is rejected. The first one may have been carried
+    /// out, so the outcome is unknown.
     pub async fn call<T, F, Fut>(
         &self,
         what: &str,
@@ -137,7 +137,7 @@ impl Coordinator {
     }
 }
 
-/// Returns whether another broker may be the coordinator, after an answer with this code.
+/// Returns whether another broker may be the coordinator, after a response with this code.
 fn may_have_moved(code: ErrorCode) -> bool {
     use ErrorCode as E;
     matches!(

@@ -27,13 +27,13 @@ pub enum ConnectError {
         /// The name as it was given.
         user: String,
     },
-    /// There is no token to log in with.
+    /// There is no token to authenticate with.
     #[error("can't get the token to log in with: {reason}")]
     NoToken {
         /// The error of the function that returns the token.
         reason: String,
     },
-    /// A broker refused the login. Trying again does not help.
+    /// A broker rejected the credentials. Trying again does not help.
     #[error("{message}")]
     Rejected {
         /// The broker's message.
@@ -45,7 +45,7 @@ pub enum ConnectError {
         /// The reason for each broker that was tried.
         reason: String,
     },
-    /// No broker answered within the [connect timeout](crate::ClientBuilder::connect_timeout).
+    /// No broker responded within the [connect timeout](crate::ClientBuilder::connect_timeout).
     #[error("no broker responded within {waited:?}; tried {tried}. Is the cluster running, and are these its brokers?")]
     Unreachable {
         /// The time for which the client tried.
@@ -207,8 +207,8 @@ pub enum ConsumeError {
         /// The last leader epoch of the common part.
         leader_epoch: LeaderEpoch,
     },
-    /// A record batch is damaged. Damage that a checksum shows is reported once the broker has sent it several times in
-    /// a row, because it may have happened on the way. All records before `position` were returned.
+    /// A record batch is corrupt. Corruption that a checksum shows is reported once the broker has sent it several
+    /// times in a row, because it may have happened on the way. All records before `position` were returned.
     #[error("{topic}-{partition}: corrupt record batch at or after offset {position}: {source}")]
     CorruptBatch {
         /// The topic that was read.
@@ -220,14 +220,14 @@ pub enum ConsumeError {
         /// The fault in the batch.
         source: BatchError,
     },
-    /// The broker refused to serve the partition, and asking again will not help.
+    /// The broker rejected the partition, and asking again will not help.
     #[error("{topic}-{partition}: {message} ({code})")]
     Rejected {
         /// The topic that was read.
         topic: String,
         /// The partition that was read.
         partition: PartitionId,
-        /// The error code of the broker's answer.
+        /// The error code of the broker's response.
         code: ErrorCode,
         /// The failure in words, with what to do.
         message: String,
@@ -246,26 +246,26 @@ pub enum ConsumeError {
         /// The partition, which is assigned to this member.
         partition: PartitionId,
     },
-    /// The group's coordinator refused a request of this member, and asking again will not help. If it refused the
+    /// The group's coordinator rejected a request of this member, and asking again will not help. If it rejected the
     /// membership itself, the consumer has lost its partitions, and can join again with
     /// [`subscribe`](crate::GroupConsumer::subscribe).
     #[error("group {group:?}: {message} ({code})")]
     Group {
         /// The group's id.
         group: String,
-        /// The error code of the coordinator's answer.
+        /// The error code of the coordinator's response.
         code: ErrorCode,
         /// The failure in words, with what to do.
         message: String,
     },
-    /// The tokio runtime in which the consumer was made has ended, and with it the background tasks that read. Make a
-    /// new consumer.
+    /// The tokio runtime in which the consumer was created has ended, and with it the background tasks that read.
+    /// Create a new consumer.
     #[error(
         "the tokio runtime in which this consumer was made has ended, and with it the tasks that read: make a new \
          consumer"
     )]
     RuntimeEnded,
-    /// The brokers did not answer in time. Repeating the call may help.
+    /// The brokers did not respond in time. Repeating the call may help.
     #[error("could not {what} within {waited:?}: {message} ({code})")]
     Unavailable {
         /// The request that failed.
@@ -353,7 +353,7 @@ impl CommitError {
     }
 }
 
-/// Why a transaction, or its producer, failed. After a [fatal](Self::is_fatal) error, make a new producer.
+/// Why a transaction, or its producer, failed. After a [fatal](Self::is_fatal) error, create a new producer.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {
@@ -366,7 +366,7 @@ pub enum TransactionError {
     Fenced {
         /// The producer's transactional id.
         transactional_id: String,
-        /// The error code of the coordinator's answer.
+        /// The error code of the coordinator's response.
         code: ErrorCode,
         /// The failure in words, with what to do.
         message: String,
@@ -389,17 +389,17 @@ pub enum TransactionError {
         /// Why the offsets were not added.
         source: CommitError,
     },
-    /// The coordinator refused a request, and asking again will not help. Fatal.
+    /// The coordinator rejected a request, and asking again will not help. Fatal.
     #[error("transactional id {transactional_id:?}: {message} ({code})")]
     Rejected {
         /// The producer's transactional id.
         transactional_id: String,
-        /// The error code of the coordinator's answer.
+        /// The error code of the coordinator's response.
         code: ErrorCode,
         /// The failure in words, with what to do.
         message: String,
     },
-    /// The coordinator did not answer in time, or it refused a retry after an attempt whose answer was lost.
+    /// The coordinator did not respond in time, or it rejected a retry after an attempt whose response was lost.
     ///
     /// If the request was a commit or an abort, its outcome is unknown. The next
     /// [`begin`](crate::TransactionalProducer::begin) then repeats the request first: it takes effect once, however
@@ -488,7 +488,8 @@ impl AdminError {
     }
 }
 
-/// Returns whether a broker has refused the user: the login has failed, or a right is missing. Trying again does not help.
+/// Returns whether a broker has rejected the user: authentication has failed, or a permission is missing. Trying again
+/// does not help.
 pub(crate) fn is_access_denial(code: ErrorCode) -> bool {
     use ErrorCode as E;
     matches!(

@@ -8,8 +8,8 @@
 //! - [`Consumer`] reads the partitions that the application assigns to it. It fetches ahead, and reports a truncated
 //!   log.
 //! - [`GroupConsumer`] is a member of a consumer group, whose coordinator divides the partitions among the members.
-//! - [`Admin`] manages topics, groups, transactions, users, their rights ([`Acl`]) and the cluster. It also explains what
-//!   is wrong ([`Admin::explain`]).
+//! - [`Admin`] manages topics, groups, transactions, users, their permissions ([`Acl`]) and the cluster. It also
+//!   explains what is wrong ([`Admin::explain`]).
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {

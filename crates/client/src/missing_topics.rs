@@ -1,10 +1,10 @@
 //! Finds out that a topic does not exist.
 //!
-//! A topic that is missing in this client's metadata may have been created a moment ago. The creation of a topic is
-//! answered only once every broker in service knows the topic. So if no broker knows it, it does not exist, and there
+//! A topic that is missing in this client's metadata may have been created a moment ago. The creation of a topic gets
+//! its response only once every unfenced broker knows the topic. So if no broker knows it, it does not exist, and there
 //! is nothing to wait for.
 //!
-//! While a broker does not answer, nothing is certain: the others may be cut off from the controllers. Then the client
+//! While a broker does not respond, nothing is certain: the others may be cut off from the controllers. Then the client
 //! waits for the topic as long as [`topic_wait`](crate::ClientBuilder::topic_wait) says.
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ use v1::metadata_client::MetadataClient;
 use crate::call::call_all_brokers;
 use crate::client::ClientInner;
 
-/// Time before the brokers are asked. Usually the topic appears within it, if it is being created. It also bounds how
+/// Time before the brokers are asked. Usually the topic appears within it, if it is being created. It also limits how
 /// often an application that goes on using a missing topic makes the client ask.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ const GRACE: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct MissingTopics {
     /// The last topic that no broker knew, and when the brokers were asked. Many records may be sent to one missing
-    /// topic at once: the answer is for all of them.
+    /// topic at once: the response is for all of them.
     last: Mutex<Option<(String, Instant)>>,
 }
 
@@ -48,7 +48,7 @@ impl MissingTopics {
     }
 }
 
-/// Returns whether every broker has answered, and none knows the topic.
+/// Returns whether every broker has responded, and none knows the topic.
 async fn is_unknown_everywhere(client: &ClientInner, name: &str) -> bool {
     let request = v1::GetMetadataRequest { topics: vec![name.to_owned()] };
     let send = |channel| {

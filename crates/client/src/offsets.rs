@@ -42,7 +42,7 @@ type Response = Result<TimestampedOffset, AdminError>;
 
 const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
 
-/// Looks up all of these offsets, within the client's request timeout. The answers have the order of `lookups`.
+/// Looks up all of these offsets, within the client's request timeout. The responses have the order of `lookups`.
 pub(crate) async fn look_up_offsets(
     client: &Arc<ClientInner>,
     lookups: Vec<OffsetLookup>,
@@ -110,7 +110,7 @@ pub(crate) fn isolation_to_wire(isolation: IsolationLevel) -> i32 {
     }
 }
 
-/// Returns whether asking again may give a better answer.
+/// Returns whether asking again may give a better response.
 fn may_retry(response: &Response) -> bool {
     matches!(response, Err(error) if error.is_retriable())
 }
@@ -119,7 +119,7 @@ fn lookup_error(lookup: &OffsetLookup, code: ErrorCode, message: &str) -> AdminE
     AdminError::new(format!("list the offset of {}-{}", lookup.topic.name, lookup.partition), code, message)
 }
 
-/// Asks one leader for the look-ups at `indexes`. Returns an answer for each index.
+/// Asks one leader for the look-ups at `indexes`. Returns a result for each index.
 async fn look_up_at_leader(
     client: &Arc<ClientInner>,
     leader: BrokerId,

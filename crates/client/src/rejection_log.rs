@@ -1,4 +1,4 @@
-//! Warnings about calls that are refused again and again, limited in number.
+//! Warnings about calls that are rejected again and again, limited in number.
 
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::AdminError;
 
-/// A call that has been refused for less than this is not logged: leaders and coordinators may be moving.
+/// A call that has been rejected for less than this is not logged: leaders and coordinators may be moving.
 const NORMAL_REJECTION_TIME: Duration = Duration::from_secs(2);
 /// A warning with the same error code is logged again only after this time.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -18,7 +18,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct RejectionLog(Mutex<Vec<(ErrorCode, Instant)>>);
 
 impl RejectionLog {
-    /// Logs a warning with `error` if the call that began at `began` has been refused for longer than is normal.
+    /// Logs a warning with `error` if the call that began at `began` has been rejected for longer than is normal.
     pub fn record(&self, began: Instant, error: &AdminError) {
         if began.elapsed() < NORMAL_REJECTION_TIME {
             return;

@@ -101,7 +101,7 @@ function follow() {
   };
   updates.onmessage = (event) => show(parse(event.data));
   updates.onerror = () => {
-    // The browser connects again by itself, unless the answer was an error.
+    // The browser connects again by itself, unless the response was an error.
     if (updates?.readyState === EventSource.CLOSED) setTimeout(follow, 5000);
     lost ||= setTimeout(() => (stale.hidden = false), 6000);
   };

@@ -1,5 +1,5 @@
-//! The [`PageContext`]: everything that a page needs to answer a request. It has the broker, the parameters, and the
-//! viewer with the viewer's rights.
+//! The [`PageContext`]: everything that a page needs to respond to a request. It has the broker, the parameters, and
+//! the viewer with the viewer's permissions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::problem::Problem;
 
 /// The name of the console in the audit log, where other requests have the name of their listener.
 const CONSOLE: &str = "CONSOLE";
-/// Time limit for the console's client to connect to the broker in the same process.
+/// Timeout for the console's client to connect to the broker in the same process.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit of each request of the console's client.
+/// Timeout of each request of the console's client.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of viewers for whom records are read at the same time.
 const READERS_MAX: usize = 2;
@@ -52,7 +52,7 @@ pub struct ConsoleBroker {
 
 impl ConsoleBroker {
     /// `nodes_address` is the address on which the broker listens for other nodes, as in `127.0.0.1:9091`. The console
-    /// connects to it as a node, which may do everything. So it checks the rights of its viewers itself.
+    /// connects to it as a node, which may do everything. So it checks the permissions of its viewers itself.
     pub fn new(api: BrokerApi, nodes_address: String) -> Arc<Self> {
         Arc::new(Self {
             api,
@@ -80,7 +80,7 @@ impl ConsoleBroker {
     }
 }
 
-/// A request of a viewer, with the broker that answers it. The [module](self) describes it.
+/// A request of a viewer, with the broker that serves it. The [module](self) describes it.
 #[derive(Clone)]
 pub struct PageContext {
     pub broker: Arc<ConsoleBroker>,
@@ -89,7 +89,7 @@ pub struct PageContext {
     pub session: Session,
 }
 
-/// The rights of a viewer to see parts of a cluster.
+/// The permissions of a viewer to see parts of a cluster.
 pub trait ViewerPermissions {
     /// Returns whether the viewer may see brokers, controllers, events and what is wrong.
     fn sees_cluster(&self) -> bool;
@@ -114,7 +114,7 @@ impl ViewerPermissions for PageContext {
 impl PageContext {
     /// Finds out who sends a request. Fails if the viewer has to log in first.
     pub async fn new(broker: Arc<ConsoleBroker>, peer: &Peer, request: &Parts) -> Result<Self, Problem> {
-        // Without metadata, it is not known whether the cluster has users or ACLs.
+        // Only the metadata tells whether the cluster has users or ACLs.
         broker.api.link.known_image().await?;
         let authentication = &broker.api.authentication;
         // The console is protected in the same way as `broker.listen`.
@@ -184,7 +184,7 @@ impl PageContext {
         self.broker.overview().await
     }
 
-    /// Returns the console's client, which may do everything. Check the viewer's rights before you use it.
+    /// Returns the console's client, which may do everything. Check the viewer's permissions before you use it.
     pub async fn client(&self) -> Result<&Client, Problem> {
         let connect = || {
             let client = Client::builder().bootstrap([&self.broker.nodes_address]).env(self.broker.api.env.clone());

@@ -1,12 +1,12 @@
-//! Refuses requests that come from pages of other sites.
+//! Rejects requests that come from pages of other sites.
 //!
 //! A page of any site can make the browser send requests to a console that the browser can reach, although the page
-//! can't read the answers. Three rules keep such a page from doing harm:
+//! can't read the responses. Three rules keep such a page from doing harm:
 //! - Only pages of the console change anything, and only by POST. The browser says where a request comes from: in
 //!   `Sec-Fetch-Site` or, over plain HTTP from another machine, in `Origin`.
 //! - Links may lead to the console, but its pages can't be loaded as parts of other pages.
-//! - Without a login, the console on this machine answers only to `localhost` and to IP addresses. Otherwise a page of
-//!   `evil.example` could read the answers, once that name points to 127.0.0.1 (DNS rebinding).
+//! - Without a login, the console on this machine responds only to `localhost` and to IP addresses. Otherwise a page of
+//!   `evil.example` could read the responses, once that name points to 127.0.0.1 (DNS rebinding).
 
 use std::net::IpAddr;
 

@@ -63,12 +63,12 @@ pub struct BrokerSummary {
     pub address: HostPort,
     pub rack: Option<String>,
     pub status: BrokerStatus,
-    /// The time for which the broker has had this standing.
+    /// The time for which the broker has had this status.
     pub since: Option<Duration>,
     pub is_drained: bool,
     pub leads: usize,
     pub replicas: usize,
-    /// The broker's own report. `None`: the broker did not answer.
+    /// The broker's own report. `None`: the broker did not respond.
     pub own: Option<BrokerReportSummary>,
 }
 
@@ -92,7 +92,7 @@ pub struct GroupSummary {
     pub members: u32,
     /// The number of records that the group has not read yet. `None`: not known.
     pub lag: Option<u64>,
-    /// The time in which producers write as many records as the group has not read, at the present rate. `None`: not
+    /// The time in which producers write as many records as the group has not read, at the current rate. `None`: not
     /// known, or more than an hour.
     pub lag_time: Option<Duration>,
     pub outlook: Outlook,
@@ -105,7 +105,7 @@ pub struct GroupSummary {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Outlook {
     KeepsUp,
-    /// The group will have read everything after this time, at the present rates.
+    /// The group will have read everything after this time, at the current rates.
     CatchesUp(Duration),
     /// The lag grows by this number of records in a second.
     FallsBehind(f64),
@@ -150,7 +150,7 @@ impl ClusterOverview {
         found.ok().map(|index| &self.topics[index])
     }
 
-    /// Returns the topics that users have made.
+    /// Returns the topics that users have created.
     pub fn user_topics(&self) -> impl Iterator<Item = &TopicSummary> {
         self.topics.iter().filter(|topic| !is_internal_topic(topic.name.as_str()))
     }

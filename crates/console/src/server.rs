@@ -3,7 +3,7 @@
 //! **Invariants**
 //! - The number of connections is bounded, and so are the requests and the streams of updates. If there are too many,
 //!   viewers have to wait, and producers and consumers do not.
-//! - No request holds a broker that shuts down, so that another one can open its data dirs.
+//! - Requests keep no reference to a broker that shuts down, so that its successor can open the data dirs.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use crate::{assets, pages, updates};
 /// The number of connections that are open at a time. A page that is kept up to date holds one, and the browser opens
 /// another one to load the next page.
 const CONNECTIONS_MAX: usize = 256;
-/// The number of requests that are answered at a time.
+/// The number of requests that are handled at a time.
 const REQUESTS_MAX: usize = 32;
 /// The number of pages that are kept up to date at a time.
 const UPDATES_MAX: usize = 64;

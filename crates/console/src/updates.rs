@@ -19,7 +19,7 @@ use crate::server::Console;
 
 /// The interval at which the server renders the page again, to see whether it has changed.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The time after which a stream ends. The browser then opens another one, and logs in again.
+/// The time after which a stream ends. The browser then opens another one, and re-authenticates.
 const STREAM_TIME_MAX: Duration = Duration::from_secs(600);
 /// An event without content. If the browser has gone, sending it fails.
 const NOTHING_NEW: &str = ":\n\n";

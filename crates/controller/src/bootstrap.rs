@@ -1,9 +1,9 @@
-//! Founds a new cluster, and makes sure that no cluster exists already.
+//! Bootstraps a new cluster, and makes sure that no cluster exists already.
 //!
-//! **Invariant**: a controller founds a cluster only after every other initial voter has told it that it has no
-//! metadata. A controller that does not answer may have metadata, so it is waited for.
+//! **Invariant**: a controller bootstraps a cluster only after every other initial voter has told it that it has no
+//! metadata. A controller that does not respond may have metadata, so it is waited for.
 //!
-//! Every initial voter founds the cluster for itself with the same list of members. That is safe, because the
+//! Every initial voter bootstraps the cluster for itself with the same list of members. That is safe, because the
 //! first entry of the Raft log is then the same everywhere.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ use crate::eligibility::VoterEligibility;
 use crate::raft::network::Peers;
 use crate::raft::{ControllerNode, LogId, LogStore, Raft};
 
-/// The time after which missing answers are logged. While a cluster starts, some controllers always answer
+/// The time after which missing responses are logged. While a cluster starts, some controllers always respond
 /// late.
 const QUIET: Duration = Duration::from_secs(2);
 
@@ -40,13 +40,13 @@ pub(crate) struct LogSummary {
 
 impl LogSummary {
     /// Returns whether the controller has no metadata of a cluster. The first log entry does not count: it only
-    /// names the founding members, and is there before a leader was elected.
+    /// names the initial members, and is there before a leader was elected.
     fn is_empty(&self) -> bool {
         self.cluster_id.is_empty() && self.last_log_id.is_none_or(|id| id.index == 0)
     }
 }
 
-/// The decision to found a new cluster or to wait, from the answers of all other initial voters.
+/// The decision to bootstrap a new cluster or to wait, based on the responses of all other initial voters.
 #[derive(Debug, PartialEq, Eq)]
 enum BootstrapDecision {
     Found,
@@ -54,7 +54,7 @@ enum BootstrapDecision {
     Wait(BTreeSet<ControllerId>, String),
 }
 
-/// Decides whether a new cluster can be founded. `responses` are those of all other initial voters.
+/// Decides whether a new cluster can be bootstrapped. `responses` are those of all other initial voters.
 fn decide_bootstrap(responses: &BTreeMap<ControllerId, Result<LogSummary, String>>) -> BootstrapDecision {
     let knows =
         |response: &Result<LogSummary, String>| response.as_ref().is_ok_and(|log_summary| !log_summary.is_empty());
@@ -88,7 +88,7 @@ fn list_controllers(controllers: &BTreeSet<ControllerId>) -> String {
     controllers.iter().map(|id| format!("controller {id}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Founds the cluster, unless it exists already.
+/// Bootstraps the cluster, unless it exists already.
 pub(crate) struct Bootstrapper {
     pub config: Arc<ControllerConfig>,
     pub raft: Raft,
@@ -128,7 +128,7 @@ impl Bootstrapper {
             Ok(()) => {
                 tracing::info!(controller = %settings.id, voters = settings.voters.0.len(), "bootstrapped the quorum");
             }
-            // Another controller has founded the cluster already.
+            // Another controller has bootstrapped the cluster already.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             // Raft has stopped, which [`crate::ControllerHandle::failed`] reports.
             Err(error) => tracing::error!(controller = %settings.id, %error, "the cluster can't be bootstrapped"),

@@ -73,7 +73,7 @@ impl ControllerConfig {
     }
 
     /// Returns the time after which a proposal that is not committed counts as failed, because no quorum
-    /// answers.
+    /// responds.
     pub(crate) fn commit_timeout(&self) -> Duration {
         (self.lease() * 4).max(Duration::from_secs(2))
     }

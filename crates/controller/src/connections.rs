@@ -1,13 +1,13 @@
 //! Limits for the connections to a controller's port: their number in all, and the number from one address.
 //!
 //! Only nodes of the cluster need a lasting connection to a controller. A connection belongs to a *node* once a node
-//! has made a call on it ([`NODE_AGENT`]). Until then, it belongs to a *stranger*.
+//! has made a call on it ([`NODE_AGENT`]). Until then, it belongs to an *unidentified peer*.
 //!
 //! **Invariants**
-//! - Strangers have at most [`UNIDENTIFIED_MAX`] connections, and [`UNIDENTIFIED_PER_ADDRESS_MAX`] from one address.
-//!   Nodes have at most [`NODES_MAX`], which strangers can't take from them (T57).
-//! - A new connection is always accepted. If strangers have too many, the oldest of theirs is closed for it. So a node
-//!   has time for its first call, whatever strangers hold open.
+//! - Unidentified peers have at most [`UNIDENTIFIED_MAX`] connections, and [`UNIDENTIFIED_PER_ADDRESS_MAX`] from one
+//!   address. Nodes have at most [`NODES_MAX`], which unidentified peers can't take from them (T57).
+//! - A new connection is always accepted. If unidentified peers have too many, the oldest of theirs is closed for it.
+//!   So a node has time for its first call, whatever unidentified peers hold open.
 //! - A connection on which no call comes is closed after [`FIRST_CALL_TIMEOUT`].
 //!
 //! Example: a scanner at 10.0.0.9 opens 10,000 connections and sends nothing. It has 64 at a time, and each further one
@@ -40,19 +40,19 @@ const NODES_MAX: usize = 4096;
 /// Time for the first call, once a connection has shown that it speaks gRPC.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The places for all connections to a controller's port.
+/// Limits the connections to a controller's port: each connection needs a slot.
 pub(crate) struct ConnectionLimiter {
     unidentified: Arc<SlotPool<()>>,
     nodes: Arc<Semaphore>,
 }
 
-/// The place of one connection. It is free again once all clones of the `Arc` are dropped.
+/// The slot of one connection. It is free again once all clones of the `Arc` are dropped.
 pub(crate) struct AdmittedConnection {
     slot: Arc<ConnectionSlot<()>>,
     nodes: Arc<Semaphore>,
     /// Set once a node has made a call on the connection.
     node_permit: OnceLock<OwnedSemaphorePermit>,
-    /// A node or a stranger has made a call on the connection.
+    /// A node or an unidentified peer has made a call on the connection.
     had_call: AtomicBool,
 }
 
@@ -70,7 +70,7 @@ impl Default for ConnectionLimiter {
 }
 
 impl ConnectionLimiter {
-    /// Gives a new connection from `address` a place.
+    /// Gives a new connection from `address` a slot.
     pub(crate) fn admit(&self, address: Option<IpAddr>) -> (Arc<AdmittedConnection>, Eviction) {
         let Ok((slot, eviction)) = self.unidentified.admit(address, || Ok::<(), Infallible>(()), |_| false);
         let nodes = Arc::clone(&self.nodes);
@@ -87,7 +87,7 @@ impl ConnectionLimiter {
 }
 
 impl AdmittedConnection {
-    /// Notes that a node has made a call on the connection. Returns false if nodes have all their places already.
+    /// Notes that a node has made a call on the connection. Returns false if nodes have all their slots already.
     fn note_node(&self) -> bool {
         if self.node_permit.get().is_none() {
             let Ok(permit) = Arc::clone(&self.nodes).try_acquire_owned() else { return false };
@@ -124,12 +124,12 @@ pub(crate) fn note_caller(mut request: Request<()>) -> Result<Request<()>, Statu
     Ok(request)
 }
 
-/// A connection with its place.
+/// A connection, and the slot that it occupies.
 pub(crate) struct LimitedIo {
     io: BoxedIo,
     slot: Arc<AdmittedConnection>,
     eviction: Eviction,
-    /// The time limit for the first call. `None` once a call has come.
+    /// The timeout for the first call. `None` once a call has come.
     first_call: Option<Pin<Box<Sleep>>>,
 }
 

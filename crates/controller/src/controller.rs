@@ -36,7 +36,7 @@ use crate::store::{MetaStore, SledStore};
 
 /// The most calls that the callers have cancelled and this process has not seen yet. See where it is used.
 const RESET_STREAMS_MAX: usize = 4096;
-/// The time limit of each step of an orderly stop. The whole stop takes about three times as long at most.
+/// The timeout of each step of an orderly stop. The whole stop takes about three times as long at most.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A controller: a member of the quorum that stores the cluster's metadata.

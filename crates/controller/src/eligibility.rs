@@ -38,7 +38,7 @@ struct Identity {
     is_incomplete: bool,
 }
 
-/// A controller's right to vote; see the module. Clones share their state.
+/// A controller's eligibility to vote; see the module. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct VoterEligibility(Arc<EligibilityState>);
 

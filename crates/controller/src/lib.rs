@@ -5,7 +5,7 @@
 //! consensus ([`openraft`] over gRPC), storage ([`MetaStore`]), detection of dead brokers, and the gRPC
 //! services.
 //!
-//! **Invariant**: a vote and log entries are on disk, in order, before Raft answers (T45).
+//! **Invariant**: a vote and log entries are on disk, in order, before Raft responds (T45).
 //!
 //! **Invariant**: the state machine only replays records. A change that was decided on an older version of the
 //! metadata has no effect.

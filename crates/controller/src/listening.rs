@@ -15,12 +15,12 @@ use tokio::time::timeout;
 
 use crate::connections::{ConnectionLimiter, LimitedIo};
 
-/// Time within which a new connection has to show its protocol, and within which a Kafka client is answered.
+/// Time within which a new connection has to show its protocol, and within which a Kafka client gets its response.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The request with which Kafka clients begin.
 const API_VERSIONS: i16 = 18;
-/// "The request was sent to an endpoint of the wrong type": Kafka's answer to a client that has reached a controller in
-/// place of a broker (KIP-919).
+/// "The request was sent to an endpoint of the wrong type": Kafka's response to a client that has reached a controller
+/// in place of a broker (KIP-919).
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 
 /// Tells clients of other protocols where the brokers are.
@@ -30,7 +30,7 @@ struct Guide<F> {
     warnings: LogLimiter,
 }
 
-/// Returns the gRPC connections of `listener`. All others are answered with `directions`, and closed. The number of
+/// Returns the gRPC connections of `listener`. All others get `directions`, and are closed. The number of
 /// connections is bounded, also of those whose first bytes have not come yet.
 pub(crate) fn grpc_connections(
     listener: Box<dyn Listener>,
@@ -54,7 +54,7 @@ pub(crate) fn grpc_connections(
 }
 
 impl<F: Fn() -> String> Guide<F> {
-    /// Gives a connection a place. Returns it if it speaks gRPC.
+    /// Gives a connection a slot. Returns it if it speaks gRPC.
     async fn admit(self: Arc<Self>, connection: BoxedIo) -> Option<LimitedIo> {
         let (slot, mut eviction) = self.limiter.admit(connection.peer().address);
         tokio::select! {
@@ -64,7 +64,7 @@ impl<F: Fn() -> String> Guide<F> {
         }
     }
 
-    /// Returns the connection if it speaks gRPC. Answers and closes it if it speaks another protocol.
+    /// Returns the connection if it speaks gRPC. Responds and closes it if it speaks another protocol.
     async fn check_protocol(&self, mut connection: BoxedIo) -> Option<BoxedIo> {
         let mut first = [0; FIRST_BYTES];
         timeout(FIRST_BYTES_TIMEOUT, connection.read_exact(&mut first)).await.ok()?.ok()?;
@@ -102,7 +102,7 @@ fn put_back(connection: BoxedIo, first: [u8; FIRST_BYTES]) -> BoxedIo {
     BoxedIo::new(tokio::io::join(Cursor::new(first).chain(read), write)).from_peer(peer)
 }
 
-/// Answers the first request of a Kafka client with an error, if that request is ApiVersions.
+/// Responds to the first request of a Kafka client with an error, if that request is ApiVersions.
 async fn reject_kafka(mut connection: BoxedIo) -> io::Result<()> {
     let _length = connection.read_i32().await?;
     let api = connection.read_i16().await?;
@@ -122,7 +122,7 @@ async fn reject_kafka(mut connection: BoxedIo) -> io::Result<()> {
     connection.write_i32(response.len() as i32).await?;
     connection.write_all(&response).await?;
     connection.shutdown().await?;
-    // If the connection were closed with unread bytes, the answer might be lost.
+    // If the connection were closed with unread bytes, the response might be lost.
     tokio::io::copy(&mut connection, &mut tokio::io::sink()).await.map(drop)
 }
 
@@ -132,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends `request` to a controller's port, and returns the answer and the gRPC connections.
+    /// Sends `request` to a controller's port, and returns the response and the gRPC connections.
     async fn ask(request: &[u8]) -> (Vec<u8>, Vec<LimitedIo>) {
         let listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
         let mut client = TcpNet.connect("127.0.0.1", listener.port()).await.unwrap();

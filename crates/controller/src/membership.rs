@@ -16,7 +16,7 @@ use crate::active::{Proposals, not_active};
 use crate::raft::network::Peers;
 use crate::raft::{ControllerNode, Raft};
 
-/// The time in which a new controller has to answer, before it becomes a member. It is shorter than the time for which
+/// The time in which a new controller has to respond, before it becomes a member. It is shorter than the time for which
 /// clients wait, so that they learn the reason.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a new controller has to catch up.
@@ -79,7 +79,7 @@ impl Membership {
                 }
                 self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)]))).await?;
                 if let Err(late) = self.wait_until_caught_up(id, &endpoint).await {
-                    // Restores the previous members. A voter that does not answer would make it harder to reach
+                    // Restores the previous members. A voter that does not respond would make it harder to reach
                     // a quorum.
                     self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
                     return Err(late);
@@ -100,7 +100,7 @@ impl Membership {
         let members = self.nodes();
         match members.get(&id) {
             None => {
-                // An operator may delete the controller's disk after this answer. So the removal must be
+                // An operator may delete the controller's disk after this response. So the removal must be
                 // committed first, or it might still be undone.
                 self.wait_until_committed().await?;
                 // An earlier attempt may have removed the controller from the quorum only.
@@ -169,7 +169,7 @@ impl Membership {
         let leads = self.raft.metrics().borrow().state == ServerState::Leader;
         let Some(_guard) = self.changing.try_lock().ok().filter(|_| leads) else { return false };
         // Each controller has been reached at its new address, or has sent a message with it. So the list never
-        // points to a stranger.
+        // points to an unrelated process.
         if let Err(error) = self.change(ChangeMembers::SetNodes(moved.clone())).await {
             tracing::warn!(reason = error.message, "the new addresses of controllers could not be committed yet");
             return false;
@@ -286,7 +286,7 @@ mod tests {
     #[tokio::test]
     async fn a_removal_that_failed_halfway_can_be_tried_again() {
         // The active controller was removed from the metadata only. The next attempt gets as far as the quorum, which
-        // refuses every change here, because the other voter does not run.
+        // rejects every change here, because the other voter does not run.
         let membership = quorum(&[1, 2], &[2]).await;
         let failed = membership.remove(ControllerId::new(1)).await.unwrap_err();
         assert_eq!(failed.code(), v1::ErrorCode::Conflict, "{failed:?}");

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 type RpcResult = Result<Response<RaftMessage>, Status>;
 
-/// A controller of an older build that waits to be added. It answers only the question which metadata it has.
+/// A controller of an older build that waits to be added. It responds only to the query for which metadata it has.
 struct OlderController;
 
 macro_rules! serve_only_log_summary {
@@ -65,7 +65,7 @@ async fn ask_for_votes(quorum: &Quorum, to: u64, level: FeatureLevel) -> Vec<v1:
     responses.iter().filter_map(|response| response.as_ref().err()).map(error_from_status).collect()
 }
 
-/// Repeats `request` at controllers 1 and 2, until the active one refuses it for good with `reason`.
+/// Repeats `request` at controllers 1 and 2, until the active one rejects it for good with `reason`.
 async fn wait_for_rejection<T>(reason: &str, request: impl AsyncFn(u64) -> Result<T, v1::Error>) {
     let rejected = eventually(reason, || async {
         let errors = [request(1).await.err(), request(2).await.err()];

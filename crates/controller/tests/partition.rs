@@ -111,7 +111,7 @@ async fn an_active_controller_that_is_cut_off_steps_aside_and_does_not_replace_i
     assert_eq!(error.code(), v1::ErrorCode::NotController, "{error:?}");
 }
 
-/// Another controller may have decided otherwise meanwhile, and brokers act on refusals.
+/// Another controller may have decided otherwise meanwhile, and brokers act on rejections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_active_controller_without_a_quorum_does_not_reject_commands_by_old_metadata() {
     let (quorum, nets) = start().await;

@@ -1,4 +1,4 @@
-//! Tests a quorum of three controllers: founding, failover, hand-over, restarts, snapshots and changes of its
+//! Tests a quorum of three controllers: bootstrap, failover, hand-over, restarts, snapshots and changes of its
 //! members.
 
 #![allow(clippy::unwrap_used)]
@@ -278,7 +278,7 @@ async fn many_commands_at_once_each_get_the_correct_response() {
     let calls = (0..400).map(|n| {
         let mut client = client.clone();
         async move {
-            // Each name is used twice, and one of the two commands is refused.
+            // Each name is used twice, and one of the two commands is rejected.
             let command = Command::from(create_topic(&format!("topic-{}", n / 2), 1)).to_json().into();
             client.execute(highwater_protocol::internal::ExecuteRequest { command }).await
         }

@@ -77,7 +77,7 @@ async fn a_broker_is_unfenced_once_it_has_caught_up_and_then_gets_every_change()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_gets_a_response_once_every_unfenced_broker_has_applied_it() {
-    // The timeout is so long that no broker is fenced for silence, and no answer is sent because time is up.
+    // The timeout is so long that no broker is fenced for silence, and no response is sent because time is up.
     let long: fn(&mut ControllerConfig) = |config| config.settings.session_timeout_ms = 600_000;
     let quorum = Quorum::start_with(1, long, |_| Env::real()).await;
     quorum.active().await;

@@ -6,7 +6,7 @@
 //!
 //! **Invariant: live state equals replayed state.** State that must survive a failover changes only in
 //! [`Shard::replay`], on a live coordinator and after a restart alike. Everything else (timers, requests that wait for
-//! an answer) is rebuilt by [`Shard::loaded`].
+//! a response) is rebuilt by [`Shard::loaded`].
 //!
 //! The crate is pure: it has no clock, no randomness and no I/O.
 

@@ -6,11 +6,11 @@
 //!    log.
 //! 2. The driver sends `replies` and carries out `actions` only once every record that the shard had replayed when it
 //!    returned them is committed. So nobody, readers included, acts on state that a failover could take back.
-//! 3. When the broker loses the leadership of the partition, the driver discards the shard and answers all waiting
+//! 3. When the broker loses the leadership of the partition, the driver discards the shard and responds to all waiting
 //!    requests with NOT_COORDINATOR.
 //!
 //! Example of rule 2: a member joins, and the shard writes its record at offset 40. A request to describe the group
-//! comes next; its answer already lists the member. The driver holds both answers back until the high watermark has
+//! comes next; its response already lists the member. The driver holds both responses back until the high watermark has
 //! passed offset 40.
 
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub struct EndMarker {
     pub commit: bool,
 }
 
-/// Identifies a request. The driver chooses the number, and the shard answers with it.
+/// Identifies a request. The driver chooses the number, and the shard responds with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -67,8 +67,8 @@ pub struct RequestId(pub u64);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Effects<Response, Error, Action> {
     pub write: Option<Write>,
-    /// Answers to the request of this call, or to earlier requests that have waited. Each request is answered exactly
-    /// once.
+    /// Responses to the request of this call, or to earlier requests that have waited. Each request gets exactly
+    /// one response.
     pub replies: Vec<(RequestId, Result<Response, Error>)>,
     pub actions: Vec<Action>,
 }
@@ -108,8 +108,8 @@ pub trait Shard {
     /// Applies one transaction marker. The driver replays markers and records in the order of the log.
     fn replay_marker(&mut self, offset: Offset, marker: EndMarker);
 
-    /// The whole log has been replayed, and this broker now coordinates the partition in the given leader epoch. Starts
-    /// all timers anew.
+    /// The whole log has been replayed, and this broker now coordinates the partition in the given leader epoch.
+    /// Restarts all timers.
     fn loaded(
         &mut self,
         now: Now,
@@ -117,7 +117,7 @@ pub trait Shard {
         topics: &Topics,
     ) -> Effects<Self::Response, Self::Error, Self::Action>;
 
-    /// Decides on a request. Its answer is among the effects of this call, or of a later one.
+    /// Decides on a request. Its response is among the effects of this call, or of a later one.
     fn handle(
         &mut self,
         now: Now,

@@ -15,7 +15,7 @@ pub struct Topics {
     acls: Option<Arc<AclIndex>>,
 }
 
-/// Two indexes of ACLs count as different, even if they give the same answers.
+/// Two indexes of ACLs count as different, even if they give the same results.
 impl PartialEq for Topics {
     fn eq(&self, other: &Self) -> bool {
         self.by_id == other.by_id && self.acls.as_ref().map(Arc::as_ptr) == other.acls.as_ref().map(Arc::as_ptr)

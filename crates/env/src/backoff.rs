@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::Entropy;
 
-/// The longest pause. Without this bound, a configured `Duration::MAX` would overflow in calculations.
+/// The longest pause. Without this limit, a configured `Duration::MAX` would overflow in calculations.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The pauses between attempts. They begin with `first` and double with each failure, up to `max`. Each pause is varied

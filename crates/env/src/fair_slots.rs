@@ -21,7 +21,7 @@ struct Pool<K> {
     held: BTreeMap<K, usize>,
 }
 
-/// One slot of a [`FairSlots`]. Dropping it frees the slot.
+/// A slot of a [`FairSlots`]. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct Slot<K: Ord> {
     pool: Arc<Mutex<Pool<K>>>,

@@ -1,4 +1,4 @@
-//! Tells which protocol a new connection speaks, and answers those that have come to the wrong port.
+//! Tells which protocol a new connection speaks, and responds to those that have come to the wrong port.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::Io;
 
 /// The number of bytes that show which protocol a connection speaks.
 pub const FIRST_BYTES: usize = 4;
-/// Time limit for the answer to an HTTP/1.1 client.
+/// Timeout for the response to an HTTP/1.1 client.
 const HTTP1_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The protocol that a new connection speaks.
@@ -39,9 +39,9 @@ impl ClientProtocol {
     }
 }
 
-/// Answers an HTTP/1.1 request with an error and a line of text, and closes the connection.
+/// Responds to an HTTP/1.1 request with an error and a line of text, and closes the connection.
 pub async fn reject_http1(connection: impl Io, text: &str) {
-    // An error means that the client has gone, and nobody reads the answer.
+    // An error means that the client has gone, and nobody reads the response.
     let _ = timeout(HTTP1_RESPONSE_TIMEOUT, send_rejection(connection, text)).await;
 }
 
@@ -50,7 +50,7 @@ async fn send_rejection(mut connection: impl Io, text: &str) -> io::Result<()> {
     let response = format!("{head}\r\ncontent-length: {}\r\n\r\n{text}\n", text.len() + 1);
     connection.write_all(response.as_bytes()).await?;
     connection.shutdown().await?;
-    // Reads the rest of the request. If a socket is closed with unread bytes, the connection is reset, and the answer
+    // Reads the rest of the request. If a socket is closed with unread bytes, the connection is reset, and the response
     // may be lost.
     tokio::io::copy(&mut connection, &mut tokio::io::sink()).await.map(drop)
 }

@@ -235,7 +235,7 @@ pub fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = io::Result<Bo
             match listener.accept().await {
                 Ok(io) => return Some((Ok(io), listener)),
                 // The process is probably out of file descriptors. The pause keeps this loop from using a whole
-                // processor until there are some again.
+                // CPU until there are some again.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
@@ -243,7 +243,7 @@ pub fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = io::Result<Bo
 }
 
 /// Returns a gRPC channel to one node. The channel connects when it is first used, and again after the
-/// connection broke. HTTP/2 keep-alive detects a peer that does not answer, within 6 seconds.
+/// connection broke. HTTP/2 keep-alive detects a peer that does not respond, within 6 seconds.
 pub fn channel(net: &Arc<dyn Net>, host: &str, port: u16) -> Channel {
     // The URI is only a label, which HTTP/2 requires. The connector goes to `host` and `port`.
     connect(net, host, port, Endpoint::from_static("http://highwater"))
@@ -266,7 +266,7 @@ pub fn node_channel(net: &Arc<dyn Net>, host: &str, port: u16) -> Channel {
 /// route its calls by the address, and it sends no keep-alive pings. Many servers close a connection with so many
 /// pings.
 pub fn foreign_channel(net: &Arc<dyn Net>, at: &HostPort) -> Channel {
-    // An address that is no valid URI can't be routed by proxies. The connector goes to the right host all the same.
+    // An address that is not a valid URI can't be routed by proxies. The connector goes to the right host all the same.
     let endpoint = Endpoint::from_shared(format!("http://{at}"));
     connect_lazily(net, &at.host, at.port, endpoint.unwrap_or_else(|_| Endpoint::from_static("http://service")))
 }
@@ -278,7 +278,7 @@ fn connect(net: &Arc<dyn Net>, host: &str, port: u16, endpoint: Endpoint) -> Cha
         .keep_alive_while_idle(true)
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(32 << 20)
-        // Allows the peer to send large frames, so that large answers arrive in few pieces.
+        // Allows the peer to send large frames, so that large responses arrive in few pieces.
         .max_frame_size(1 << 20);
     connect_lazily(net, host, port, endpoint)
 }

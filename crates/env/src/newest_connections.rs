@@ -8,13 +8,13 @@ use tokio::task::AbortHandle;
 use crate::{BoxedIo, Listener};
 
 /// Pause after a connection could not be accepted, for example because the process is out of file descriptors. Without
-/// it, the loop would keep a processor busy.
+/// it, the loop would keep a CPU busy.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts connections until this future is dropped, and runs `serve` for each in a task of its own.
 ///
-/// At most `connections_max` are open at a time: a new connection takes the place of the oldest one. So clients that
-/// send nothing, or do not read their answer, do not keep others waiting.
+/// At most `connections_max` are open at a time: a new connection evicts the oldest one. So clients that
+/// send nothing, or do not read their response, do not keep others waiting.
 pub async fn serve_newest<F>(
     mut listener: Box<dyn Listener>,
     connections_max: usize,

@@ -1,4 +1,4 @@
-//! Refusals of TLS that do not pass by themselves.
+//! Rejections of TLS that do not pass by themselves.
 
 use std::io;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ impl std::fmt::Display for TlsRejection {
 impl std::error::Error for TlsRejection {}
 
 impl TlsRejection {
-    /// Returns the refusal in `error`. `None`: the connection failed for another reason.
+    /// Returns the rejection in `error`. `None`: the connection failed for another reason.
     pub fn find(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
@@ -34,7 +34,7 @@ impl TlsRejection {
 
 /// A network that keeps the first [`TlsRejection`] of its connections.
 ///
-/// With TLS 1.3, a server refuses a client's certificate only after the client's handshake has ended. The first read
+/// With TLS 1.3, a server rejects a client's certificate only after the client's handshake has ended. The first read
 /// then fails, and the gRPC library reports no more than that the connection is closed.
 #[derive(Clone)]
 pub struct RejectionWatch {
@@ -47,13 +47,13 @@ impl RejectionWatch {
         Self { net, rejection: Arc::default() }
     }
 
-    /// Returns the refusal. `None`: TLS has refused no connection yet.
+    /// Returns the rejection. `None`: TLS has rejected no connection yet.
     pub fn rejection(&self) -> Option<&TlsRejection> {
         self.rejection.get()
     }
 }
 
-/// Keeps the refusal in `error`, if it is the first one.
+/// Keeps the rejection in `error`, if it is the first one.
 fn note(rejection: &OnceLock<TlsRejection>, error: &io::Error) {
     if let Some(found) = TlsRejection::find(error) {
         let _ = rejection.set(found.clone());

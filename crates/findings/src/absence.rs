@@ -15,7 +15,7 @@ const CLOSING_TIME_MAX: Duration = Duration::from_secs(60);
 /// The reason for which a replica is absent from the ISR. Reasons with the clearest remedy come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Absence {
-    /// The broker is out of service.
+    /// The broker is fenced.
     Down,
     DiskOffline,
     DiskFull,
@@ -25,7 +25,7 @@ pub(crate) enum Absence {
     Lost,
     /// The copy may lack records since a crash.
     InDoubt,
-    /// The metadata has the broker in service, but it does not answer.
+    /// The metadata lists the broker as unfenced, but it does not respond.
     Unresponsive,
     FallingBehind,
     CatchingUp,
@@ -105,7 +105,7 @@ impl Causes {
         self.0.values().flatten().copied().collect()
     }
 
-    /// Returns the brokers that are out of service.
+    /// Returns the brokers that are fenced.
     pub fn down(&self) -> BTreeSet<BrokerId> {
         self.0.get(&Absence::Down).cloned().unwrap_or_default()
     }

@@ -48,7 +48,7 @@ fn cluster_facts(report: &ClusterReport) -> Vec<String> {
             by_number(online, "is", "are")
         ),
         match report.groups.len() {
-            // There are none, or their coordinators do not answer.
+            // There are none, or their coordinators do not respond.
             0 => format!("The cluster has {}.", client_topics(report)),
             groups => format!("The cluster has {}, and {}.", client_topics(report), count(groups, "consumer group")),
         },

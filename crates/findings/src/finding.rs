@@ -9,7 +9,7 @@ use crate::words::since;
 /// The harm that a problem does. Findings are listed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Clients are refused, or records can't be read.
+    /// Clients are rejected, or records can't be read.
     Outage,
     /// Clients work now, but one more fault, or more time, can change that.
     Risk,
@@ -52,7 +52,7 @@ pub struct Finding {
     /// The most important subject first. `highwater explain` shows the finding for each of them. A finding about many
     /// topics can have thousands of subjects.
     pub subjects: Vec<Subject>,
-    /// The problem in one sentence without jargon: "`payments`: writes with acks=all are refused on 4 of 12
+    /// The problem in one sentence without jargon: "`payments`: writes with acks=all are rejected on 4 of 12
     /// partitions."
     pub what: String,
     /// The time at which the problem began. `None`: not known.

@@ -1,4 +1,4 @@
-//! The table of all kinds of findings. `docs/reference/findings.md` is made from it.
+//! The table of all kinds of findings. `docs/reference/findings.md` is generated from it.
 
 use crate::finding::{Finding, Severity};
 

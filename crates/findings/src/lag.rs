@@ -24,19 +24,19 @@ pub(crate) enum Trend {
 }
 
 impl GroupPartition {
-    /// Returns the number of records that the group has not read. `None`: the partition's leader did not answer.
+    /// Returns the number of records that the group has not read. `None`: the partition's leader did not respond.
     pub fn lag(&self) -> Option<u64> {
         Some(self.end?.distance_from(self.next?))
     }
 }
 
 impl GroupReport {
-    /// Returns the number of records that the group has not read. `None`: the leader of a partition did not answer.
+    /// Returns the number of records that the group has not read. `None`: the leader of a partition did not respond.
     pub fn lag(&self) -> Option<u64> {
         self.partitions.iter().map(GroupPartition::lag).sum()
     }
 
-    /// Returns the lag without the partitions whose leaders did not answer.
+    /// Returns the lag without the partitions whose leaders did not respond.
     pub(crate) fn known_lag(&self) -> u64 {
         self.partitions.iter().filter_map(GroupPartition::lag).sum()
     }

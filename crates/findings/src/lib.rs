@@ -8,7 +8,7 @@
 //!
 //! **Rules for findings**
 //! - If clients notice a problem, the finding says what they notice. The cause is in [`Finding::why`], and has no
-//!   finding of its own. Example: broker 2 is down, and so writes are refused on 4 partitions. That is one finding.
+//!   finding of its own. Example: broker 2 is down, and so writes are rejected on 4 partitions. That is one finding.
 //! - There are at most a few findings of each kind. The last one counts what the others leave out.
 
 mod absence;

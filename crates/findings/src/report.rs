@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::report_json::{known_entries, rate};
 
-/// The metadata, and the reports of the nodes that have answered.
+/// The metadata, and the reports of the nodes that have responded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterReport {
     /// The cluster's time when the report was made.
@@ -27,7 +27,7 @@ pub struct ClusterReport {
     /// `None`: no controller is active, so nothing can be changed and no leader can be elected.
     pub active_controller: Option<ControllerId>,
     pub controllers: Vec<ControllerReport>,
-    /// The reports of the brokers that have answered. If a broker is in service and has no report here, the broker that
+    /// The reports of the brokers that have responded. If a broker is unfenced and has no report here, the broker that
     /// collected the reports can't reach it.
     pub brokers: BTreeMap<BrokerId, BrokerReport>,
     pub groups: Vec<GroupReport>,
@@ -48,9 +48,9 @@ pub struct ControllerReport {
     /// The controller votes on changes of the metadata. `false`: it is a learner, which only receives them.
     pub is_voter: bool,
     pub is_unreachable: bool,
-    /// The time for which the controller has not answered the other controllers. `None`: not known.
+    /// The time for which the controller has not responded to the other controllers. `None`: not known.
     pub unreachable_for: Option<Duration>,
-    /// The certificates and CAs that the controller uses. Empty if it has not answered.
+    /// The certificates and CAs that the controller uses. Empty if it has not responded.
     pub certificates: Vec<CertificateValidity>,
     pub tls: TlsStatus,
 }
@@ -67,13 +67,13 @@ pub struct BrokerReport {
     pub kept_logs: Vec<TopicPartition>,
     /// Transactions that have been open for `broker.progress_time_max_ms`, in partitions that this broker leads.
     pub open_transactions: Vec<OpenTransaction>,
-    /// Clients whose requests the broker has refused or delayed in the last 10 minutes, those with the most such
+    /// Clients whose requests the broker has rejected or delayed in the last 10 minutes, those with the most such
     /// requests first.
     #[serde(deserialize_with = "known_entries")]
     pub client_errors: Vec<ClientErrorReport>,
     /// The traffic of the last 15 minutes, the oldest sample first. The samples are equally far apart.
     pub traffic: Vec<TrafficSample>,
-    /// 99 % of the produce requests of the last minute were answered within this time. `None`: there were none.
+    /// 99 % of the produce requests of the last minute completed within this time. `None`: there were none.
     pub produce_p99: Option<Duration>,
     /// The number of open connections of clients.
     pub connections: u64,
@@ -91,7 +91,7 @@ pub struct DataDirReport {
     pub path: String,
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// The broker refuses writes, because too little space is left, or was left until some seconds ago.
+    /// The broker rejects writes, because too little space is left, or was left until some seconds ago.
     pub is_full: bool,
     /// Why the data dir is offline. `None`: it is in use.
     pub error: Option<String>,
@@ -156,11 +156,11 @@ pub struct OpenTransaction {
     pub held_records: u64,
 }
 
-/// A client whose requests a broker has refused or delayed.
+/// A client whose requests a broker has rejected or delayed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientErrorReport {
     pub kind: ClientErrorKind,
-    /// The user, as in `User:alice`. Empty: the client has not logged in.
+    /// The user, as in `User:alice`. Empty: the client has not authenticated.
     pub principal: String,
     /// The client's address, without the port.
     pub address: String,
@@ -178,7 +178,7 @@ pub struct ClientErrorReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientErrorKind {
-    /// The login failed.
+    /// Authentication failed.
     AuthenticationFailed,
     /// An ACL is missing, or denies the request.
     Denied,
@@ -226,9 +226,9 @@ pub enum GroupState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupPartition {
     pub partition: TopicPartition,
-    /// The next record that the group reads. `None`: the partition's leader did not answer.
+    /// The next record that the group reads. `None`: the partition's leader did not respond.
     pub next: Option<Offset>,
-    /// The high watermark. `None`: the partition's leader did not answer.
+    /// The high watermark. `None`: the partition's leader did not respond.
     pub end: Option<Offset>,
     pub last_commit: Option<TimestampMs>,
     /// The client id and the host of the member that owns the partition.

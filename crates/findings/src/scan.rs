@@ -39,7 +39,7 @@ pub(crate) struct Scan<'a> {
     pub report: &'a ClusterReport,
     /// Partitions that clients can neither write nor read.
     pub unavailable: Vec<PartitionOfTopic<'a>>,
-    /// Partitions that refuse writes with `acks=all`.
+    /// Partitions that reject writes with `acks=all`.
     pub rejecting: Vec<PartitionOfTopic<'a>>,
     /// Partitions that lack an in-sync replica, without an effect on clients.
     pub under_replicated: Vec<PartitionOfTopic<'a>>,

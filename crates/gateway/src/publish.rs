@@ -17,8 +17,8 @@ pub(crate) enum Accepted {
     Stored(publisher::StoredRequest),
 }
 
-/// Bounds the error messages of one answer, all together. Most gRPC clients accept answers of up to 4 MiB. The answer
-/// must arrive, because it says which records are stored.
+/// Limits the error messages of one response, all together. Most gRPC clients accept responses of up to 4 MiB. The
+/// response must arrive, because it says which records are stored.
 const MESSAGES_BYTES_MAX: usize = 1 << 20;
 
 /// Fails if the request has no records, or if the client may not write to its topic.

@@ -4,9 +4,9 @@
 //! A request is one transaction. It stores the request's records, and commits the request's sequence number as the
 //! offset of a group that belongs to the publisher. Either both happen or neither, so the group's offset says what
 //! was stored. The transactional id consists of the publisher's id and the topic. So a broker that takes over fences
-//! the broker before it, and a transaction that this one left open ends before the group answers.
+//! the broker before it, and a transaction that this one left open ends before the group responds.
 //!
-//! Example: publisher `shop` sends request 7 through broker 1, and the answer is lost. It sends request 7 again,
+//! Example: publisher `shop` sends request 7 through broker 1, and the response is lost. It sends request 7 again,
 //! through broker 2. Broker 2 opens a producer with the same transactional id, which fences that of broker 1. Then it
 //! asks the group for its offset. If that is 7, the records are stored, and broker 2 only returns where. If it is 6,
 //! they are not, and broker 2 stores them.
@@ -254,7 +254,7 @@ impl PublisherSession {
         let config = TransactionalConfig::new(transactional_id(publisher, topic))
             .producer(ProducerConfig::default().buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT));
         // The producer is opened before the group is asked. An attempt that was cancelled may have left its
-        // transaction open, and the group answers only after the end of that transaction. Opening the producer ends
+        // transaction open, and the group responds only after the end of that transaction. Opening the producer ends
         // it. From then on nobody else can change the group's offset.
         let producer = client.transactional_producer(config).await.map_err(|error| error.into_error())?;
         let committed = client.admin().stable_group_offset(&group(publisher), topic, SEQUENCE_PARTITION).await;
@@ -329,7 +329,7 @@ impl PublisherSession {
     }
 }
 
-/// Returns whether a record was refused because another broker serves this publisher now.
+/// Returns whether a record was rejected because another broker serves this publisher now.
 fn is_fencing(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch | ErrorCode::InvalidProducerIdMapping)
 }
@@ -340,7 +340,7 @@ fn group(publisher: &str) -> String {
 
 /// The separator is a slash, which neither publishers' ids nor topics can have, so the last slash always separates the
 /// topic. With a dot, publisher `a.b` with topic `c` would share its id with publisher `a` and topic `b.c`, and they
-/// would fence each other for ever.
+/// would fence each other forever.
 fn transactional_id(publisher: &str, topic: &str) -> String {
     format!("{PUBLISHER_PREFIX}{publisher}/{topic}")
 }

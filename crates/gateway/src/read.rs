@@ -72,7 +72,7 @@ impl Reading {
         Ok(reading)
     }
 
-    /// Refuses a start beyond the end of a partition. If the call follows the topic, the leader refuses it. Otherwise
+    /// Rejects a start beyond the end of a partition. If the call follows the topic, the leader rejects it. Otherwise
     /// no request would be sent for such a partition, and the client would be given no records and no error.
     async fn reject_starts_beyond_the_ends(&self, client: &Client, starts: &StartPositions) -> Result<(), v1::Error> {
         for (id, end) in self.ends.iter().flatten() {
@@ -91,7 +91,7 @@ impl Reading {
         Ok(())
     }
 
-    /// Returns the next answers in order, or `None` at the end. Fails if the client may no longer read the topic.
+    /// Returns the next responses in order, or `None` at the end. Fails if the client may no longer read the topic.
     /// Dropping this future before it is ready loses no record.
     pub async fn next(&mut self) -> Result<Option<Vec<v1::ReadResponse>>, v1::Error> {
         loop {
@@ -112,8 +112,8 @@ impl Reading {
         }
     }
 
-    /// Waits until the client's quota allows an answer, and charges the client for it. Fails if the client loses its
-    /// right to read the topic meanwhile.
+    /// Waits until the client's quota allows a response, and charges the client for it. Fails if the client loses its
+    /// permission to read the topic meanwhile.
     pub async fn wait_and_charge(&mut self, response: &v1::ReadResponse) -> Result<(), v1::Error> {
         while timeout(POLL_WAIT, self.thin_client.wait_and_charge(QuotaKey::ConsumerByteRate, response)).await.is_err()
         {
@@ -180,7 +180,7 @@ pub(crate) fn consumer_config(limits: &GatewayLimits) -> ConsumerConfig {
         .decompressed_bytes_max(64 << 20)
 }
 
-/// Splits records into answers of about `bytes_max` bytes.
+/// Splits records into responses of about `bytes_max` bytes.
 pub(crate) fn split_into_responses(records: Vec<v1::ReadRecord>, bytes_max: usize) -> Vec<v1::ReadResponse> {
     let mut out: Vec<v1::ReadResponse> = Vec::new();
     let mut bytes = usize::MAX;

@@ -1,7 +1,7 @@
-//! The answers of one stream, on their way from the tasks that make them to the client.
+//! The responses of one stream, on their way from the tasks that make them to the client.
 //!
 //! **Invariant**: a client sees a clean end (status OK) only if a task has reported one. How the stream ended is kept
-//! beside the queue of answers. So it arrives after them, even if the client takes them late. If all tasks go away
+//! beside the queue of responses. So it arrives after them, even if the client takes them late. If all tasks go away
 //! without a report, the stream ends with an error.
 
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use tonic::Status;
 use crate::error::status;
 use crate::state::CallSlot;
 
-/// Answers that may wait for the client, besides those that HTTP/2 buffers.
+/// Responses that may wait for the client, besides those that HTTP/2 buffers.
 const RESPONSES_AHEAD: usize = 1;
 
 /// The state that both sides of a stream share.
@@ -41,7 +41,7 @@ pub(crate) struct ResponseStream<T> {
     is_over: bool,
 }
 
-/// The client has closed the stream, so nobody takes further answers.
+/// The client has closed the stream, so nobody reads further responses.
 pub(crate) struct ClientGone;
 
 /// Creates both sides of a stream. It has no slot yet: see [`Responses::hold`].
@@ -67,12 +67,12 @@ impl<T> Responses<T> {
         self.shared.slot.get().is_some()
     }
 
-    /// Sends an answer. Waits while the queue is full.
+    /// Sends a response. Waits while the queue is full.
     pub async fn send(&self, response: T) -> Result<(), ClientGone> {
         self.queue.send(response).await.map_err(|_| ClientGone)
     }
 
-    /// Waits until an answer can be sent at once.
+    /// Waits until a response can be sent at once.
     pub async fn reserve(&self) -> Result<mpsc::Permit<'_, T>, ClientGone> {
         self.queue.reserve().await.map_err(|_| ClientGone)
     }
@@ -82,7 +82,7 @@ impl<T> Responses<T> {
         self.queue.closed().await;
     }
 
-    /// Ends the stream after the answers that were sent before. Only the first call has an effect.
+    /// Ends the stream after the responses that were sent before. Only the first call has an effect.
     pub fn end(&self, ended: Result<(), v1::Error>) {
         self.end_with(ended.map_err(status));
     }

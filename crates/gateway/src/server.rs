@@ -1,5 +1,5 @@
 //! The service as it is mounted into a server. Most of it is generated code. Publish requests have a decoder of their
-//! own, which bounds the memory that they take.
+//! own, which limits the memory that they take.
 //!
 //! An empty record takes 2 bytes in a message and about 100 in memory, so a limit in bytes does not limit memory. A
 //! message of 16 MiB can have 8 million records. [`PublishDecoder`] counts records and headers before anything is

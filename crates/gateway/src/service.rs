@@ -114,14 +114,14 @@ impl Records for Service {
     }
 }
 
-/// A message that the task that reads requests passes to the task that answers them. The last step is the end of the
-/// stream.
+/// A message that the task that reads requests passes to the task that responds to them. The last step is the end of
+/// the stream.
 enum PublishStep {
     Taken { correlation_id: u64, accepted: Result<Accepted, v1::Error> },
     End(Result<(), Status>),
 }
 
-/// Reads requests in order, and hands their records to producers. Waits while too many requests are unanswered, and
+/// Reads requests in order, and hands their records to producers. Waits while too many requests are pending, and
 /// while the client has used up its quota. A stream without a slot gets one with its first authorized request, and ends
 /// if that does not arrive in time.
 async fn accept_requests(
@@ -137,7 +137,7 @@ async fn accept_requests(
         let request = tokio::select! {
             biased;
             () = state.ending.cancelled() => {
-                // The requests that were accepted before are still answered first.
+                // The requests that were accepted before still get their responses first.
                 let _ = taken.send(PublishStep::End(Err(status(ending())))).await;
                 return;
             }
@@ -191,7 +191,7 @@ async fn next_request(
     Ok(request)
 }
 
-/// Answers requests in their order.
+/// Responds to requests in their order.
 async fn serve_requests(mut taken: mpsc::Receiver<PublishStep>, responses: Responses<v1::PublishResponse>) {
     while let Some(step) = taken.recv().await {
         let response = match step {

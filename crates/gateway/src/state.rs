@@ -174,7 +174,7 @@ impl GatewayState {
     }
 }
 
-/// Topics that did not appear while a request waited for them, and when that was last.
+/// Topics that did not appear while a request waited for them, each with the time of the last such wait.
 #[derive(Default)]
 struct MissingTopics(BTreeMap<String, Instant>);
 

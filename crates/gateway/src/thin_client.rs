@@ -1,4 +1,4 @@
-//! The clients of the service, their rights and their quotas.
+//! The clients of the service, their permissions and their quotas.
 //!
 //! The gateway is a client of the cluster that may do everything. So it asks what its own clients may do before it does
 //! anything for them. The gateway has no quota either, so it charges its clients for the bytes of their messages.
@@ -102,7 +102,7 @@ impl ThinClient {
     }
 }
 
-/// An [`Authorizer`] and a [`UsageMeter`] for tests that are not about rights or quotas.
+/// An [`Authorizer`] and a [`UsageMeter`] for tests that are not about permissions or quotas.
 #[cfg(test)]
 pub(crate) struct EverythingIsAllowed;
 

@@ -67,7 +67,7 @@ fn header(header: Header) -> v1::RecordHeader {
     v1::RecordHeader { name: header.name_str().into_owned(), value: header.value }
 }
 
-/// The approximate size of a record in an answer, in bytes.
+/// The approximate size of a record in a response, in bytes.
 pub(crate) fn size_of_record(record: &v1::ReadRecord) -> usize {
     let length = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, |part| part.len());
     let headers: usize = record.headers.iter().map(|header| header.name.len() + length(&header.value) + 8).sum();

@@ -21,7 +21,7 @@ pub(super) fn acls(acls: Vec<v1::Acl>) -> Result<Vec<Acl>, RequestError> {
     acls.into_iter().map(Acl::try_from).collect()
 }
 
-/// Encodes the ACLs that each filter matched. An ACL that several filters matched is in the answer once.
+/// Encodes the ACLs that each filter matched. An ACL that several filters matched is in the response once.
 pub(super) fn deleted(by_filter: Vec<Vec<Acl>>) -> v1::DeleteAclsResponse {
     let deleted: BTreeSet<&Acl> = by_filter.iter().flatten().collect();
     v1::DeleteAclsResponse { deleted: deleted.into_iter().map(v1::Acl::from).collect() }

@@ -12,7 +12,7 @@ use super::admin::AdminService;
 use super::metadata::broker_info;
 
 impl AdminService {
-    /// Describes the cluster. Without an active controller, the answer is what this broker knows. Everybody may know
+    /// Describes the cluster. Without an active controller, the response is what this broker knows. Everybody may know
     /// the brokers. The controllers are shown only to those who may describe the cluster.
     pub(super) async fn describe(&self, caller: &Caller) -> Result<DescribeClusterResponse, RequestError> {
         let link = self.requests.link();
@@ -39,8 +39,8 @@ impl AdminService {
         })
     }
 
-    /// Checks the health of the cluster. The answer has the paths of data dirs, so the caller needs the right to describe
-    /// the cluster.
+    /// Checks the health of the cluster. The response has the paths of data dirs, so the caller needs permission to
+    /// describe the cluster.
     pub(super) async fn check(&self, caller: &Caller) -> Result<CheckClusterResponse, RequestError> {
         let (cluster, report) = tokio::join!(self.describe(caller), self.insight.report(caller));
         let report = report?;
@@ -76,7 +76,7 @@ fn check_controller(report: &ControllerReport) -> v1::ControllerCheck {
 fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerState) -> v1::BrokerCheck {
     let age = |since: TimestampMs| u64::try_from(report.now.get() - since.get()).unwrap_or(0);
     let status = status_in(report, broker);
-    // The metadata does not show since when a broker has not answered.
+    // The metadata does not show since when a broker has not responded.
     let is_known = status == broker_status_to_wire(broker.status());
     let own = report.brokers.get(&broker.id);
     let describe = |dir: &DataDirReport| log_dir(dir, image.is_cordoned(broker.id, &dir.path));
@@ -89,8 +89,8 @@ fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerSta
     }
 }
 
-/// Returns the standing of a broker. One that does not answer counts as unreachable, although the metadata may still have
-/// it in service. That is so for a moment after its failure, and for as long as there is no quorum.
+/// Returns the status of a broker. One that does not respond counts as unreachable, although the metadata may still list
+/// it as unfenced. That is so for a moment after its failure, and for as long as there is no quorum.
 pub(super) fn status_in(report: &ClusterReport, broker: &BrokerState) -> v1::BrokerStatus {
     match broker.status() {
         BrokerStatus::Stopped => v1::BrokerStatus::Stopped,

@@ -1,6 +1,6 @@
 //! Lets a gRPC stream wait for a budget.
 //!
-//! HTTP/2 does not poll a stream whose client does not read its answers. If such a stream waited in a budget's queue
+//! HTTP/2 does not poll a stream whose client does not read its responses. If such a stream waited in a budget's queue
 //! itself, it would be granted its share and never release it.
 
 use std::sync::Arc;

@@ -39,7 +39,7 @@ fn caller_from(extensions: &Extensions, is_marked_as_forwarded: bool) -> Caller 
     }
 }
 
-/// Makes a request to another broker, which then answers for itself and forwards nothing.
+/// Makes a request to another broker, which then responds for itself and forwards nothing.
 pub(super) fn forwarded<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));

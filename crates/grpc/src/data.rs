@@ -95,7 +95,7 @@ impl Service<http::Request<Body>> for DataService {
     }
 }
 
-/// Refuses a request for more partitions than the limit allows.
+/// Rejects a request for more partitions than the limit allows.
 fn check_partition_count(data: &DataContext, asked: usize) -> Result<(), Status> {
     let max = data.limits.partitions_per_request_max;
     if asked > max {

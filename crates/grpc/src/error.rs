@@ -28,7 +28,7 @@ pub(crate) fn batch_fault(error: &PartitionError) -> Option<v1::BatchFault> {
     Some(v1::BatchFault { position: error.position()? as u64, records })
 }
 
-/// Makes the error for an invalid request. `message` says what is wrong with it.
+/// Creates the error for an invalid request. `message` says what is wrong with it.
 pub(crate) fn invalid(message: impl Into<String>) -> v1::Error {
     RequestError::invalid(message).into()
 }

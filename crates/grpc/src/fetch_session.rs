@@ -1,11 +1,11 @@
-//! The gRPC stream of one consumer's fetch requests. Several requests can be open at the same time. Each is answered
-//! when there are enough records, or when its time is over.
+//! The gRPC stream of one consumer's fetch requests. Several requests can be open at the same time. Each gets its
+//! response when there are enough records, or when its time is over.
 //!
-//! One task reads the requests and sends the answers. It makes an answer only after the transport has taken the
-//! previous one. So a slow consumer keeps the records of one answer in memory, not of many.
+//! One task reads the requests and sends the responses. It builds a response only after the transport has taken the
+//! previous one. So a slow consumer keeps the records of one response in memory, not of many.
 //!
 //! Each read from files runs in its own task, so it ends and releases its share of the read budget even if the client
-//! reads no answers. Followers need the same budget.
+//! reads no responses. Followers need the same budget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,9 +38,9 @@ use super::quota_pause::QuotaPause;
 const PARTITIONS_FIELD: u32 = 2;
 /// The field number of `FetchPartitionResult.records`.
 const RECORDS_FIELD: u32 = 7;
-/// The size limit of the answer to a request that states none.
+/// The size limit of the response to a request that states none.
 const MAX_BYTES_DEFAULT: usize = 16 << 20;
-/// The number of answers of one stream that can be read from files at the same time.
+/// The number of responses of one stream that can be read from files at the same time.
 const READS_MAX: usize = 4;
 
 /// A request's id, and the time at which it arrived.
@@ -59,7 +59,7 @@ struct OpenFetch {
     _waiter: Arc<FetchWaiter>,
 }
 
-/// A task that reads from files or waits for memory, and returns the answer to a request.
+/// A task that reads from files or waits for memory, and returns the response to a request.
 type Read = AbortOnDropHandle<(ReceivedRequest, FetchReply)>;
 
 struct FetchSession {
@@ -80,12 +80,12 @@ struct FetchSession {
     ready_sender: mpsc::UnboundedSender<u64>,
     /// Nothing is read while the client has used up its quota.
     quota_pause: QuotaPause,
-    /// The error that ends the stream, after the answers that are still being read.
+    /// The error that ends the stream, after the responses that are still being read.
     final_error: Option<Status>,
 }
 
 enum Event {
-    /// The records of an answer were read from files.
+    /// The records of a response were read from files.
     Read(Result<(ReceivedRequest, FetchReply), JoinError>),
     /// The time of a waiting request is over.
     Expired(u64),
@@ -98,7 +98,7 @@ enum Event {
     Stopping,
 }
 
-/// Returns the answers to the requests of `inbound`.
+/// Returns the responses to the requests of `inbound`.
 pub(crate) fn fetch(
     data: Arc<DataContext>,
     caller: Caller,
@@ -126,7 +126,7 @@ pub(crate) fn fetch(
 }
 
 impl FetchSession {
-    /// Returns the next answer. `None`: the stream has ended.
+    /// Returns the next response. `None`: the stream has ended.
     async fn next(&mut self) -> Option<Result<VectoredMessage, Status>> {
         loop {
             if self.inbound.is_none() && self.open.is_empty() && self.reads.is_empty() {
@@ -183,7 +183,7 @@ impl FetchSession {
         }
     }
 
-    /// Handles a new request. Returns its answer if it need not wait.
+    /// Handles a new request. Returns its response if it need not wait.
     fn on_request(&mut self, request: v1::FetchRequest) -> Option<VectoredMessage> {
         let received = ReceivedRequest { request_id: request.request_id, received_at: Instant::now() };
         let token = self.next_token;
@@ -229,7 +229,7 @@ impl FetchSession {
         None
     }
 
-    /// Returns the answer to a request. If that needs records from files or has to wait for memory, starts a task for
+    /// Returns the response to a request. If that needs records from files or has to wait for memory, starts a task for
     /// it and returns `None`.
     fn respond(
         &mut self,
@@ -247,7 +247,7 @@ impl FetchSession {
         None
     }
 
-    /// Ends the stream because the broker stops. Waiting requests get no answers; the stream's error tells the
+    /// Ends the stream because the broker stops. Waiting requests get no responses; the stream's error tells the
     /// reason.
     fn stop(&mut self) -> Option<VectoredMessage> {
         self.inbound = None;
@@ -259,7 +259,7 @@ impl FetchSession {
         None
     }
 
-    /// Encodes an answer, which keeps its share of the memory until it is sent.
+    /// Encodes a response, which keeps its share of the memory until it is sent.
     fn encode_response(&mut self, received: ReceivedRequest, mut response: FetchReply) -> VectoredMessage {
         let has_partitions = !response.partitions.is_empty();
         let mut message = self.encode(received, response.partitions);
@@ -270,7 +270,7 @@ impl FetchSession {
         message
     }
 
-    /// Encodes an answer, and charges the client for its records.
+    /// Encodes a response, and charges the client for its records.
     fn encode(&mut self, received: ReceivedRequest, found: Vec<FetchedPartition>) -> VectoredMessage {
         let mut record_bytes = 0;
         let metrics = &self.data.metrics;
@@ -324,12 +324,12 @@ impl FetchSession {
     }
 }
 
-/// Encodes the refusal of a whole request.
+/// Encodes the rejection of a whole request.
 fn rejection(request_id: u64, error: v1::Error) -> VectoredMessage {
     VectoredMessage::encode(&v1::FetchResponse { request_id, partitions: Vec::new(), error: Some(error) })
 }
 
-/// Decodes an isolation level. Refuses one that this version does not know.
+/// Decodes an isolation level. Rejects one that this version does not know.
 pub(crate) fn isolation(level: i32) -> Result<IsolationLevel, v1::Error> {
     match v1::IsolationLevel::try_from(level) {
         Ok(v1::IsolationLevel::ReadUncommitted) => Ok(IsolationLevel::ReadUncommitted),

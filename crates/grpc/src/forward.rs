@@ -17,7 +17,7 @@ use tonic::{Response, Status};
 use super::admin_wire as wire;
 use super::caller::forwarded;
 
-/// The time within which another broker must answer.
+/// The time within which another broker must respond.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The other brokers of the cluster.
@@ -46,7 +46,7 @@ fn parse_report<T: JsonReport>(json: &[u8]) -> Result<T, RequestError> {
     T::from_json(json).map_err(unreadable)
 }
 
-/// Waits for the answer of the broker at `endpoint`.
+/// Waits for the response from the broker at `endpoint`.
 async fn reply<T>(
     endpoint: HostPort,
     call: impl Future<Output = Result<Response<T>, Status>>,

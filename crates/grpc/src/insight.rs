@@ -118,7 +118,7 @@ fn missing<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> 
 }
 
 /// Returns the error for a group that is not in the report. The group may still exist if its coordinator does not
-/// answer.
+/// respond.
 fn missing_group(report: &ClusterReport, id: &str) -> RequestError {
     let has_coordinators = report.image.topic_by_name(GROUPS_TOPIC).is_some();
     match coordinator_of(&report.image, GROUPS_TOPIC, id, DEFAULT_LISTENER) {

@@ -1,7 +1,7 @@
 //! The Metadata service: tells clients which brokers, topics and partitions there are, from the broker's own
 //! metadata.
 //!
-//! - A broker that has no metadata yet refuses the request. With an empty answer, clients would forget their topics
+//! - A broker that has no metadata yet rejects the request. With an empty response, clients would forget their topics
 //!   (T48).
 //! - A broker that has lost the controllers for a while ends its clients' streams, so that they ask other brokers.
 //!   Its metadata may be outdated, and its clients would keep asking leaders that were replaced long ago.
@@ -104,7 +104,8 @@ impl ClientView {
         Ok(Self { topics: topics.into_iter().collect(), caller, access: Arc::clone(access) })
     }
 
-    /// Fails if the client has named a topic that it may not describe. The answer is the same whether the topic exists.
+    /// Fails if the client has named a topic that it may not describe. The response is the same whether the topic
+    /// exists.
     fn check_access(&self) -> Result<(), RequestError> {
         self.topics.iter().try_for_each(|topic| self.access.check_topic(&self.caller, Operation::Describe, topic))
     }

@@ -1,8 +1,8 @@
-//! Serves one Produce stream of the gRPC API. Requests are appended in the order in which they arrive, and answered as
-//! soon as they are acknowledged, in any order.
+//! Serves one Produce stream of the gRPC API. Requests are appended in the order in which they arrive, and get their
+//! responses as soon as they are acknowledged, in any order.
 //!
-//! The task that sends the answers also reads the requests. So nothing more is read from a client that does not take
-//! its answers. The bytes of open requests are limited for each stream, and for the whole broker.
+//! The task that sends the responses also reads the requests. So nothing more is read from a client that does not read
+//! its responses. The bytes of open requests are limited for each stream, and for the whole broker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// Memory that a request takes in addition to its records, as an estimate. It counts against the same limits.
 const OVERHEAD_BYTES: usize = 512;
 
-/// What the answer to a request depends on.
+/// What the response to a request depends on.
 struct ResponseContext {
     request_id: u64,
     /// False with `acks=none`.
@@ -60,12 +60,12 @@ struct ProduceSession {
     /// Nothing is read while the client has used up its quota.
     quota_pause: QuotaPause,
     open: OpenProduceRequests<ResponseContext>,
-    /// The error that broke the stream. The stream ends with it once all open requests are answered.
+    /// The error that broke the stream. The stream ends with it once all open requests have their responses.
     broken: Option<Status>,
 }
 
 enum Event {
-    /// The request with this token is answered.
+    /// The request with this token gets a response.
     Completed(u64),
     /// The throttled request has its share of the budget.
     Permit(Option<OwnedSemaphorePermit>),
@@ -75,7 +75,7 @@ enum Event {
     Stopping,
 }
 
-/// Returns the answers to the requests of `inbound`.
+/// Returns the responses to the requests of `inbound`.
 pub(crate) fn produce(
     data: Arc<DataContext>,
     caller: Caller,
@@ -173,7 +173,7 @@ impl ProduceSession {
         None
     }
 
-    /// Appends the records of a request. Returns the response only if the request is refused as a whole.
+    /// Appends the records of a request. Returns the response only if the request is rejected as a whole.
     async fn append(
         &mut self,
         received: ReceivedRequest,
@@ -203,7 +203,7 @@ impl ProduceSession {
         None
     }
 
-    /// Returns the response to an answered request, if the client wants one.
+    /// Returns the response to a completed request, if the client wants one.
     fn on_response(&mut self, token: u64) -> Option<v1::ProduceResponse> {
         let CompletedProduceRequest { context, took, results } = self.open.remove_completed(token)?;
         self.data.metrics.produce_took.record(took);

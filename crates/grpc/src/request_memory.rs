@@ -1,4 +1,4 @@
-//! Bounds the memory of the gRPC requests that clients are sending, for all services.
+//! Limits the memory of the gRPC requests that clients are sending, for all services.
 //!
 //! A decoder collects a message until it is complete. So each piece of a request's body is charged before the decoder
 //! gets it. The charge ends when the decoder has a whole message and asks for more.
@@ -10,9 +10,10 @@
 //!
 //! **No deadlock**
 //! - One message at a time may exceed the budget, so half-received messages do not wait for each other.
-//! - Produce requests have a separate budget, because a complete message may have to wait for that one next.
+//! - Incomplete messages do not use the budget for produce requests, because a complete message may have to wait for
+//!   that budget next.
 //! - The unread bytes of waiting streams fill their connection's HTTP/2 window, which would stop its other streams. So
-//!   only [`WAITING_STREAMS_MAX`] of them wait, and further ones are refused.
+//!   at most [`WAITING_STREAMS_MAX`] streams wait, and further streams are rejected.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! The broker works on a call while the response or its body is polled. This includes the streams of producers and
 //! consumers, because the broker serves them by polling their bodies. A client that has used up its quota gets the next
-//! part of its answer later.
+//! part of its response later.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -143,7 +143,7 @@ mod tests {
         }
     }
 
-    /// Calls `path`, and returns whether the answer comes at once. The client may use `percent` percent of a processor.
+    /// Calls `path`, and returns whether the response comes at once. The client may use `percent` percent of a CPU.
     async fn completes_at_once(path: &str, percent: f64) -> bool {
         let mut image = ClusterImage::default();
         let (entity, value) = (QuotaEntity::User(None), Some(QuotaValue::new(percent).unwrap()));

@@ -34,7 +34,7 @@ pub fn node_routes(parts: &BrokerParts, joined: &JoinedBroker, health: &Health) 
         .add_service(ReportsServer::new(ReportsService(Arc::clone(&joined.own_report))))
 }
 
-/// Makes the services for clients. Other nodes forward requests of clients, so they need the same services.
+/// Creates the services for clients. Other nodes forward requests of clients, so they need the same services.
 fn shared_services(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Routes {
     let BrokerApi { link, admin, coordinator, insight, access, quotas, clock, .. } = api;
     let admin = AdminService::new(Arc::clone(admin), Arc::clone(insight), Arc::clone(quotas), clock.clone());

@@ -37,7 +37,7 @@ pub fn start_servers(
     stop: &CancellationToken,
 ) -> [JoinHandle<()>; 2] {
     let request_time = RequestTimeLayer { quotas: Arc::clone(&parts.quotas), clock: parts.replicas.clock.clone() };
-    // The login comes first, because the client's user has the quota.
+    // Authentication comes first, because the client's user has the quota.
     let layers = Stack::new(MapRequestLayer::new(charge_request), Stack::new(request_time, LoginLayer(authentication)));
     let limits = &parts.config.limits;
     [
@@ -46,7 +46,7 @@ pub fn start_servers(
     ]
 }
 
-/// Notes that `request` has come on its connection, which keeps its place from then on.
+/// Notes that `request` has come on its connection, which keeps its slot from then on.
 fn note_call_of_node(request: http::Request<Body>) -> http::Request<Body> {
     if let Some(connection) = request.extensions().get::<ConnectionInfo>() {
         connection.note_caller();

@@ -33,9 +33,9 @@ use crate::response_writer::ResponseWriter;
 
 /// The time that librdkafka may be silent between AddOffsetsToTxn and EndTxn: see [`Connection::is_adding_offsets`].
 const ADDING_OFFSETS_IDLE_MAX: Duration = Duration::from_secs(1);
-/// The version of AddOffsetsToTxn that librdkafka sends. Other present clients send newer ones.
+/// The version of AddOffsetsToTxn that librdkafka sends. Other current clients send newer ones.
 const LIBRDKAFKA_ADD_OFFSETS_VERSION: i16 = 0;
-/// The time that a client has to read why its login failed: see [`Connection::wait_until_rejection_is_read`].
+/// The time that a client has to read why its authentication failed: see [`Connection::wait_until_rejection_is_read`].
 const REJECTION_READ_MAX: Duration = Duration::from_secs(1);
 /// The time for which requests in progress may go on after their session was revoked. An administrator who changes
 /// their own password gets the response in this time.
@@ -99,8 +99,8 @@ impl ConnectionError {
     fn needs_warning(&self) -> bool {
         match self {
             Self::Frame(FrameError::Length { .. }) | Self::SlowRequest | Self::Revoked => true,
-            // Failed logins have a line of their own in the log. A client that can't log in again on the same connection
-            // opens another one when its token ends.
+            // Authentication failures have a line of their own in the log. A client that can't re-authenticate on the
+            // same connection opens another one when its token ends.
             Self::Request(
                 CloseConnection::NotReady | CloseConnection::AuthenticationFailed | CloseConnection::LoginEnded { .. },
             ) => false,
@@ -125,7 +125,7 @@ struct Connection {
     in_progress: Option<BoxFuture<'static, Result<ResponseBytes, CloseConnection>>>,
     silence_timer: Pin<Box<Sleep>>,
     is_stopping: bool,
-    /// The time by which the client has to have logged in.
+    /// The time by which the client has to have authenticated.
     login_deadline: Instant,
     /// Resolves when the session is revoked. It is not polled after that.
     revocation: BoxFuture<'static, ()>,
@@ -292,7 +292,8 @@ impl Connection {
         self.client.login.expires_at().filter(|_| self.is_idle()).map(|expires_at| expires_at + handshake)
     }
 
-    /// Waits until a client whose login has failed disconnects or sends a request, for at most [`REJECTION_READ_MAX`].
+    /// Waits until a client whose authentication has failed disconnects or sends a request, for at most
+    /// [`REJECTION_READ_MAX`].
     ///
     /// kafka-python drops a response that it reads together with the end of the connection. It would then report
     /// "socket disconnected" for a wrong password.
@@ -310,7 +311,7 @@ impl Connection {
 
     /// Waits for the next event. The client is throttled until the given time.
     async fn next_event(&mut self, throttled_until: Option<Instant>) -> ConnectionEvent {
-        // The first request after the login may be large already: librdkafka sends records at once.
+        // The first request after authentication may be large already: librdkafka sends records at once.
         if self.client.login.principal().is_some() {
             self.reader.set_frame_bytes_max(self.listener.config.request_bytes_max);
         }
@@ -363,7 +364,7 @@ impl Connection {
         if self.next_request.is_some() && self.client.login.has_failed() {
             return false;
         }
-        // Once the client's login has ended, the next request may close the connection. Earlier requests get their
+        // Once the client's session has ended, the next request may close the connection. Earlier requests get their
         // responses first.
         let owes_responses = !self.produce_requests.is_empty() || !self.writer.is_empty();
         if owes_responses && self.client.login.has_ended() {
@@ -428,8 +429,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Continues a login whose messages are no requests. The answer is a frame without a header. If the login fails, the
-    /// connection is closed, because there is no place for an error.
+    /// Continues an authentication exchange whose messages are not requests. The response is a frame without a header.
+    /// If authentication fails, the connection is closed, because there is no place for an error.
     async fn continue_login(&mut self, frame: Frame) -> Result<(), CloseConnection> {
         let authentication = &self.listener.api.authentication;
         let response = self.client.login.advance(authentication, &frame.to_bytes()).await;
@@ -471,7 +472,7 @@ impl Connection {
         deadline
     }
 
-    /// Resets the timer if the deadline is earlier than its present one. A later deadline is set once the timer fires,
+    /// Resets the timer if the deadline is earlier than its current one. A later deadline is set once the timer fires,
     /// so that not every request has to reset it.
     fn update_silence_timer(&mut self) {
         let (deadline, _) = self.silence_deadline();

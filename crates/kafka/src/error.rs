@@ -1,7 +1,7 @@
 //! Maps the broker's errors to those of the Kafka protocol.
 //!
-//! The same error of the broker has different names in the protocol, depending on which part of the broker answers: see
-//! [`Responder`].
+//! The same error of the broker has different names in the protocol, depending on which part of the broker responds:
+//! see [`Responder`].
 
 use highwater_record::BatchError;
 use highwater_replica::partition::PartitionError;
@@ -11,8 +11,8 @@ use kafka_protocol::error::ResponseError;
 /// The error code of a success.
 pub(crate) const NONE: i16 = 0;
 
-/// The role in which the broker answers a request. For each role, clients have other errors at which they look for the
-/// broker that has the role now, and send the request again.
+/// The role in which the broker responds to a request. For each role, clients have other errors at which they look for
+/// the broker that has the role now, and send the request again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Responder {
     /// The coordinator of a group or a transaction.
@@ -28,7 +28,7 @@ pub(crate) fn from_code(responder: Responder, code: ErrorCode) -> ResponseError 
     use ErrorCode as E;
     use ResponseError as K;
     match (responder, code) {
-        // The coordinator can't work at present. At COORDINATOR_NOT_AVAILABLE, clients look the coordinator up and send
+        // The coordinator can't currently work. At COORDINATOR_NOT_AVAILABLE, clients look the coordinator up and send
         // the request again. At other errors, librdkafka aborts the transaction, or reports a fatal error.
         (
             Responder::Coordinator,
@@ -142,7 +142,7 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
         E::SecurityDisabled => K::SecurityDisabled,
         E::UnknownUser => K::ResourceNotFound,
         E::NoReassignmentInProgress => K::NoReassignmentInProgress,
-        // Kafka has no bound on groups or transactional ids, and so no error of its own for them.
+        // Kafka has no limit on groups or transactional ids, and so no error of its own for them.
         E::CoordinatorFull => K::PolicyViolation,
         E::PolicyViolation => K::PolicyViolation,
         // Kafka has no such error. At this one, all producers send the same batches again, in order.
@@ -152,12 +152,12 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
     }
 }
 
-/// Returns the protocol's error for a request that a coordinator has refused.
+/// Returns the protocol's error for a request that a coordinator has rejected.
 pub(crate) fn from_coordinator_error(error: &RequestError) -> ResponseError {
     from_code(Responder::Coordinator, error.code)
 }
 
-/// Returns the protocol's error for a request that a partition has refused.
+/// Returns the protocol's error for a request that a partition has rejected.
 pub(crate) fn from_partition_error(error: &PartitionError) -> ResponseError {
     match error {
         PartitionError::Internal => ResponseError::InvalidTopicException,

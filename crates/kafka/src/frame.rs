@@ -63,7 +63,7 @@ pub(crate) struct Frame {
 #[derive(Debug, Default)]
 pub(crate) struct BudgetShare {
     pub held: RequestShare,
-    /// The time at which the request had arrived, or had to wait for the budget before that.
+    /// When the request began to queue: when it was complete, or earlier if it had to wait for the memory budget.
     pub queued_since: Option<Instant>,
 }
 
@@ -133,7 +133,7 @@ pub(crate) struct FrameReader<R> {
     previous_length: usize,
     /// The time at which bytes last arrived. After a wait for the budget, the time at which that ended.
     last_progress: Instant,
-    /// The time of the last look at the current frame's pace, and the number of bytes that had arrived by then.
+    /// When the current frame's transfer rate was last checked, and how many bytes had arrived by then.
     pace_checked: (Instant, usize),
 }
 

@@ -373,7 +373,7 @@ const API_ERRORS: &[ApiErrors] = {
     ]
 };
 
-/// Errors for a missing right. Clients of every API pass them on to the application.
+/// Errors for a missing permission. Clients of every API pass them on to the application.
 const NOT_AUTHORIZED: [ResponseError; 4] = [
     ResponseError::TopicAuthorizationFailed,
     ResponseError::GroupAuthorizationFailed,

@@ -1,12 +1,12 @@
-//! The login of a Kafka client by SASL, as a state machine. The first version of SaslHandshake (KIP-43) is followed by
-//! bare tokens, and the second one by SaslAuthenticate requests (KIP-152).
+//! Authentication of a Kafka client by SASL, as a state machine. The first version of SaslHandshake (KIP-43) is
+//! followed by bare tokens, and the second one by SaslAuthenticate requests (KIP-152).
 //!
 //! **Invariants**
-//! - A client that has not logged in can only send ApiVersions, SaslHandshake and SaslAuthenticate.
-//! - A client can log in again (KIP-368), and stays the same user.
-//! - A login ends with its token, or after `security.max_reauth_ms`. After that, the client can only log in again.
-//! - The connection is closed when the password of its login is changed or deleted.
-//! - After a failed login, the connection is closed once the client has been told.
+//! - A client that has not authenticated can only send ApiVersions, SaslHandshake and SaslAuthenticate.
+//! - A client can re-authenticate (KIP-368), and stays the same user.
+//! - A session ends with its token, or after `security.max_reauth_ms`. After that, the client can only re-authenticate.
+//! - The connection is closed when the password with which it authenticated is changed or deleted.
+//! - After an authentication failure, the connection is closed once the client has been told.
 
 use std::net::IpAddr;
 use std::sync::OnceLock;
@@ -20,15 +20,15 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The largest request of a client that has not logged in. A request of this size takes no part of the budget for
-/// produce requests before all of it has arrived (see `frame.rs`). So strangers can't keep that budget from producers.
-/// Kafka allows 512 KiB, for Kerberos.
+/// The largest request of a client that has not authenticated. A request of this size takes no part of the budget for
+/// produce requests before all of it has arrived (see `frame.rs`). So unauthenticated clients can't keep that budget
+/// from producers. Kafka allows 512 KiB, for Kerberos.
 pub(crate) const REQUEST_BYTES_MAX: usize = 30 << 10;
-/// The first answer to a token that is not valid (RFC 7628, section 3.2.2). The client has to send another message before
-/// it gets the error.
+/// The first response to a token that is not valid (RFC 7628, section 3.2.2). The client has to send another message
+/// before it gets the error.
 const INVALID_TOKEN: &[u8] = br#"{"status":"invalid_token"}"#;
 
-/// A way to log in.
+/// A way to authenticate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mechanism {
     /// The client sends its password (RFC 4616).
@@ -52,11 +52,11 @@ impl Mechanism {
     }
 }
 
-/// The login of one connection.
+/// Authentication of one connection.
 pub(crate) struct Login {
-    /// The user. Empty until the client has logged in.
+    /// The user. Empty until the client has authenticated.
     principal: OnceLock<Principal>,
-    /// The mechanisms that the client may choose. Empty on a listener without logins.
+    /// The mechanisms that the client may choose. Empty on a listener without authentication.
     mechanisms: Vec<Mechanism>,
     state: Mutex<State>,
     /// The session of the last successful SASL exchange.
@@ -69,17 +69,17 @@ pub(crate) struct Login {
 enum State {
     #[default]
     Idle,
-    /// The client has chosen a mechanism. `sends_bare_tokens`: its next messages are no requests.
+    /// The client has chosen a mechanism. `sends_bare_tokens`: its next messages are not requests.
     Chosen {
         mechanism: Mechanism,
         sends_bare_tokens: bool,
     },
-    /// The client has the challenge of a SCRAM login.
+    /// The client has the challenge of a SCRAM authentication.
     Challenged {
         scram: Box<ScramLogin>,
         sends_bare_tokens: bool,
     },
-    /// The client's token was refused. The client has [`INVALID_TOKEN`], and gets the error after its next message.
+    /// The client's token was rejected. The client has [`INVALID_TOKEN`], and gets the error after its next message.
     TokenRejected {
         error: RequestError,
         sends_bare_tokens: bool,
@@ -111,7 +111,8 @@ impl Login {
         Ok(login)
     }
 
-    /// Returns the user, once the client has logged in. On a listener without logins, that is from the start.
+    /// Returns the user, once the client has authenticated. On a listener without authentication, that is from the
+    /// start.
     pub(crate) fn principal(&self) -> Option<&Principal> {
         self.principal.get()
     }
@@ -124,7 +125,7 @@ impl Login {
         matches!(*self.state.lock(), State::Failed)
     }
 
-    /// Returns whether the client has to log in again before it can send other requests.
+    /// Returns whether the client has to re-authenticate before it can send other requests.
     pub(crate) fn has_ended(&self) -> bool {
         self.session.borrow().as_ref().is_some_and(Session::has_ended)
     }
@@ -134,7 +135,8 @@ impl Login {
         self.session.borrow().as_ref()?.expires_at()
     }
 
-    /// Returns a future that resolves once the connection's session is revoked, whichever login has begun that session.
+    /// Returns a future that resolves once the connection's session is revoked, whichever authentication has begun that
+    /// session.
     pub(crate) fn revoked(&self) -> impl Future<Output = ()> + use<> {
         let mut sessions = self.session.subscribe();
         async move {
@@ -155,8 +157,8 @@ impl Login {
         }
     }
 
-    /// Returns the time until the client has to log in again. Returns `None` if it never has to, or if a login is in
-    /// progress.
+    /// Returns the time until the client has to re-authenticate. Returns `None` if it never has to, or if
+    /// authentication is in progress.
     pub(crate) fn time_left(&self) -> Option<Duration> {
         let is_complete = matches!(*self.state.lock(), State::Idle);
         self.expires_at().filter(|_| is_complete).map(|at| at.saturating_duration_since(Instant::now()))
@@ -176,7 +178,7 @@ impl Login {
     /// Chooses the mechanism with this name. Returns false if the client may not use it.
     pub(crate) fn choose(&self, name: &str, sends_bare_tokens: bool) -> bool {
         let mut state = self.state.lock();
-        // A client whose token was refused has had its attempt.
+        // A client whose token was rejected has had its attempt.
         let has_failed = matches!(*state, State::TokenRejected { .. });
         let mechanism = self.mechanisms.iter().find(|mechanism| mechanism.name() == name && !has_failed);
         let chosen = mechanism.map(|mechanism| State::Chosen { mechanism: *mechanism, sends_bare_tokens });
@@ -185,14 +187,14 @@ impl Login {
         is_allowed
     }
 
-    /// Continues the login with a message of the client, and returns the server's. The client has logged in once
-    /// [`Self::principal`] has a value.
+    /// Continues the authentication with a message of the client, and returns the server's. The client has
+    /// authenticated once [`Self::principal`] has a value.
     pub(crate) async fn advance(
         &self,
         authentication: &Authentication,
         message: &[u8],
     ) -> Result<Vec<u8>, RequestError> {
-        // If the login fails, or the client disconnects meanwhile, the state stays `Failed`.
+        // If authentication fails, or the client disconnects meanwhile, the state stays `Failed`.
         let state = std::mem::replace(&mut *self.state.lock(), State::Failed);
         match state {
             State::Chosen { mechanism: Mechanism::Plain, .. } => {

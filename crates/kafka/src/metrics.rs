@@ -18,13 +18,13 @@ pub(crate) enum CloseReason {
     Malformed,
     /// A request was of an API or a version that is not served.
     Unknown,
-    /// Records of a producer with `acks=0` were refused. Such a producer reads no response.
+    /// Records of a producer with `acks=0` were rejected. Such a producer reads no response.
     Rejected,
     /// The client has sent nothing, has not read its responses, or has sent a request too slowly.
     Silent,
-    /// This broker was unable to answer a request.
+    /// This broker was unable to respond to a request.
     NoResponse,
-    /// The client has failed to log in, or has not logged in at all.
+    /// The client has failed to authenticate, or has not authenticated at all.
     Login,
 }
 

@@ -42,7 +42,7 @@ impl RequestGates {
 #[derive(Default)]
 struct RequestGate {
     gate: QuotaGate,
-    /// The time since which the present request is held back.
+    /// The time since which the current request is held back.
     held_since: Option<Duration>,
     /// The time at which `gate` is asked again.
     held_until: Duration,

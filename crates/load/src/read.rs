@@ -14,8 +14,8 @@ use crate::MeasurementError;
 
 /// Time without progress after which a reader gives up.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// Time between two looks at a reader's positions while no record comes. After the last record there may be offsets
-/// without one.
+/// Interval at which a reader's positions are checked while no record arrives. The last record may be followed by
+/// offsets that have no record.
 const POSITION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The number and the size of the records that were read.

@@ -1,7 +1,7 @@
 //! The control socket of a running cluster, through which other processes kill, stop, pause and start its nodes.
 //!
 //! The process that runs the cluster carries the actions out. So it knows which nodes ended on purpose, and does not
-//! start them again. The socket is in the cluster's folder. Requests and responses are JSON documents, one on each
+//! start them again. The socket is in the cluster's directory. Requests and responses are JSON documents, one on each
 //! line.
 
 use std::io;
@@ -27,7 +27,7 @@ pub enum Action {
     Start,
     /// Sends SIGTERM: the node shuts down in order.
     Stop,
-    /// Sends SIGSTOP: the node stands still, and its connections stay open.
+    /// Sends SIGSTOP: the node freezes, and its connections stay open.
     Pause,
     /// Sends SIGCONT: a paused node continues.
     Resume,
@@ -63,7 +63,7 @@ pub struct ControlSocket {
 }
 
 impl ControlSocket {
-    /// Creates the socket in the cluster's folder. Replaces a socket that a killed process has left there.
+    /// Creates the socket in the cluster's directory. Replaces a socket that a killed process has left there.
     pub fn open(cluster: &LocalCluster) -> io::Result<Self> {
         let path = cluster.dir().join(SOCKET);
         match std::fs::remove_file(&path) {
@@ -186,7 +186,7 @@ impl Drop for ControlSocket {
 #[derive(Debug)]
 pub struct RemoteCluster {
     dir: PathBuf,
-    /// `None` while a request is on its way, and after one that was not answered.
+    /// `None` while a request is on its way, and after one that got no response.
     connection: Option<BufReader<UnixStream>>,
     bootstrap: String,
     nodes: Vec<NodeId>,

@@ -176,7 +176,7 @@ impl ClusterLayout {
         controllers.chain(self.brokers.iter().map(|(id, port)| (NodeId::broker(*id), *port)))
     }
 
-    /// Writes `cluster.json`, and the folder and the configuration file of each node.
+    /// Writes `cluster.json`, and the directory and the configuration file of each node.
     pub fn write(&self, dir: &Path, config: &LocalClusterConfig) -> Result<(), ClusterError> {
         let put = |path: &Path, text: &str| {
             let file = |source| ClusterError::File { what: "write", path: path.to_owned(), source };

@@ -1,5 +1,5 @@
 //! Runs a cluster of real processes on the loopback interface. Each controller and each broker is the `highwater`
-//! binary with its own folder, configuration file and log.
+//! binary with its own directory, configuration file and log.
 //!
 //! Nodes can be killed, stopped, paused and started again. All nodes end when the process that started them ends, even
 //! if that process is killed.
@@ -34,13 +34,13 @@ pub use ports::free_port;
 pub use small_disk::SmallDisk;
 pub use supervisor::{NodeEvent, RESTART_PAUSE, Supervisor};
 
-/// The folder for the nodes' files.
+/// The directory for the nodes' files.
 #[derive(Debug, Clone, Default)]
 pub enum Directory {
-    /// A temporary folder, which is removed when the cluster is dropped.
+    /// A temporary directory, which is removed when the cluster is dropped.
     #[default]
     Temporary,
-    /// A folder that stays when the cluster ends. If it holds an earlier cluster, that cluster starts again with its
+    /// A directory that stays when the cluster ends. If it holds an earlier cluster, that cluster starts again with its
     /// data and at its old ports.
     At(PathBuf),
 }
@@ -73,7 +73,7 @@ pub struct LocalClusterConfig {
 }
 
 impl LocalClusterConfig {
-    /// Configures three controllers and three brokers in a temporary folder.
+    /// Configures three controllers and three brokers in a temporary directory.
     pub fn new(binary: impl Into<PathBuf>) -> Self {
         Self {
             binary: binary.into(),
@@ -126,7 +126,7 @@ pub enum ClusterError {
     Rejected { directory: PathBuf, message: String },
 }
 
-/// A running cluster. Dropping it kills every node at once and, in a temporary folder, removes their files.
+/// A running cluster. Dropping it kills every node at once and, in a temporary directory, removes their files.
 pub struct LocalCluster {
     config: LocalClusterConfig,
     nodes: BTreeMap<NodeId, NodeProcess>,
@@ -137,13 +137,13 @@ pub struct LocalCluster {
     console_port: Option<u16>,
     /// The small file systems of brokers. They are unmounted on drop, after the nodes were killed.
     disks: BTreeMap<NodeId, SmallDisk>,
-    /// The temporary folder, if the cluster has one. Fields are dropped in the order of their declaration, so the
-    /// folder is removed after the file systems in it were unmounted.
+    /// The temporary directory, if the cluster has one. Fields are dropped in the order of their declaration, so the
+    /// directory is removed after the file systems in it were unmounted.
     temporary: Option<TempDir>,
 }
 
 impl LocalCluster {
-    /// Starts all nodes, and waits until every broker serves requests and sees every other broker in service. Fails if
+    /// Starts all nodes, and waits until every broker serves requests and sees every other broker as unfenced. Fails if
     /// that takes longer than 30 s.
     pub async fn start(config: LocalClusterConfig) -> Result<Self, ClusterError> {
         let mut cluster = Self::prepare(config)?;
@@ -158,7 +158,7 @@ impl LocalCluster {
         Ok(ClusterLayout::read(dir)?.map(|layout| layout.size()))
     }
 
-    /// Chooses ports, and writes folders and configuration files, but starts no node.
+    /// Chooses ports, and writes directories and configuration files, but starts no node.
     pub fn prepare(config: LocalClusterConfig) -> Result<Self, ClusterError> {
         let file = |what, path: &Path| {
             let path = path.to_owned();
@@ -173,7 +173,7 @@ impl LocalCluster {
             }
         };
         std::fs::create_dir_all(&dir).map_err(file("create", &dir))?;
-        // The configuration files hold absolute paths, so that a user can start a node by hand from any folder.
+        // The configuration files hold absolute paths, so that a user can start a node by hand from any directory.
         let dir = dir.canonicalize().map_err(file("find", &dir))?;
         let layout = ClusterLayout::load_or_create(&dir, &config)?;
         layout.write(&dir, &config)?;
@@ -224,12 +224,12 @@ impl LocalCluster {
         self.console_port
     }
 
-    /// Returns the folder that contains the nodes' folders.
+    /// Returns the directory that contains the nodes' directories.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Keeps the files of a cluster in a temporary folder when the cluster ends.
+    /// Keeps the files of a cluster in a temporary directory when the cluster ends.
     pub fn keep_files(&mut self) {
         if let Some(temporary) = self.temporary.take() {
             // The returned path is the one in `self.dir`.

@@ -29,7 +29,7 @@ impl NodeId {
     pub const fn is_broker(self) -> bool {
         matches!(self, Self::Broker(_))
     }
-    /// Returns the name of the node's folder, such as `broker-1`.
+    /// Returns the name of the node's directory, such as `broker-1`.
     pub fn directory_name(self) -> String {
         match self {
             Self::Controller(id) => format!("controller-{id}"),
@@ -38,7 +38,7 @@ impl NodeId {
     }
 }
 
-/// Parses the name of a node's folder, such as `broker-1`.
+/// Parses the name of a node's directory, such as `broker-1`.
 impl FromStr for NodeId {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
@@ -67,7 +67,7 @@ pub(super) struct ProxiedPort {
     pub(super) proxy: u16,
 }
 
-/// A node with its ports, its folder and, while it runs, its process.
+/// A node with its ports, its directory and, while it runs, its process.
 #[derive(Debug)]
 pub struct NodeProcess {
     pub(super) id: NodeId,
@@ -78,7 +78,7 @@ pub struct NodeProcess {
     /// The port on which a broker listens for other nodes. `None` for controllers, and in clusters without proxies.
     pub(super) internal: Option<ProxiedPort>,
     pub(super) dir: PathBuf,
-    /// True if the node's data is on a small file system of its own, which is mounted in the node's folder.
+    /// True if the node's data is on a small file system of its own, which is mounted in the node's directory.
     pub(super) has_small_disk: bool,
     /// The child process, which ends when its standard input closes. This value holds the other end of that pipe. So
     /// the child also ends if this process is killed.
@@ -110,7 +110,7 @@ impl NodeProcess {
     pub fn data_dir(&self) -> PathBuf {
         if self.has_small_disk { self.small_disk_dir().join("data") } else { self.dir.join("data") }
     }
-    /// Returns the folder at which the node's small file system is mounted.
+    /// Returns the directory at which the node's small file system is mounted.
     pub(super) fn small_disk_dir(&self) -> PathBuf {
         self.dir.join("disk")
     }

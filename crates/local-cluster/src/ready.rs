@@ -14,12 +14,12 @@ use super::{ClusterError, LocalCluster, NodeId};
 
 /// Time between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Time limit for one request to a broker.
+/// Timeout for one request to a broker.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl LocalCluster {
-    /// Waits until every running controller accepts connections, and every running broker sees all running brokers in
-    /// service (not fenced).
+    /// Waits until every running controller accepts connections, and every running broker sees all running brokers as
+    /// unfenced.
     pub async fn wait_ready(&mut self, deadline: Duration) -> Result<(), ClusterError> {
         let until = Instant::now() + deadline;
         let net: Arc<dyn Net> = Arc::new(TcpNet);
@@ -54,7 +54,7 @@ impl LocalCluster {
         }
     }
 
-    /// Asks the running brokers for a description of the cluster, and returns the first answer.
+    /// Asks the running brokers for a description of the cluster, and returns the first response.
     pub async fn describe(&self, deadline: Duration) -> Result<v1::DescribeClusterResponse, ClusterError> {
         let until = Instant::now() + deadline;
         let net: Arc<dyn Net> = Arc::new(TcpNet);
@@ -100,7 +100,7 @@ fn broker_number(id: NodeId) -> Option<u32> {
     }
 }
 
-/// Checks that the broker at `port` answers, and that it sees all `brokers` in service (not fenced). The error says
+/// Checks that the broker at `port` responds, and that it sees all `brokers` as unfenced. The error says
 /// what is missing.
 async fn check_broker_ready(net: &Arc<dyn Net>, port: u16, brokers: &[u32]) -> Result<(), String> {
     let mut metadata = MetadataClient::new(highwater_env::channel(net, "127.0.0.1", port));

@@ -9,7 +9,7 @@ use rustix::fs::{FallocateFlags, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
-/// The file that takes up space. It is beside the broker's data folder and not in it, because the broker would not
+/// The file that takes up space. It is beside the broker's data dir and not in it, because the broker would not
 /// expect it there.
 const FILLER_FILE: &str = "filler";
 
@@ -27,7 +27,7 @@ impl SmallDisk {
         Self::mount(&directory.path().join("disk"), 1 << 20).is_ok()
     }
 
-    /// Mounts a file system of `bytes` at `at`, and creates the folder `data` on it.
+    /// Mounts a file system of `bytes` at `at`, and creates the directory `data` on it.
     pub fn mount(at: &Path, bytes: u64) -> io::Result<Self> {
         std::fs::create_dir_all(at)?;
         let options = CString::new(format!("size={bytes},mode=0700")).map_err(io::Error::other)?;
@@ -37,7 +37,7 @@ impl SmallDisk {
         Ok(disk)
     }
 
-    /// Returns the folder for the broker's data.
+    /// Returns the directory for the broker's data.
     pub fn data(&self) -> &Path {
         &self.data
     }

@@ -21,7 +21,7 @@ pub enum NodeEvent {
         node: NodeId,
         status: ExitStatus,
     },
-    /// The node has shut down in good order, because somebody sent it SIGTERM. It stays off until it is told to start.
+    /// The node has shut down cleanly, because somebody sent it SIGTERM. It stays off until it is told to start.
     ShutDown {
         node: NodeId,
     },

@@ -1,11 +1,11 @@
-//! Measures the processor time and the memory of a process, from Linux's `/proc`.
+//! Measures the CPU time and the memory of a process, from Linux's `/proc`.
 
 use std::time::Duration;
 
-/// The processor time and the memory that a process has used since its start.
+/// The CPU time and the memory that a process has used since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time of all threads, in user and kernel mode.
+    /// CPU time of all threads, in user and kernel mode.
     pub cpu: Duration,
     /// Resident memory, in bytes.
     pub resident_bytes: u64,

@@ -1,4 +1,4 @@
-//! The users that may log in, and the ACLs that say what they may do.
+//! The users that may authenticate, and the ACLs that say what they may do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ pub struct Access {
     /// The credentials of each user, by user name. No user is without a credential.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub credentials: BTreeMap<String, BTreeMap<ScramMechanism, ScramCredential>>,
-    /// A random number that only the nodes of the cluster know. The answers to logins of unknown users follow from it, so
+    /// A random number that only the nodes of the cluster know. The responses to unknown users follow from it, so
     /// that all brokers give the same ones. `None` until there is a user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) login_secret: Option<u64>,
@@ -31,7 +31,7 @@ impl Access {
         self.credentials.get(user)?.get(&mechanism)
     }
 
-    /// Returns the secret from which the answers to unknown users follow.
+    /// Returns the secret from which the responses to unknown users follow.
     pub fn login_secret(&self) -> [u8; 8] {
         self.login_secret.unwrap_or_default().to_be_bytes()
     }

@@ -5,7 +5,7 @@
 //! replicas are evened out only if that is worth it: two brokers between which replicas can move differ by at least two,
 //! and by more than a tenth.
 //!
-//! **Example**: brokers 1, 2 and 3 have 9 replicas each, and broker 4 joins. Once it was in service for 10 s, a plan moves
+//! **Example**: brokers 1, 2 and 3 have 9 replicas each, and broker 4 joins. Once it was unfenced for 10 s, a plan moves
 //! 6 replicas to it. 5 partitions begin to move, and the last one follows when one of them has ended. After that, the
 //! brokers have 7, 7, 7 and 6 replicas. Nothing moves if a single partition is created later.
 //!
@@ -33,7 +33,7 @@ use crate::partition_state::{PartitionState, has_same_brokers};
 use crate::traffic::ClusterTraffic;
 use text::Reasons;
 
-/// The most changes of one plan. It bounds the time for which planning keeps the active controller busy.
+/// The most changes of one plan. It limits the time for which planning keeps the active controller busy.
 const PLAN_STEPS_MAX: usize = 256;
 /// Time for which no move begins after somebody has cancelled some.
 const PAUSE_MS: u64 = 60 * 60 * 1000;
@@ -49,7 +49,7 @@ const TRAFFIC_STAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Limits that keep the moves from slowing clients down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BalanceLimits {
-    /// The time for which every broker has to be in service before further replicas move, in milliseconds.
+    /// The time for which every broker has to be unfenced before further replicas move, in milliseconds.
     pub settle_ms: u64,
     /// The most partitions that move at the same time. Those that an operator moves count as well.
     pub moves_at_once_max: usize,
@@ -70,7 +70,7 @@ pub struct AutoBalancer {
     waiting: Vec<BalanceMove>,
     /// The partitions that were moving at the last call, whoever has moved them, with their replicas from before.
     moving: BTreeMap<TopicPartition, Vec<BrokerId>>,
-    /// The brokers in service that are not drained, as they were at the last call.
+    /// The unfenced brokers that are not drained, as they were at the last call.
     brokers: BTreeSet<BrokerId>,
     /// The brokers that had a disk which was too full, at the last call.
     too_full: BTreeSet<BrokerId>,
@@ -80,7 +80,7 @@ pub struct AutoBalancer {
     moving_at: Option<TimestampMs>,
     /// When somebody has last cancelled a move.
     cancelled_at: Option<TimestampMs>,
-    /// Since when a broker is in service that has not stated its disks.
+    /// Since when a broker is unfenced that has not stated its disks.
     disks_unknown_since: Option<TimestampMs>,
     obstacle: Option<BalanceObstacle>,
     rest: Option<Rest>,
@@ -262,7 +262,7 @@ impl AutoBalancer {
 
 /// Returns the moves that can't end, because the disk of a new replica is full. They go back to the replicas from before.
 ///
-/// Without this, they would be in the way of all others for ever, also of those that make space on that disk.
+/// Without this, they would be in the way of all others forever, also of those that make space on that disk.
 fn moves_without_space(image: &ClusterImage, disks: &ClusterDisks) -> Vec<BalanceMove> {
     let lacks_space = |state: &PartitionState, broker: BrokerId| {
         // The broker may have several disks. It reports only the replicas on the full one.
@@ -278,9 +278,9 @@ fn moves_without_space(image: &ClusterImage, disks: &ClusterDisks) -> Vec<Balanc
 }
 
 /// Returns whether the cluster can copy replicas without a risk: all partitions have all of their replicas in sync, and
-/// every broker is in service for `settle_ms`. A broker without replicas may be out of service.
+/// every broker is unfenced for `settle_ms`. A broker without replicas may be fenced.
 ///
-/// A replica that is not in sync because its disk is full is no obstacle: moving replicas away from there helps it.
+/// A replica that is not in sync because its disk is full is not an obstacle: moving replicas away from there helps it.
 fn is_healthy(image: &ClusterImage, disks: &ClusterDisks, now: TimestampMs, settle_ms: u64) -> bool {
     let has_settled = |broker: &BrokerState| broker.changed_at.is_none_or(|since| !is_within(settle_ms, since, now));
     let has_full_disk = |broker: &BrokerId| disks.reject_writes(*broker);

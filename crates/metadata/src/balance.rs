@@ -76,7 +76,7 @@ pub struct ReassignmentPlan {
 
 /// Plans how to move all replicas away from the brokers in `leaving`.
 ///
-/// Other replicas stay where they are. Each replica goes to a broker in service that has room on its disks: first of all
+/// Other replicas stay where they are. Each replica goes to an unfenced broker that has room on its disks: first of all
 /// to a rack in which the partition has no other replica, and then to the broker with the fewest replicas.
 ///
 /// A move away from a leaving broker may wait for a new replica that can't catch up, for example because its broker has
@@ -175,7 +175,8 @@ pub(crate) fn plan_balance_within(
     planner.into_moves()
 }
 
-/// Returns the brokers that can take replicas: those in service that are not drained, and have no disk that is too full.
+/// Returns the brokers that can take replicas: the unfenced ones that are not drained, and have no disk that is too
+/// full.
 fn takers(image: &ClusterImage, disks: &ClusterDisks) -> impl Iterator<Item = BrokerId> {
     let online = image.brokers.values().filter(|broker| broker.takes_load()).map(|broker| broker.id);
     online.filter(|broker| !disks.are_too_full(*broker))
@@ -483,7 +484,7 @@ impl<'a> Planner<'a> {
             && self.can_take(to, index)
     }
 
-    /// Returns the brokers that should lead partitions. One with a full disk refuses writes, so it is none of them.
+    /// Returns the brokers that should lead partitions. One with a full disk rejects writes, so it is none of them.
     fn possible_leaders(&self) -> BTreeSet<BrokerId> {
         let online = self.image.brokers.values().filter(|broker| broker.takes_load()).map(|broker| broker.id);
         online.filter(|broker| !self.disks.rejects_writes(*broker)).collect()

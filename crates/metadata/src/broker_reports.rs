@@ -1,5 +1,5 @@
-//! Reports of brokers about themselves, for the active controller. The reports are no part of the metadata: the controller
-//! keeps them in memory.
+//! Reports of brokers about themselves, for the active controller. The reports are not part of the metadata: the
+//! controller keeps them in memory.
 
 use std::collections::BTreeMap;
 

@@ -50,7 +50,7 @@ pub struct Registration {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KnownMetadata {
-    /// The running process uses this metadata. If the controllers have another history, the process has to start anew.
+    /// The running process uses this metadata. If the controllers have another history, the process has to restart.
     InUse(MetadataHistory),
     /// The data dirs remember this metadata from earlier runs. If the controllers have another history, their metadata
     /// was restored from an older copy.
@@ -68,7 +68,7 @@ impl Default for KnownMetadata {
 pub struct IsrMember {
     pub broker: BrokerId,
     /// The broker epoch that the member stated in its fetches. [`BrokerEpoch::NONE`] for the leader itself, and for a
-    /// member of the present ISR that has not fetched yet.
+    /// member of the current ISR that has not fetched yet.
     pub broker_epoch: BrokerEpoch,
 }
 
@@ -77,7 +77,7 @@ pub struct IsrMember {
 pub struct AlterPartition {
     pub partition: TopicPartition,
     pub leader_epoch: LeaderEpoch,
-    /// The partition epoch that the proposal is based on. At any other epoch the proposal is refused (T13).
+    /// The partition epoch that the proposal is based on. At any other epoch the proposal is rejected (T13).
     pub partition_epoch: PartitionEpoch,
     pub new_isr: Vec<IsrMember>,
     /// The leader has recovered from an unclean election. Before it has, no other replica can join its ISR.
@@ -118,7 +118,8 @@ impl PartitionLogEnd {
 pub enum Election {
     /// Elect the first replica, if it is in sync.
     Preferred,
-    /// If nobody leads: elect the replica in service whose log goes furthest. Records that only others have are lost.
+    /// If nobody leads: elect the replica on an unfenced broker whose log goes furthest. Records that only others have
+    /// are lost.
     Unclean,
 }
 
@@ -131,9 +132,9 @@ pub enum ElectionOutcome {
     NotNeeded,
     /// The preferred replica is down or not in sync, or its storage can't be used.
     PreferredNotAvailable,
-    /// No replica is in service, or the logs of those that are can't be opened.
+    /// No replica is on an unfenced broker, or the logs of those that are can't be opened.
     NoReplicaAvailable,
-    /// The brokers in service have to report where their logs end. Then one of them is elected.
+    /// The unfenced brokers have to report where their logs end. Then one of them is elected.
     Awaited,
     UnknownPartition,
 }
@@ -172,7 +173,7 @@ pub enum AdminCommand {
         configs: BTreeMap<String, String>,
         /// The replicas of each partition, the preferred leader first. If this is empty, the controller places them.
         assignments: Vec<Vec<BrokerId>>,
-        /// Only answers what the topic would be, and creates nothing.
+        /// Only returns what the topic would be, and creates nothing.
         validate_only: bool,
     },
     DeleteTopic {
@@ -191,12 +192,12 @@ pub enum AdminCommand {
         list_changes: Vec<ListChange>,
         /// The number of partitions that the topic should have. 0: as many as it has, plus those in `assignments`.
         partitions: u32,
-        /// Refuse the command if the topic has this number of partitions already.
+        /// Reject the command if the topic has this number of partitions already.
         must_grow: bool,
         /// The replicas of each new partition, the preferred leader first. If this is empty, the controller places
         /// them.
         assignments: Vec<Vec<BrokerId>>,
-        /// Only answers what the topic would be, and changes nothing.
+        /// Only returns what the topic would be, and changes nothing.
         validate_only: bool,
     },
     /// Elects leaders of these partitions (KIP-460); of all partitions if the set is empty.
@@ -204,10 +205,10 @@ pub enum AdminCommand {
         election: Election,
         partitions: BTreeSet<TopicPartition>,
     },
-    /// Moves replicas to other brokers (KIP-455). The answer comes at once; each move ends later, when all new replicas
-    /// are in sync. Each partition is accepted or refused by itself.
+    /// Moves replicas to other brokers (KIP-455). The response comes at once; each move ends later, when all new
+    /// replicas are in sync. Each partition is accepted or rejected by itself.
     ReassignPartitions {
-        /// The replicas that each partition should have, the preferred leader first. `None` cancels the present move.
+        /// The replicas that each partition should have, the preferred leader first. `None` cancels the current move.
         partitions: Vec<(TopicPartition, Option<Vec<BrokerId>>)>,
         /// The number of replicas may change (KIP-860).
         allow_replication_factor_change: bool,
@@ -228,7 +229,7 @@ pub enum AdminCommand {
         path: String,
         cordoned: bool,
     },
-    /// Removes a broker that is out of service and has no replicas (see [`crate::ClusterImage::removed_brokers`]).
+    /// Removes a broker that is fenced and has no replicas (see [`crate::ClusterImage::removed_brokers`]).
     UnregisterBroker {
         broker: BrokerId,
     },
@@ -243,7 +244,7 @@ pub enum AdminCommand {
         /// access control ends with the last ACL.
         must_leave_one: bool,
     },
-    /// Changes how users log in. Either all changes apply, or none.
+    /// Changes how users authenticate. Either all changes apply, or none.
     AlterCredentials {
         changes: Vec<CredentialChange>,
     },
@@ -338,7 +339,7 @@ pub enum NodeCommand {
 /// The state on which a move was planned, and the plan's reason for it.
 ///
 /// The move is a compare-and-set: it is rejected if the partition has other replicas by now, or if a broker that would
-/// get a new replica is drained or out of service.
+/// get a new replica is drained or fenced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanBasis {
     pub partition: TopicPartition,
@@ -352,7 +353,7 @@ pub struct PlanBasis {
 pub struct CredentialChange {
     pub user: String,
     pub mechanism: ScramMechanism,
-    /// The new credential. `None` removes the present one.
+    /// The new credential. `None` removes the current one.
     pub credential: Option<ScramCredential>,
 }
 
@@ -361,7 +362,7 @@ pub struct CredentialChange {
 pub struct QuotaChange {
     pub entity: QuotaEntity,
     pub key: QuotaKey,
-    /// The new quota. `None` removes the present one.
+    /// The new quota. `None` removes the current one.
     pub value: Option<QuotaValue>,
 }
 
@@ -371,7 +372,7 @@ pub struct ThrottleChange {
     /// `None` stands for all brokers that have no such throttle of their own.
     pub broker: Option<BrokerId>,
     pub throttle: MoveThrottle,
-    /// The new limit. `None` removes the present one.
+    /// The new limit. `None` removes the current one.
     pub bytes_per_second: Option<u64>,
 }
 
@@ -385,7 +386,7 @@ pub struct ListChange {
     pub add: bool,
 }
 
-/// The answer to a [`Command`].
+/// The response to a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum CommandResponse {

@@ -5,17 +5,17 @@
 //! files. **If data is missing, that proves nothing by itself**: neither that the partition is new, nor that its data
 //! is gone for good (T52).
 //!
-//! A *run* of a broker is the life of one process. Its broker epoch is the number of the run. A run was *in service* if
-//! the broker was unfenced in it.
+//! A *run* of a broker is the life of one process. Its broker epoch is the number of the run. A run counts as
+//! *unfenced* if the broker was unfenced in it.
 //!
-//! **Example** of one partition on broker 1, which was last in service in run 5:
-//! 1. When run 6 starts, the data dir is not mounted. There is an empty folder instead. The copy is
-//!    [`CopyVerdict::Lost`], and the controllers note that it was last in service in run 5. Broker 1 does not lead, and
-//!    fetches the partition anew.
-//! 2. For run 7 the data dir is mounted again. It says that it was last in service in run 5. The copy has
+//! **Example** of one partition on broker 1, which was last unfenced in run 5:
+//! 1. When run 6 starts, the data dir is not mounted. There is an empty directory instead. The copy is
+//!    [`CopyVerdict::Lost`], and the controllers note that it was last unfenced in run 5. Broker 1 does not lead, and
+//!    fetches the partition again.
+//! 2. For run 7 the data dir is mounted again. It says that it was last in use in run 5. The copy has
 //!    [`CopyVerdict::Returned`], with everything that it had.
-//! 3. For run 8 somebody puts a backup from run 3 in its place. The data dir says "run 3", but the broker was last in
-//!    service in run 7. So the copy is lost.
+//! 3. For run 8 somebody puts a backup from run 3 in its place. The data dir says "run 3", but the broker was last
+//!    unfenced in run 7. So the copy is lost.
 
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId};
@@ -25,10 +25,10 @@ use crate::partition_state::PartitionState;
 /// The log of one replica, as a starting broker finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyFound {
-    /// The partition has no folder, or an empty one.
+    /// The partition has no directory, or an empty one.
     Nothing,
     Log {
-        /// The last run of the broker in which this data dir was in service.
+        /// The last run of the broker in which this data dir was in use.
         data_dir_served: BrokerEpoch,
         /// The run in which the log was created. `None` if that is not known, and [`BrokerEpoch::NONE`] if the log was
         /// created before the broker had a broker epoch.
@@ -39,9 +39,9 @@ pub enum CopyFound {
 /// The data dirs of a broker, as it finds them when it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataDirsFound {
-    /// The last run in which the broker was in service, as the controllers know it.
+    /// The last run in which the broker was unfenced, as the controllers know it.
     pub broker_served: BrokerEpoch,
-    /// Every data dir that was in service in that run is still there.
+    /// Every data dir that was in use in that run is still there.
     pub are_complete: bool,
 }
 
@@ -62,7 +62,7 @@ impl DataDirsFound {
         let counts = [&state.isr, &state.elr, &state.last_known_elr].iter().any(|copies| copies.contains(&broker));
         match (state.lost_storage(broker), copy) {
             (Some(lost), CopyFound::Log { data_dir_served, created_in }) => {
-                // A later log was begun anew, in the place of the lost one.
+                // A later log was started from scratch, in the place of the lost one.
                 let is_original = created_in.is_some_and(|run| run <= lost.served_epoch);
                 let returns = lost.served_epoch != BrokerEpoch::NONE && data_dir_served == lost.served_epoch;
                 let may_return = !mutation::is_on(Mutation::LostDiskNeverReturns);
@@ -92,7 +92,7 @@ impl DataDirsFound {
 impl DataDirsFound {
     /// Orders two copies of `broker` in the partition `state` that are in two data dirs. The greater one counts. A copy
     /// that returns ranks highest, because nothing has replaced it yet. Otherwise the copy whose data dir was in
-    /// service later ranks higher.
+    /// use later ranks higher.
     pub fn rank(&self, broker: BrokerId, state: &PartitionState, copy: CopyFound) -> impl Ord + use<> {
         let served = match copy {
             CopyFound::Nothing => None,

@@ -43,7 +43,7 @@ pub struct DataDirSpace {
     /// 0: not known.
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// The broker refuses writes, because too little space is left.
+    /// The broker rejects writes, because too little space is left.
     pub is_full: bool,
 }
 
@@ -52,7 +52,7 @@ impl DataDirSpace {
         self.total_bytes.saturating_sub(self.free_bytes)
     }
 
-    /// Returns whether the broker refuses writes, or more than [`DISK_USE_MAX`] percent are in use.
+    /// Returns whether the broker rejects writes, or more than [`DISK_USE_MAX`] percent are in use.
     pub fn is_too_full(&self) -> bool {
         self.is_full || self.used_bytes() > part_of(self.total_bytes, DISK_USE_MAX)
     }
@@ -88,7 +88,7 @@ pub struct BrokerDisks {
 }
 
 impl BrokerDisks {
-    /// Makes the report from the disks of a broker and the sizes of all of its replicas.
+    /// Creates the report from the disks of a broker and the sizes of all of its replicas.
     pub fn new(data_dirs: Vec<DataDirSpace>, replicas: impl IntoIterator<Item = (TopicPartition, u64)>) -> Self {
         let mut disks = Self { data_dirs, ..Self::default() };
         let large = disks.hundredth();
@@ -122,7 +122,7 @@ impl BrokerDisks {
         self.data_dirs.iter().any(DataDirSpace::is_too_full)
     }
 
-    /// Returns whether the broker refuses writes on one of the disks.
+    /// Returns whether the broker rejects writes on one of the disks.
     pub(crate) fn reject_writes(&self) -> bool {
         self.data_dirs.iter().any(|dir| dir.is_full)
     }
@@ -170,7 +170,7 @@ impl ClusterDisks {
         }
     }
 
-    /// Returns whether the broker is known to refuse writes on one of its disks.
+    /// Returns whether the broker is known to reject writes on one of its disks.
     pub(crate) fn reject_writes(&self, broker: BrokerId) -> bool {
         self.get(broker).is_some_and(BrokerDisks::reject_writes)
     }

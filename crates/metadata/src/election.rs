@@ -1,7 +1,7 @@
 //! Decides who leads a partition, and which replicas could: its leader, ISR and ELR.
 //!
 //! One function, [`decide_leadership`], holds all rules. It runs after every change that can matter: fencing,
-//! unfencing, shutdown, ISR proposals, damage and configuration. So no two of them can follow different rules. The
+//! unfencing, shutdown, ISR proposals, corruption and configuration. So no two of them can follow different rules. The
 //! rules come from KIP-966 (eligible leader replicas, unclean recovery) and KIP-841.
 //!
 //! A *copy* is a replica with every committed record: the members of ISR and ELR. An election is clean if a copy wins
@@ -12,8 +12,8 @@
 //! | what happens | leader | ISR | ELR | why |
 //! |---|---|---|---|---|
 //! | all are in sync | 1 | 1, 2, 3 | | |
-//! | broker 3 dies | 1 | 1, 2 | | The high watermark goes on without 3, so 3 is no copy any more. |
-//! | broker 2 dies | 1 | 1 | 2 | The ISR is too small, so the high watermark stands still (T14): 2 has all below it. |
+//! | broker 3 dies | 1 | 1, 2 | | The high watermark goes on without 3, so 3 is not a copy any more. |
+//! | broker 2 dies | 1 | 1 | 2 | The ISR is too small, so the high watermark is stalled (T14): 2 has all below it. |
 //! | broker 1 dies | none | | 1, 2 | |
 //! | broker 3 is back | none | | 1, 2 | 3 lacks what 1 and 2 have committed without it. |
 //! | broker 2 is back | 2 | 2 | 1 | Nothing is lost, although 2 was not the last to die (T17). |
@@ -38,7 +38,8 @@ pub(crate) struct ElectionRules<'a> {
     pub config: &'a TopicConfig,
 }
 
-/// Replicas that stop or start being copies because of what is on their disks, and not because of who is in service.
+/// Replicas that stop or start being copies because of what is on their disks, and not because of which brokers are
+/// fenced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CopyChanges {
     /// Brokers whose replicas may lack committed records from now on.
@@ -58,7 +59,7 @@ impl CopyChanges {
 /// Decides leader, ISR and ELR of a partition after a change. Returns `None` if the partition stays as it was.
 ///
 /// `old` is the partition before the change. `next` is the same with other fields changed already, such as
-/// `conditions` or `replicas`. `wished_isr` is the ISR that the leader proposes, or else the present one.
+/// `conditions` or `replicas`. `wished_isr` is the ISR that the leader proposes, or else the current one.
 ///
 /// 1. Replicas that can't be in sync leave the ISR ([`Replicas::keep_in_sync`]).
 /// 2. A copy is elected if there is one ([`Replicas::elect_copy`]).
@@ -149,7 +150,7 @@ fn end_log_search(next: &mut PartitionState, config: &TopicConfig) {
 }
 
 /// Returns `next` with a new partition epoch if it differs from `old`, and `None` if it does not (T13: proposals that
-/// were made on an older state are refused by that epoch).
+/// were made on an older state are rejected by that epoch).
 pub(crate) fn with_new_partition_epoch(old: &PartitionState, mut next: PartitionState) -> Option<PartitionState> {
     next.partition_epoch = old.partition_epoch;
     (next != *old).then(|| {
@@ -185,7 +186,7 @@ struct Replicas<'a> {
 }
 
 impl Replicas<'_> {
-    /// Returns whether the broker is in service, is not about to leave it, and can serve the partition's data.
+    /// Returns whether the broker is unfenced, is not about to leave it, and can serve the partition's data.
     fn is_usable(&self, broker: BrokerId) -> bool {
         (self.rules.active)(broker) && !self.next.is_unusable(broker)
     }
@@ -236,13 +237,13 @@ impl Replicas<'_> {
     /// Elects a leader that has every committed record. Returns it with its ISR, or `None` if no such replica can lead
     /// now. The first of these that exists is elected:
     ///
-    /// 1. the present leader, if it is in sync and usable;
+    /// 1. the current leader, if it is in sync and usable;
     /// 2. the first usable member of the ISR (a drained broker is passed over in 1 and 2 if the ISR has another usable
     ///    member);
-    /// 3. the present leader, if it is in sync and only shutting down;
+    /// 3. the current leader, if it is in sync and only shutting down;
     /// 4. the first usable member of the ELR, which becomes the whole ISR;
-    /// 5. the present leader, if it is in sync, although its data is damaged or offline;
-    /// 6. the first active member of the ELR, if the data of all its members is damaged: no better copy can return.
+    /// 5. the current leader, if it is in sync, although its data is corrupt or offline;
+    /// 6. the first active member of the ELR, if the data of all its members is corrupt: no better copy can return.
     fn elect_copy(&self, isr: Vec<BrokerId>) -> Option<(BrokerId, Vec<BrokerId>)> {
         let current = self.old.leader.filter(|b| isr.contains(b));
         let is_drained = |b: BrokerId| (self.rules.drained)(b) && !mutation::is_on(Mutation::DrainedBrokerLeads);
@@ -338,9 +339,9 @@ pub(crate) fn allows_unclean_election(
         }
 }
 
-/// Returns whether recovery had to cut the logs of all replicas that had every committed record and still have their
-/// storage (T43). If at least one of their disks kept what was synced, the log that goes furthest has every committed
-/// record.
+/// Returns whether recovery had to truncate the logs of all replicas that had every committed record and still have
+/// their storage (T43). If at least one of their disks kept what was synced, the log that goes furthest has every
+/// committed record.
 fn only_doubtful_copies_are_left(state: &PartitionState) -> bool {
     let mut left = state.last_known_elr.iter().filter(|b| state.lost_storage(**b).is_none()).peekable();
     left.peek().is_some() && left.all(|b| state.condition(*b).doubtful)
@@ -368,7 +369,7 @@ fn every_log_is_gone(state: &PartitionState) -> bool {
 ///    and 2.
 /// 3. All three come back. Brokers 1 and 2 may have lost records that were never synced, so each leaves the ELR when it
 ///    registers, and is in the last known ELR. No replica certainly has every committed record now.
-/// 4. The election waits until brokers 1 and 2 are in service, and each broker in service has reported its log end:
+/// 4. The election waits until brokers 1 and 2 are unfenced, and each unfenced broker has reported its log end:
 ///    broker 1 has (epoch 0, offset 500), broker 2 (1, 100) and broker 3 (0, 20).
 /// 5. Broker 2 is elected, because the epoch counts before the offset: its epoch 1 began with everything that was
 ///    committed in epoch 0. By offset alone broker 1 would win, and replace what was written in epoch 1.
@@ -404,16 +405,16 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
 
 /// Returns the replicas that an unclean election may choose from.
 ///
-/// A damaged replica is one only if no undamaged one is available, and if none can come back, unless an operator asks
+/// A corrupt replica is one only if no intact one is available, and if none can come back, unless an operator asks
 /// for the election. Without it the partition would stay offline, although its other records can be read. But it may
 /// also be unable to lead at all, because its disk has failed.
 ///
 /// Example: the policy is `proactive`, the disk of broker 1 has failed, and broker 2 leads. Broker 2 restarts. Broker 1
-/// is not elected meanwhile, because broker 2 has an undamaged log, and returns in seconds.
+/// is not elected meanwhile, because broker 2 has an intact log, and returns in seconds.
 ///
-/// A damaged replica whose log can't even be opened can't say where it ends. With the policy `proactive`, or if an
+/// A corrupt replica whose log can't even be opened can't say where it ends. With the policy `proactive`, or if an
 /// operator asks for the election, it is not waited for, as with a broker that is away. Example: an operator asks for
-/// the election while the disk of broker 2 can't be read, and a segment of broker 3 is damaged. Broker 3 is elected as
+/// the election while the disk of broker 2 can't be read, and a segment of broker 3 is corrupt. Broker 3 is elected as
 /// soon as it has reported the end of its log.
 ///
 /// With the policy `none` only replicas that once had every committed record are candidates, unless every log is gone.
@@ -445,7 +446,7 @@ fn unclean_candidates(
     candidates
 }
 
-/// Orders log ends by leader epoch, then by offset. `newest` is the partition's present leader epoch.
+/// Orders log ends by leader epoch, then by offset. `newest` is the partition's current leader epoch.
 ///
 /// The leader epoch of a batch is outside its CRC, so a flipped bit in it goes unnoticed. An epoch that is later than
 /// `newest` never existed, and ranks lowest.

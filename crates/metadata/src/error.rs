@@ -135,7 +135,7 @@ impl CommandError {
         match self {
             Self::ClusterExists { .. } | Self::OutdatedPlan { .. } => ErrorCode::Conflict,
             Self::NoCluster => ErrorCode::ControllerNotAvailable,
-            // A broker of any build ends if its registration is refused with this code.
+            // A broker of any build ends if its registration is rejected with this code.
             Self::WrongCluster { .. }
             | Self::BrokerTooOld { .. }
             | Self::UpgradeNeeded { .. }

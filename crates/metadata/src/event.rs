@@ -29,13 +29,13 @@ pub struct Event {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum EventKind {
-    /// A broker is in service. `away_ms`: the time for which it was not. `None`: the broker is new, or the time is not
+    /// A broker is unfenced. `away_ms`: the time for which it was not. `None`: the broker is new, or the time is not
     /// known.
     BrokerUnfenced {
         broker: BrokerId,
         away_ms: Option<u64>,
     },
-    /// A broker is out of service. `unheard_ms`: as in [`FenceReason`].
+    /// A broker is fenced. `unheard_ms`: as in [`FenceReason`].
     BrokerFenced {
         broker: BrokerId,
         cause: FenceCause,
@@ -107,7 +107,7 @@ pub enum EventKind {
     Other,
 }
 
-/// The reason for which the controllers take a broker out of service.
+/// The reason for which the controllers fence a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceReason {
     pub cause: FenceCause,
@@ -116,15 +116,15 @@ pub struct FenceReason {
     pub unheard_ms: Option<u64>,
 }
 
-/// The cause for which a broker is out of service.
+/// The cause for which a broker is fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FenceCause {
-    /// The broker shut down in good order.
+    /// The broker shut down cleanly.
     Stopped,
     /// The broker's connection was closed, and it did not connect again. Its process has probably ended.
     ConnectionClosed,
-    /// The broker sent nothing for the session timeout. The process, the machine or the network stands still.
+    /// The broker sent nothing for the session timeout. The process, the machine or the network is stalled.
     Silent,
     /// A new process of the broker has registered.
     Restarted,
@@ -136,7 +136,7 @@ pub enum FenceCause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeaderCause {
-    /// The old leader is out of service, or shuts down.
+    /// The old leader is fenced, or shuts down.
     LeaderGone,
     /// The first replica leads again.
     Preferred,
@@ -156,7 +156,7 @@ pub enum LeaderCause {
 pub enum IsrCause {
     /// The leader reported that the replica did not keep up.
     Slow,
-    /// The broker is out of service.
+    /// The broker is fenced.
     BrokerGone,
     /// The broker can't use its copy.
     Unusable,
@@ -199,13 +199,13 @@ impl EventPartitions {
     }
 
     /// Returns whether partitions of the topic are among these. If there are too many topics to name them all, the
-    /// answer is true for every topic.
+    /// response is true for every topic.
     pub fn may_concern(&self, topic: &TopicName) -> bool {
         let names_all = self.first.len() < Self::NAMED_MAX || self.first.len() == self.count as usize;
         !names_all || self.first.iter().any(|(named, _)| named == topic)
     }
 
-    /// Returns whether the partition may be among these. The answer is exact while all of them are named.
+    /// Returns whether the partition may be among these. The response is exact while all of them are named.
     fn may_include(&self, topic: &TopicName, partition: PartitionId) -> bool {
         if self.first.len() == self.count as usize {
             self.first.iter().any(|(named, id)| named == topic && *id == partition)

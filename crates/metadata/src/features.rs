@@ -1,6 +1,6 @@
 //! The feature level of the cluster (KIP-584): when it is raised, and which nodes it keeps out.
 //!
-//! No command raises the level. The first decision that needs a higher level raises it, or is refused.
+//! No command raises the level. The first decision that needs a higher level raises it, or is rejected.
 //!
 //! **Example.** Assume that a release adds a record of level 2. Brokers 1 and 2 run it, and broker 3 supports level 1.
 //! 1. An operator sends a command that needs the new record. The command is rejected, and the error names broker 3.

@@ -56,7 +56,7 @@ pub struct BrokerState {
     #[serde(default, skip_serializing_if = "is_false")]
     pub drained: bool,
     /// The last broker epoch in which the broker was unfenced; [`BrokerEpoch::NONE`] if it never was. By this number a
-    /// starting broker tells whether its disks are those of its last run in service (see [`crate::DataDirsFound`]).
+    /// starting broker tells whether its disks are those of its last unfenced run (see [`crate::DataDirsFound`]).
     pub served_epoch: BrokerEpoch,
     /// The identity of the lock on the broker's data dir, where it proves something (see
     /// [`Registration::data_dir_lock`]).
@@ -73,13 +73,13 @@ pub struct BrokerState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerStatus {
     Online,
-    /// The broker has registered, and has not been in service in this run yet.
+    /// The broker has registered, and has not been unfenced in this run yet.
     Starting,
     /// The broker's leadership is moving away.
     ShuttingDown,
     /// The broker has shut down in order.
     Stopped,
-    /// The broker was in service in this run, and the controllers do not hear from it any more.
+    /// The broker was unfenced in this run, and the controllers do not hear from it any more.
     Unreachable,
 }
 
@@ -159,7 +159,7 @@ impl TopicState {
         (0..).zip(&self.partitions).map(|(i, state)| (TopicPartition::new(self.id, PartitionId::new(i)), state))
     }
 
-    /// Returns the number of replicas that new partitions get: that of the first partition, after its present move.
+    /// Returns the number of replicas that new partitions get: that of the first partition, after its current move.
     pub fn replication_factor(&self) -> usize {
         self.partitions.first().map_or(0, |p| p.target_replicas().len())
     }
@@ -189,9 +189,9 @@ pub struct ClusterImage {
     /// The topics that were deleted last, each with the version before its deletion. If a topic is neither here nor
     /// among `topics`, nothing is known of it, and nobody may delete its records (T52).
     pub deleted_topics: Arc<BTreeMap<MetadataVersion, TopicId>>,
-    /// The users and ACLs. A change makes a new `Arc`, so that two images can be compared quickly.
+    /// The users and ACLs. A change creates a new `Arc`, so that two images can be compared quickly.
     pub access: Arc<Access>,
-    /// The quotas of clients. A change makes a new `Arc`, as for `access`.
+    /// The quotas of clients. A change creates a new `Arc`, as for `access`.
     pub quotas: Arc<ClientQuotas>,
     /// The limits that operators have set for the rate of moves.
     pub throttles: MoveThrottles,
@@ -280,7 +280,7 @@ impl ClusterImage {
         self.brokers.get(&broker).is_some_and(BrokerState::is_active)
     }
 
-    /// Returns whether the broker is in service and not drained (see [`BrokerState::takes_load`]).
+    /// Returns whether the broker is unfenced and not drained (see [`BrokerState::takes_load`]).
     pub fn takes_load(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(BrokerState::takes_load)
     }

@@ -1,6 +1,6 @@
 //! The metadata of the cluster, and every decision about it.
 //!
-//! A [`Command`] asks for a change. [`decide`] turns it into [`Record`]s and a response, given the present
+//! A [`Command`] asks for a change. [`decide`] turns it into [`Record`]s and a response, given the current
 //! [`ClusterImage`]. Replaying the records on the image makes the change. Controllers commit the records through Raft,
 //! and brokers receive them as a stream. All of them replay with the same code, so two nodes at the same version have
 //! the same image. Numbers such as T43 refer to `docs/internals/traps.md`.
@@ -18,8 +18,8 @@
 //! - An unclean election needs one of three reasons. The topic's policy allows it; or an operator has asked for it
 //!   since the partition lost its leader; or no better replica can return, because all that had the committed records
 //!   are in doubt or have lost their storage.
-//! - A replica in doubt (recovery had to cut its log, T43) leads only after an unclean election, or after it has joined
-//!   the ISR again.
+//! - A replica in doubt (recovery had to truncate its log, T43) leads only after an unclean election, or after it has
+//!   joined the ISR again.
 //! - Replicas that a move replaces leave only once all new ones are in sync (KIP-455, T23).
 //! - A topic is deleted only by a record. If a topic is missing from an image that does not name it as deleted, nothing
 //!   is known of it.

@@ -17,7 +17,7 @@ use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 
 use crate::partition_state::{PartitionState, UncleanReport};
 
-/// How far a broker's log of a partition goes.
+/// The extent of a broker's log of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogExtent {
     /// The latest leader epoch in the log; [`LeaderEpoch::NONE`] if it has none, or can't be opened.

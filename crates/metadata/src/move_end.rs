@@ -37,14 +37,14 @@ impl PartitionState {
 
 impl ClusterImage {
     /// Returns the replicas that the current move of a partition needs, and that can't join the ISR: their brokers are
-    /// out of service, or can't use their logs. Empty if the move ends once the other replicas have caught up.
+    /// fenced, or can't use their logs. Empty if the move ends once the other replicas have caught up.
     pub fn move_blockers(&self, topic: &TopicState, state: &PartitionState) -> Vec<BrokerId> {
         let can_join = |broker| self.can_be_in_sync(state, broker);
         let min_insync_replicas = topic.config().min_insync_replicas as usize;
         state.move_waits_for(min_insync_replicas, can_join)
     }
 
-    /// Returns whether the broker is in service, and can use its log of the partition.
+    /// Returns whether the broker is unfenced, and can use its log of the partition.
     pub(crate) fn can_be_in_sync(&self, state: &PartitionState, broker: BrokerId) -> bool {
         self.is_active(broker) && !state.is_unusable(broker)
     }

@@ -11,7 +11,7 @@ use crate::replica_condition::{Availability, LostStorage, ReplicaCondition, Repl
 pub struct PartitionState {
     /// The brokers that store the partition, the preferred leader first.
     pub replicas: Vec<BrokerId>,
-    /// Replicas that the present move has brought, and that a cancel takes away again. They are among `replicas`, and
+    /// Replicas that the current move has brought, and that a cancel takes away again. They are among `replicas`, and
     /// stay here until the move ends, also once they are in the ISR. Empty unless replicas are being moved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adding: Vec<BrokerId>,
@@ -24,7 +24,7 @@ pub struct PartitionState {
     pub move_reason: MoveReason,
     pub isr: Vec<BrokerId>,
     /// Eligible leader replicas (KIP-966): outside the ISR, but with every committed record. They exist only while the
-    /// ISR is below `min.insync.replicas`, because the high watermark stands still then.
+    /// ISR is below `min.insync.replicas`, because the high watermark is stalled then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elr: Vec<BrokerId>,
     /// Replicas that were in the ISR or ELR since the ISR fell below `min.insync.replicas`, and may have lost records
@@ -56,7 +56,7 @@ pub struct PartitionState {
     /// When the leader or the ISR last changed, by the clock of the active controller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_at: Option<TimestampMs>,
-    /// When the present move of replicas began, or the last one ended, by the clock of the active controller.
+    /// When the current move of replicas began, or the last one ended, by the clock of the active controller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_at: Option<TimestampMs>,
 }
@@ -67,7 +67,7 @@ pub(crate) fn has_same_brokers(one: &[BrokerId], other: &[BrokerId]) -> bool {
 }
 
 impl PartitionState {
-    /// Makes a new partition, led by the first member of `isr`.
+    /// Creates a new partition, led by the first member of `isr`.
     pub fn new(replicas: Vec<BrokerId>, isr: Vec<BrokerId>) -> Self {
         Self {
             replicas,
@@ -102,7 +102,7 @@ impl PartitionState {
         self.replicas.iter().copied().filter(|b| !self.removing.contains(b)).collect()
     }
 
-    /// Returns the replicas from before the present move. A cancel goes back to them. Their order may have changed.
+    /// Returns the replicas from before the current move. A cancel goes back to them. Their order may have changed.
     pub fn original_replicas(&self) -> Vec<BrokerId> {
         self.replicas.iter().copied().filter(|b| !self.adding.contains(b)).collect()
     }

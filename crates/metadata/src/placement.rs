@@ -20,16 +20,16 @@ pub enum DiskFill {
     HasRoom,
     /// More than [`DISK_USE_MAX`](crate::DISK_USE_MAX) percent of a disk are in use.
     NearlyFull,
-    /// The broker refuses writes.
+    /// The broker rejects writes.
     Full,
 }
 
-/// A broker that can take replicas, with its present load.
+/// A broker that can take replicas, with its current load.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementBroker {
     pub id: BrokerId,
     pub rack: Option<String>,
-    /// The broker is in service, so that its replicas are in sync from the start. Other brokers get replicas only if
+    /// The broker is unfenced, so that its replicas are in sync from the start. Other brokers get replicas only if
     /// there are too few active ones.
     pub active: bool,
     pub fill: DiskFill,
@@ -94,7 +94,7 @@ pub fn place(
     placed
 }
 
-/// Makes a follower with nearly full disks the leader, if it leads fewer partitions than the chosen leader. `chosen`
+/// Creates a follower with nearly full disks the leader, if it leads fewer partitions than the chosen leader. `chosen`
 /// are positions in `load`, the leader first.
 ///
 /// **Example**: the disks of brokers 2 and 3 are 86 % full, and each partition has replicas on brokers 1, 2 and 3. A

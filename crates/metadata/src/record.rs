@@ -19,7 +19,7 @@ use crate::image::{
 use crate::partition_state::PartitionState;
 
 /// The number of deleted topics that an image remembers. If more topics are deleted while a broker is away, it keeps
-/// the folders of the oldest ones.
+/// the directories of the oldest ones.
 const DELETED_TOPICS_MAX: usize = 10_000;
 
 /// One change of the image. Each record states new values and not differences, so replaying needs no rules. Unknown
@@ -37,7 +37,7 @@ pub enum Record {
     BrokerRegistered {
         broker: BrokerState,
     },
-    /// A registered broker is in service or not, or is shutting down. Its broker epoch stays.
+    /// A registered broker is unfenced or fenced, or is shutting down. Its broker epoch stays.
     BrokerChanged {
         broker: BrokerId,
         broker_epoch: BrokerEpoch,

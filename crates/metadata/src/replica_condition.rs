@@ -61,7 +61,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// The loss of a replica's log: it is not on the disks that the broker has now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostStorage {
-    /// The last broker epoch in which the copy was in service. If a data dir says the same of itself, it still has the
+    /// The last broker epoch in which the copy was in use. If a data dir says the same of itself, it still has the
     /// copy, and brings it back. [`BrokerEpoch::NONE`]: the copy was removed from a disk that is there, and can't come
     /// back.
     pub served_epoch: BrokerEpoch,

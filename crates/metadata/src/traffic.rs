@@ -23,7 +23,7 @@ pub struct BrokerTraffic {
 }
 
 impl BrokerTraffic {
-    /// Makes the report from the traffic of all partitions that the broker leads.
+    /// Creates the report from the traffic of all partitions that the broker leads.
     pub fn new(led_partitions: impl IntoIterator<Item = (TopicPartition, u64)>) -> Self {
         let led_partitions: Vec<(TopicPartition, u64)> = led_partitions.into_iter().collect();
         let total = led_partitions.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));

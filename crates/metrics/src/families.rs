@@ -6,7 +6,7 @@
 pub enum Kind {
     /// A number that only grows, from the start of the process.
     Counter,
-    /// The present value of something.
+    /// The current value of something.
     Gauge,
     /// Durations, counted in buckets.
     Histogram,

@@ -47,7 +47,7 @@ impl Histogram {
         self.sum_micros.get() as f64 / 1e6
     }
 
-    /// Returns each bucket's upper bound in seconds and the number of values up to that bound. The last number
+    /// Returns each bucket's upper bound in seconds and the number of values up to that limit. The last number
     /// is the total.
     pub(crate) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         let bounds = BOUNDS_MICROS.iter().map(|micros| *micros as f64 / 1e6).chain([f64::INFINITY]);

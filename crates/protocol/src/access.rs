@@ -1,7 +1,7 @@
 //! Conversion of ACLs, filters, credentials and the entities of quotas.
 //!
 //! The enums have the same numbers in both forms, which are those of Kafka's protocol. Only 0 is different: it stands
-//! for "not said", which means every value in a filter, and is refused in an ACL.
+//! for "not said", which means every value in a filter, and is rejected in an ACL.
 
 use std::fmt;
 
@@ -111,8 +111,8 @@ pub fn scram_mechanism(number: i32) -> Result<ScramMechanism, RequestError> {
     decode(number, ScramMechanism::from_code)
 }
 
-/// Decodes a credential for `mechanism`. Fails if no client could log in with it, or if its number of iterations is not
-/// allowed.
+/// Decodes a credential for `mechanism`. Fails if no client could authenticate with it, or if its number of iterations
+/// is not allowed.
 pub fn scram_credential(
     mechanism: ScramMechanism,
     credential: v1::ScramCredential,

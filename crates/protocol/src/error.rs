@@ -20,12 +20,12 @@ struct RpcStatus {
 }
 
 const ERROR_TYPE: &str = "type.googleapis.com/highwater.v1.Error";
-/// The longest error message in bytes; longer ones are cut. A status is sent in HTTP headers, which contain the
+/// The longest error message in bytes; longer ones are truncated. A status is sent in HTTP headers, which contain the
 /// message three times, and many clients accept no more than 8 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 1_500;
 
 impl v1::Error {
-    /// Makes an error. Its code decides whether it is retriable and whether the outcome is unknown.
+    /// Creates an error. Its code decides whether it is retriable and whether the outcome is unknown.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code: code.number(),
@@ -131,7 +131,7 @@ pub fn error_from_status(status: &Status) -> v1::Error {
     // The message of a status that was made on this side is only "transport error". Its source says what has happened.
     let mut message = std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost_cause);
     if status.code() == Code::Unimplemented && message.is_empty() {
-        // The gRPC library answers so for services and methods that a node does not have.
+        // The gRPC library responds in this way for services and methods that a node does not have.
         "the node that was asked does not know this request; it may run an earlier version".clone_into(&mut message);
     }
     v1::Error::new(code, message)

@@ -44,7 +44,7 @@ impl<T: Message + Default> Inbound<T> {
         Self::new(body, message_bytes_max, true)
     }
 
-    /// Reads the responses of a server. Fails if the server answered with an error status instead of a stream.
+    /// Reads the responses of a server. Fails if the server responded with an error status instead of a stream.
     pub fn of_response(response: http::Response<Body>, message_bytes_max: usize) -> Result<Self, Status> {
         if response.status() != http::StatusCode::OK {
             return Err(Status::unavailable(format!("the peer responds with HTTP status {}", response.status())));

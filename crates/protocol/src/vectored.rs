@@ -49,7 +49,7 @@ impl AsRef<[u8]> for LastPiece {
 }
 
 impl VectoredMessage {
-    /// Makes an empty message, to which fields can be added.
+    /// Creates an empty message, to which fields can be added.
     pub fn new() -> Self {
         Self::default()
     }
@@ -138,7 +138,7 @@ fn put_key(out: &mut BytesMut, tag: u32) {
     prost::encoding::encode_key(tag, prost::encoding::WireType::LengthDelimited, out);
 }
 
-/// Makes a gRPC response with the messages of `stream`. An error ends the response, with its status.
+/// Creates a gRPC response with the messages of `stream`. An error ends the response, with its status.
 pub fn response(stream: impl Stream<Item = Result<VectoredMessage, Status>> + Send + 'static) -> http::Response<Body> {
     let body = VectoredBody { stream: Box::pin(stream), frames: VecDeque::new(), state: BodyState::Open };
     let mut response = http::Response::new(Body::new(body));

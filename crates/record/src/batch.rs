@@ -77,7 +77,7 @@ pub fn split(bytes: Bytes) -> Result<Vec<Batch>, BatchError> {
     split_with(bytes, false)
 }
 
-/// Like [`split`], but leaves out an incomplete batch at the end. Kafka's answers to fetch requests can end
+/// Like [`split`], but leaves out an incomplete batch at the end. Kafka's responses to fetch requests can end
 /// with one.
 pub fn split_prefix(bytes: Bytes) -> Result<Vec<Batch>, BatchError> {
     split_with(bytes, true)

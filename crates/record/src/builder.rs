@@ -28,7 +28,7 @@ pub struct BatchBuilder {
 const BATCH_LEN_MAX: usize = i32::MAX as usize;
 
 impl BatchBuilder {
-    /// Makes an empty builder. `level` is the compression level: 0 to 9 for gzip, up to 19 for zstd, also
+    /// Creates an empty builder. `level` is the compression level: 0 to 9 for gzip, up to 19 for zstd, also
     /// negative. A level outside of the codec's range becomes the nearest one in it. The other codecs have no
     /// levels. `None` stands for the codec's default.
     pub fn new(compression: Compression, level: Option<i32>) -> Self {

@@ -14,7 +14,7 @@ pub(crate) struct CheckedRecords {
     count: u32,
     max_timestamp: Option<TimestampMs>,
     /// The records that break a rule of the topic. They are reported only after all records were checked,
-    /// because a damaged record further on is the more important error.
+    /// because a corrupt record further on is the more important error.
     rejected: RejectedRecords,
 }
 

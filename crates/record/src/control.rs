@@ -20,7 +20,7 @@ pub enum TransactionResult {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct EndTransactionMarker {
     pub result: TransactionResult,
-    /// The leader epoch of the coordinator's partition. Partition leaders refuse markers of an older
+    /// The leader epoch of the coordinator's partition. Partition leaders reject markers of an older
     /// coordinator.
     pub coordinator_epoch: i32,
 }

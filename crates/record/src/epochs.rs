@@ -25,7 +25,7 @@ pub struct EpochHistory {
 }
 
 /// A leader epoch does not continue the history. Either the log was not truncated first, or the stored history
-/// is damaged.
+/// is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "leader epoch {epoch} from offset {start} can't follow leader epoch {last_epoch} from offset {last_start}: both \
@@ -142,7 +142,7 @@ impl EpochHistory {
         changed
     }
 
-    /// Removes all epochs, because the log starts anew (T5).
+    /// Removes all epochs, because the log starts over (T5).
     pub fn clear(&mut self) {
         self.entries.clear();
     }

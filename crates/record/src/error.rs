@@ -4,7 +4,7 @@ use highwater_types::{ErrorCode, TimestampMs};
 
 use crate::Compression;
 
-/// The reason why a record batch was refused. `at` is the position in the input at which that batch starts, in
+/// The reason why a record batch was rejected. `at` is the position in the input at which that batch starts, in
 /// bytes. The batches before it are valid. Nothing of the input was accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
@@ -46,22 +46,22 @@ pub enum BatchError {
     Compress { codec: Compression, reason: String },
 }
 
-/// The records for which a valid batch was refused, because they break a rule of the topic (KIP-467). The batch
+/// The records for which a valid batch was rejected, because they break a rule of the topic (KIP-467). The batch
 /// would be accepted without them. There is at least one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RejectedRecords {
-    /// The indexes of the first refused records, with the reason for each.
+    /// The indexes of the first rejected records, with the reason for each.
     pub named: Vec<(u32, RecordProblem)>,
-    /// The number of refused records that are not in `named`.
+    /// The number of rejected records that are not in `named`.
     pub more: u32,
 }
 
 impl RejectedRecords {
-    /// The most records that are named. Otherwise the answer to a batch of many small records could be larger
+    /// The most records that are named. Otherwise the response to a batch of many small records could be larger
     /// than the batch.
     pub const NAMED_MAX: usize = 1_000;
 
-    /// Returns whether a record was refused because of its timestamp.
+    /// Returns whether a record was rejected because of its timestamp.
     pub fn are_of_time(&self) -> bool {
         self.named.iter().any(|(_, problem)| problem.is_about_timestamp())
     }
@@ -88,7 +88,7 @@ impl std::fmt::Display for RejectedRecords {
     }
 }
 
-/// The reason why a record was refused.
+/// The reason why a record was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordProblem {
     #[error("its bytes end too early")]
@@ -117,12 +117,12 @@ pub enum RecordProblem {
 }
 
 impl RecordProblem {
-    /// Returns whether the record was refused because of its timestamp.
+    /// Returns whether the record was rejected because of its timestamp.
     pub const fn is_about_timestamp(self) -> bool {
         matches!(self, Self::Timestamp | Self::TimestampNotAllowed { .. })
     }
 
-    /// Returns whether the record is well formed, and was refused only because it breaks a rule of the topic.
+    /// Returns whether the record is well formed, and was rejected only because it breaks a rule of the topic.
     pub(crate) const fn breaks_topic_rule(self) -> bool {
         self.is_about_timestamp() || matches!(self, Self::NoKey)
     }

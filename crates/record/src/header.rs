@@ -205,7 +205,7 @@ impl BatchHeader {
 }
 
 /// Returns the length in bytes of the batch at the start of `bytes`. Checks only magic number and length. A
-/// damaged batch is thereby reported as damaged by its CRC check, and not as a batch with whichever strange
+/// corrupt batch is thereby reported as corrupt by its CRC check, and not as a batch with whichever strange
 /// field was hit.
 pub(crate) fn total_len(bytes: &[u8]) -> Result<usize, BatchError> {
     if bytes.len() <= at::MAGIC {

@@ -182,7 +182,7 @@ impl Iterator for Records {
         }
     }
 
-    /// The count in the header is only an upper limit, as the batch may be damaged. So no collection reserves
+    /// The count in the header is only an upper limit, as the batch may be corrupt. So no collection reserves
     /// memory for it.
     fn size_hint(&self) -> (usize, Option<usize>) {
         (0, Some(self.left as usize))

@@ -35,7 +35,7 @@ pub(crate) struct SlidingCheck {
 
 /// What the window has at a position.
 enum NextRecord {
-    /// A complete record, or bytes that are no valid record however they go on.
+    /// A complete record, or bytes that are not a valid record however they go on.
     Whole,
     /// The beginning of a record that fits into the window.
     Cut,

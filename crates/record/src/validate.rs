@@ -360,7 +360,7 @@ mod tests {
             }
         }
 
-        /// The bodies of the batches are damaged. Both ways must report an error, though not always the same
+        /// The bodies of the batches are corrupt. Both ways must report an error, though not always the same
         /// one first.
         #[test]
         fn validation_in_steps_rejects_the_same_batches_as_in_one_go(

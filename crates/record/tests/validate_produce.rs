@@ -218,13 +218,13 @@ fn all_records_that_break_a_rule_are_listed_if_the_batch_is_otherwise_valid() {
         assert!(error.to_string().contains("record 3: it has no key"), "{error}");
         assert!(error.to_string().ends_with("; and 4 more records that are not allowed"), "{error}");
         assert!(validate_produce(bad, &LIMITS).is_ok(), "where none is needed");
-        // A damaged batch is refused as a whole, not for some of its records.
+        // A corrupt batch is rejected as a whole, not for some of its records.
         let short = patched(made(Compression::None, &|n| n == 0, 2).to_vec(), 57, &3i32.to_be_bytes());
         let short = patched(short, 23, &2i32.to_be_bytes());
         let error = validate_produce(short.into(), &limits).unwrap_err();
         assert_eq!(error.code(), ErrorCode::CorruptBatch, "{error}");
     }
-    // The number of refused records that are named is limited, so that the answer is not larger than the batch.
+    // The number of rejected records that are named is limited, so that the response is not larger than the batch.
     let error = validate_produce(made(Compression::Zstd, &|_| true, 3_000), &limits).unwrap_err();
     let BatchError::Rejected { records, .. } = &error else { panic!("{error:?}") };
     assert_eq!((records.named.len(), records.more), (1_000, 2_000));

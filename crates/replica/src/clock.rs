@@ -1,4 +1,4 @@
-//! The two clocks of a broker: elapsed time for time limits, and wall-clock time for the timestamps of records.
+//! The two clocks of a broker: elapsed time for timeouts, and wall-clock time for the timestamps of records.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl Clock {
         self.time_range().0
     }
 
-    /// Returns this broker's time and the cluster's, the earlier one first. A producer's timestamp is refused only if
+    /// Returns this broker's time and the cluster's, the earlier one first. A producer's timestamp is rejected only if
     /// it is wrong by both.
     pub(crate) fn time_range(&self) -> (TimestampMs, TimestampMs) {
         let own = self.wall.now_ms();

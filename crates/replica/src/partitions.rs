@@ -4,8 +4,8 @@
 //! - A partition is identified by its topic id, never by the topic's name (T21).
 //! - Metadata images are applied one after the other. Roles change before new logs are opened, so that a failover does
 //!   not wait for a disk.
-//! - A folder is deleted only if the metadata names its topic as deleted, or another broker leads the partition and has
-//!   its records (`moved.rs`). All other folders stay (`unknown.rs`; T43, T52).
+//! - A directory is deleted only if the metadata names its topic as deleted, or another broker leads the partition and
+//!   has its records (`moved.rs`). All other directories stay (`unknown.rs`; T43, T52).
 
 mod closing;
 mod copies;
@@ -56,7 +56,7 @@ use moved::Disposal;
 use recovery_report::log_recovery_report;
 use unknown::KeptLog;
 
-/// Interval at which a stopping broker checks if producers still wait for an answer.
+/// Interval at which a stopping broker checks if producers still wait for a response.
 const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
 
 /// Number of partitions that a task works on before it lets other tasks run.
@@ -84,9 +84,9 @@ pub struct Partitions {
     to_reopen: Mutex<BTreeSet<TopicPartition>>,
     /// Partitions whose missing files were restored, and which need their role (leader or follower) again.
     awaiting_assignment: Mutex<BTreeSet<TopicPartition>>,
-    /// Work on the folders of partitions, such as deletions. It ends before the logs are closed.
+    /// Work on the directories of partitions, such as deletions. It ends before the logs are closed.
     directory_work: TaskTracker,
-    /// Partitions that were moved away, and whose folders are not deleted yet.
+    /// Partitions that were moved away, and whose directories are not deleted yet.
     being_deleted: Arc<Mutex<BTreeSet<TopicPartition>>>,
     /// Outdated logs that were renamed, and are deleted later.
     replaced: Arc<Mutex<Vec<moved::ReplacedLog>>>,
@@ -397,8 +397,8 @@ impl Partitions {
         self.change_map(|map| map.extend(opened.into_iter().map(|(partition, _)| (partition.tp(), partition))));
     }
 
-    /// Ends the partitions in `gone`. Deletes the folders of deleted topics and of partitions that were moved away, and
-    /// keeps all others.
+    /// Ends the partitions in `gone`. Deletes the directories of deleted topics and of partitions that were moved away,
+    /// and keeps all others.
     fn drop_partitions(&self, gone: &[TopicPartition], before: &ClusterImage, image: &ClusterImage) {
         if gone.is_empty() {
             return;
@@ -419,11 +419,11 @@ impl Partitions {
             let tp = partition.tp();
             partition.retire(true);
             if self.is_being_deleted(tp) {
-                // The only folder is that of an earlier copy, whose log may still be open. Its deletion goes on.
+                // The only directory is that of an earlier copy, whose log may still be open. Its deletion goes on.
                 continue;
             }
             self.directory_work.spawn(async move {
-                // The log may be moving to another data dir, and then its folder is there.
+                // The log may be moving to another data dir, and then its directory is there.
                 let _files = partition.lock_files().await;
                 match partition.dir().delete_partition(tp).await {
                     Ok(()) => tracing::info!(

@@ -25,7 +25,7 @@ use crate::partitions::LastRun;
 use crate::replicas::{ReplicaEvents, Replicas};
 use crate::throttles::ProducerLoad;
 
-/// The time limit for anything that a test waits for.
+/// The timeout for anything that a test waits for.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The id of the broker under test.
@@ -202,7 +202,8 @@ impl TestReplicas {
         assert_eq!(acknowledged.diverging, None);
     }
 
-    /// Appends `batch` as a producer does, without validating it. The future resolves when the producer is answered.
+    /// Appends `batch` as a producer does, without validating it. The future resolves when the producer gets its
+    /// response.
     pub fn append(
         &self,
         tp: TopicPartition,
@@ -267,7 +268,7 @@ pub fn partition_of(topic: TopicId, partition: u32) -> TopicPartition {
     TopicPartition::new(topic, PartitionId::new(partition))
 }
 
-/// Makes a batch with these values.
+/// Creates a batch with these values.
 pub fn batch(values: &[&str]) -> Bytes {
     batch_at(values, 1_000)
 }
@@ -280,7 +281,7 @@ pub fn batch_at(values: &[&str], timestamp: i64) -> Bytes {
     builder.build().unwrap()
 }
 
-/// Makes a batch of the producer with this id and epoch.
+/// Creates a batch of the producer with this id and epoch.
 pub fn producer_batch(producer: (i64, i16), sequence: i32, values: &[&str], in_transaction: bool) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.set_producer(ProducerId::new(producer.0), ProducerEpoch::new(producer.1), Sequence::new(sequence));

@@ -1,8 +1,8 @@
-//! Errors with which a leader refuses a follower's fetch.
+//! Errors with which a leader rejects a follower's fetch.
 
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
-/// An error for one partition of a follower's fetch. A refused fetch acknowledges nothing.
+/// An error for one partition of a follower's fetch. A rejected fetch acknowledges nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
     #[error(

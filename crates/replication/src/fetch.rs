@@ -12,7 +12,7 @@ use crate::view::LogOffsets;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FollowerFetch {
     pub follower: BrokerId,
-    /// The broker epoch of the follower's present run. It tells the leader whether the follower has restarted (T8,
+    /// The broker epoch of the follower's current run. It tells the leader whether the follower has restarted (T8,
     /// KIP-903).
     pub broker_epoch: BrokerEpoch,
     pub leader_epoch: LeaderEpoch,
@@ -23,7 +23,7 @@ pub struct FollowerFetch {
     /// The leader epoch of the follower's last record; [`LeaderEpoch::NONE`] for an empty log.
     pub last_fetched_epoch: LeaderEpoch,
     pub log_start_offset: Offset,
-    /// The follower had no space for the records of the last answer (T46).
+    /// The follower had no space for the records of the last response (T46).
     pub disk_full: bool,
 }
 
@@ -34,7 +34,7 @@ pub struct EpochEnd {
     pub end: Offset,
 }
 
-/// The leader's answer to a fetch, without the records.
+/// The leader's response to a fetch, without the records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchOutcome {
     /// Set if the follower's log diverges from the leader's. Then the fetch has acknowledged nothing, and the follower

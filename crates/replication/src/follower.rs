@@ -1,4 +1,4 @@
-//! The follower of one partition in one leader epoch: what it fetches, and what it does with the leader's answers.
+//! The follower of one partition in one leader epoch: what it fetches, and what it does with the leader's responses.
 
 use highwater_record::EpochHistory;
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
@@ -6,10 +6,10 @@ use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 use crate::fetch::{EpochEnd, FollowerFetch, last_epoch};
 use crate::view::{LogOffsets, PartitionView};
 
-/// The position that a follower stated in a fetch, kept with the answer to it.
+/// The position that a follower stated in a fetch, kept with the response to it.
 ///
-/// An answer that would throw records away is obeyed only while the follower's log still ends at this position.
-/// Otherwise a late or repeated answer could cut records that the follower has acknowledged since.
+/// A response that would throw records away is obeyed only while the follower's log still ends at this position.
+/// Otherwise a late or repeated response could truncate records that the follower has acknowledged since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchPosition {
     pub leader_epoch: LeaderEpoch,
@@ -24,7 +24,7 @@ impl From<&FollowerFetch> for FetchPosition {
     }
 }
 
-/// A leader's answer to a fetch of one partition, without the bytes of the records.
+/// A leader's response to a fetch of one partition, without the bytes of the records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderResponse {
     pub position: FetchPosition,
@@ -74,23 +74,23 @@ pub enum FollowerReaction {
     NewSession,
 }
 
-/// A follower of one partition. It is made when the metadata names another broker as the leader of a new epoch, and
+/// A follower of one partition. It is created when the metadata names another broker as the leader of a new epoch, and
 /// dropped when that epoch ends.
 #[derive(Debug, Clone)]
 pub struct Follower {
     me: BrokerId,
     view: PartitionView,
     high_watermark: Offset,
-    /// The leader's high watermark in its last answer. The log of this follower may end before it.
+    /// The leader's high watermark in its last response. The log of this follower may end before it.
     leader_high_watermark: Offset,
 }
 
 impl Follower {
-    /// Makes a follower for the leader epoch of `view`. `high_watermark` is the last one that this replica knew.
+    /// Creates a follower for the leader epoch of `view`. `high_watermark` is the last one that this replica knew.
     ///
     /// The caller first truncates the leader epochs at the end of the log. That removes the epoch of a leadership in
     /// which this replica wrote nothing (T3). The new leader may send records of an older epoch next, and the history
-    /// would refuse them.
+    /// would reject them.
     pub fn new(me: BrokerId, view: &PartitionView, log: LogOffsets, high_watermark: Offset) -> Self {
         let high_watermark = high_watermark.clamp(log.start, log.end);
         Self { me, view: view.clone(), high_watermark, leader_high_watermark: high_watermark }
@@ -150,7 +150,7 @@ impl Follower {
         }
     }
 
-    /// Returns the changes that an answer asks for. There are none if the answer is from another leader epoch.
+    /// Returns the changes that a response asks for. There are none if the response is from another leader epoch.
     ///
     /// When this returns, the high watermark has moved already. If an effect fails, call [`Follower::on_log_failure`].
     pub fn on_response(
@@ -169,7 +169,7 @@ impl Follower {
             }
             let effect = self.choose_truncation(diverging, response.log_start_offset, log, epochs);
             self.move_high_watermark_with_log(effect, log);
-            // T4: the follower adopts nothing else of this answer, above all not its high watermark. After this
+            // T4: the follower adopts nothing else of this response, above all not its high watermark. After this
             // truncation the log may still diverge (T2), also below the leader's high watermark.
             return vec![effect];
         }
@@ -180,8 +180,8 @@ impl Follower {
             && next > log.end
         {
             // Usually the records begin at the end of this log. They may begin before it: compaction at the leader has
-            // merged several batches into one, and the log appends the part that it lacks. All other records answer a
-            // fetch from before a truncation, and are ignored.
+            // merged several batches into one, and the log appends the part that it lacks. All other records are the
+            // response to a fetch from before a truncation, and are ignored.
             log.end = next;
             effects.push(FollowerEffect::Append);
         }
@@ -199,7 +199,7 @@ impl Follower {
     }
 
     /// Returns what to do after an error. An error from another leader epoch changes nothing: the next fetch states the
-    /// present one.
+    /// current one.
     pub fn on_error(&mut self, error: &LeaderError, log: LogOffsets, epochs: &EpochHistory) -> FollowerReaction {
         if error.position.leader_epoch != self.view.leader_epoch {
             return FollowerReaction::RetryLater;
@@ -219,7 +219,7 @@ impl Follower {
             },
             ErrorCode::StaleBrokerEpoch | ErrorCode::FetchSessionStale => FollowerReaction::NewSession,
             // All other errors pass without newer metadata or a new session. The leader has yet to receive the metadata
-            // of this epoch, lacks a resource, or is shutting down. If its disk is offline or damaged, the controller
+            // of this epoch, lacks a resource, or is shutting down. If its disk is offline or corrupt, the controller
             // elects another one.
             _ => FollowerReaction::RetryLater,
         }
@@ -245,7 +245,7 @@ impl Follower {
     /// **Example** of two fast failovers. The leader's log has epoch 0 from offset 0, epoch 3 from 10 and epoch 5 from
     /// 30, and ends at 40. This log has epoch 0 from offset 0, epoch 1 from 10 and epoch 4 from 20, and ends at 50.
     ///
-    /// | the follower states | the leader answers | the follower truncates to |
+    /// | the follower states | the leader responds | the follower truncates to |
     /// |---|---|---|
     /// | end 50, last epoch 4 | epoch 3 ends at 30 | 20: its last epoch up to 3 is epoch 1, which ends there |
     /// | end 20, last epoch 1 | epoch 0 ends at 10 | 10: epoch 0 ends there in both logs |
@@ -261,8 +261,8 @@ impl Follower {
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> FollowerEffect {
-        // If all epochs in this log are later than `diverging.epoch`, the whole log is cut. It keeps its start: what it
-        // deleted before was committed, and its offsets must not be written again.
+        // If all epochs in this log are later than `diverging.epoch`, the whole log is truncated. It keeps its start:
+        // what it deleted before was committed, and its offsets must not be written again.
         let own_end = epochs.end_of(diverging.epoch, log.end).map_or(log.start, |(_, end)| end);
         let to = own_end.min(diverging.end);
         if to >= log.start.max(leader_start) {

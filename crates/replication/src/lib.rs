@@ -8,10 +8,10 @@
 //! **Invariants**
 //! - The high watermark never goes back. It never goes beyond what each member of the maximal ISR has acknowledged.
 //!   That is every replica that is in the ISR or may be by now ([`Leader::maximal_isr`]).
-//! - A fetch is the only acknowledgement. It counts only in the leader's present epoch, from the present run of the
+//! - A fetch is the only acknowledgement. It counts only in the leader's current epoch, from the current run of the
 //!   follower's broker, and if the follower's log does not diverge from the leader's.
 //! - A follower truncates its log where the leader epochs diverge, never by high watermark. It does so before it uses
-//!   anything else of the same answer.
+//!   anything else of the same response.
 //! - A leader makes one ISR proposal at a time. Until the outcome is known, the proposed members count as in sync.
 
 mod ack_queue;

@@ -42,7 +42,7 @@ impl PartitionView {
 
     /// Returns whether `broker` should leave the partition to other replicas while its disk is full (T46).
     ///
-    /// A follower always should: it can't store new records, and would refuse writes if it were elected. A leader
+    /// A follower always should: it can't store new records, and would reject writes if it were elected. A leader
     /// should if the others can take writes without it. If nobody leads, the replica stays, because it can still serve
     /// reads.
     pub fn can_leave_while_full(&self, broker: BrokerId, min_insync: usize) -> bool {

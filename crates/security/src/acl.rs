@@ -109,7 +109,7 @@ kafka_enum! {
 }
 
 kafka_enum! {
-    /// An operation on a resource, for which a client needs the right.
+    /// An operation on a resource, for which a client needs the permission.
     Operation, "an operation" {
         /// In an ACL: every operation.
         All = 2,
@@ -123,7 +123,7 @@ kafka_enum! {
         ClusterAction = 9,
         DescribeConfigs = 10,
         AlterConfigs = 11,
-        /// Produce with a producer id. Since Kafka 3.0, the right to write to any topic includes it.
+        /// Produce with a producer id. Since Kafka 3.0, the permission to write to any topic includes it.
         IdempotentWrite = 12,
         CreateTokens = 13,
         DescribeTokens = 14,
@@ -132,7 +132,7 @@ kafka_enum! {
 }
 
 kafka_enum! {
-    /// The answer of an ACL to the requests that it applies to.
+    /// The decision of an ACL on the requests that it applies to.
     Permission, "a permission" {
         Deny = 2,
         Allow = 3,

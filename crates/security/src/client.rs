@@ -32,8 +32,8 @@ impl ShareOwner {
 
 /// Decides what clients may do.
 ///
-/// A service that uses the cluster with rights of its own asks here before it does something for a client. Otherwise
-/// each of its clients could do everything that the service may do.
+/// A service that uses the cluster with permissions of its own asks here before it does something for a client.
+/// Otherwise each of its clients could do everything that the service may do.
 pub trait Authorizer: Send + Sync {
     /// Fails if the client may not carry out the operation on a resource. The error says which ACL is missing.
     fn authorize(

@@ -9,7 +9,7 @@ use highwater_types::mutation::{self, Mutation};
 use crate::acl::WILDCARD;
 use crate::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
 
-/// Answers whether a principal may do something. It is built from all ACLs, and built again when one of them changes.
+/// Decides whether a principal may do something. It is built from all ACLs, and built again when one of them changes.
 ///
 /// The rules are those of Kafka's `StandardAuthorizer`:
 /// 1. Super users may do everything.
@@ -51,7 +51,7 @@ struct Patterns {
     prefix_lengths: Vec<usize>,
 }
 
-/// The rights that all ACLs of one pattern give and deny.
+/// The permissions that all ACLs of one pattern give and deny.
 #[derive(Debug, Default)]
 struct Entry {
     every_host: Permissions,

@@ -6,11 +6,11 @@
 //!
 //! A client that has authenticated itself is a [`Principal`], such as `User:alice`. Each request is an [`Operation`] on
 //! a resource, such as `Read` on the topic `orders`. An [`Acl`] allows or denies one operation on the resources that a
-//! name or prefix stands for. [`AclIndex`] holds all ACLs and gives the answers.
+//! name or prefix stands for. [`AclIndex`] holds all ACLs and makes the decisions.
 //!
 //! - Nothing is allowed unless an ACL allows it.
 //! - An ACL that denies always wins, also over one that is more specific.
-//! - The right to read or write includes the right to see that the topic exists (`Describe`).
+//! - The permission to read or write includes the permission to see that the topic exists (`Describe`).
 //!
 //! ```
 //! use highwater_security::{Acl, AclIndex, Operation, PatternType, Permission, Principal, ResourceType};
@@ -49,8 +49,9 @@
 //! # What else is here
 //!
 //! - [`PrincipalRules`] name a client by the certificate that it shows.
-//! - An [`Authorizer`] and a [`UsageMeter`] answer services that act for clients.
-//! - [`ScramClientFirst`] begins the server's side of a login with a password, and [`ScramClient`] the client's.
+//! - An [`Authorizer`] and a [`UsageMeter`] serve the services that act for clients.
+//! - [`ScramClientFirst`] begins the server's side of an authentication exchange with a password, and [`ScramClient`]
+//!   the client's.
 //! - [`Quotas`] say how much a client may use, and a [`TokenBucket`] how long it has to wait once it has used more.
 
 mod acl;

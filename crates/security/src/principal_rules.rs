@@ -15,7 +15,7 @@ use crate::Principal;
 ///   has no such rule.
 /// - `DEFAULT` fits always, and takes the whole distinguished name.
 ///
-/// If no rule fits, the client has no principal and must be refused.
+/// If no rule fits, the client has no principal and must be rejected.
 ///
 /// ```
 /// use highwater_security::{Principal, PrincipalRules};
@@ -57,7 +57,7 @@ enum Case {
     Upper,
 }
 
-/// The reason why a list of rules was refused.
+/// The reason why a list of rules was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PrincipalRulesError {
     #[error(

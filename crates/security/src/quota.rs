@@ -46,7 +46,7 @@ pub enum QuotaKey {
 #[serde(try_from = "f64", into = "f64")]
 pub struct QuotaValue(f64);
 
-/// The reason why a quota was refused.
+/// The reason why a quota was rejected.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum QuotaError {
     #[error("a quota must be a number that is not negative, not {0}")]
@@ -68,7 +68,7 @@ pub enum QuotaError {
 }
 
 impl QuotaEntity {
-    /// Makes an entity from the pairs of Kafka's protocol, such as `("user", Some("alice"))`. A pair without a name
+    /// Creates an entity from the pairs of Kafka's protocol, such as `("user", Some("alice"))`. A pair without a name
     /// stands for the default.
     pub fn from_parts(parts: &[(&str, Option<&str>)]) -> Result<Self, QuotaError> {
         let named = |kind, name: Option<&str>| match name {

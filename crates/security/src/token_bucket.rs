@@ -29,7 +29,7 @@ impl TokenBucket {
     }
 
     /// Takes tokens for a request that was served, also if there are too few, and returns how long the client has to
-    /// wait. As KIP-219 demands, the broker then answers at once, and reads no further request for that long.
+    /// wait. As KIP-219 demands, the broker then responds at once, and reads no further request for that long.
     pub fn take(&mut self, rate: f64, tokens: f64, now: Duration) -> Duration {
         self.refill(rate, now);
         self.used += tokens;

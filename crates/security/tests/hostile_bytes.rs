@@ -1,5 +1,5 @@
-//! Feeds arbitrary logins and certificate subjects to the code that decides who a client is. The fuzz targets in `/fuzz`
-//! do the same for longer; these tests run every time.
+//! Feeds arbitrary authentication messages and certificate subjects to the code that decides who a client is. The fuzz
+//! targets in `/fuzz` do the same for longer; these tests run every time.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::LazyLock;

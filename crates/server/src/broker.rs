@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 const SHUTDOWN_WITHOUT_CONTROLLER_MAX: Duration = Duration::from_millis(1200);
 /// Time for producers to hear if their last records are committed.
 const OUTCOMES_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time for connections to end after all their requests were answered.
+/// Time for connections to end after all their requests got a response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings that have the addresses on which a broker listens.
@@ -66,7 +66,7 @@ pub(crate) struct BrokerHandle {
 
 impl Broker {
     /// Checks that the broker can listen on its ports. Does not keep them: until the logs are recovered, clients are to
-    /// be refused, and not to wait for an answer.
+    /// be rejected, and not to wait for a response.
     pub fn check_ports(config: &BrokerConfig, env: &Env) -> BoxFuture<'static, Result<(), StartError>> {
         let further = config.listeners.iter().map(|named| (FURTHER_LISTENERS, named.listen.clone()));
         let own = [(LISTEN, config.settings.listen.clone()), (INTERNAL_LISTEN, config.settings.internal_listen())];
@@ -252,7 +252,7 @@ impl Ports {
             KafkaConnections { name, connections, advertised: endpoint }
         };
         let kafka = [(default, self.clients)].into_iter().chain(self.further).map(accept).collect();
-        // The router itself answers Kafka clients that come here by mistake.
+        // The router itself responds to Kafka clients that come here by mistake.
         drop(router.accept(self.nodes, NODES_LISTENER, false));
         (grpc, kafka)
     }

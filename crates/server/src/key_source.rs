@@ -3,7 +3,7 @@
 //!
 //! **Invariants**
 //! - Keys come over an encrypted connection, or from this machine. Otherwise an attacker on the network could replace
-//!   them, and log in as any user.
+//!   them, and authenticate as any user.
 //! - The web server can't keep this process waiting, or fill its memory.
 
 use std::path::PathBuf;
@@ -21,9 +21,9 @@ use crate::server_tls::RELOAD_INTERVAL;
 
 /// The interval at which keys are fetched. A key that the provider has removed is accepted until the next fetch.
 const FETCH_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// The time for a whole answer of a web server.
+/// The time for a whole response from a web server.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most bytes of an answer. Providers have a few keys, of some hundred bytes each.
+/// The most bytes of a response. Providers have a few keys, of some hundred bytes each.
 const KEYS_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,7 +121,7 @@ pub mod test_server {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Answers each request with what `response` returns: the status, and the text. Returns the address.
+    /// Responds to each request with what `response` returns: the status, and the text. Returns the address.
     pub async fn serve(response: impl Fn() -> (u16, String) + Send + 'static) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

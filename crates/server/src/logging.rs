@@ -1,7 +1,7 @@
 //! Writes the log to standard error, on a thread of its own.
 //!
 //! **Invariant**: no thread that serves requests ever waits for the reader of the log. If nobody reads it, lines are
-//! queued up to a bound. Further lines are dropped and counted. Once the log is read again, it says how many are
+//! queued up to a limit. Further lines are dropped and counted. Once the log is read again, it says how many are
 //! missing.
 
 use std::borrow::Cow;

@@ -4,8 +4,8 @@
 //! **Invariants**
 //! - If the settings name a token, a request without it collects no metrics. `GET /healthz` never needs the token,
 //!   because probes can't keep a secret.
-//! - The number of connections is bounded, and so is the time of each. A new connection takes the place of the oldest
-//!   one. So clients that send nothing, or do not read their answer, do not keep a scraper waiting.
+//! - The number of connections is bounded, and so is the time of each. A new connection evicts the oldest
+//!   one. So clients that send nothing, or do not read their response, do not keep a scraper waiting.
 //! - However many clients ask, the metrics are collected once at a time. Collecting them locks each partition for a
 //!   moment.
 
@@ -36,8 +36,8 @@ use crate::process_stats;
 const CONNECTIONS_MAX: usize = 64;
 /// Time within which a request must arrive.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time after which a connection is closed, whether its client has taken the answer or not. Prometheus waits for an
-/// answer for 10 s, if it is not configured otherwise.
+/// Time after which a connection is closed, whether its client has read the response or not. Prometheus waits for a
+/// response for 10 s, if it is not configured otherwise.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The sources of the metrics of this process.
@@ -49,7 +49,7 @@ pub struct Scrape {
 }
 
 impl Scrape {
-    /// Collects the present values of all metrics.
+    /// Collects the current values of all metrics.
     pub async fn render(&self) -> Page {
         let mut page = Page::default();
         page.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1);
@@ -92,8 +92,8 @@ impl SharedText {
     }
 }
 
-/// Serves connections until this future is dropped. Each answer uses the newest value of `scrapes`, which changes when
-/// the broker of this process is replaced. Without a `token`, everybody gets the metrics.
+/// Serves connections until this future is dropped. Each response uses the newest value of `scrapes`, which changes
+/// when the broker of this process is replaced. Without a `token`, everybody gets the metrics.
 pub async fn serve(listener: Box<dyn Listener>, scrapes: watch::Receiver<Scrape>, token: Option<Arc<MetricsToken>>) {
     let text = Arc::new(SharedText::default());
     serve_newest(listener, CONNECTIONS_MAX, |io| {
@@ -107,7 +107,7 @@ pub async fn serve(listener: Box<dyn Listener>, scrapes: watch::Receiver<Scrape>
     .await;
 }
 
-/// Answers one request. A connection for several could be held open by a client that asks again and again.
+/// Responds to one request. A connection for several could be held open by a client that asks again and again.
 async fn serve_connection(
     io: BoxedIo,
     scrapes: watch::Receiver<Scrape>,
@@ -209,7 +209,7 @@ mod tests {
         let mut held = Vec::new();
         for _ in 0..CONNECTIONS_MAX {
             held.push(connect(&connections, "").await);
-            // The answer does not fit into the buffer, and this client does not read it.
+            // The response does not fit into the buffer, and this client does not read it.
             held.push(connect(&connections, GET).await);
         }
         let mut scraper = connect(&connections, GET).await;

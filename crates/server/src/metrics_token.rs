@@ -15,7 +15,7 @@ use tracing::{error, info};
 use crate::error::ServerError;
 use crate::server_tls::{RELOAD_INTERVAL, hangups, wait_for_reload};
 
-/// The least length of a token. Nothing limits how often a stranger may guess.
+/// The least length of a token. Nothing limits how often an unauthenticated client may guess.
 const TOKEN_CHARACTERS_MIN: usize = 16;
 
 /// The reason why a file gives no token.

@@ -20,7 +20,7 @@ use crate::broker::{Broker, BrokerHandle};
 use crate::descriptors::DescriptorShares;
 use crate::error::ServerError;
 
-/// Time limit for the start of a broker that replaces another one in this process.
+/// Timeout for the start of a broker that replaces another one in this process.
 const BROKER_RESTART_MAX: Duration = Duration::from_secs(10);
 /// Time between two attempts to start such a broker.
 const BROKER_RESTART_PAUSE: Duration = Duration::from_millis(100);
@@ -42,7 +42,7 @@ pub struct BrokerSetup {
     pub config: BrokerConfig,
     /// `None`: the data dirs are on this machine's disks.
     pub disk: Option<Arc<dyn Disk>>,
-    /// `None`: clients can't log in with tokens.
+    /// `None`: clients can't authenticate with tokens.
     pub tokens: Option<Arc<dyn TokenVerifier>>,
 }
 
@@ -104,8 +104,8 @@ impl Node {
     }
 
     async fn start_in_order(NodeSetup { env, controller, broker }: NodeSetup) -> Result<Self, ServerError> {
-        // All ports come before any file is written. Otherwise a server whose broker can't listen would have founded a
-        // cluster.
+        // All ports come before any file is written. Otherwise a server whose broker can't listen would have
+        // bootstrapped a cluster.
         let listener = match &controller {
             Some(setup) => Some(Controller::bind(&setup.config, &env).await.map_err(|error| setup.failure(error))?),
             None => None,
@@ -193,7 +193,7 @@ fn broker_config(config: &Config, shares: DescriptorShares, console_port: Option
     let given = &config.broker;
     let settings = BrokerSettings {
         controllers: config.controllers_of_broker(),
-        // The paths are absolute, because the broker reports them to users who work in other folders.
+        // The paths are absolute, because the broker reports them to users who work in other directories.
         data_dirs: given.data_dirs.iter().map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.clone())).collect(),
         internal_topics_replication_factor: config.replication_factor(given.internal_topics_replication_factor),
         ..given.clone()

@@ -24,7 +24,7 @@ use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
 use crate::web_console::{BoundConsole, RunningConsole};
 
-/// Time limit for an orderly shutdown. The tests in `tests/deploy` read this line.
+/// Timeout for an orderly shutdown. The tests in `tests/deploy` read this line.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
 
 /// Runs a server until a signal ends it, or until it fails. `file` is where `config` was read from.

@@ -32,7 +32,7 @@ pub async fn token_verifier(security: &SecuritySettings) -> Result<Option<Arc<dy
     Ok(Some(verifier))
 }
 
-/// Reads the keys at the start, at each interval, and at SIGHUP. New logins use what has changed.
+/// Reads the keys at the start, at each interval, and at SIGHUP. New authentications use what has changed.
 async fn reload_regularly(keys: Arc<TokenKeys>) {
     let mut hangup = hangups();
     loop {
@@ -187,7 +187,7 @@ mod tests {
         }
     }
 
-    /// A verifier, and the folder with its file.
+    /// A verifier, and the directory with its file.
     struct Verifier {
         directory: TempDir,
         keys: TokenKeys,

@@ -1,4 +1,4 @@
-//! The macro that makes code from the table of settings in `table.rs`.
+//! The macro that generates code from the table of settings in `table.rs`.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -91,8 +91,8 @@ pub(crate) fn check_range<T: SettingValue + PartialOrd>(
     })
 }
 
-/// Makes from the table: a struct with a field for each setting of a section, [`Config`] with a field for each section,
-/// and the lists `SECTIONS` and `SETTINGS`. `table.rs` explains the entries.
+/// Generates from the table: a struct with a field for each setting of a section, [`Config`] with a field for each
+/// section, and the lists `SECTIONS` and `SETTINGS`. `table.rs` explains the entries.
 macro_rules! settings {
     ($(
         $(#[doc = $about:literal])+
@@ -171,7 +171,7 @@ mod tests {
         );
         assert_eq!(setting.placeholder, "PATH,...");
         assert!(
-            setting.help.starts_with("The directories of its logs, each on a disk of its own: a disk that fails takes")
+            setting.help.starts_with("The directories for the broker's logs, one per disk: a disk failure affects")
         );
         let mut config = Config::default();
         setting.set(&mut config, &RawValue::Text("/a,/b".to_owned())).unwrap();

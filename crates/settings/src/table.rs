@@ -7,7 +7,7 @@
 //! sync_parallel_max: usize = 8, allowed 1..;
 //! ```
 //!
-//! In the section `[broker]`, this entry makes
+//! In the section `[broker]`, this entry generates
 //! - the field `config.broker.sync_parallel_max` of [`Config`], which the broker has as
 //!   `config.settings.sync_parallel_max`;
 //! - the key `sync_parallel_max` of the section `[broker]` in the configuration file, the flag
@@ -63,7 +63,7 @@ settings! {
     /// The controller: a member of the Raft quorum that decides who leads. Used if node.roles has it.
     [controller] ControllerSettings {
         /// The number of this controller, unique among controllers. One whose disk is lost starts again with the same
-        /// number and an empty folder.
+        /// number and an empty directory.
         id: ControllerId = ControllerId::new(1), allowed ControllerId::new(1)..;
 
         /// The address on which the controller listens. Port 0 takes a free port, which only a cluster of one process
@@ -121,7 +121,7 @@ settings! {
         default_replication_factor: u32 = 0;
 
         /// Maximum number of partitions of all topics together, without the internal ones. Replicas do not count.
-        /// Beyond this number, new topics and partitions are refused. Set the same number on all controllers.
+        /// Beyond this number, new topics and partitions are rejected. Set the same number on all controllers.
         cluster_partitions_max: u32 = 200_000, allowed 1..;
 
         /// Interval at which leadership moves back to the preferred (first) replicas that are in sync. Each broker gets
@@ -176,11 +176,11 @@ settings! {
         /// touching files.
         cache_bytes: usize = 64 << 20, allowed 1 << 20..;
 
-        /// Appends are refused while a data folder's disk has less than this free; reads and deletes continue.
+        /// Appends are rejected while a data dir's disk has less than this free; reads and deletes continue.
         // T46 in docs/internals/traps.md.
         disk_reserve_bytes: u64 = 256 << 20;
 
-        /// A disk on which an fsync takes longer is stalled: other replicas take over its partitions until it answers
+        /// A disk on which an fsync takes longer is stalled: other replicas take over its partitions until it responds
         /// again.
         sync_time_max_ms: u64 = 2_500, allowed 1..;
 
@@ -304,7 +304,7 @@ settings! {
         /// certificate is rejected. Of several lists of one CA, the newest counts.
         revocation_lists: Option<PathBuf> = None;
 
-        /// true: a client without a certificate of client_ca is refused.
+        /// true: a client without a certificate of client_ca is rejected.
         client_certificate_required: bool = false;
 
         /// Certificates that listeners present to clients in place of security.certificate, as in
@@ -388,10 +388,11 @@ settings! {
         /// Fetch requests in flight on one stream. Beyond it, the broker applies backpressure.
         fetch_stream_requests_max: usize = 64, allowed 1..;
 
-        /// The largest fetch answer, whatever is asked for.
+        /// The largest fetch response, whatever is asked for.
         fetch_bytes_max: usize = 56 << 20, allowed 1..;
 
-        /// Bytes of answers that clients have not read. Beyond it, fetch answers are small, and slow readers are closed.
+        /// Bytes of responses that clients have not read. Beyond it, fetch responses are small, and slow readers are
+        /// closed.
         unsent_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Partitions in one request.
@@ -399,11 +400,11 @@ settings! {
 
         /// Consumer groups in one partition of __consumer_offsets, so a cluster can have this number times
         /// broker.offsets_topic_partitions. Groups without members count until they expire or are deleted. Beyond it,
-        /// new groups are refused, and existing ones keep working.
+        /// new groups are rejected, and existing ones keep working.
         groups_per_coordinator_max: usize = 50_000, allowed 1..;
 
         /// Transactional ids in one partition of __transaction_state, so a cluster can have this number times
-        /// broker.transaction_topic_partitions. Idle ids count until they expire. Beyond it, new ids are refused, and
+        /// broker.transaction_topic_partitions. Idle ids count until they expire. Beyond it, new ids are rejected, and
         /// existing ones keep working.
         transactional_ids_per_coordinator_max: usize = 200_000, allowed 1..;
 

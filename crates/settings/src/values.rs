@@ -172,7 +172,7 @@ impl<T: SettingValue> SettingValue for Option<T> {
 /// Describes the values of a list of principals, in error messages.
 const USERS: &str = "users, as in User:alice";
 
-/// One user, as in `User:alice`. A list of them is split by [`Principal::split_list`].
+/// A single user, as in `User:alice`. A list of users is split by [`Principal::split_list`].
 impl SettingValue for Principal {
     fn placeholder() -> String {
         "User:NAME".to_owned()
@@ -211,7 +211,7 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    /// Makes a ratio from a number of millionths. More than a million count as a million.
+    /// Creates a ratio from a number of millionths. More than a million count as a million.
     pub const fn from_millionths(millionths: u32) -> Self {
         Self { millionths }
     }
@@ -327,13 +327,13 @@ keyword_enum! {
 keyword_enum! {
     /// The way in which clients connect to a listener. The names are Kafka's.
     SecurityProtocol {
-        /// There is neither encryption nor a login.
+        /// There is neither encryption nor authentication.
         Plaintext = "PLAINTEXT",
         /// TLS. A client can show a certificate.
         Ssl = "SSL",
-        /// A login without encryption.
+        /// Authentication without encryption.
         SaslPlaintext = "SASL_PLAINTEXT",
-        /// TLS and a login.
+        /// TLS and authentication.
         SaslSsl = "SASL_SSL",
     }
 }

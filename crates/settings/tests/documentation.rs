@@ -1,4 +1,4 @@
-//! `docs/reference/settings.md` is made from the table of settings.
+//! `docs/reference/settings.md` is generated from the table of settings.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -36,7 +36,7 @@ fn page() -> String {
     page
 }
 
-/// Writes the page anew if it is out of date. The test fails then, so that the change is noticed and committed.
+/// Rewrites the page if it is out of date. The test fails then, so that the change is noticed and committed.
 #[test]
 fn the_documentation_has_all_settings_as_the_table_says() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");

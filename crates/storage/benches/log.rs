@@ -1,4 +1,4 @@
-//! Measures appends to a log and reads from it, on real files in a temporary folder: `cargo bench -p
+//! Measures appends to a log and reads from it, on real files in a temporary directory: `cargo bench -p
 //! highwater-storage`.
 #![allow(clippy::unwrap_used, reason = "a benchmark")]
 
@@ -35,7 +35,7 @@ fn append(log: &mut Log, batches: &[Batch]) {
     black_box(log.append_leader(batches, LeaderEpoch::FIRST, TimestampType::CreateTime, NOW).unwrap());
 }
 
-/// Empties the log once it is large, to keep the folder small.
+/// Empties the log once it is large, to keep the directory small.
 fn forget(log: &mut Log) {
     if log.size_bytes() > 1 << 30 {
         log.restart_at(Offset::ZERO).unwrap();

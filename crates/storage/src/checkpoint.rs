@@ -10,7 +10,7 @@
 //! checkpoints go to slot 1. A power loss tears slot 1. Recovery starts at offset 100.
 //!
 //! **Invariants**
-//! - The slot that was last synced is never written to before the other one is synced. So a torn write can't damage
+//! - The slot that was last synced is never written to before the other one is synced. So a torn write can't corrupt
 //!   what was promised.
 //! - When a slot was written, the log was synced up to its recovery point. Before the log is truncated below that, a
 //!   slot with a lower recovery point is synced.
@@ -39,7 +39,7 @@ pub struct Checkpoint {
     pub high_watermark: Offset,
     /// The log's end offset when it was closed cleanly; `None` while it is open.
     pub closed_at: Option<Offset>,
-    /// Recovery cut the log at this offset although sound batches followed, and the controller does not know yet
+    /// Recovery truncated the log at this offset although intact batches followed, and the controller does not know yet
     /// ([`crate::Log::doubt`]).
     pub doubt: Option<Offset>,
 }
@@ -107,7 +107,7 @@ pub(crate) struct CheckpointFile {
 
 impl CheckpointFile {
     /// Opens or creates the file. The checkpoint is `None` if the file holds none: the log is new, or both slots are
-    /// damaged.
+    /// corrupt.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Option<Checkpoint>)> {
         let path = dir.join(FILE_NAME);
         let file = disk.open(&path, OpenMode::Create)?;

@@ -1,13 +1,13 @@
-//! A data dir: a configured folder on one disk that holds the folders of partitions.
+//! A data dir: a configured directory on one disk that holds the directories of partitions.
 //!
 //! **Invariants**
 //! - One process uses it at a time (a lock file).
 //! - It belongs to one broker of one cluster, and has a known [`FormatVersion`] (`meta.json`).
-//! - It says in which runs of that broker it was in service (`runs`, see [`ServiceRun`]).
+//! - It says in which runs of that broker it was unfenced (`runs`, see [`ServiceRun`]).
 //! - Its clean-shutdown marker is removed durably before anything else changes.
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
 //! - A partition that moves between two data dirs is there once after a crash ([`copies`]).
-//! - Folders that are not known are never touched (T43).
+//! - Directories that are not known are never touched (T43).
 
 mod copies;
 mod service;
@@ -87,7 +87,7 @@ pub struct OpenedDataDir {
     /// The broker epoch of the run that closed the data dir cleanly. `None` after an unclean stop, and for a new data
     /// dir.
     pub was_clean: Option<BrokerEpoch>,
-    /// The partitions that have a folder in the data dir.
+    /// The partitions that have a directory in the data dir.
     pub partitions: Vec<TopicPartition>,
     /// Partitions with a complete copy from another data dir, which may still have the original. They become a part of
     /// `partitions` by [`finish_interrupted_copies`].
@@ -105,10 +105,10 @@ pub struct DataDir {
     reserve_bytes: u64,
     /// The data dir was closed cleanly before this run.
     was_clean: bool,
-    /// The identity of the folder that was opened. It shows whether another one was mounted over it since.
+    /// The identity of the directory that was opened. It shows whether another one was mounted over it since.
     id: Option<FileId>,
     runs: Mutex<(SlotFile, Runs)>,
-    /// The broker epoch of the present run, once it is known.
+    /// The broker epoch of the current run, once it is known.
     current_run: OnceLock<BrokerEpoch>,
     /// The directories that were set aside, in this run or an earlier one.
     set_aside: Mutex<BTreeSet<PathBuf>>,
@@ -117,7 +117,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens or creates the data dir for `broker`, and removes its clean-shutdown marker. Appends are refused while
+    /// Opens or creates the data dir for `broker`, and removes its clean-shutdown marker. Appends are rejected while
     /// less than `reserve_bytes` are free. Blocks, so call it at start-up.
     pub fn open(
         disk: Arc<dyn Disk>,
@@ -184,7 +184,7 @@ impl DataDir {
         remove_unneeded(&*disk, path, &unneeded).map_err(io)?;
         partitions.sort_unstable();
         let was_clean = marker.map(|marker| marker.broker_epoch);
-        // An unreadable file proves nothing, so the data dir counts as one that was never in service.
+        // An unreadable file proves nothing, so the data dir counts as one that was never in use.
         let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
         let this = Self {
             disk,
@@ -240,8 +240,8 @@ impl DataDir {
         }
     }
 
-    /// Returns the last run in which this data dir was in service. `served` is the last run in which the broker itself
-    /// was in service.
+    /// Returns the last run in which this data dir was in use. `served` is the last run in which the broker itself
+    /// was unfenced.
     pub fn last_in_use(&self, served: BrokerEpoch) -> ServiceRun {
         self.runs.lock().1.last_in_use(served)
     }
@@ -251,9 +251,9 @@ impl DataDir {
         self.runs.lock().1.latest()
     }
 
-    /// Notes durably that the broker goes into service with this data dir. `served` is the last run in which the broker
-    /// was in service before. Call this once, before the controllers hear that the broker is ready. It needs no disk
-    /// space. Blocks.
+    /// Notes durably that the broker is about to be unfenced with this data dir. `served` is the last run in which the
+    /// broker was unfenced before. Call this once, before the controllers hear that the broker is ready. It needs no
+    /// disk space. Blocks.
     pub fn begin_run(&self, run: ServiceRun, served: BrokerEpoch) -> Result<(), DataDirError> {
         let _ = self.current_run.set(run.broker_epoch);
         let mut runs = self.runs.lock();
@@ -299,8 +299,9 @@ impl DataDir {
         Ok(())
     }
 
-    /// Takes the data dir offline if its path leads to another folder, or to none. Then the folder was removed, its
-    /// disk was unmounted, or another disk was mounted over it. Whatever was written there would not be found again.
+    /// Takes the data dir offline if its path leads to another directory, or to none. Then the directory was removed,
+    /// its disk was unmounted, or another disk was mounted over it. Whatever was written there would not be found
+    /// again.
     pub fn check_place(&self) -> io::Result<()> {
         if self.id.is_some() && self.disk.file_id(&self.path)? != self.id {
             let path = self.path.display();
@@ -367,12 +368,12 @@ impl DataDir {
         Log::open(self.disk.clone(), &self.partition_path(partition), partition, config, options, now)
     }
 
-    /// Returns when a partition's folder was created; `None`: not known.
+    /// Returns when a partition's directory was created; `None`: not known.
     pub fn origin(&self, partition: TopicPartition) -> Option<LogOrigin> {
         log_directory::origin(&*self.disk, &self.partition_path(partition), partition)
     }
 
-    /// Renames a partition's folder, so that it is not found any more, and returns its new path. The partition's log
+    /// Renames a partition's directory, so that it is not found any more, and returns its new path. The partition's log
     /// must not be in use.
     pub async fn set_aside(&self, partition: TopicPartition) -> Result<PathBuf, DataDirError> {
         let disk = self.disk.clone();
@@ -398,7 +399,7 @@ impl DataDir {
         self.set_aside.lock().len()
     }
 
-    /// Deletes a partition's folder. It is durably gone when this returns. The partition's log must not be in use.
+    /// Deletes a partition's directory. It is durably gone when this returns. The partition's log must not be in use.
     pub async fn delete_partition(&self, partition: TopicPartition) -> Result<(), DataDirError> {
         let path = self.partition_path(partition);
         let deleted = self.path.join(format!("{partition}{DELETED_SUFFIX}"));
@@ -420,7 +421,7 @@ impl DataDir {
     }
 }
 
-/// Creates a folder and those above it that are missing, and makes their names durable (T24).
+/// Creates a directory and those above it that are missing, and makes their names durable (T24).
 fn create_dir_all_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|ancestor| !disk.exists(ancestor)).collect();
     disk.create_dir_all(path)?;
@@ -429,7 +430,8 @@ fn create_dir_all_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     parents.filter(named).try_for_each(|parent| disk.sync_dir_blocking(parent))
 }
 
-/// Renames a folder of a partition, so that it is not found any more, and returns its new path. `dir` is the data dir.
+/// Renames a directory of a partition, so that it is not found any more, and returns its new path. `dir` is the data
+/// dir.
 fn set_directory_aside(
     disk: &dyn Disk,
     dir: &Path,
@@ -444,7 +446,7 @@ fn set_directory_aside(
     Ok(aside)
 }
 
-/// Removes folders that an earlier run has left in the data dir `path`. First makes their names durable.
+/// Removes directories that an earlier run has left in the data dir `path`. First makes their names durable.
 ///
 /// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data dir. The next one finds
 /// `P.deleted`, and removes it. Without the sync, a power loss after that could bring `P` back, with any part of its
@@ -456,7 +458,7 @@ fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io:
     directories.iter().try_for_each(|directory| disk.remove_dir_all(directory))
 }
 
-/// Parses the name of a partition's folder, which is exactly `<topic id>-<partition>`.
+/// Parses the name of a partition's directory, which is exactly `<topic id>-<partition>`.
 fn parse_partition(name: &str) -> Option<TopicPartition> {
     let (topic, partition) = name.split_once('-')?;
     let partition = TopicPartition::new(topic.parse().ok()?, partition.parse().ok()?);

@@ -1,4 +1,4 @@
-//! Reads the files of a log for `highwater log dump`. They may be damaged, or in use by a running broker. Nothing is
+//! Reads the files of a log for `highwater log dump`. They may be corrupt, or in use by a running broker. Nothing is
 //! changed. Blocks.
 
 use std::io;
@@ -20,10 +20,10 @@ use crate::scan::{Scanned, Scanner};
 use crate::time_index;
 pub use crate::time_index::TimeEntry;
 
-/// The content of a partition's folder, without its batches.
+/// The content of a partition's directory, without its batches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectoryDump {
-    /// The partition that the folder belongs to: the first line of its `topic-id` file.
+    /// The partition that the directory belongs to: the first line of its `topic-id` file.
     pub partition: Option<String>,
     pub checkpoint: Option<Checkpoint>,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
@@ -45,7 +45,7 @@ pub enum DumpItem {
     Bad { position: u64, len: u64, fault: Fault },
 }
 
-/// Reads everything in a partition's folder, except the batches.
+/// Reads everything in a partition's directory, except the batches.
 pub fn directory(disk: &dyn Disk, dir: &Path) -> io::Result<DirectoryDump> {
     let partition = crate::disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096)?;
     Ok(DirectoryDump {

@@ -9,12 +9,13 @@
 //! **Invariants**
 //! - Replaying the records gives the history of leader epochs, at least up to the recovery point. Above it, recovery
 //!   takes the epochs from the batches.
-//! - A damaged file stays as it is until [`EpochFile::rewrite`] has replaced it by a whole one. So a crash in between
+//! - A corrupt file stays as it is until [`EpochFile::rewrite`] has replaced it by a whole one. So a crash in between
 //!   never leaves a part of the history that passes for all of it.
 //!
-//! Example: the epochs 0 to 7 are all below the recovery point, and the record of epoch 4 is damaged. Recovery rebuilds
-//! the history from the batches, which takes a while. If the file were cut to the epochs 0 to 3 before, and the process
-//! crashed, the next start would find a valid file, and would take the records of epochs 4 to 7 for damaged ones.
+//! Example: the epochs 0 to 7 are all below the recovery point, and the record of epoch 4 is corrupt. Recovery rebuilds
+//! the history from the batches, which takes a while. If the file were truncated to the epochs 0 to 3 before, and the
+//! process crashed, the next start would find a valid file, and would take the records of epochs 4 to 7 for corrupt
+//! ones.
 //!
 //! The file is open only while it is written. An idle partition holds no file descriptor for it.
 
@@ -37,7 +38,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 pub(crate) enum EpochRecord {
     Assign(LeaderEpoch, Offset),
     TruncateFrom(Offset),
-    /// The history starts anew. At least `following` records come after this one; otherwise the file is damaged.
+    /// The history starts over. At least `following` records come after this one; otherwise the file is corrupt.
     Clear {
         following: u32,
     },
@@ -89,8 +90,8 @@ pub(crate) struct Replayed {
     pub(crate) history: EpochHistory,
     /// The number of valid records at the beginning of the file.
     pub(crate) records: usize,
-    /// Records are damaged or missing, so the history must be rebuilt from the batches. A torn last record looks the
-    /// same as one that was synced and is damaged now, so it counts too.
+    /// Records are corrupt or missing, so the history must be rebuilt from the batches. A torn last record looks the
+    /// same as one that was synced and is corrupt now, so it counts too.
     pub(crate) corrupt: bool,
 }
 
@@ -121,7 +122,7 @@ pub(crate) struct EpochFile {
 }
 
 impl EpochFile {
-    /// Opens or creates the file, and replays it. If it is damaged, call [`Self::rewrite`] before anything is appended.
+    /// Opens or creates the file, and replays it. If it is corrupt, call [`Self::rewrite`] before anything is appended.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Replayed)> {
         let path = dir.join(FILE_NAME);
         let bytes = disk::read_small_file(disk, &path, FILE_BYTES_MAX)?.unwrap_or_default();
@@ -137,7 +138,7 @@ impl EpochFile {
 
     /// Replaces the file durably by one that has just `history`. Blocks on an fsync. Without disk space for that, the
     /// same is said by records that wait to be appended. A crash before all of them are written leaves a file that
-    /// counts as damaged.
+    /// counts as corrupt.
     pub(crate) fn rewrite(self, disk: &dyn Disk, history: &EpochHistory) -> io::Result<Self> {
         let records = history.entries().iter().map(|(epoch, start)| EpochRecord::Assign(*epoch, *start));
         let bytes: Vec<u8> = records.clone().flat_map(EpochRecord::encode).collect();
@@ -152,7 +153,7 @@ impl EpochFile {
         }
     }
 
-    /// Cuts off everything that follows the first damaged record. That record itself stays until the next one is
+    /// Truncates everything that follows the first corrupt record. That record itself stays until the next one is
     /// written over it, so the file never looks whole.
     fn cut_after_corruption(&self, disk: &dyn Disk) -> io::Result<()> {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::producers::ProducerStateError;
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
-/// Offsets `start..end` whose records are damaged or missing on this replica, although they were synced once.
+/// Offsets `start..end` whose records are corrupt or missing on this replica, although they were synced once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CorruptRange {
     pub start: Offset,
@@ -89,7 +89,7 @@ pub enum ReadError {
     OffsetOutOfRange { asked: Offset, start: Offset, end: Offset },
     #[error("{0} are corrupt on this replica")]
     Corrupt(CorruptRange),
-    /// Retention, compaction or a truncation removed the file after the read was planned. Plan the read anew.
+    /// Retention, compaction or a truncation removed the file after the read was planned. Plan the read again.
     #[error("the records were moved or deleted while they were read; read again")]
     Gone,
     #[error("reading {path} failed: {source}", path = path.display())]
@@ -136,12 +136,12 @@ impl LogError {
     }
 }
 
-/// Why a damaged range was not healed. It is as damaged as before.
+/// Why a corrupt range was not healed. It is as corrupt as before.
 #[derive(Debug, thiserror::Error)]
 pub enum HealError {
     #[error("can't heal {range}: expected a batch that starts at offset {expected}, got one that starts at {found}")]
     OffsetGap { range: CorruptRange, expected: Offset, found: Offset },
-    /// The batches before the range are damaged too. Note the damage from `at` on, and heal all of it together.
+    /// The batches before the range are corrupt too. Note the corruption from `at` on, and heal all of it together.
     #[error("can't heal {range} alone: the corruption begins at offset {at}")]
     BeginsEarlier { range: CorruptRange, at: Offset },
     #[error("can't heal {range}: the batches go on to offset {end}, beyond the corruption")]

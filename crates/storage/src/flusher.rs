@@ -2,8 +2,8 @@
 //! log's sync are all covered by its next sync.
 //!
 //! **Invariants**
-//! - One log has one sync at a time. Different logs are synced side by side, up to a limit.
-//! - Syncs that nobody waits for have places of their own. So they do not hold up the others, and others can't keep them
+//! - One log has one sync at a time. Different logs are fsynced concurrently, up to a limit.
+//! - Syncs that nobody waits for have slots of their own. So they do not hold up the others, and others can't keep them
 //!   from running.
 //! - After the first failure nothing is retried. The log and its data dir take no more writes (T44).
 //! - The flusher consists of tokio tasks only, so that a simulation stays deterministic.
@@ -103,7 +103,7 @@ impl RunningSyncs {
 }
 
 impl Flusher {
-    /// Starts the flusher's task on the present tokio runtime. It syncs up to `parallel_max` logs at a time.
+    /// Starts the flusher's task on the current tokio runtime. It syncs up to `parallel_max` logs at a time.
     pub fn spawn(parallel_max: usize) -> Self {
         let (requests, incoming) = mpsc::unbounded_channel();
         let sync_took = Arc::new(Histogram::default());
@@ -186,7 +186,7 @@ struct RunningSync {
     again: bool,
 }
 
-/// The places for syncs that somebody waits for, and those for all others.
+/// The slots for syncs that somebody waits for, and those for all others.
 struct AllSyncSlots {
     awaited: SyncSlots,
     others: SyncSlots,
@@ -206,7 +206,7 @@ impl AllSyncSlots {
         self.of(target.is_awaited()).waiting.push_back(target);
     }
 
-    /// Returns the next log for which there is a place, and whether somebody waits for it.
+    /// Returns the next log for which there is a free slot, and whether somebody waits for it.
     fn next(&mut self) -> Option<(Arc<dyn Flushable>, bool)> {
         [true, false].into_iter().find_map(|is_awaited| {
             let slots = self.of(is_awaited);

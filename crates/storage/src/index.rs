@@ -1,7 +1,7 @@
 //! The offset index of a segment: at which position of the file a batch starts. It is sparse, with one entry for about
 //! `index_interval_bytes` of the log.
 //!
-//! The index can be rebuilt. Whoever uses an entry checks that the batch is there. So a damaged index costs time, and
+//! The index can be rebuilt. Whoever uses an entry checks that the batch is there. So a corrupt index costs time, and
 //! never leads to a wrong result.
 
 use std::io::{self, IoSlice};

@@ -1,25 +1,25 @@
 //! The segmented log of one partition, on a [`Disk`] that is real or simulated.
 //!
-//! The folder of a partition holds these files:
+//! The directory of a partition holds these files:
 //! - `<20-digit base offset>.log`: a segment, which is a sequence of whole record batches. Beside it are its offset
 //!   index (`.index`) and its time index (`.timeindex`), which can be rebuilt.
 //! - `leader-epochs`: the offset at which each leader epoch starts.
 //! - `checkpoint`: what the batches don't say, such as the log start offset, the recovery point and the high watermark.
-//! - `topic-id`: the partition that the folder belongs to.
+//! - `topic-id`: the partition that the directory belongs to.
 //! - `<20-digit offset>.producers`: a snapshot of the producer states. It saves reading the log again.
 //! - `compacted-to`: the offset up to which the log is compacted.
 //!
 //! The main types:
-//! - [`Log`]: appends, reads, truncates, applies retention, heals damage. Its owner keeps it in a mutex.
+//! - [`Log`]: appends, reads, truncates, applies retention, heals corruption. Its owner keeps it in a mutex.
 //! - [`Flusher`]: group commit for the logs of a data dir. No fsync runs under a log's lock (T24).
-//! - [`DataDir`]: a configured folder with its lock, its identity, its clean-shutdown marker and its health
+//! - [`DataDir`]: a configured directory with its lock, its identity, its clean-shutdown marker and its health
 //!   ([`DirStatus`]).
 //! - [`sim::SimDisk`]: a simulated disk that loses data, tears writes, flips bits, fills up, fails, and lies about
 //!   syncs.
 //!
 //! **Invariants**
 //! - Whatever a [`Log`] calls durable survives a power loss.
-//! - Recovery never cuts off records below the recovery point. Damage among them is reported, and never served.
+//! - Recovery never truncates records below the recovery point. Corruption among them is reported, and never served.
 //! - After a failed write or sync nothing is written any more, because the page cache may differ from the disk (T44).
 //!
 //! T24 and the like are the numbers of known traps, in `docs/internals/traps.md`.

@@ -1,4 +1,4 @@
-//! The folder of a log: the partition that it belongs to, and the names of its files.
+//! The directory of a log: the partition that it belongs to, and the names of its files.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::error::OpenError;
 use crate::log::remove_files;
 use crate::{index, segment, time_index};
 
-/// The file that says which partition the folder belongs to (T21).
+/// The file that says which partition the directory belongs to (T21).
 pub(crate) const TOPIC_ID_FILE: &str = "topic-id";
 
 /// When a log was created. The broker tells by it whether the log is outdated.
@@ -27,7 +27,7 @@ impl LogOrigin {
     pub const OLDEST: Self = Self { run: BrokerEpoch::NONE, leader_epoch: LeaderEpoch::NONE };
 }
 
-/// The partition that a folder belongs to, and when the folder was created (`None`: not known).
+/// The partition that a directory belongs to, and when the directory was created (`None`: not known).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DirectoryOwner {
     pub(crate) partition: TopicPartition,
@@ -42,7 +42,7 @@ impl DirectoryOwner {
     }
 }
 
-/// Returns when the folder was created, if the folder belongs to `partition` and still says it.
+/// Returns when the directory was created, if the directory belongs to `partition` and still says it.
 pub(crate) fn origin(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> Option<LogOrigin> {
     let found = disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096).ok()??;
     parse_origin(found.strip_prefix(format!("{partition}\n").as_bytes())?)
@@ -61,7 +61,8 @@ fn parse_origin(lines: &[u8]) -> Option<LogOrigin> {
     })
 }
 
-/// Marks a new folder as `owner`'s. Fails if the folder belongs to another partition. Returns when it was created.
+/// Marks a new directory as `owner`'s. Fails if the directory belongs to another partition. Returns when it was
+/// created.
 pub(crate) fn claim_directory(
     disk: &dyn Disk,
     dir: &Path,

@@ -1,20 +1,21 @@
 //! Opens a log. After an unclean stop, this finds out how much of its files can be trusted.
 //!
-//! Everything below the recovery point was synced. What is wrong there is damage. It is kept and reported, and never
-//! cut off. Offsets that are missing there, because a file was cut short or lost, are damage too, and the log continues
-//! behind them.
+//! Everything below the recovery point was synced. What is wrong there is corruption. It is kept and reported, and
+//! never truncated. Offsets that are missing there, because a file was cut short or lost, count as corruption too, and
+//! the log continues behind them.
 //!
-//! Above the recovery point an unclean stop can leave torn writes. The log is cut at the first fault there.
+//! Above the recovery point an unclean stop can leave torn writes. The log is truncated at the first fault there.
 //!
 //! **A cut can leave the log in doubt.** The recovery point lags behind what was synced, so a fault above it may be
-//! damage after all. Example: the recovery point is 100, and batches start at offsets 100, 110, 120 and 130. After a
-//! power loss the batch at 110 has a wrong CRC. The log is cut there in any case.
-//! - If no sound batch follows, the batch at 110 was the end of the log, where torn writes are expected.
+//! corruption after all. Example: the recovery point is 100, and batches start at offsets 100, 110, 120 and 130. After
+//! a power loss the batch at 110 has a wrong CRC. The log is truncated there in any case.
+//! - If no intact batch follows, the batch at 110 was the end of the log, where torn writes are expected.
 //! - If the batch at 120 is sound, there are two explanations. Perhaps both were never synced, and the disk wrote the
-//!   later one first. Then nothing is lost. Or the batch at 110 was synced and acknowledged, and is damaged now.
+//!   later one first. Then nothing is lost. Or the batch at 110 was synced and acknowledged, and is corrupt now.
 //!   Nothing on the disk tells which (T43). So the log is in doubt from offset 110 on ([`crate::Log::doubt`]).
 //!
-//! **Invariant**: the doubt is on the disk before the log is cut, because a scan after the cut finds no fault any more.
+//! **Invariant**: the doubt is on the disk before the log is truncated, because a scan after the truncation finds no
+//! fault any more.
 
 mod epochs;
 
@@ -47,25 +48,26 @@ use epochs::correct_epochs;
 pub struct RecoveryReport {
     /// The log was closed cleanly, and nothing contradicts that. So it was not scanned.
     pub clean: bool,
-    /// The folder had no segment and no checkpoint. So the log is new, or its files were removed.
+    /// The directory had no segment and no checkpoint. So the log is new, or its files were removed.
     pub created: bool,
     /// When the log was created; `None`: not known.
     pub origin: Option<LogOrigin>,
     pub recovery_point: Offset,
     /// The size of the batches that were read, in bytes.
     pub scanned_bytes: u64,
-    /// The number of bytes that were cut off above the recovery point.
+    /// The number of bytes that were truncated above the recovery point.
     pub cut_bytes: u64,
-    /// The fault at which the log was cut.
+    /// The fault at which the log was truncated.
     pub cut_because: Option<Fault>,
-    /// Sound batches followed the cut. Either unsynced writes reached the disk out of order, or synced data is damaged.
+    /// Intact batches followed the truncation point. Either unsynced writes reached the disk out of order, or synced
+    /// data is corrupt.
     pub good_after_cut: bool,
-    /// The damaged ranges below the recovery point.
+    /// The corrupt ranges below the recovery point.
     pub corruption: Vec<CorruptRange>,
 }
 
 impl RecoveryReport {
-    /// Writes a warning to the process's log if some of the partition's log was cut or is damaged.
+    /// Writes a warning to the process's log if some of the partition's log was truncated or is corrupt.
     fn log(&self, partition: TopicPartition) {
         if self.cut_bytes > 0 || !self.corruption.is_empty() {
             tracing::warn!(
@@ -122,7 +124,7 @@ pub(crate) fn recover(
     compaction::recover_interrupted_swaps(disk, dir).map_err(at(dir))?;
     let bases = segment_base_offsets(disk, dir).map_err(at(dir))?;
     let checkpoint = found.unwrap_or_else(|| {
-        // The log is new, or both slots of the checkpoint are damaged. Then nothing is known to be synced, and
+        // The log is new, or both slots of the checkpoint are corrupt. Then nothing is known to be synced, and
         // everything is scanned.
         Checkpoint { start_offset: bases.first().copied().unwrap_or_default(), ..Checkpoint::default() }
     });
@@ -236,8 +238,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Scans all segments in order. Cuts the log at the first fault above the recovery point, and notes the damage
-    /// below it.
+    /// Scans all segments in order. Truncates the log at the first fault above the recovery point, and notes the
+    /// corruption below it.
     fn scan(&mut self, bases: &[Offset]) -> io::Result<Vec<ScannedSegment>> {
         let start = self.checkpoint.start_offset;
         let recovery_point = self.checkpoint.recovery_point;
@@ -284,7 +286,7 @@ impl Recovery<'_> {
         Ok(segments)
     }
 
-    /// Notes that no file has a batch for offsets `from..to`, although they were synced. They become a damaged range at
+    /// Notes that no file has a batch for offsets `from..to`, although they were synced. They become a corrupt range at
     /// the end of the segment before them, or in an empty segment.
     fn add_missing_range(&mut self, segments: &mut Vec<ScannedSegment>, from: Offset, to: Offset) -> io::Result<()> {
         if segments.is_empty() {
@@ -310,8 +312,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Scans a segment from its last index entry at or below the recovery point on, and completes its indexes. Cuts it
-    /// at the first fault above the recovery point.
+    /// Scans a segment from its last index entry at or below the recovery point on, and completes its indexes.
+    /// Truncates it at the first fault above the recovery point.
     fn scan_segment(&mut self, segment: Arc<Segment>, later: &[Offset], cut: &mut bool) -> io::Result<ScannedSegment> {
         let recovery_point = self.checkpoint.recovery_point;
         let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite)?;
@@ -370,8 +372,8 @@ impl Recovery<'_> {
                             self.note_corruption(from, offset);
                             scanner.seek(position, offset);
                         }
-                        // No sound batch follows below the recovery point. The caller notes the missing offsets as
-                        // damage.
+                        // No intact batch follows below the recovery point. The caller notes the missing offsets as
+                        // corruption.
                         None => break,
                     }
                 }
@@ -393,7 +395,7 @@ impl Recovery<'_> {
         Ok(ScannedSegment { segment, index, end, len: position })
     }
 
-    /// Returns whether any of the segments that start at these offsets has a sound batch.
+    /// Returns whether any of the segments that start at these offsets has an intact batch.
     fn any_has_sound_batch(&self, bases: &[Offset]) -> io::Result<bool> {
         for base in bases {
             let segment = Segment::new(self.dir.clone(), *base);
@@ -409,8 +411,8 @@ impl Recovery<'_> {
         Ok(false)
     }
 
-    /// Must be called before the log is cut at `end`. If sound batches follow the cut, this writes the doubt to the
-    /// disk, because the next scan finds no fault any more.
+    /// Must be called before the log is truncated at `end`. If intact batches follow the truncation point, this writes
+    /// the doubt to the disk, because the next scan finds no fault any more.
     fn prepare_cut(&mut self, end: Offset, good_after: bool) -> io::Result<()> {
         self.report.good_after_cut |= good_after;
         let is_news = self.checkpoint.doubt.is_none_or(|known| end < known);

@@ -139,7 +139,7 @@ impl<'a> Scanner<'a> {
         Ok(self.buffer.slice(skip..(skip + len).min(self.buffer.len())))
     }
 
-    /// Returns the batch at the present position, and stays there.
+    /// Returns the batch at the current position, and stays there.
     pub(crate) fn peek(&mut self) -> io::Result<Scanned> {
         if self.position >= self.end {
             return Ok(Scanned::End);
@@ -170,7 +170,7 @@ impl<'a> Scanner<'a> {
         Ok(Scanned::Batch { header, position: self.position })
     }
 
-    /// Returns the batch at the present position, and moves on to the next one.
+    /// Returns the batch at the current position, and moves on to the next one.
     pub(crate) fn next(&mut self) -> io::Result<Scanned> {
         let found = self.peek()?;
         if let Scanned::Batch { header, .. } = &found {
@@ -232,7 +232,7 @@ impl Scanner<'_> {
         if next >= self.end {
             return Ok(self.limit.is_none_or(|limit| limit == header.next_offset()));
         }
-        // The base offset is the first field of a batch. The rest of that batch may be damaged too.
+        // The base offset is the first field of a batch. The rest of that batch may be corrupt too.
         let follows = self.file.read_at(next, 8)?;
         Ok(follows == header.next_offset().get().to_be_bytes())
     }

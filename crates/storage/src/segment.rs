@@ -269,7 +269,7 @@ impl ActiveSegment {
         self.segment.base
     }
 
-    /// Continues with another file that has the same content. The index files will be written anew.
+    /// Continues with another file that has the same content. The index files will be rewritten.
     pub(crate) fn switch_file(&mut self, file: Arc<dyn DiskFile>) {
         let index = std::mem::take(&mut self.index);
         let resumed = Self::resume(self.segment.clone(), file, self.end, self.len, index);
@@ -315,7 +315,7 @@ impl ActiveSegment {
         self.index.truncate(self.base(), end, position);
         self.end = end;
         self.len = position;
-        // The index files are written anew, so that nothing of what was cut off stays in them.
+        // The index files are rewritten, so that nothing of what was truncated stays in them.
         self.saved = (0, 0);
         let [_, offsets, times] = self.segment.paths();
         let saved = self.index.offsets.save(disk, &offsets, 0).and_then(|()| self.index.times.save(disk, &times, 0));
@@ -352,15 +352,15 @@ impl ActiveSegment {
     }
 }
 
-/// The base offset and the position of a batch, or of a place where damage starts.
+/// The base offset and the position of a batch, or of a place where corruption starts.
 pub(crate) type BatchPosition = (Offset, u64);
 
 /// Finds the batch that holds `offset`, in a segment that has `len` bytes and covers the offsets `base..end`. If that
-/// batch is damaged or missing, `Err` says where the damage starts.
+/// batch is corrupt or missing, `Err` says where the corruption starts.
 ///
 /// The search starts at the first of `candidates` at which there really is a batch, or else at the beginning. So a
 /// wrong index entry only makes it longer. It goes by headers. If they don't add up, it starts again, checks CRCs too,
-/// and skips damage.
+/// and skips corruption.
 pub(crate) fn locate_batch(
     file: &dyn DiskFile,
     (base, end): (Offset, Offset),

@@ -1,8 +1,8 @@
-//! Decides whether the disk of a data dir has stalled: it reports no error, and does not answer either.
+//! Decides whether the disk of a data dir has stalled: it reports no error, and does not respond either.
 //!
-//! There is no I/O here. [`StallWatch::look`] is told several times per bound which sync has been running for longest.
+//! There is no I/O here. [`StallWatch::look`] is told several times per limit which sync has been running for longest.
 //!
-//! Example with a bound of 2.5 s: a sync begins at 0 s and ends at 9 s. The data dir is stalled from 2.5 s on. The
+//! Example with a limit of 2.5 s: a sync begins at 0 s and ends at 9 s. The data dir is stalled from 2.5 s on. The
 //! stall is over once no sync has run for longer than 1.25 s during 2.5 s, which is at about 11.5 s. If the disk stalls
 //! again soon after, its syncs have to be quick for 5 s, and then for 10 s. So leadership does not go back and forth
 //! with the disk.
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The number of calls of [`StallWatch::look`] per bound.
+/// The number of calls of [`StallWatch::look`] per limit.
 const CHECKS_PER_BOUND: u32 = 8;
 /// If this process itself has paused for more than this many periods, a sync that ran during the pause says nothing
 /// about the disk.
@@ -37,7 +37,7 @@ pub struct StallWatch {
     looked_at: Instant,
     /// When this process last continued after a pause.
     woke_at: Instant,
-    /// When a sync was last seen to run for longer than half of the bound.
+    /// When a sync was last seen to run for longer than half of the limit.
     slow_at: Instant,
     stalled_since: Option<Instant>,
     ended_at: Option<Instant>,

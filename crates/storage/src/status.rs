@@ -1,6 +1,6 @@
 //! The health of a data dir, which everything in it shares:
 //! - whether an I/O error took it offline (T44),
-//! - whether its disk has stopped answering (T58),
+//! - whether its disk has stopped responding (T58),
 //! - how much can still be written before the reserved space is touched (T46).
 
 use std::sync::Arc;
@@ -57,18 +57,18 @@ impl DirStatus {
         self.offline.subscribe()
     }
 
-    /// Notes whether the disk has stopped answering syncs in time ([`crate::StallWatch`]). A stalled data dir continues
-    /// where it stopped, unlike one that is offline.
+    /// Notes whether the disk has stopped responding to syncs in time ([`crate::StallWatch`]). A stalled data dir
+    /// continues where it stopped, unlike one that is offline.
     pub fn set_stalled(&self, stalled: bool) {
         self.stalled.store(stalled, Ordering::Relaxed);
     }
 
-    /// Returns whether the disk does not answer syncs in time.
+    /// Returns whether the disk does not respond to syncs in time.
     pub fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
     }
 
-    /// Returns whether appends have to be refused because the disk is full.
+    /// Returns whether appends have to be rejected because the disk is full.
     pub fn is_full(&self) -> bool {
         self.headroom.load(Ordering::Relaxed) <= 0
     }

@@ -125,7 +125,7 @@ impl World {
     }
 
     fn truncate(&mut self, to: usize) -> Result<(), Box<dyn Error>> {
-        // The log may be cut at any moment from now on.
+        // The log may be truncated at any moment from now on.
         self.durable = self.durable.min(to);
         self.log.truncate_to(Offset::new(to as i64))?;
         self.values.truncate(to);
@@ -238,7 +238,7 @@ fn after_a_crash_at_any_moment_of_a_move_one_copy_has_all_that_was_promised() {
     }
 }
 
-/// Returns whether a data dir has a folder whose name says that a move was interrupted.
+/// Returns whether a data dir has a directory whose name says that a move was interrupted.
 fn has_interrupted_move(hardware: &SimDisk) -> bool {
     let names = hardware.files().into_iter().filter_map(|path| path.parent().map(|dir| dir.display().to_string()));
     names.into_iter().any(|name| name.ends_with(".copied") || name.ends_with(".deleted"))

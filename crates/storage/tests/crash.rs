@@ -5,7 +5,7 @@
 //! - Everything that counted as durable is there, byte for byte.
 //! - A batch that was not synced is there as a whole, or not at all.
 //! - The leader epochs agree with the batches.
-//! - Only what the disk has damaged counts as damaged, and it is never served.
+//! - Only what the disk has corrupted counts as corrupt, and it is never served.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 

@@ -1,4 +1,4 @@
-//! Tests of the log on the files of the operating system, in temporary folders.
+//! Tests of the log on the files of the operating system, in temporary directories.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -231,7 +231,7 @@ async fn concurrent_appends_to_several_logs_become_durable_by_group_commit() {
     }
 }
 
-/// Temporary folders are on a local file system, where a lock identifies a file.
+/// Temporary directories are on a local file system, where a lock identifies a file.
 #[test]
 fn the_lock_of_a_copied_directory_has_another_identity() {
     let dir = tempfile::tempdir().unwrap();

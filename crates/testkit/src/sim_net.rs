@@ -87,7 +87,7 @@ impl Connections {
 pub struct SimNet {
     host: String,
     connections: Connections,
-    /// The certificate of a program that is no node.
+    /// The certificate of a program that is not a node.
     certificate: Option<CertificateNames>,
 }
 
@@ -220,8 +220,8 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// Runs a server that answers each byte with the next one, and a client that asks once and then waits for the end
-    /// of the connection. `after_response` is called once the client has its answer.
+    /// Runs a server that responds to each byte with the next one, and a client that asks once and then waits for the
+    /// end of the connection. `after_response` is called once the client has its response.
     fn simulate(after_response: impl FnOnce(&Connections)) {
         let connections = Connections::default();
         let mut sim = turmoil::Builder::new().build();

@@ -1,7 +1,7 @@
 //! Measures connections over loopback, with TLS and without, and the encryption alone: `cargo bench -p highwater-tls`.
 //!
-//! Both ends run in one thread. So a result is what one processor core encrypts, sends, receives and decrypts, and its
-//! time is the processor time that the bytes cost.
+//! Both ends run in one thread. So a result is what one CPU core encrypts, sends, receives and decrypts, and its
+//! time is the CPU time that the bytes cost.
 #![allow(clippy::unwrap_used, reason = "a benchmark")]
 
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Makes certificates: a CA, and the certificates of nodes and clients that it signs. All keys are for ECDSA with P-256,
-//! because a handshake with RSA costs ten times as much.
+//! Creates certificates: a CA, and the certificates of nodes and clients that it signs. All keys are for ECDSA with
+//! P-256, because a handshake with RSA costs ten times as much.
 //!
 //! The CA of a cluster must sign certificates of its nodes only, because whoever has one can connect as a node. So
 //! clients need a CA of their own.
@@ -31,7 +31,7 @@ use crate::own_certificate::OwnCertificate;
 /// New certificates are valid since an hour ago, for machines whose clocks are late.
 const CLOCK_TOLERANCE: Duration = Duration::hours(1);
 
-/// Why a certificate can't be made.
+/// Why a certificate can't be created.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     #[error(transparent)]
@@ -114,7 +114,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a CA with a new key. Returns it together with its certificate and key, which [`load`](Self::load) reads.
+    /// Creates a CA with a new key. Returns it together with its certificate and key, which [`load`](Self::load) reads.
     pub fn create(name: &str, days: u32) -> Result<(Self, IssuedCertificate), IssueError> {
         let mut params = params(name, days)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -147,7 +147,7 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), key_id, chain })
     }
 
-    /// Makes the certificate of a node, with which it accepts connections and opens them.
+    /// Creates the certificate of a node, with which it accepts connections and opens them.
     ///
     /// `names` is the node's broker, its controller or both. `hosts` are the host names and IP addresses by which others
     /// connect to the node.
@@ -174,14 +174,14 @@ impl Authority {
         self.issue(params)
     }
 
-    /// Makes the certificate of a client. The subject is `CN=` and the user's name.
+    /// Creates the certificate of a client. The subject is `CN=` and the user's name.
     pub fn client_certificate(&self, user: &str, days: u32) -> Result<IssuedCertificate, IssueError> {
         let mut params = params(user, days)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(params)
     }
 
-    /// Makes a list of revoked certificates, in PEM format. It replaces all earlier lists of this CA, so it needs all
+    /// Creates a list of revoked certificates, in PEM format. It replaces all earlier lists of this CA, so it needs all
     /// certificates that are revoked and have not expired.
     pub fn revocation_list(&self, revoked: &[&str], days: u32) -> Result<String, IssueError> {
         let now = OffsetDateTime::now_utc();

@@ -59,7 +59,7 @@ pub(crate) fn web_client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, 
 
 fn system_cas() -> Result<Arc<RootCertStore>, TlsFileError> {
     let mut cas = RootCertStore::empty();
-    // Some of the system's certificates may be damaged or too old. They are left out, as all programs do.
+    // Some of the system's certificates may be corrupt or too old. They are left out, as all programs do.
     let (added, _left_out) = cas.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if added == 0 { Err(TlsFileError::NoSystemCas) } else { Ok(Arc::new(cas)) }
 }

@@ -73,7 +73,7 @@ impl OtherSide {
             | AlertDescription::DecryptError
             | AlertDescription::AccessDenied => format!("{self} rejects {own}: {alert:?}"),
             AlertDescription::ProtocolVersion => format!("{self} supports neither TLS 1.2 nor TLS 1.3"),
-            // Some servers answer so if a client has no certificate.
+            // Some servers respond in this way if a client has no certificate.
             AlertDescription::HandshakeFailure => {
                 format!(
                     "{self} rejects the TLS handshake; it may ask for a certificate, or support no common cipher suite"

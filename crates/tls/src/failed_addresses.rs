@@ -4,7 +4,7 @@
 //! forgets its backoff with that, and connects every 50 ms. It waits for a handshake, though. The delay has to come
 //! before the handshake, because a client that does not trust the server's certificate ends the connection itself.
 //!
-//! **Invariant**: handshakes wait side by side. So a client at the same address as a failing one loses
+//! **Invariant**: handshakes wait concurrently. So a client at the same address as a failing one loses
 //! [`HANDSHAKE_DELAY`] for each new connection, however many others wait. Open connections lose nothing.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time for which a handshake waits if one from the same address has failed lately. A failed login takes as long.
+/// Time for which a handshake waits if one from the same address has failed lately. An authentication failure takes as
+/// long.
 pub(crate) const HANDSHAKE_DELAY: Duration = Duration::from_millis(100);
 /// Time for which a failure counts. A client that waits longer between two attempts needs no delay.
 const FAILURE_MEMORY: Duration = Duration::from_secs(1);

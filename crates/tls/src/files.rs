@@ -19,7 +19,7 @@ use crate::revocation::RevocationLists;
 pub enum TlsFileError {
     #[error("can't read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
-    /// The file has nothing of the kind that was expected, or it is damaged.
+    /// The file has nothing of the kind that was expected, or it is corrupt.
     #[error("{path} has no {expected} in PEM format")]
     NotPem { path: PathBuf, expected: &'static str },
     #[error(

@@ -10,7 +10,7 @@
 //!   a trusted CA has signed gives such names.
 //! - Files are read again while the process runs. All files of a process are validated together and replaced atomically:
 //!   if one of them can't be used, nothing changes.
-//! - Where certificates of clients count, no session is resumed, because a resumed session does not verify them again.
+//! - Listeners that verify client certificates do not resume TLS sessions, because resumption skips that verification.
 
 mod certificate;
 mod certificates;

@@ -101,7 +101,7 @@ impl Listener for TlsListener {
         let handshake = self.acceptor.clone().accept(io, tls);
         let role = PeerRole::Client(self.id.clone());
         let handshake = async { handshake.await.map(|open| TrustedConnection::new(open, role, configs)) };
-        // A handshake takes about half a millisecond of a processor. Callers read the first bytes of all connections in
+        // A handshake takes about half a millisecond of a CPU. Callers read the first bytes of all connections in
         // one task, so each handshake has its own.
         let handshake = async { AbortOnDropHandle::new(tokio::spawn(handshake)).await.map_err(io::Error::other)? };
         Ok(BoxedIo::new(LazyConnection::new(handshake)).from_peer(peer))
@@ -140,7 +140,7 @@ impl Net for TlsNet {
         Ok(Box::new(TlsListener { listener, id, credentials: Arc::clone(credentials), acceptor }))
     }
 
-    /// Connects, and runs the handshake, so that its errors are those of this call. With TLS 1.3, a server that refuses
+    /// Connects, and runs the handshake, so that its errors are those of this call. With TLS 1.3, a server that rejects
     /// this side's certificate says so only later: the first read returns the error.
     async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo> {
         let io = self.net.connect(host, port).await?;

@@ -17,7 +17,7 @@ pub enum ReloadOutcome {
     Unchanged,
     /// New connections use the new files. Open ones are closed if the new files reject the certificate of their peer.
     Replaced,
-    /// One of the new files can't be used. New connections use the previous contents of all files.
+    /// A new file can't be used. New connections use the previous contents of all files.
     Rejected {
         error: TlsFileError,
         /// The previous call has returned the same error for the same files, so it needs no new line in the log.

@@ -21,7 +21,7 @@ use crate::reload::Source;
 use crate::seen_nodes::SeenNodes;
 use crate::trust::PeerRole;
 
-/// One generation of the configurations of a server.
+/// The TLS configurations of a server, from one reading of its files.
 #[derive(Default)]
 pub(crate) struct ServerConfigs {
     /// The listeners with TLS.

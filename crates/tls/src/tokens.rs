@@ -1,8 +1,8 @@
-//! Checks the tokens with which clients log in (JWT, RFC 7519) against the public keys of their issuer.
+//! Checks the tokens with which clients authenticate (JWT, RFC 7519) against the public keys of their issuer.
 //!
 //! **Invariants**
 //! - A token is valid only if one of these keys has signed it, and if it names an issuer and an audience of the
-//!   rules. Otherwise, a token for any other service of the same issuer would be a login here.
+//!   rules. Otherwise, a token for any other service of the same issuer would be accepted here.
 //! - The algorithm has to fit the type of the key. `none` and HMAC fit no key.
 
 use base64::Engine as _;
@@ -17,7 +17,7 @@ const CLOCK_SKEW_MS: i64 = 30_000;
 
 type Claims = Map<String, Value>;
 
-/// The claims that a token needs to be a login.
+/// The claims that a token needs in order to be accepted.
 pub struct TokenRules {
     /// The claim that has the name of the user.
     user_claim: String,

@@ -87,7 +87,7 @@ impl TrustedConnection {
     ) -> io::Result<Pin<&mut OpenConnection>> {
         if let Some((distrust, _)) = &self.watcher {
             half(distrust).register(cx.waker());
-            // This is no `TlsRejection`, because a new connection may have a valid certificate.
+            // This is not a `TlsRejection`, because a new connection may have a valid certificate.
             if let Some(reason) = distrust.reason.get() {
                 return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason.clone()));
             }

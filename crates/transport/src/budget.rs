@@ -31,7 +31,8 @@ pub struct Budget {
     waiting: Arc<AtomicUsize>,
 }
 
-/// The share of a budget that a request holds while it arrives, and until it is answered. Dropping it gives it back.
+/// The share of a budget that a request holds while it arrives, and until it gets its response. Dropping it gives it
+/// back.
 #[derive(Debug, Default)]
 pub struct RequestShare {
     /// The size of the request that `permit` stands for.
@@ -91,7 +92,7 @@ impl Drop for WaitingCount {
 }
 
 impl Budget {
-    /// Makes a budget of `bytes`.
+    /// Creates a budget of `bytes`.
     pub fn new(bytes: usize) -> Self {
         let permits_max = u32::try_from(bytes / PERMIT_BYTES).unwrap_or(u32::MAX).max(1);
         let large_max = permits_max - permits_max / 4;
@@ -131,7 +132,7 @@ impl Budget {
     }
 
     /// Takes the same as [`try_grow`](Self::try_grow), and waits for room. Several requests that have a share and
-    /// need more may wait for each other for ever, so the caller must wait for [`overdraft`](Self::overdraft) as
+    /// need more may wait for each other forever, so the caller must wait for [`overdraft`](Self::overdraft) as
     /// well.
     pub async fn grow(&self, had: usize, bytes: usize) -> Option<RequestShare> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -170,7 +171,7 @@ impl Budget {
     /// Lets one request at a time exceed the budget, for as long as it holds the returned permit.
     ///
     /// Example: the budget is 10 MiB, and two requests of 8 MiB have arrived by half. Each holds 4 MiB, and needs 4
-    /// MiB more, of which only 2 are left. One of them gets the overdraft. It arrives, is answered, and gives back
+    /// MiB more, of which only 2 are left. One of them gets the overdraft. It arrives, gets a response, and gives back
     /// its 4 MiB, with which the other one continues.
     pub async fn overdraft(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.overdraft).acquire_owned().await.ok()

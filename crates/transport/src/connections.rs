@@ -2,9 +2,10 @@
 //! connection may stay silent at its start.
 //!
 //! **Invariants**
-//! - A connection that sends nothing, or too little, is closed after a time limit. Later silence is noticed by the
+//! - A connection that sends nothing, or too little, is closed after a timeout. Later silence is noticed by the
 //!   protocol itself, as by HTTP/2 keep-alive.
-//! - On a listener that needs a login, a connection is closed if nobody logs in on it within the same time limit.
+//! - On a listener that needs authentication, a connection is closed if nobody authenticates on it before the same
+//!   timeout.
 //! - Slow clients can occupy only a bounded amount of memory ([`memory`], [`watchdog`]).
 //! - Clients can't keep other nodes of the cluster from connecting (T57). Nodes have a listener of their own, and a part
 //!   of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
@@ -44,7 +45,7 @@ const NODES_SHARE: usize = 16;
 /// The least number of connections that is reserved for other nodes, unless that would be more than half.
 const NODES_MIN: usize = 16;
 
-/// The places for the connections of all listeners.
+/// The slots for the connections of all listeners.
 pub struct ConnectionLimiter {
     clients: Arc<Semaphore>,
     nodes: Arc<Semaphore>,
@@ -71,7 +72,7 @@ pub(crate) enum Rejection {
     Rate,
 }
 
-/// The place of one connection. Dropping it frees the place.
+/// The slot of one connection. Dropping it frees the slot.
 struct AdmittedConnection {
     slot: Arc<ConnectionSlot<ConnectionPermit>>,
     eviction: Eviction,
@@ -111,7 +112,7 @@ impl ConnectionLimiter {
         self.addresses.lock().values().map(|open| *open as u64).sum()
     }
 
-    /// Gives a new connection to `listener` a place. Nodes have the reserved places, and those that clients leave free.
+    /// Gives a new connection to `listener` a slot. Nodes have the reserved slots, and those that clients leave free.
     /// Fails if there is none.
     fn admit(self: &Arc<Self>, peer: Option<IpAddr>, listener: &str) -> Result<AdmittedConnection, Rejection> {
         let is_full = |why: &Rejection| *why == Rejection::Full;
@@ -175,14 +176,14 @@ pub struct ConnectionInfo {
     pub listener: Arc<str>,
     /// The client or node at the other end.
     pub peer: Peer,
-    /// The connection's place. It is gone if the connection is closed.
+    /// The connection's slot. It is gone if the connection is closed.
     slot: Weak<ConnectionSlot<ConnectionPermit>>,
     pub memory: Arc<ConnectionMemory>,
     has_caller: Arc<AtomicBool>,
 }
 
 impl ConnectionInfo {
-    /// Notes that a node, or a client that has logged in, has made a call. The connection may then stay open.
+    /// Notes that a node, or a client that has authenticated, has made a call. The connection may then stay open.
     pub fn note_caller(&self) {
         self.has_caller.store(true, Ordering::Relaxed);
         if let Some(slot) = self.slot.upgrade() {
@@ -210,7 +211,7 @@ impl ConnectionInfo {
 /// Says whether a client at an address may open another connection now, as far as its quota goes.
 pub type RateCheck = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
-/// Gives a new connection to `listener` a place. Fails if there is none, or if its address opens too many connections.
+/// Gives a new connection to `listener` a slot. Fails if there is none, or if its address opens too many connections.
 fn admit(
     limiter: &Arc<ConnectionLimiter>,
     is_in_rate: &RateCheck,
@@ -223,8 +224,8 @@ fn admit(
     limiter.admit(peer, listener)
 }
 
-/// Returns the connections of the listener `name` that got a place. Closes all others at once. Each connection must
-/// begin to send within a time limit.
+/// Returns the connections of the listener `name` that got a slot. Closes all others at once. Each connection must
+/// begin to send before a timeout.
 pub(crate) fn guard_connections(
     listener: Box<dyn Listener>,
     name: &str,
@@ -260,10 +261,10 @@ pub(crate) fn guard_connections(
     })
 }
 
-/// A connection whose peer must begin to send within a time limit. Its [`Watchdog`] can close it later.
+/// A connection whose peer must begin to send before a timeout. Its [`Watchdog`] can close it later.
 pub struct GuardedIo {
     io: BoxedIo,
-    /// The time limit, and the number of bytes that must still arrive. `None` once they have arrived.
+    /// The timeout, and the number of bytes that must still arrive. `None` once they have arrived.
     handshake: Option<(Pin<Box<Sleep>>, usize)>,
     watchdog: Watchdog,
     /// This side has closed the connection, so reading and writing fail.
@@ -312,8 +313,8 @@ impl GuardedIo {
         Ok(first)
     }
 
-    /// Sets the number of bytes that the peer must send within the time limit, including the first ones. The
-    /// protocol that calls this has its own time limit for the login.
+    /// Sets the number of bytes that the peer must send within the timeout, including the first ones. The
+    /// protocol that calls this has its own timeout for authentication.
     pub(crate) fn expect(&mut self, bytes: usize) {
         self.watchdog.caller_timer = None;
         if let Some((_, missing)) = &mut self.handshake {

@@ -19,7 +19,7 @@ use crate::connections::{ConnectionLimiter, GuardedIo, RateCheck, guard_connecti
 
 /// Number of connections that may wait for the server of their protocol.
 const WAITING_MAX: usize = 64;
-/// Number of bytes that a Kafka client must send within the time limit: the length, API key, version and correlation
+/// Number of bytes that a Kafka client must send within the timeout: the length, API key, version and correlation
 /// id of its first request.
 const KAFKA_HANDSHAKE_BYTES: usize = 12;
 
@@ -43,7 +43,7 @@ pub struct GrpcConnections {
 }
 
 impl ConnectionRouter {
-    /// Makes a router. Also returns the connections for the gRPC servers. Cancelling `stop` ends accepting.
+    /// Creates a router. Also returns the connections for the gRPC servers. Cancelling `stop` ends accepting.
     pub fn new(
         limiter: Arc<ConnectionLimiter>,
         is_in_rate: RateCheck,

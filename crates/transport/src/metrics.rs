@@ -5,9 +5,9 @@ use highwater_metrics::Counter;
 /// The step in which a peer was too slow, so that its connection was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TooSlow {
-    /// The first request or the login has not come within `limits.handshake_ms`.
+    /// The first request or authentication has not come within `limits.handshake_ms`.
     Handshake,
-    /// The client has not read its answers while others needed their memory.
+    /// The client has not read its responses while others needed their memory.
     Reading,
     /// The client has not sent the rest of a request while others waited for its memory.
     Sending,

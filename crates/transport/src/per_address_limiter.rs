@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Once this many addresses are tracked, those that neither have a turn nor wait for one are removed.
 const ADDRESSES_MAX: usize = 1_024;
 
-/// Gives out a fixed number of turns at a time, and one at most to each address.
+/// Limits how many operations run concurrently, and allows at most one for each address.
 ///
 /// Example: a program at 10.0.0.9 tries 10,000 passwords at once. Only one of its attempts at a time is in the queue
 /// that all addresses share. So a client at 10.0.0.1 gets its turn within milliseconds.

@@ -176,7 +176,7 @@ impl Eviction {
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(evicted) = &mut self.0 else { return Poll::Pending };
         let is_evicted = ready!(Pin::new(evicted).poll(cx)).is_ok();
-        // Without an eviction, the connection has authenticated, and is never evicted.
+        // A connection that was not evicted has authenticated, and is never evicted from now on.
         self.0 = None;
         if is_evicted { Poll::Ready(()) } else { Poll::Pending }
     }

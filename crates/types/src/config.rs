@@ -140,7 +140,7 @@ pub struct ConfigKeyInfo {
     pub help: &'static str,
 }
 
-/// The reason why a topic config was refused.
+/// The reason why a topic config was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("there is no topic config {key:?}; known are {known}", known = TopicConfig::known_keys())]

@@ -1,4 +1,4 @@
-//! Epochs: numbers that only grow, so that a request from the past can be told from a current one and refused
+//! Epochs: numbers that only grow, so that a request from the past can be told from a current one and rejected
 //! (fencing).
 
 use std::fmt;
@@ -58,7 +58,7 @@ epoch! {
     BrokerEpoch(i64), none = -1, first = 1
 }
 epoch! {
-    /// The number of one session of a producer id. Partitions and coordinators refuse requests of an older
+    /// The number of one session of a producer id. Partitions and coordinators reject requests of an older
     /// epoch (fencing).
     ProducerEpoch(i16), none = -1, first = 0
 }
@@ -81,7 +81,7 @@ epoch! {
     MemberEpoch(i32), none = -1, first = 0
 }
 epoch! {
-    /// The number of one rebalance of a group that uses the classic protocol. The coordinator refuses requests
+    /// The number of one rebalance of a group that uses the classic protocol. The coordinator rejects requests
     /// that state another one.
     Generation(i32), none = -1, first = 0
 }

@@ -14,7 +14,7 @@ pub enum Outcome {
 
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $retriable:literal, $outcome:ident;)*) => {
-        /// The reason why a request was refused or failed. The numbers are those of `highwater.v1.ErrorCode` on
+        /// The reason why a request was rejected or failed. The numbers are those of `highwater.v1.ErrorCode` on
         /// the wire and are never reused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
         #[repr(i32)]
@@ -51,7 +51,7 @@ error_codes! {
     /// An unexpected failure in the server, such as a bug. The server's log says more.
     Internal = 1, false, Unknown;
     UnknownTopic = 2, false, NotApplied;
-    /// The topic has no such partition, as far as the answering broker knows. Its metadata may be behind; a
+    /// The topic has no such partition, as far as the responding broker knows. Its metadata may be behind; a
     /// partition that exists never goes away while its topic exists.
     UnknownPartition = 3, true, NotApplied;
     /// No topic has this id, or none has it any more. A newer topic may have the same name.
@@ -68,7 +68,7 @@ error_codes! {
     /// The offset lies outside the range that can be read: from the log start offset to the high watermark, or
     /// to the log end offset for a replica. The details state the range.
     OffsetOutOfRange = 9, false, NotApplied;
-    /// A new leader does not know the high watermark yet, and must not answer with a lower one than was shown
+    /// A new leader does not know the high watermark yet, and must not respond with a lower one than was shown
     /// before (KIP-207).
     OffsetNotAvailable = 10, true, NotApplied;
     /// The partition has fewer in-sync replicas than `min.insync.replicas`. Nothing was written.
@@ -78,7 +78,7 @@ error_codes! {
     NotEnoughReplicasAfterAppend = 12, true, Unknown;
     RecordTooLarge = 13, false, NotApplied;
     BatchTooLarge = 14, false, NotApplied;
-    /// A record batch is damaged: its CRC, length, record count, magic number or structure is wrong.
+    /// A record batch is corrupt: its CRC, length, record count, magic number or structure is wrong.
     CorruptBatch = 15, false, NotApplied;
     /// A record batch is well formed and breaks a rule of the topic or the broker: about timestamps, control
     /// batches, compression or missing keys.
@@ -111,25 +111,25 @@ error_codes! {
     FetchSessionStale = 31, true, NotApplied;
     /// The partition's data dir is offline after an I/O error.
     StorageOffline = 32, true, Unknown;
-    /// The disk of the partition's data dir is full. The broker refuses writes and goes on to serve reads.
+    /// The disk of the partition's data dir is full. The broker rejects writes and goes on to serve reads.
     DiskFull = 33, true, NotApplied;
-    /// The requested records are damaged on this replica. It fetches them again from another replica.
+    /// The requested records are corrupt on this replica. It fetches them again from another replica.
     CorruptData = 34, true, NotApplied;
     BrokerShuttingDown = 35, true, NotApplied;
     UnknownBroker = 36, false, NotApplied;
     UnknownController = 37, false, NotApplied;
     /// The change conflicts with another one that is in progress.
     Conflict = 38, true, NotApplied;
-    /// The server refuses the request because it has reached one of its limits, such as memory or the number of
+    /// The server rejects the request because it has reached one of its limits, such as memory or the number of
     /// requests in flight.
     Throttled = 39, true, NotApplied;
-    /// The node could not be reached, or the connection broke before it answered.
+    /// The node could not be reached, or the connection broke before it responded.
     Unavailable = 40, true, Unknown;
     /// The log of the follower or consumer has records that the leader's log does not have. The details state
     /// where the two part.
     LogTruncated = 41, false, NotApplied;
     UnsupportedCompression = 42, false, NotApplied;
-    /// The operation is not supported by this server, or not with the cluster's present metadata.
+    /// The operation is not supported by this server, or not with the cluster's current metadata.
     Unsupported = 43, false, NotApplied;
     /// The batch's sequence number does not follow the producer's last one in this partition. A batch between
     /// them is missing.
@@ -194,18 +194,18 @@ error_codes! {
     /// The offsets can't be deleted, because the group is subscribed to the topic.
     GroupSubscribedToTopic = 73, false, NotApplied;
     OffsetMetadataTooLarge = 74, false, NotApplied;
-    /// The client has to join again and state the member id from this answer (classic protocol, KIP-394).
+    /// The client has to join again and state the member id from this response (classic protocol, KIP-394).
     MemberIdRequired = 75, true, NotApplied;
     InvalidRegularExpression = 76, false, NotApplied;
     /// An open transaction is about to change the offset, and the request asked for stable offsets only
     /// (`require_stable`, KIP-447).
     UnstableOffsetCommit = 77, true, NotApplied;
-    /// No ACL allows the caller to do this with the topic. The answer is the same whether the topic exists or not.
+    /// No ACL allows the caller to do this with the topic. The response is the same whether the topic exists or not.
     TopicNotAuthorized = 78, false, NotApplied;
     GroupNotAuthorized = 79, false, NotApplied;
     ClusterNotAuthorized = 80, false, NotApplied;
     TransactionalIdNotAuthorized = 81, false, NotApplied;
-    /// The caller's password, token or certificate was not accepted. The answer does not tell which part was wrong.
+    /// The caller's password, token or certificate was not accepted. The response does not tell which part was wrong.
     AuthenticationFailed = 82, false, NotApplied;
     /// The request needs access control, which is off on this broker.
     SecurityDisabled = 83, false, NotApplied;

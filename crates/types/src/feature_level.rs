@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// A change needs a new level if an older build would do harm by ignoring it. To add a level:
 /// 1. Add a constant here, and make it [`SUPPORTED`](Self::SUPPORTED).
 /// 2. Return it from `Record::required_level` in `highwater-metadata`, for the records that need it. The first decision
-///    with such a record then raises the level of the cluster, or is refused while a node is too old.
+///    with such a record then raises the level of the cluster, or is rejected while a node is too old.
 /// 3. Say in `docs/guides/upgrades.md` which change raises the level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -13,7 +13,7 @@ macro_rules! int_id {
         pub struct $name($int);
 
         impl $name {
-            /// Makes an id of a plain number, such as one from a message or a file.
+            /// Creates an id of a plain number, such as one from a message or a file.
             pub const fn new(value: $int) -> Self {
                 Self(value)
             }
@@ -145,7 +145,7 @@ impl TopicPartition {
     }
 }
 
-/// Writes `<topic id>-<partition>`, which is also the name of the partition's folder on disk.
+/// Writes `<topic id>-<partition>`, which is also the name of the partition's directory on disk.
 impl fmt::Display for TopicPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.topic, self.partition)

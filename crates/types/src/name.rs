@@ -22,7 +22,7 @@ pub fn is_internal_topic(name: &str) -> bool {
     [GROUPS_TOPIC, TRANSACTIONS_TOPIC].contains(&name)
 }
 
-/// The reason why a topic name was refused.
+/// The reason why a topic name was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("a topic name can't be empty")]

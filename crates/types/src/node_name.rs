@@ -32,7 +32,7 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Accepts exactly what `Display` writes, so that each node has one name only. `highwater://broker/01` is refused.
+/// Accepts exactly what `Display` writes, so that each node has one name only. `highwater://broker/01` is rejected.
 impl FromStr for NodeName {
     type Err = NodeNameError;
     fn from_str(text: &str) -> Result<Self, NodeNameError> {

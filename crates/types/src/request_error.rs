@@ -2,7 +2,7 @@
 
 use crate::{ErrorCode, LeaderEpoch, Offset, Outcome};
 
-/// Longer messages are cut.
+/// Longer messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 1_500;
 
 /// The error of a request, with everything that its sender can act on. Each protocol encodes it in its own way, in one
@@ -15,7 +15,7 @@ pub struct RequestError {
     pub message: String,
     /// States whether the request may have taken effect all the same.
     pub outcome: Outcome,
-    /// The node that can answer instead, if the one that was asked knows it.
+    /// The node that can respond instead, if the one that was asked knows it.
     pub leader: Option<CurrentLeader>,
     /// The offsets that can be read, first and end (exclusive), where the request named another.
     pub valid_offsets: Option<(Offset, Offset)>,
@@ -34,8 +34,8 @@ pub struct CurrentLeader {
 }
 
 impl RequestError {
-    /// An error whose outcome is the one that `code` implies. Cuts long messages: they may quote what a client sent,
-    /// and both protocols bound the length of texts.
+    /// An error whose outcome is the one that `code` implies. Truncates long messages: they may quote what a client
+    /// sent, and both protocols limit the length of texts.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if message.len() > MESSAGE_BYTES_MAX {

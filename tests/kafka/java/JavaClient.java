@@ -25,7 +25,7 @@ public class JavaClient {
     static final int PARTITIONS = 6;
     static final long SOON_MS = 30_000;
     static String bootstrap, prefix;
-    /** Settings for all clients, such as those of a login. */
+    /** Settings for all clients, such as those for authentication. */
     static final Properties SHARED = new Properties();
 
     interface Check { void run() throws Exception; }

@@ -8,7 +8,7 @@ import org.apache.kafka.common.utils.Exit;
  * Runs Kafka's command line tools, one after the other in one JVM.
  *
  * <p>Each line of the input is a command: the name of a class in {@code org.apache.kafka.tools}, and its arguments, with tabs
- * in between. The answer is what the command prints, each line after a space, and then its exit code.
+ * in between. The response is what the command prints, each line after a space, and then its exit code.
  */
 public class KafkaTools {
     /** Ends a command that calls {@code Exit.exit}. */
@@ -16,7 +16,7 @@ public class KafkaTools {
         Exited() { super(null, null, false, false); }
     }
 
-    /** The exit code of the present command. Null: it has not called {@code Exit.exit} yet. */
+    /** The exit code of the current command. Null: it has not called {@code Exit.exit} yet. */
     static Integer exitCode;
 
     public static void main(String[] args) throws Exception {

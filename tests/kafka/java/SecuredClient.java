@@ -16,7 +16,7 @@ import org.apache.kafka.common.security.auth.AuthenticateCallbackHandler;
 import org.apache.kafka.common.security.oauthbearer.*;
 
 /**
- * Tests logins and rights with the Java client.
+ * Tests authentication and permissions with the Java client.
  *
  * <p>{@code SecuredClient FILE COMMAND [ARGUMENT ...]} runs one of the commands in {@link #main}, with the settings in the file.
  */
@@ -54,7 +54,7 @@ public class SecuredClient extends JavaClient {
 
     /** Connects with the right settings, and then with the wrong ones of each file. Prints a line with the exceptions of each. */
     static void connect(int timeoutMs, List<String> files) throws IOException {
-        // This also loads the classes for TLS and logins, which can take seconds.
+        // This also loads the classes for TLS and authentication, which can take seconds.
         try (KafkaConsumer<byte[], byte[]> consumer = consumer()) {
             consumer.listTopics();
         }
@@ -89,7 +89,7 @@ public class SecuredClient extends JavaClient {
         }
     }
 
-    /** Writes and reads until the first token has expired. Checks that the clients have logged in again, and kept their connections. */
+    /** Writes and reads until the first token has expired. Checks that the clients have re-authenticated, and kept their connections. */
     static void tokens(String topic, String group) throws Exception {
         SHARED.put("sasl.jaas.config", OAuthBearerLoginModule.class.getName() + " required;");
         SHARED.put("sasl.login.callback.handler.class", TokensOfTheTest.class.getName());
@@ -105,7 +105,7 @@ public class SecuredClient extends JavaClient {
                 isLast = System.currentTimeMillis() > lastsUntilMs;
                 producer.send(new ProducerRecord<>(topic, bytes("" + n))).get();
                 same(take(consumer, 1).stream().map(it -> text(it.value())).collect(Collectors.toList()), List.of("" + n));
-                // Both clients have logged in now, with this token or an earlier one.
+                // Both clients have authenticated now, with this token or an earlier one.
                 if (n == 0) lastsUntilMs = TokensOfTheTest.newestEndMs;
             }
             for (Map<MetricName, ? extends Metric> metrics : List.of(producer.metrics(), consumer.metrics())) {
@@ -121,7 +121,7 @@ public class SecuredClient extends JavaClient {
             .map(it -> (Double) it.metricValue()).reduce(Double::sum).orElseThrow();
     }
 
-    /** Asks for each token on standard output. The answer is a line with the token's end in Unix seconds, and the token. */
+    /** Asks for each token on standard output. The response is a line with the token's end in Unix seconds, and the token. */
     public static class TokensOfTheTest implements AuthenticateCallbackHandler {
         static final Scanner RESPONSES = new Scanner(System.in);
         static volatile long newestEndMs;

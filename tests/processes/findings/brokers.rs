@@ -1,4 +1,4 @@
-//! Brokers and controllers that die, stand still, stop, come back, or come back without their data.
+//! Brokers and controllers that die, stall, stop, come back, or come back without their data.
 
 use highwater_client::{BrokerId, NewTopic};
 use highwater_testkit::{LocalClusterConfig, NodeId};
@@ -48,7 +48,7 @@ async fn one_broker_dies_and_catches_up(scene: &mut Scene, at: &str) {
     until_healthy(at);
 }
 
-/// Two brokers of three are away, and so writes are refused. That is one finding.
+/// Two brokers of three are away, and so writes are rejected. That is one finding.
 async fn one_broker_stops_and_another_one_dies(scene: &mut Scene, at: &str) {
     scene.cluster.stop(THIRD, SOON).await.unwrap_or_else(|error| panic!("{error}"));
     let has_stopped = |finding: &Value| finding.to_string().contains("It was shut down cleanly");

@@ -1,4 +1,4 @@
-//! Clients that lack a right, or can't log in.
+//! Clients that lack a permission, or can't authenticate.
 
 use std::process::Command;
 

@@ -10,7 +10,7 @@ use crate::cli::succeeds;
 use crate::common::{BINARY, SOON, Scene, TOPIC, one_at_a_time};
 
 const BROKERS: [NodeId; 3] = [NodeId::broker(1), NodeId::broker(2), NodeId::broker(3)];
-/// A broker refuses writes if its disk has less free space.
+/// A broker rejects writes if its disk has less free space.
 const RESERVE: u64 = 8 << 20;
 
 /// Starts a cluster with wrong settings. Broker 3 has a small disk, if this process may mount one.

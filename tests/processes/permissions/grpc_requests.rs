@@ -1,4 +1,4 @@
-//! The rights that gRPC calls need. They are those of the same request in Kafka's protocol.
+//! The permissions that gRPC calls need. They are those of the same request in Kafka's protocol.
 
 use std::fmt::Debug;
 
@@ -23,7 +23,7 @@ use crate::common::TOPIC;
 use crate::kafka::batch;
 use crate::kafka_versions::in_transaction;
 
-/// Makes a message with these fields. The others have their defaults.
+/// Creates a message with these fields. The others have their defaults.
 macro_rules! message {
     ($type:ident { $($field:ident: $value:expr),* $(,)? }) => {{
         #[allow(clippy::needless_update, reason = "some messages have no other fields")]
@@ -32,7 +32,7 @@ macro_rules! message {
     }};
 }
 
-/// Makes a [`Request`] that calls a method. For a stream of answers, `first` returns the first one.
+/// Creates a [`Request`] that calls a method. For a stream of responses, `first` returns the first one.
 macro_rules! grpc {
     ($client:ident.$method:ident, |$target:ident| $request:expr $(, $first:ident)?) => {
         Request {

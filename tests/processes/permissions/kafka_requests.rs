@@ -1,4 +1,4 @@
-//! The rights that the requests of Kafka's protocol need. They are those that Kafka's own broker asks for.
+//! The permissions that the requests of Kafka's protocol need. They are those that Kafka's own broker asks for.
 
 use highwater_client::Operation::{
     self, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
@@ -16,7 +16,7 @@ use crate::kafka_versions::{in_transaction, text};
 const TOPIC_CONFIGS: i8 = 2;
 const BROKER_CONFIGS: i8 = 4;
 
-/// Makes a message with these fields. The others have their defaults.
+/// Creates a message with these fields. The others have their defaults.
 macro_rules! message {
     ($type:ty { $($field:ident: $value:expr),* $(,)? }) => {{
         let mut message = <$type>::default();
@@ -143,7 +143,7 @@ fn topics() -> Vec<Row> {
     };
     let create_new = move |_: &Target| create("new", 1);
     vec![
-        // A request without partitions is invalid. The right is checked before that.
+        // A request without partitions is invalid. The permission is checked before that.
         kafka(7, move |target| create(target.topic, 0)).needs(&[Requirement::topic(Create)]),
         kafka(3, add_partitions).needs(&[Requirement::topic(Alter)]),
         kafka(7, create_new).shows(&[on_new_topic(Create)], on_new_topic(DescribeConfigs), RETENTION_MS.1),
@@ -287,7 +287,7 @@ fn transactions() -> Vec<Row> {
     vec![
         kafka(3, |_| message!(FindCoordinatorRequest { key: text(TRANSACTIONAL_ID), key_type: 1 })).needs(&[describe]),
         kafka(4, move |_| init(None)).needs(&[Requirement::cluster(IdempotentWrite)]),
-        // The right to write to any topic is enough, too (KIP-679).
+        // The permission to write to any topic is enough, too (KIP-679).
         kafka(4, move |_| init(None)).allowed_by(Requirement::topic(Write)),
         kafka(4, move |_| init(Some(transactional_id()))).needs(&[write]),
         kafka(3, add_partitions).needs(&[write, Requirement::topic(Write)]),

@@ -1,5 +1,5 @@
-//! Logins with a password: what a Kafka client can do before its login, how a login ends, and that users survive `kill
-//! -9`.
+//! Authentication with a password: what a Kafka client can do before it authenticates, how a session ends, and that
+//! users survive `kill -9`.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::kafka_versions::text;
 const PASSWORD: &str = "correct-horse";
 const LOGIN_MS_MAX: i64 = 1_000;
 
-/// Starts a cluster whose clients have to log in, and gives the user a password.
+/// Starts a cluster whose clients have to authenticate, and gives the user a password.
 async fn start(security: &str) -> GuardedCluster {
     let guarded = GuardedCluster::start(&format!("protocols = \"DEFAULT:SASL_SSL\"\n{security}")).await;
     guarded.admin.admin().set_password(USER, PASSWORD).await.unwrap_or_else(|error| panic!("{error}"));
@@ -49,7 +49,7 @@ fn all_topics() -> MetadataRequest {
 async fn a_kafka_client_can_only_log_in_and_has_one_guess_of_a_password_on_each_connection() {
     let guarded = start("").await;
 
-    // The second guess is right, and is sent before the first one has its answer.
+    // The second guess is right, and is sent before the first one has its response.
     let mut kafka = connect(&guarded).await;
     let mut guesses = Vec::new();
     for password in ["wrong", PASSWORD] {
@@ -66,7 +66,7 @@ async fn a_kafka_client_can_only_log_in_and_has_one_guess_of_a_password_on_each_
     kafka.send(12, &all_topics()).await;
     assert!(kafka.read_frame().await.is_err(), "Metadata gets a response before the login");
 
-    // ApiVersions needs no login, so its size is the only reason to refuse this request.
+    // ApiVersions needs no authentication, so its size is the only reason to reject this request.
     let mut kafka = connect(&guarded).await;
     let large = kafka.encode(3, &ApiVersionsRequest::default().with_client_software_name(text(&"x".repeat(600 << 10))));
     // The broker may close the connection before all of the frame is written.
@@ -138,7 +138,7 @@ async fn users_acls_and_quotas_survive_kill_9_and_a_login_ends_after_max_reauth_
     assert!((1..=LOGIN_MS_MAX).contains(&accepted.session_lifetime_ms), "{accepted:?}");
 
     let ended = async {
-        // This client does not log in again.
+        // This client does not re-authenticate.
         loop {
             kafka.send(12, &all_topics()).await;
             let Ok(response) = kafka.read_frame().await else { break };

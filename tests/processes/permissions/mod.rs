@@ -1,4 +1,4 @@
-//! Logins, ACLs and quotas are the same in Kafka's protocol and in gRPC.
+//! Authentication, ACLs and quotas are the same in Kafka's protocol and in gRPC.
 
 mod grpc_requests;
 mod kafka_requests;
@@ -25,13 +25,13 @@ use crate::common::{BINARY, SOON, TOPIC, one_at_a_time};
 use crate::kafka::Kafka;
 use crate::security::{Certificates, SUPER_USER};
 
-/// The user whose rights are tested.
+/// The user whose permissions are tested.
 const USER: &str = "alice";
 const GROUP: &str = "billing";
 /// A group that members really join. [`GROUP`] stays empty, so that everybody can commit its offsets.
 const GROUP_WITH_MEMBERS: &str = "shipping";
 const TRANSACTIONAL_ID: &str = "payments";
-/// A config of the topic that only users with the right `DescribeConfigs` may see.
+/// A config of the topic that only users with the permission `DescribeConfigs` may see.
 const RETENTION_MS: (&str, &str) = ("retention.ms", "987654321987");
 /// A config of the topic that producers need.
 const MESSAGE_BYTES_MAX: (&str, &str) = ("max.message.bytes", "765432");
@@ -57,7 +57,7 @@ impl Requirement {
         Self(operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// Returns the error for a client that lacks this right.
+    /// Returns the error for a client that lacks this permission.
     fn error(self) -> ErrorCode {
         match self.1 {
             ResourceType::Topic => ErrorCode::TopicNotAuthorized,
@@ -146,7 +146,7 @@ impl GuardedCluster {
         }
     }
 
-    /// Allows or denies [`USER`] a right.
+    /// Allows or denies [`USER`] a permission.
     async fn add_acl(&self, permission: Permission, Requirement(operation, resource_type, name): Requirement) {
         let (name, host, principal) = (name.to_owned(), "*".to_owned(), Principal::user(USER));
         let pattern_type = PatternType::Literal;
@@ -167,7 +167,7 @@ impl GuardedCluster {
     }
 }
 
-/// Connects the super user and [`USER`], once the broker is in service.
+/// Connects the super user and [`USER`], once the broker is unfenced.
 async fn connect(cluster: &LocalCluster, certificates: &Certificates) -> (Client, Target) {
     let [admin_net, net] = [SUPER_USER, USER].map(|user| certificates.net(Some(certificates.of_user(user))));
     let broker = cluster.node(NodeId::broker(1)).expect("it is in the cluster");

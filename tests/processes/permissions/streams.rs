@@ -32,7 +32,7 @@ async fn append(target: &Target) {
     published.expect("the super user may write");
 }
 
-/// A fetch session and a stream of the service `Data` wait for the first record while the right is taken away.
+/// A fetch session and a stream of the service `Data` wait for the first record while the permission is taken away.
 async fn check_open_fetches(guarded: &GuardedCluster) {
     let target = &guarded.target;
     guarded.add_acl(Permission::Allow, Requirement::topic(Read)).await;

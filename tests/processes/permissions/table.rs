@@ -1,4 +1,4 @@
-//! Sends every request of both protocols without its rights, with them, and with a denial of each.
+//! Sends every request of both protocols without its permissions, with them, and with a denial of each.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::common::{SOON, TOPIC};
 /// The name of a topic that does not exist.
 const MISSING_TOPIC: &str = "missing";
 
-/// The errors for missing rights, with their numbers in Kafka's protocol.
+/// The errors for missing permissions, with their numbers in Kafka's protocol.
 const REJECTIONS: [(ErrorCode, i16); 4] = [
     (ErrorCode::TopicNotAuthorized, 29),
     (ErrorCode::GroupNotAuthorized, 30),
@@ -28,17 +28,18 @@ const REJECTIONS: [(ErrorCode, i16); 4] = [
 pub(super) struct Request {
     /// The name of Kafka's API, as in `JoinGroup`, or of the gRPC method, as in `join_group`.
     pub api: String,
-    /// Sends the request, and returns the `Debug` text of the answer.
+    /// Sends the request, and returns the `Debug` text of the response.
     pub send: Box<dyn Fn(Target) -> BoxFuture<'static, String>>,
 }
 
 /// A row of the table.
 pub(super) enum Row {
-    /// The request is refused without these rights. The error is that of the first one that the client lacks.
+    /// The request is denied without these permissions. The error is that of the first one that the client lacks.
     Needs(Vec<Requirement>, Request),
-    /// This right alone allows the request, as an alternative to the rights in the request's `Needs` row.
+    /// This permission alone allows the request, as an alternative to the permissions in the request's `Needs` row.
     AllowedBy(Requirement, Request),
-    /// With the rights in the list, the request is not refused. Its answer has the text only with the further right.
+    /// With the permissions in the list, the request is not rejected. Its response has the text only with the further
+    /// permission.
     Shows(Vec<Requirement>, Requirement, &'static str, Request),
 }
 
@@ -60,9 +61,9 @@ impl Request {
     }
 }
 
-/// Returns the errors for missing rights that an answer has, at any depth.
+/// Returns the errors for missing permissions that a response has, at any depth.
 pub(super) fn rejections(response: &str) -> Vec<ErrorCode> {
-    // Removes `topic_config_error_code`, which is no refusal of the request, and ends each number with a comma.
+    // Removes `topic_config_error_code`, which is not a rejection of the request, and ends each number with a comma.
     let response = response.replace("topic_config_error_code", "").replace(" }", ",");
     let has = |(code, number): &(ErrorCode, i16)| {
         response.contains(&format!("code: {code:?}")) || response.contains(&format!("error_code: {number},"))
@@ -77,7 +78,7 @@ struct TableRun {
 }
 
 impl TableRun {
-    /// Sends a request, and returns the answer. It must have the error of the right that the client `lacks`.
+    /// Sends a request, and returns the response. It must have the error of the permission that the client `lacks`.
     async fn expect(&mut self, request: &Request, state: &str, lacks: Option<Requirement>) -> String {
         let response = request.respond(self.guarded.target.clone()).await;
         if rejections(&response) != Vec::from_iter(lacks.map(Requirement::error)) {
@@ -87,7 +88,7 @@ impl TableRun {
         response
     }
 
-    /// Checks that the answer to a client without rights on topics does not show whether a topic exists.
+    /// Checks that the response to a client without permissions on topics does not show whether a topic exists.
     async fn expect_same_for_missing_topic(&mut self, request: &Request) {
         for index in [0, -1] {
             let target = Target { index, ..self.guarded.target.clone() };
@@ -99,7 +100,7 @@ impl TableRun {
         }
     }
 
-    /// Checks requests that need the same rights.
+    /// Checks requests that need the same permissions.
     async fn check_needs(&mut self, permissions: &[Requirement], requests: &[&Request]) {
         for permission in permissions {
             for request in requests {
@@ -201,7 +202,7 @@ async fn every_request_of_both_protocols_needs_exactly_its_permissions() {
 
     create_group_and_transactional_id(&guarded.target).await;
     let mut run = TableRun { guarded, failures: Vec::new() };
-    // Requests with the same rights share the changes of ACLs, which take most of the time.
+    // Requests with the same permissions share the changes of ACLs, which take most of the time.
     let mut by_permissions: Vec<(&[Requirement], Vec<&Request>)> = Vec::new();
     for row in &rows {
         match row {

@@ -293,7 +293,7 @@ impl FaultInjector {
         let (first, second) = if a < b { (a, b) } else { (b, a) };
         let (link, _) = self.link(a, b);
         if link.is_held && link.held == 0 {
-            // Held messages arrive now, except for those that a cut drops.
+            // Held messages arrive now, except for those that a truncation drops.
             sim.release(first, second);
         }
         link.is_held = link.held > 0;
@@ -310,11 +310,11 @@ impl FaultInjector {
     }
 }
 
-/// Given the number of segments of a log, returns how many of the first ones may be damaged.
+/// Given the number of segments of a log, returns how many of the first ones may be corrupt.
 ///
 /// The last segments are spared, because recovery can't tell a flipped bit there from a torn write: the last one is
-/// being written, and the one before it may not be synced yet. Damage in earlier segments above the recovery point is
-/// followed by sound batches, so recovery finds that the log is in doubt.
+/// being written, and the one before it may not be synced yet. Corruption in earlier segments above the recovery point
+/// is followed by intact batches, so recovery finds that the log is in doubt.
 type SegmentsToCorrupt = fn(usize) -> usize;
 const NOT_THE_LAST_TWO: SegmentsToCorrupt = |segments| segments.saturating_sub(2);
 /// For logs that have been written to for a long time.
@@ -349,7 +349,7 @@ fn first_segments(disk: &SimDisk, of: SegmentsToCorrupt) -> Vec<PathBuf> {
     first.collect()
 }
 
-/// Whether this is the folder of a partition. Its name is the topic's id, a dash, and the partition's number.
+/// Whether this is the directory of a partition. Its name is the topic's id, a dash, and the partition's number.
 fn is_partition(directory: &Path) -> bool {
     directory.file_name().is_some_and(|name| name.to_string_lossy().contains('-'))
 }

@@ -15,7 +15,7 @@ use crate::cluster::{CONTROLLERS, broker_host, brokers, controller_host, control
 
 /// The pause before each scenario: a minimum, and a random part of less than the second value. In milliseconds.
 const PAUSE_MS: (u64, u64) = (800, 700);
-/// Few scenarios take longer. If one does, the load continues until it is over.
+/// The usual maximum duration of a scenario. If a scenario takes longer, the load continues until it ends.
 const LASTS_MAX: Duration = Duration::from_secs(11);
 
 /// Draws scenarios of these kinds one after the other, for as long as there is time. At least one is drawn.
@@ -71,7 +71,7 @@ impl Scenario<'_> {
             Kind::Relocated => self.relocated(),
             Kind::Cancelled => self.cancelled(),
             Kind::Returned => self.returned(),
-            // `draw` handles the kinds that are no scenarios.
+            // `draw` handles the kinds that are not scenarios.
             _ => {}
         }
     }
@@ -97,7 +97,7 @@ impl Scenario<'_> {
     /// for the maximal ISR (T11), which has all members of the committed ISR and of the proposed one.
     ///
     /// Example: the ISR is {1, 2}, and broker 1 leads. Broker 3 has caught up to offset 100, and broker 1 proposes
-    /// {1, 2, 3}. The controllers accept, but their answer is lost. Then broker 3 is cut off. Records from offset 100
+    /// {1, 2, 3}. The controllers accept, but their response is lost. Then broker 3 is cut off. Records from offset 100
     /// on must not be committed with brokers 1 and 2 alone. If these two die now, broker 3 leads, and it has the
     /// records below 100 only.
     fn rejoin(&mut self) {
@@ -196,13 +196,13 @@ impl Scenario<'_> {
         self.wait((1_000, 1_000));
     }
 
-    /// Leaders die one after the other. When they come back, each must cut its log where it diverges from that of the
-    /// leader, by leader epoch (T1, T2).
+    /// Leaders die one after the other. When they come back, each must truncate its log where it diverges from that of
+    /// the leader, by leader epoch (T1, T2).
     ///
     /// Example: broker 1 leads in epoch 1 and writes the offsets 0 to 9. Broker 2 has all of them, and broker 3 only
     /// 0 to 7. Broker 1 dies. Broker 2 leads in epoch 2, writes 10 and 11, and dies. Broker 3 leads in epoch 3 and
     /// writes 8 to 14. Now broker 2 comes back with log end offset 12. Offsets 8 to 11 are other records in its log
-    /// than in the leader's, so it must cut its log at 8. No comparison of offsets or high watermarks shows that,
+    /// than in the leader's, so it must truncate its log at 8. No comparison of offsets or high watermarks shows that,
     /// only the leader epochs do.
     ///
     /// In half of the runs no client reaches the third broker, so its epoch has no records.
@@ -242,12 +242,12 @@ impl Scenario<'_> {
         self.wait((500, 500));
     }
 
-    /// Tests that a broker cuts its list of leader epochs together with its log (T3).
+    /// Tests that a broker truncates its list of leader epochs together with its log (T3).
     ///
     /// The first and the second broker each lead for one epoch, and write records that the third one lacks. Then the
-    /// third leads. The second comes back, cuts these records, and stores others in their place. Then the second
+    /// third leads. The second comes back, truncates these records, and stores others in their place. Then the second
     /// leads, and the first comes back, which still has all of its records. The second must tell it where their logs
-    /// diverge. With epochs left over from the records that it has cut, it would name an offset that is too high.
+    /// diverge. With epochs left over from the records that it has truncated, it would name an offset that is too high.
     fn stale_epoch_cache(&mut self) {
         let [first, second, third] = self.shuffled_brokers().map(|host| [host]);
         let both = [first[0].clone(), second[0].clone()];
@@ -286,7 +286,7 @@ impl Scenario<'_> {
         self.cut(&leader, lacks, Way::Both);
         if way == 0 {
             self.cut(self.clients, has, Way::Both);
-            // Open connections are reset, so that a new leader can't answer on them either.
+            // Open connections are reset, so that a new leader can't respond on them either.
             for client in self.clients {
                 self.inject(Fault::Reset { host: has[0].clone(), peer: Some(client.clone()) });
             }
@@ -338,8 +338,8 @@ impl Scenario<'_> {
         self.start(&other);
     }
 
-    /// Damages old records on one broker. They are below its recovery point, and no longer in memory, so they are
-    /// read from the disk. The damaged broker dies last and is back first.
+    /// Corrupts old records on one broker. They are below its recovery point, and no longer in memory, so they are
+    /// read from the disk. The broker with the corrupt log dies last and is back first.
     fn bit_rot(&mut self, times: u32, fault: impl Fn(String) -> Fault) {
         let [corrupt, one, other] = self.shuffled_brokers().map(|host| [host]);
         self.wait((20_000, 2_000));
@@ -359,7 +359,7 @@ impl Scenario<'_> {
     }
 
     /// The broker that dies last has every committed record. It comes back first, without the files of its
-    /// partitions. It must not take the empty folders for complete logs (T52).
+    /// partitions. It must not take the empty directories for complete logs (T52).
     fn emptied(&mut self) {
         let [last, ..] = self.last_to_die();
         self.inject(Fault::RemoveFiles { host: last[0].clone() });
@@ -382,7 +382,7 @@ impl Scenario<'_> {
     /// All controllers get an older copy of their metadata, in which a certain broker is in sync. After the copy was
     /// made the others went on without that broker. It is back first, and must not lead.
     ///
-    /// The broker was in service for a while after the copy was made. So it can tell that the metadata is older than
+    /// The broker was unfenced for a while after the copy was made. So it can tell that the metadata is older than
     /// what it knows.
     fn rolled_back(&mut self) {
         let [behind, one, other] = self.shuffled_brokers().map(|host| [host]);
@@ -432,7 +432,7 @@ impl Scenario<'_> {
         self.wait((1_500, 500));
     }
 
-    /// Two of three controllers lose their disks, and come up before the third. They must not found a new cluster
+    /// Two of three controllers lose their disks, and come up before the third. They must not bootstrap a new cluster
     /// (T52). They also can't vote for the third, so an operator restarts them with the permission to rebuild the
     /// cluster from the survivor.
     fn quorum_rebuild(&mut self) {
@@ -524,7 +524,7 @@ impl Scenario<'_> {
         self.wait((1_000, 500));
     }
 
-    /// All brokers start on empty disks and go into service. Then they get their own disks back, with all records.
+    /// All brokers start on empty disks and become unfenced. Then they get their own disks back, with all records.
     fn unmounted(&mut self) {
         let all = brokers();
         self.kill(&all);
@@ -592,7 +592,7 @@ impl Scenario<'_> {
         self.wait((1_500, 1_000));
     }
 
-    /// Tests that a controller has its vote on disk before it answers (T45).
+    /// Tests that a controller has its vote on disk before it responds (T45).
     ///
     /// Example: controller 3 asks for votes in term 5. Controller 2 votes for it, and dies at its next write.
     /// Controller 3 is elected, but reaches nobody. Now controllers 1 and 2 hold an election. If controller 2 has

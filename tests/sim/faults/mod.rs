@@ -64,7 +64,7 @@ pub enum Kind {
     Absent,
     /// Bits flip in the log of one broker. All brokers die, that one last, and it is back first.
     BitRot,
-    /// As `BitRot`, but whole segments are damaged.
+    /// As `BitRot`, but whole segments are corrupt.
     CorruptSegments,
     /// All brokers die. The last one loses the files of its partitions, and is back first.
     Emptied,
@@ -170,7 +170,7 @@ pub enum Fault {
     NewDisk {
         host: String,
     },
-    /// The files of all partitions are removed. Their folders stay.
+    /// The files of all partitions are removed. Their directories stay.
     RemoveFiles {
         host: String,
     },

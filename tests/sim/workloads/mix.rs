@@ -32,7 +32,7 @@ pub enum Workload {
     Retention,
     /// Thin clients that subscribe as members of a group.
     Subscribers,
-    /// A user whose right to write changes, on brokers with access control; and a program that speaks for nodes.
+    /// A user whose permission to write changes, on brokers with access control; and a program that speaks for nodes.
     Permissions,
     /// Producers whose transactions stay open for a while with their records in the log. Runs only when it is named.
     Held,

@@ -60,7 +60,7 @@ const HASTY: &str = "hasty";
 pub const PARTITIONS: u32 = 3;
 const PARTITIONS_MAX: u32 = 6;
 pub const REPLICAS: u32 = 3;
-/// How long a client looks for a broker that answers, and how long the cluster may take to return all records.
+/// How long a client looks for a broker that responds, and how long the cluster may take to return all records.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a record may wait for its acknowledgement.
 const DELIVERY: Duration = Duration::from_secs(60);
@@ -371,7 +371,7 @@ pub fn boxed(error: Box<dyn Error + Send + Sync>) -> Box<dyn Error> {
     error
 }
 
-/// Creates a client on `host`, as soon as any broker answers.
+/// Creates a client on `host`, as soon as any broker responds.
 pub async fn connect(world: &World, host: &str, patience: Duration) -> Fallible<Client> {
     let deadline = Instant::now() + patience;
     loop {

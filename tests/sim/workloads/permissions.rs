@@ -1,4 +1,4 @@
-//! Access control in the simulation: a user whose rights change, and a program that speaks for nodes.
+//! Access control in the simulation: a user whose permissions change, and a program that speaks for nodes.
 //!
 //! Clients without a certificate are super users. The other workloads are such clients, so they need no ACLs. If a
 //! broker forgot who the user is, the user could do everything, and the oracle would notice.

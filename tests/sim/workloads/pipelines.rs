@@ -86,7 +86,7 @@ impl Pipelines {
     }
 }
 
-/// Describes what a pipeline that stands still may wait for.
+/// Describes what a stalled pipeline may wait for.
 async fn describe_blockers(client: &Client) -> String {
     let admin = client.admin();
     let group = admin.describe_group(GROUP).await;

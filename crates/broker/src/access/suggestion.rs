@@ -1,4 +1,4 @@
-//! The commands that errors suggest to a caller who lacks a right.
+//! The commands that errors suggest to a caller who lacks a permission.
 
 use highwater_security::{Operation, Principal, ResourceType};
 use highwater_types::shell::quote;

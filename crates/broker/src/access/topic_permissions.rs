@@ -1,4 +1,4 @@
-//! Checks the rights of a caller on the topics of one request.
+//! Checks the permissions of a caller on the topics of one request.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use highwater_types::{MetadataVersion, RequestError, TopicId};
 
 use super::{AccessControl, Caller, no_metadata};
 
-/// The rights of one caller on the topics of one request. Partitions of the same topic cost one look-up if they follow
-/// each other.
+/// The permissions of one caller on the topics of one request. Partitions of the same topic cost one look-up if they
+/// follow each other.
 pub struct TopicPermissions<'a> {
     access: &'a AccessControl,
     caller: &'a Caller,
@@ -37,7 +37,7 @@ impl TopicPermissions<'_> {
     }
 
     /// Returns whether the caller may use the topic. Unlike [`Self::check`], this is for topics that the caller has not
-    /// named. They are left out of its answer, and that is not logged as a refusal.
+    /// named. They are left out of its response, and that is not logged as a denial.
     pub fn allows(&self, topic: TopicId) -> bool {
         let Some(image) = &self.image else { return !self.access.applies_to(self.caller) };
         let is_allowed = |state: Arc<TopicState>| {
@@ -48,7 +48,7 @@ impl TopicPermissions<'_> {
 }
 
 impl AccessControl {
-    /// Returns the rights of `caller` on the topics of one request, for one operation.
+    /// Returns the permissions of `caller` on the topics of one request, for one operation.
     pub fn topics<'a>(&'a self, caller: &'a Caller, operation: Operation) -> TopicPermissions<'a> {
         let images = self.images.get().filter(|_| self.applies_to(caller));
         let image = images.map(|images| Arc::clone(&images.borrow()));

@@ -30,7 +30,7 @@ pub(crate) struct LineLimit {
     pub subjects_max: usize,
 }
 
-/// What a line is about, besides its user and its action.
+/// The subject of a line of the audit log, besides its user and its action.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Subject<T> {
     /// Something that exists in the cluster. It always has a limit of its own.

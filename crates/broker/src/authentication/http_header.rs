@@ -10,7 +10,7 @@ use super::{Authentication, Session};
 
 impl Authentication {
     /// Finds out who sends an HTTP request: by its header `authorization` or, without one, by the certificate of the
-    /// connection. Fails if the listener needs a login, and there is none.
+    /// connection. Fails if the listener needs authentication, and there is none.
     pub async fn by_http_header(
         &self,
         listener: &str,

@@ -19,16 +19,16 @@ use super::{ClusterLink, LinkContext, LinkMetrics};
 
 pub(super) type Client = ControllerClient<Channel>;
 
-/// Time limit for a command, until this broker's own metadata shows its effect.
+/// Timeout for a command, until this broker's own metadata shows its effect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for adding or removing a controller. A new controller has to catch up first.
+/// Timeout for adding or removing a controller. A new controller has to catch up first.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a client's question waits while this broker has no metadata yet.
 const FIRST_IMAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without an active controller after which the quorum counts as lost. An election takes less.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
-/// Time limit for a node to answer whether it is running.
+/// Timeout for a node to report whether it is running.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -124,7 +124,7 @@ impl ClusterLink {
         let response = self.shared.call(COMMAND_TIMEOUT, ask).await?;
         let version = MetadataVersion::new(response.version);
         let response = CommandResponse::from_json(&response.response).map_err(|error| {
-            // The command took effect, although its answer can't be read.
+            // The command took effect, although its response can't be read.
             RequestError::new(ErrorCode::Internal, format!("the controller's response is not understood: {error}"))
         })?;
         // The command has succeeded, even if this broker's metadata is late.
@@ -156,8 +156,8 @@ impl ClusterLink {
         })
     }
 
-    /// Returns metadata with at least one broker in service, for clients that look for brokers. If this broker has
-    /// just started, waits for a while until it is in service itself.
+    /// Returns metadata with at least one unfenced broker, for clients that look for brokers. If this broker has
+    /// just started, waits for a while until it is unfenced itself.
     ///
     /// After a restart of all brokers, each of them is fenced in the first metadata. A client that is told of no
     /// broker has none left to ask: librdkafka then forgets every address for good (its issue 5301).
@@ -186,7 +186,8 @@ impl ClusterLink {
         self.shared.call(DESCRIBE_TIMEOUT, ask).await
     }
 
-    /// Asks the controller at `endpoint` which other controllers do not answer it. `None`: it does not answer itself.
+    /// Asks the controller at `endpoint` which other controllers do not respond to it. `None`: it does not respond
+    /// itself.
     pub async fn describe_silent(&self, endpoint: &HostPort) -> Option<DescribeSilentResponse> {
         let mut client = client(self.shared.peers.channel(endpoint));
         let response = tokio::time::timeout(PROBE_TIMEOUT, client.describe_silent(DescribeSilentRequest {})).await;

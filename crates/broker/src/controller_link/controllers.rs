@@ -1,4 +1,4 @@
-//! Finds out which controllers there are, and which of them answer.
+//! Finds out which controllers there are, and which of them respond.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,9 +98,9 @@ pub fn voter(state: &ControllerState) -> ControllerInfo {
 }
 
 /// Decides which controllers are unreachable. `responses` has, for each controller, the others from which it hears
-/// nothing. `None`: the controller did not answer this broker.
+/// nothing. `None`: the controller did not respond to this broker.
 ///
-/// A controller that does not answer this broker counts as reachable if there is an active controller, and no other
+/// A controller that does not respond to this broker counts as reachable if there is an active controller, and no other
 /// controller reports it as silent. In this case only the connection from this broker is broken.
 fn find_unreachable(
     controllers: &[ControllerInfo],

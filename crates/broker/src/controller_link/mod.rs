@@ -13,7 +13,7 @@
 //! - Losing the stream does not affect partitions. The broker finds the active controller again, and continues with
 //!   the same epoch and metadata version.
 //! - If the controllers were restored from an older copy, and lack the broker's metadata version, the broker has to
-//!   start anew.
+//!   restart.
 
 mod calls;
 mod candidates;
@@ -69,7 +69,7 @@ pub struct LinkConfig {
     pub cluster_id: Option<String>,
     /// The broker epoch in the clean-shutdown marker, if there was one.
     pub clean_shutdown: Option<BrokerEpoch>,
-    /// The cluster's time. The answer to each heartbeat updates it.
+    /// The cluster's time. The response to each heartbeat updates it.
     pub cluster_time: Arc<ClusterTime>,
     /// Identifies the lock on the first data dir. `None` if holding the lock does not prove that the previous process
     /// has ended.
@@ -119,7 +119,7 @@ pub enum LinkFatal {
     Superseded(String),
     #[error("the cluster rejects this broker: {0}")]
     Rejected(String),
-    /// The controllers' metadata is older than the broker's. The broker can go on if it is started anew, in the same
+    /// The controllers' metadata is older than the broker's. The broker can go on if it is restarted, in the same
     /// process or in another.
     #[error("{0}")]
     OtherMetadata(String),
@@ -189,10 +189,10 @@ pub struct ClusterLink {
     tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
-/// An ISR proposal that waits to be sent or answered.
+/// An ISR proposal that waits to be sent or for its response.
 struct QueuedProposal {
     proposal: AlterPartition,
-    /// An earlier call with this proposal got no answer, so the controller may still carry it out, whatever a later
+    /// An earlier call with this proposal got no response, so the controller may still carry it out, whatever a later
     /// call returns.
     may_be_in_flight: bool,
     reply: oneshot::Sender<Result<AlteredPartition, RequestError>>,
@@ -232,7 +232,7 @@ impl ClusterLink {
         self.shared.image()
     }
 
-    /// Returns the present image and all later ones, each with its changes. Changes that arrive faster than they are
+    /// Returns the current image and all later ones, each with its changes. Changes that arrive faster than they are
     /// taken are merged.
     pub fn watch(&self) -> ImageWatch {
         ImageWatch::new(self.shared.image.subscribe(), self.shared.cancel.clone())
@@ -320,7 +320,7 @@ impl ClusterLink {
         true
     }
 
-    /// Resolves if the process can't continue as this broker. Waits for ever otherwise.
+    /// Resolves if the process can't continue as this broker. Waits forever otherwise.
     pub async fn fatal(&self) -> LinkFatal {
         let mut status = self.status();
         loop {
@@ -415,7 +415,7 @@ impl ClusterLink {
     }
 
     /// Asks the controllers to move leadership to other brokers. Resolves once all leadership has moved that can. The
-    /// caller sets a time limit: without a controller, this waits for one.
+    /// caller sets a timeout: without a controller, this waits for one.
     pub async fn request_shutdown(&self) {
         self.shared.report(|report| report.wants_shutdown = true);
         self.shared.wake.notify_one();

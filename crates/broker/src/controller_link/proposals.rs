@@ -47,7 +47,7 @@ pub(super) async fn run(shared: Arc<LinkContext>, mut queue: mpsc::UnboundedRece
     }
 }
 
-/// Sends all proposals in one call, and answers them. Those that have to be repeated stay in `batch`.
+/// Sends all proposals in one call, and responds to them. Those that have to be repeated stay in `batch`.
 async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
     reject_outdated(&shared.image(), shared.config.broker, batch);
     let Some(broker_epoch) = shared.status.borrow().broker_epoch else {
@@ -87,8 +87,8 @@ async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
                 let _ = waiting.reply.send(result);
             }
         }
-        // The controller compares the partition epoch, so repeating a proposal does no harm. But from now on a refusal
-        // does not prove that nothing has changed.
+        // The controller compares the partition epoch, so repeating a proposal does no harm. But from now on a
+        // rejection does not prove that nothing has changed.
         Err(error) if is_transient(&error) => {
             if error.outcome == Outcome::Unknown {
                 batch.iter_mut().for_each(|waiting| waiting.may_be_in_flight = true);
@@ -107,15 +107,15 @@ async fn send_batch(shared: &LinkContext, batch: &mut Vec<QueuedProposal>) {
     }
 }
 
-/// Turns a refusal into "unknown" if an earlier attempt of the same proposal may still be carried out. The leader must
-/// then go on counting the proposed members as in sync (T11).
+/// Turns a rejection into "unknown" if an earlier attempt of the same proposal may still be carried out. The leader
+/// must then go on counting the proposed members as in sync (T11).
 ///
 /// Example: the ISR is 1 and 2. At partition epoch 5, the leader proposes to add broker 3, and the call gets no
-/// answer.
-/// 1. Broker 3 is fenced for a moment. The repeated call is refused for that reason, and the partition epoch is still
+/// response.
+/// 1. Broker 3 is fenced for a moment. The repeated call is rejected for that reason, and the partition epoch is still
 ///    5.
 /// 2. Broker 3 is unfenced. Now the first call arrives, late, and succeeds: the ISR is 1, 2 and 3.
-/// 3. Had the leader taken the refusal as certain, it would have committed records without broker 3, which may be
+/// 3. Had the leader taken the rejection as certain, it would have committed records without broker 3, which may be
 ///    elected next.
 ///
 /// Errors that name a newer partition epoch are certain, because no attempt on the old epoch can succeed then.
@@ -142,7 +142,7 @@ fn is_transient(error: &RequestError) -> bool {
     )
 }
 
-/// Answers the proposals whose partition has changed since, as the newest metadata shows.
+/// Responds to the proposals whose partition has changed since, as the newest metadata shows.
 fn reject_outdated(image: &ClusterImage, me: BrokerId, batch: &mut Vec<QueuedProposal>) {
     let holds = |waiting: &QueuedProposal| {
         if mutation::is_on(Mutation::IsrNotCompared) {

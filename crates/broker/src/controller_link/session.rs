@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 use super::candidates::Candidates;
 use super::{LinkContext, LinkFatal, LinkMetrics, TopicDefaults, calls, convert};
 
-/// Time limit for one controller to accept the registration. Doubles in each round, in case all controllers are slow.
+/// Timeout for one controller to accept the registration. Doubles in each round, in case all controllers are slow.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 const REGISTER_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Pause after a round in which no controller accepted. It is short because elections are: the broker should find the
@@ -63,7 +63,7 @@ enum SessionEnd {
     /// No message arrived in time. The stream stays open until there is another one: the controller may be alive, and
     /// would take a closed stream for a dead broker.
     Silent,
-    /// The controller sent metadata that does not fit the present image.
+    /// The controller sent metadata that does not fit the current image.
     Confused(String),
 }
 
@@ -205,7 +205,7 @@ async fn connect(
 /// Measures for how long another process has had this broker's id.
 #[derive(Default)]
 struct DuplicateId {
-    /// The end of the first round in which a controller refused the broker for this reason. Every round since then has
+    /// The end of the first round in which a controller rejected the broker for this reason. Every round since then has
     /// ended in the same way.
     since: Option<Instant>,
 }
@@ -214,7 +214,7 @@ impl DuplicateId {
     /// Notes whether a controller said in the last round that the id is taken. Fails if that has gone on for
     /// [`DUPLICATE_ID_MAX`].
     ///
-    /// A round without this answer starts the time anew. There may have been an election, and a new active controller
+    /// A round without this response restarts the timer. There may have been an election, and a new active controller
     /// waits for a whole session timeout before it fences a dead process.
     fn check_round(&mut self, is_taken: bool, broker: BrokerId) -> Result<(), LinkFatal> {
         if !is_taken {
@@ -283,7 +283,7 @@ async fn register_with(
     })
 }
 
-/// Returns why a node refused a registration. Only controllers know that request, so the node may be a broker.
+/// Returns why a node rejected a registration. Only controllers know that request, so the node may be a broker.
 fn registration_error(status: &Status) -> RequestError {
     let mut error = request_error(status);
     if error.code == ErrorCode::Unsupported {
@@ -433,13 +433,13 @@ impl ControllerSession {
     }
 }
 
-/// Returns the present report if the controller knows none, or one that differs much.
+/// Returns the current report if the controller knows none, or one that differs much.
 fn find_news<T>(current: Option<Arc<T>>, stated: Option<&T>, differs: impl Fn(&T, &T) -> bool) -> Option<Arc<T>> {
     current.filter(|current| stated.is_none_or(|stated| differs(current, stated)))
 }
 
-/// Returns the image after `delta`. A delta must continue from the present version, or begin at version 0. A snapshot
-/// must not be older than the present version.
+/// Returns the image after `delta`. A delta must continue from the current version, or begin at version 0. A snapshot
+/// must not be older than the current version.
 fn replay_delta(current: &ClusterImage, delta: &MetadataDelta) -> Result<ClusterImage, String> {
     if !delta.snapshot.is_empty() {
         let image = ClusterImage::from_json(&delta.snapshot).map_err(|error| error.to_string())?;

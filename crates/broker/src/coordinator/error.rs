@@ -31,15 +31,15 @@ pub enum CallError<E> {
     /// again.
     #[error("a transaction of this producer has ended since the request was verified")]
     Outdated,
-    /// The partition refused a transaction marker. Nothing was written.
+    /// The partition rejected a transaction marker. Nothing was written.
     #[error(transparent)]
     Marker(#[from] MarkerRejected),
-    /// The shard refused the request.
+    /// The shard rejected the request.
     #[error("{0}")]
     Shard(E),
 }
 
-/// A transaction marker was refused, because its transaction is not open or its coordinator was replaced.
+/// A transaction marker was rejected, because its transaction is not open or its coordinator was replaced.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct MarkerRejected {
@@ -92,7 +92,7 @@ impl<E> CallError<E> {
     }
 }
 
-/// Describes the failure of a call to a coordinator. `code_of` gives the codes of the coordinator's own refusals.
+/// Describes the failure of a call to a coordinator. `code_of` gives the codes of the coordinator's own rejections.
 pub(crate) fn call_error<E: std::fmt::Display>(
     error: CallError<E>,
     image: &ClusterImage,

@@ -2,7 +2,7 @@
 //!
 //! The group's coordinator knows the committed offsets. It asks the leaders of the partitions where their logs end.
 //!
-//! **Invariant** (T42): unknown lag is not reported as 0. If a partition's leader does not answer in time, the lag of
+//! **Invariant** (T42): unknown lag is not reported as 0. If a partition's leader does not respond in time, the lag of
 //! that partition is `None`.
 //!
 //! Example: a partition has the offsets 1000 to 2062, so its high watermark is 2063. A group that has committed
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use super::{CallError, Coordinators};
 
-/// The time within which a coordinator or a leader must answer.
+/// The time within which a coordinator or a leader must respond.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of partitions in one request. Each needs two offsets, and a leader accepts 10,000 in a request.
 const PARTITIONS_PER_REQUEST: usize = 1000;
@@ -41,9 +41,9 @@ pub struct GroupLag {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionLag {
     pub progress: PartitionProgress,
-    /// `None`: the leader did not answer.
+    /// `None`: the leader did not respond.
     pub log: Option<ReadableLog>,
-    /// The record before which the partition's member stands still: it is alive, and has committed nothing for a while.
+    /// The record before which the partition's member is stalled: it is alive, and has committed nothing for a while.
     /// `None`: it gets on, or nobody has looked at it.
     pub stuck_at: Option<Offset>,
 }
@@ -58,7 +58,7 @@ pub struct ReadableLog {
 }
 
 impl ReadableLog {
-    /// Decodes a leader's answers for one partition: the start and the end.
+    /// Decodes a leader's responses for one partition: the start and the end.
     fn from_wire(responses: &[v1::ListOffsetsPartitionResult]) -> Option<Self> {
         let is_completed = responses.iter().all(|response| response.error.is_none());
         let [start, end] = responses else { return None };
@@ -75,7 +75,7 @@ impl PartitionLag {
     }
 
     /// Returns the number of offsets from [`next`](Self::next) to the high watermark. `None`: the leader did not
-    /// answer.
+    /// respond.
     pub fn lag(&self) -> Option<u64> {
         let behind = self.log?.end.get().saturating_sub(self.next()?.get());
         Some(u64::try_from(behind).unwrap_or(0))
@@ -83,7 +83,7 @@ impl PartitionLag {
 }
 
 impl Coordinators {
-    /// Returns the lag of a group that this broker coordinates, and whether its members stand still.
+    /// Returns the lag of a group that this broker coordinates, and whether its members are stalled.
     pub async fn lag_of(&self, id: &GroupId) -> Result<Option<GroupLag>, CallError<group::Error>> {
         let response = self.groups.call_for(id.as_str(), Request::DescribeProgress(Some(id.clone()))).await?;
         let Response::Progress(found) = response else { return Ok(None) };
@@ -92,7 +92,7 @@ impl Coordinators {
         Ok(groups.pop())
     }
 
-    /// Returns the lag of all groups that this broker coordinates. Leaves out those whose coordinator does not answer
+    /// Returns the lag of all groups that this broker coordinates. Leaves out those whose coordinator does not respond
     /// in time.
     pub(crate) async fn all_lags(&self) -> Vec<GroupLag> {
         let mut found = Vec::new();
@@ -107,7 +107,7 @@ impl Coordinators {
         groups
     }
 
-    /// Returns the same as [`all_lags`](Self::all_lags), and whether members stand still.
+    /// Returns the same as [`all_lags`](Self::all_lags), and whether members are stalled.
     pub(crate) async fn all_lags_and_stalls(&self) -> Vec<GroupLag> {
         let mut groups = self.all_lags().await;
         self.mark_stalls(&mut groups).await;
@@ -133,7 +133,7 @@ impl Coordinators {
     }
 
     /// Asks the leaders of the partitions, this broker included, for their logs' ranges. Partitions whose leader does
-    /// not answer are missing in the result.
+    /// not respond are missing in the result.
     async fn readable_logs(&self, wanted: BTreeSet<TopicPartition>) -> BTreeMap<TopicPartition, ReadableLog> {
         let image = self.partitions.image();
         let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
@@ -165,7 +165,7 @@ impl Coordinators {
         let mut client = DataClient::new(self.link.peers().channel(leader));
         match timeout(RESPONSE_TIMEOUT, client.list_offsets(request)).await {
             Ok(Ok(response)) => {
-                // A leader answers in the order of the questions.
+                // A leader responds in the order of the questions.
                 let responses = response.into_inner().partitions;
                 let found = partitions.iter().zip(responses.chunks(positions.len()));
                 found.filter_map(|(tp, responses)| Some((*tp, ReadableLog::from_wire(responses)?))).collect()

@@ -7,13 +7,13 @@
 //! **Invariants**
 //! - A shard belongs to one leader epoch of its partition. It appends in that epoch only, and is discarded when the
 //!   epoch ends (T38).
-//! - A shard answers requests only after it has replayed the whole log, and all of that is committed.
-//! - Answers (refusals and reads included) and actions leave the broker only after the state that they rest on is
+//! - A shard responds to requests only after it has replayed the whole log, and all of that is committed.
+//! - Responses (rejections and reads included) and actions leave the broker only after the state that they rest on is
 //!   committed.
-//! - Every call is answered exactly once: by the shard, or with the reason why there is no shard.
+//! - Every call gets exactly one response: from the shard, or with the reason why there is no shard.
 //!
 //! Example: broker 1 leads partition 5 of `__consumer_offsets` in leader epoch 7.
-//! 1. A member commits an offset. Broker 1 appends the record at log offset 100, and holds the answer back.
+//! 1. A member commits an offset. Broker 1 appends the record at log offset 100, and holds the response back.
 //! 2. The followers do not have that record yet, and broker 2 is elected in leader epoch 8.
 //! 3. Broker 1 discards its shard. It tells the member that the commit may or may not take effect.
 //! 4. Broker 2 replays its own log, whose last record is at offset 99. Once all of it is committed, broker 2 serves

@@ -171,7 +171,7 @@ mod tests {
 
     use super::*;
 
-    /// Makes producer ids whose first `rejections` allocations fail. Also returns the number of allocated ids.
+    /// Creates producer ids whose first `rejections` allocations fail. Also returns the number of allocated ids.
     fn ids(rejections: usize) -> (Arc<ProducerIds>, Arc<AtomicI64>) {
         let given = Arc::new(AtomicI64::new(0));
         let counter = Arc::clone(&given);

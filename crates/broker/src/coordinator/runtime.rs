@@ -30,7 +30,7 @@ pub struct RuntimeConfig {
     pub topic: &'static str,
     /// The most bytes to which a compressed batch of the topic may decompress.
     pub decompressed_bytes_max: usize,
-    /// The time for which a request waits for newer metadata before it is refused. This broker's metadata may be
+    /// The time for which a request waits for newer metadata before it is rejected. This broker's metadata may be
     /// older than that of the broker that sent the client here.
     pub metadata_delay: Duration,
 }
@@ -38,7 +38,8 @@ pub struct RuntimeConfig {
 /// Work that a shard has asked for. The decision behind it is committed.
 #[derive(Debug)]
 pub struct CoordinatorAction<A> {
-    /// The partition of the internal topic whose shard asked. It gets the result, by [`CoordinatorRuntime::call`].
+    /// The partition of the internal topic whose shard requested the work. That shard gets the result through
+    /// [`CoordinatorRuntime::call`].
     pub partition: PartitionId,
     /// Cancelled when the shard is discarded. The work can be dropped then, because the next shard calls for it again
     /// if it is still to be done.
@@ -50,7 +51,7 @@ pub struct CoordinatorAction<A> {
 pub(super) struct DriverContext<S: Shard> {
     pub clock: Clock,
     pub partitions: Arc<Partitions>,
-    /// Makes an empty shard.
+    /// Creates an empty shard.
     pub make: Box<dyn Fn() -> S + Send + Sync>,
     pub actions: mpsc::UnboundedSender<CoordinatorAction<S::Action>>,
     /// The topics that groups can subscribe to.
@@ -85,7 +86,7 @@ where
     S::Error: Send,
     S::Action: Send,
 {
-    /// Starts a runtime, which runs until `stopping` is cancelled. `make` makes an empty shard. The returned receiver
+    /// Starts a runtime, which runs until `stopping` is cancelled. `make` creates an empty shard. The returned receiver
     /// gets the actions of all shards; those of one shard are in order.
     pub(crate) fn start(
         config: RuntimeConfig,
@@ -206,8 +207,8 @@ where
         self.call(partition, request).await
     }
 
-    /// Sends a request to the shard of `partition`. Returns once the state behind the answer is committed. Some
-    /// answers take long, such as those to members that wait for a rebalance. If the caller drops the future, the
+    /// Sends a request to the shard of `partition`. Returns once the state behind the response is committed. Some
+    /// responses take long, such as those to members that wait for a rebalance. If the caller drops the future, the
     /// request may take effect all the same.
     pub async fn call(&self, partition: PartitionId, request: S::Request) -> Result<S::Response, CallError<S::Error>> {
         self.send_request(partition, request, None).await
@@ -232,7 +233,7 @@ where
     ) -> Result<S::Response, CallError<S::Error>> {
         let calls = self.retry_with_newer_metadata(|| self.find_shard(partition)).await?;
         let (response, responded) = oneshot::channel();
-        // Sending fails if the driver has ended. A driver answers every call that it has taken.
+        // Sending fails if the driver has ended. A driver responds to every call that it has taken.
         calls
             .send(QueuedCall::Request { request, guard, response })
             .await
@@ -263,7 +264,7 @@ where
 
     /// Repeats `find` with newer metadata while this broker does not seem to be the coordinator, for a short time.
     ///
-    /// Another broker has sent the client here, and its metadata may be newer than this broker's. A refusal would
+    /// Another broker has sent the client here, and its metadata may be newer than this broker's. A rejection would
     /// harm some clients: librdkafka 2.16 never asks for offsets again if it then finds the same coordinator.
     async fn retry_with_newer_metadata<T>(
         &self,
@@ -313,7 +314,7 @@ where
         CallError::NotCoordinator { partition, leader: leader.filter(|(leader, _)| *leader != me) }
     }
 
-    /// Returns the error of a call that the driver has taken and not answered, because it ended.
+    /// Returns the error of a call that the driver has taken and not responded to, because it ended.
     fn lost_error(&self, partition: PartitionId) -> CallError<S::Error> {
         CallError::Lost { partition, leader: self.not_coordinator_error(partition).leader() }
     }
@@ -323,7 +324,7 @@ where
     }
 }
 
-/// A runtime for any kind of shard, as the receiver of transaction markers for its internal topic.
+/// Receives the transaction markers for an internal topic. The runtime of every kind of shard implements this.
 pub(crate) trait MarkerReceiver: Send + Sync {
     fn owns(&self, tp: TopicPartition) -> bool;
     /// See [`CoordinatorRuntime::append_marker`].

@@ -1,7 +1,7 @@
 //! The driver of one coordinator shard, for one leader epoch of its partition.
 //!
 //! The driver loads the shard from the partition's log, and calls it for one request at a time. It appends the
-//! records that the shard returns, and sends the answers once the records are committed. If an append fails, it
+//! records that the shard returns, and sends the responses once the records are committed. If an append fails, it
 //! discards the shard and loads a new one.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum ShardPhase {
     Loading,
     Serving,
-    /// The shard could not be loaded, for this reason. With only a part of its state, it must not answer.
+    /// The shard could not be loaded, for this reason. With only a part of its state, it must not respond.
     Rejecting(Arc<str>),
 }
 
@@ -52,14 +52,14 @@ type Reply<S> = (RequestId, Result<<S as Shard>::Response, <S as Shard>::Error>)
 
 /// A call in the queue of a shard's driver.
 pub(super) enum QueuedCall<S: Shard> {
-    /// A request for the shard. If `guard` is outdated when the request's turn comes, the request is refused.
+    /// A request for the shard. If `guard` is outdated when the request's turn comes, the request is rejected.
     Request { request: S::Request, guard: Option<TransactionGuard>, response: Response<S::Response, S::Error> },
     /// A transaction marker for the shard's partition.
     Marker { end: TransactionEnd, response: Response<(), S::Error> },
 }
 
 impl<S: Shard> QueuedCall<S> {
-    /// Answers with an error. The shard has not seen the call, so it has no effect.
+    /// Responds with an error. The shard has not seen the call, so it has no effect.
     fn reject(self, error: CallError<S::Error>) {
         // Sending fails if the caller no longer waits.
         match self {
@@ -110,7 +110,7 @@ impl<S: Shard> ShardDriver<S> {
         Self { context, partition, epoch, phase, unload, changes, subscription }
     }
 
-    /// Runs the shard for the calls in a queue. Answers every call, also while no shard is loaded.
+    /// Runs the shard for the calls in a queue. Responds to every call, also while no shard is loaded.
     pub(super) async fn run(self, mut calls: mpsc::Receiver<QueuedCall<S>>) {
         while let Some(loaded) = self.reject_calls_until(&mut calls, self.load()).await {
             match loaded {
@@ -152,7 +152,7 @@ impl<S: Shard> ShardDriver<S> {
         }
     }
 
-    /// Waits for `work`, and refuses all calls that arrive meanwhile. Returns `None` if the driver has to end before.
+    /// Waits for `work`, and rejects all calls that arrive meanwhile. Returns `None` if the driver has to end before.
     ///
     /// Calls can arrive while no shard is loaded. Example: a caller finds the shard serving, and waits for room in the
     /// queue. The shard is discarded, which makes room. The call is then in a queue from which no shard may ever take
@@ -177,7 +177,7 @@ impl<S: Shard> ShardDriver<S> {
         }
     }
 
-    /// Makes a shard, replays the whole log on it, and waits until all of that is committed. Returns the shard and
+    /// Creates a shard, replays the whole log on it, and waits until all of that is committed. Returns the shard and
     /// the end of the log.
     async fn load(&self) -> Result<(S, Offset), LoadError> {
         let mut shard = (self.context.make)();
@@ -219,7 +219,7 @@ struct LoadedShard<S: Shard> {
     /// The end of the log. The shard has replayed all records below it.
     log_end: Offset,
     held: VecDeque<HeldEffects<S>>,
-    /// The callers whose requests were passed to the shard and not answered yet.
+    /// The callers whose requests were passed to the shard and have no response yet.
     waiting: BTreeMap<RequestId, Response<S::Response, S::Error>>,
     next_request_id: u64,
     topics: watch::Receiver<highwater_coordination::Topics>,
@@ -267,7 +267,7 @@ impl<S: Shard> LoadedShard<S> {
             step = tokio::select! {
                 biased;
                 () = unload.cancelled() => Err(MustDiscard),
-                // Answers whose records are committed are sent before more requests are taken.
+                // Responses whose records are committed are sent before more requests are taken.
                 () = changes.changed() => { changes.take_changes(); Ok(()) }
                 () = sleep_until(&self.context.clock, timer) => self.run_timers(),
                 changed = self.topics.changed(), if !self.topics_pending => match changed {
@@ -360,14 +360,14 @@ impl<S: Shard> LoadedShard<S> {
         Ok(())
     }
 
-    /// Answers the sender of a marker once the whole log is committed.
+    /// Responds to the sender of a marker once the whole log is committed.
     fn respond_to_marker_once_committed(&mut self, response: Response<(), S::Error>) {
         let held =
             HeldEffects { until: self.log_end, replies: Vec::new(), actions: Vec::new(), marker: Some(response) };
         self.held.push_back(held);
     }
 
-    /// Refuses a call, because no record can be appended now. The shard does not see the call. Fails if the leader
+    /// Rejects a call, because no record can be appended now. The shard does not see the call. Fails if the leader
     /// epoch has ended.
     fn reject_call<T>(&self, response: Response<T, S::Error>, error: &PartitionError) -> Result<(), MustDiscard> {
         let is_over =
@@ -381,7 +381,7 @@ impl<S: Shard> LoadedShard<S> {
         if is_over { Err(MustDiscard) } else { Ok(()) }
     }
 
-    /// Appends and replays the records of a call, and holds its answers and actions back. They wait until everything
+    /// Appends and replays the records of a call, and holds its responses and actions back. They wait until everything
     /// that the shard has replayed so far is committed.
     fn apply_effects(&mut self, effects: Effects<S::Response, S::Error, S::Action>) -> Result<(), MustDiscard> {
         let Effects { write, replies, actions } = effects;
@@ -445,9 +445,9 @@ impl<S: Shard> LoadedShard<S> {
         }
     }
 
-    /// Sends the answers and actions whose records are committed. Fails if the leader epoch has ended.
+    /// Sends the responses and actions whose records are committed. Fails if the leader epoch has ended.
     fn release_committed(&mut self) -> Result<(), MustDiscard> {
-        // T38: a coordinator may answer only in the leader epoch in which it was loaded.
+        // T38: a coordinator may respond only in the leader epoch in which it was loaded.
         let positions = match self.partition.leader_positions() {
             Err(_) if mutation::is_on(Mutation::CoordinatorNotFenced) => return Ok(()),
             positions => positions.map_err(|_| MustDiscard)?,
@@ -488,7 +488,7 @@ impl<S: Shard> LoadedShard<S> {
         state.leader.filter(|leader| *leader != self.context.partitions.me()).map(|leader| (leader, state.leader_epoch))
     }
 
-    /// Discards the shard. Answers everybody who waits, and cancels the actions that were given out.
+    /// Discards the shard. Responds to everybody who waits, and cancels the actions that were given out.
     fn discard(self, calls: &mut mpsc::Receiver<QueuedCall<S>>) {
         self.phase.send_if_modified(|phase| std::mem::replace(phase, ShardPhase::Loading) != ShardPhase::Loading);
         self.unloaded.cancel();
@@ -507,7 +507,7 @@ impl<S: Shard> LoadedShard<S> {
     }
 }
 
-/// Waits until the clock shows `due`. `None`: waits for ever.
+/// Waits until the clock shows `due`. `None`: waits forever.
 async fn sleep_until(clock: &highwater_replica::Clock, due: Option<Duration>) {
     match due {
         Some(due) => tokio::time::sleep_until(clock.instant(due)).await,

@@ -3,12 +3,12 @@
 //! The coordinator looks at its groups now and then, and remembers since when something has waited for a member. If that
 //! takes too long, it asks the partition's leader whether there is a record among it.
 //!
-//! Some members look as if they stood still, and do not count:
+//! Some members only look stalled, and do not count:
 //! - Those of a group that has never committed anything. It may keep its offsets elsewhere.
 //! - One that has read everything but a transaction marker, or the records of an aborted transaction. Some clients
 //!   commit the offset after the last record that they have seen, which is the offset of the marker.
 //! - One that waits for the end of an open transaction.
-//! - One that has just got the partition. The time begins anew with each member.
+//! - One that has just got the partition. The timer restarts with each member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +33,7 @@ const BATCHES_MAX: usize = 16;
 /// The records that wait for the members of the groups that this broker coordinates.
 #[derive(Debug)]
 pub(super) struct MemberStalls {
-    /// A member that commits nothing for this time stands still.
+    /// A member that commits nothing for this time is stalled.
     time_max: Duration,
     waits: Mutex<BTreeMap<GroupId, BTreeMap<TopicPartition, Wait>>>,
 }
@@ -136,7 +136,7 @@ fn commits(group: &GroupLag) -> bool {
 
 impl Wait {
     /// Returns what waits in a partition now. `known` is what has waited there before. `None`: the partition has no
-    /// member, or its leader has never answered.
+    /// member, or its leader has never responded.
     fn observe(known: Option<&Self>, lag: &PartitionLag, now: Duration) -> Option<Self> {
         let member = lag.progress.member.clone()?;
         let committed = lag.progress.committed.as_ref().map(|committed| committed.offset);
@@ -155,7 +155,7 @@ impl Wait {
 }
 
 impl Coordinators {
-    /// Marks the partitions in which a member stands still.
+    /// Marks the partitions in which a member is stalled.
     pub(super) async fn mark_stalls(&self, groups: &mut [GroupLag]) {
         let now = self.clock.now();
         let to_search = self.stalls.to_search(groups, now);
@@ -173,7 +173,7 @@ impl Coordinators {
 
     /// Searches a partition for a record that consumers see, from offset `from` on. Consumers see neither transaction
     /// markers nor the records of transactions that are open or aborted. `None`: the partition has no leader that
-    /// answers.
+    /// responds.
     async fn search_for_record(&self, tp: TopicPartition, mut from: Offset) -> Option<Search> {
         let image = self.partitions.image();
         let leader = image.broker(image.partition(tp)?.leader?)?;
@@ -186,7 +186,7 @@ impl Coordinators {
                 fetch_offset: from.get(),
                 leader_epoch: -1,
                 last_fetched_epoch: -1,
-                // The leader answers with one batch, however large it is.
+                // The leader responds with one batch, however large it is.
                 max_bytes: 1,
                 ..v1::FetchPartition::default()
             };
@@ -197,7 +197,7 @@ impl Coordinators {
             };
             let mut responses = client.fetch(stream::iter([request])).await.ok()?.into_inner();
             let found = responses.message().await.ok()??.partitions.pop();
-            // Without an answer for the partition, there is nothing more to read.
+            // Without a response for the partition, there is nothing more to read.
             let Some(found) = found else { break };
             if found.error.is_some() {
                 return None;
@@ -235,7 +235,7 @@ mod tests {
         TopicPartition::new(TopicId::from_u128(1), PartitionId::new(partition))
     }
 
-    /// Makes a group whose member `m` has two partitions. Each has a committed offset, and the end of the log.
+    /// Creates a group whose member `m` has two partitions. Each has a committed offset, and the end of the log.
     fn group(member: &str, partitions: [(Option<i64>, i64); 2]) -> GroupLag {
         let lag = |(committed, end): (Option<i64>, i64)| PartitionLag {
             progress: PartitionProgress {

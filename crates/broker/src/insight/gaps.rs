@@ -43,7 +43,7 @@ impl<K: Ord> Gaps<K> {
         }
     }
 
-    /// Returns the rate at which the gap has shrunk, per second. `size` is its present size. The rate is negative if
+    /// Returns the rate at which the gap has shrunk, per second. `size` is its current size. The rate is negative if
     /// the gap has grown, and `None` if the gap has not been known for long enough.
     pub fn catch_up_rate(&self, key: &K, now: Duration, size: u64) -> Option<f64> {
         let (since, before) = self.by_key.get(key)?.sizes.oldest();

@@ -1,7 +1,7 @@
 //! Measures rates, the latency of the last minute, followers that lag, transactions that stay open, and whether groups
 //! catch up. Neither the metadata nor a single counter shows these.
 //!
-//! A task samples the broker's counters every [`SAMPLE_PERIOD`]. A report compares the present counts with an older
+//! A task samples the broker's counters every [`SAMPLE_PERIOD`]. A report compares the current counts with an older
 //! sample. So requests of clients only have to increase the counters, which exist for the metrics anyway.
 //!
 //! Example: a topic has 9,000 records at 12:00:00, and 12,000 at 12:00:30. A report at that time says that producers

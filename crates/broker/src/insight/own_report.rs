@@ -1,4 +1,4 @@
-//! Makes this broker's report about itself, the partitions that it leads, and its clients.
+//! Creates this broker's report about itself, the partitions that it leads, and its clients.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -25,13 +25,13 @@ const LAGGING_MAX: usize = 1_000;
 /// A report has at most this many transactions, those that hold up the most records.
 const TRANSACTIONS_MAX: usize = 100;
 /// A client that needs an internal topic asks for it again and again. If nobody has asked for this time, the last failure
-/// says nothing about the present.
+/// says nothing about the current state.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);
 /// A coordinator ends a transaction soon after its timeout. If the longest timeout that a producer can ask for has been
 /// over for this time, there is no such coordinator.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
-/// Makes the reports of a running broker.
+/// Creates the reports of a running broker.
 pub(crate) struct OwnReporter {
     observer: Arc<Observer>,
     coordinators: Arc<Coordinators>,

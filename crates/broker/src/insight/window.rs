@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The samples of a value that are younger than `span`, and one older sample to compare the present value with. All
+/// The samples of a value that are younger than `span`, and one older sample to compare the current value with. All
 /// times are measured from the same start.
 #[derive(Debug)]
 pub(super) struct Window<T> {
@@ -14,7 +14,7 @@ pub(super) struct Window<T> {
 }
 
 impl<T> Window<T> {
-    /// Makes a window that reaches back by `span`. `first` is the value at the time `now`.
+    /// Creates a window that reaches back by `span`. `first` is the value at the time `now`.
     pub fn new(span: Duration, now: Duration, first: T) -> Self {
         Self { span, oldest: (now, first), newer: VecDeque::new() }
     }
@@ -28,7 +28,7 @@ impl<T> Window<T> {
         }
     }
 
-    /// Returns the sample to compare the present value with, and its time.
+    /// Returns the sample to compare the current value with, and its time.
     pub fn oldest(&self) -> (Duration, &T) {
         (self.oldest.0, &self.oldest.1)
     }

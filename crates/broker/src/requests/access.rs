@@ -8,7 +8,7 @@ use highwater_types::{ErrorCode, RequestError};
 
 use super::{AdminRequests, Caller, unexpected_response};
 
-/// A user, and how the user can log in. Nobody can read passwords or keys.
+/// A user, and how the user can authenticate. Nobody can read passwords or keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DescribedUser {
     pub name: String,
@@ -42,14 +42,14 @@ impl AdminRequests {
         Ok(image.access.acls.iter().filter(|acl| filter.matches(acl)).cloned().collect())
     }
 
-    /// Adds ACLs. Returns once all brokers in service use them.
+    /// Adds ACLs. Returns once all unfenced brokers use them.
     pub async fn create_acls(&self, caller: &Caller, acls: Vec<Acl>) -> Result<(), RequestError> {
         self.check_is_enabled()?;
         self.access.check_cluster(caller, Operation::Alter)?;
         self.execute(caller, AdminCommand::CreateAcls { acls }).await.map(drop)
     }
 
-    /// Deletes the ACLs that match any of the filters. Returns which ones each filter matched, once no broker in service
+    /// Deletes the ACLs that match any of the filters. Returns which ones each filter matched, once no unfenced broker
     /// uses them any more. Fails if that would turn this broker's access control off, unless the caller is a node.
     pub async fn delete_acls(&self, caller: &Caller, filters: Vec<AclFilter>) -> Result<Vec<Vec<Acl>>, RequestError> {
         self.check_is_enabled()?;
@@ -109,7 +109,7 @@ impl AdminRequests {
         Ok(Arc::clone(&image.quotas))
     }
 
-    /// Sets and removes quotas. Either all changes apply, or none. Returns once all brokers in service use them. With
+    /// Sets and removes quotas. Either all changes apply, or none. Returns once all unfenced brokers use them. With
     /// `validate_only`, the changes are only checked.
     pub async fn alter_quotas(
         &self,

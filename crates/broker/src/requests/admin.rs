@@ -40,8 +40,8 @@ pub trait LocalPartitions: Send + Sync + 'static {
 /// The results for several partitions of a topic.
 pub type PartitionResults<T> = Vec<(PartitionId, Result<T, RequestError>)>;
 
-/// Requests that this broker forwards to another one, which answers for itself. All of them fail if it does not
-/// answer in time.
+/// Requests that this broker forwards to another one, which responds for itself. All of them fail if it does not
+/// respond in time.
 pub trait OtherBrokers: Send + Sync + 'static {
     fn describe_partitions(
         &self,
@@ -129,7 +129,7 @@ pub struct AlterTopic {
     pub list_changes: Vec<ListChange>,
     /// The new number of partitions.
     pub partitions: u32,
-    /// Refuses the request if the topic has that many partitions already.
+    /// Rejects the request if the topic has that many partitions already.
     pub must_grow: bool,
     /// The replicas of each new partition, the preferred leader first. Empty: the controller places them.
     pub new_partitions: Vec<Vec<BrokerId>>,
@@ -160,7 +160,7 @@ pub struct AdminRequests {
     pub(super) access: Arc<AccessControl>,
 }
 
-/// Refuses to change the internal topics, which users can only read. `action` is what the caller asks for.
+/// Rejects changes to the internal topics, which users can only read. `action` is what the caller asks for.
 fn check_not_internal(caller: &Caller, action: &'static str, name: &str) -> Result<(), RequestError> {
     if is_internal_topic(name) {
         let message = format!("topic {name:?} is internal: clients can read it, but can't create, change or delete it");
@@ -194,7 +194,7 @@ impl AdminRequests {
         &self.link
     }
 
-    /// Has the active controller carry out a command of `caller`, which has the right to it.
+    /// Has the active controller carry out a command of `caller`, which is authorized for it.
     pub(super) async fn execute(
         &self,
         caller: &Caller,
@@ -218,7 +218,7 @@ impl AdminRequests {
     pub async fn create_topic(&self, caller: &Caller, topic: CreateTopic) -> Result<TopicState, RequestError> {
         self.access.check_cluster_or_topic(caller, Operation::Create, &topic.name)?;
         check_not_internal(caller, "create topic", &topic.name)?;
-        // Replicas are placed on brokers in service. Right after the start of a cluster there are none for a moment.
+        // Replicas are placed on unfenced brokers. Right after the start of a cluster there are none for a moment.
         let _ = self.link.image_with_brokers().await;
         let CreateTopic { name, partitions, replication_factor, configs, assignments, validate_only } = topic;
         let command =

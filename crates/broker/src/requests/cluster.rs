@@ -19,7 +19,7 @@ const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerLogDirs {
     pub broker: BrokerId,
-    /// `Err`: the broker did not answer.
+    /// `Err`: the broker did not respond.
     pub dirs: Result<Vec<LogDir>, RequestError>,
 }
 
@@ -90,7 +90,7 @@ impl AdminRequests {
         let _ = images.wait_for(|image| awaited.iter().all(|partition| !is_awaited(image, *partition))).await;
     }
 
-    /// Changes how fast replicas are moved. Either all changes apply, or none. Returns once all brokers in service use
+    /// Changes how fast replicas are moved. Either all changes apply, or none. Returns once all unfenced brokers use
     /// them.
     pub async fn alter_move_throttles(
         &self,

@@ -9,7 +9,7 @@ use highwater_types::{BrokerId, ErrorCode, RequestError};
 use super::{AdminRequests, Caller, LogDir};
 
 impl AdminRequests {
-    /// Cordons a data directory of `broker`, or uncordons it. Returns once all brokers in service know that.
+    /// Cordons a data directory of `broker`, or uncordons it. Returns once all unfenced brokers know that.
     ///
     /// Cordoning fails if the broker does not respond, has no such directory, or has no other one that takes logs.
     /// Uncordoning needs no running broker, and works for a directory that it does not use any more.

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use tokio::time::{Instant, Sleep};
 
 /// The deadlines of requests, by the caller's keys. The timer is only reset for a deadline that is earlier than the
-/// one that it is set for. So a request that is answered in time usually does not touch the timer.
+/// one that it is set for. So a request that gets a response in time usually does not touch the timer.
 #[derive(Default)]
 pub struct Deadlines {
     by_time: BTreeSet<(Instant, u64)>,
@@ -29,7 +29,7 @@ impl Deadlines {
         self.by_time.remove(&(at, key));
     }
 
-    /// Waits for the next deadline, removes it, and returns its key. Waits for ever if there is none. Can be dropped
+    /// Waits for the next deadline, removes it, and returns its key. Waits forever if there is none. Can be dropped
     /// and called again.
     pub async fn next(&mut self) -> u64 {
         loop {

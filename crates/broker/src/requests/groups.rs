@@ -29,7 +29,7 @@ pub struct FoundCoordinator {
     pub endpoint: HostPort,
 }
 
-/// The answer to a JoinGroup request.
+/// The response to a JoinGroup request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JoinResult {
     Joined(JoinReply),
@@ -41,7 +41,7 @@ pub enum JoinResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitOffsets {
     pub group: GroupId,
-    /// `None`: the client is no member. That is allowed while the group has no members, and in transactions
+    /// `None`: the client is not a member. That is allowed while the group has no members, and in transactions
     /// that state no instance id either.
     pub member: Option<(MemberId, MemberEpoch)>,
     pub instance: Option<InstanceId>,
@@ -54,12 +54,12 @@ pub struct FetchOffsets {
     pub group: GroupId,
     /// `None`: all partitions with a committed offset.
     pub partitions: Option<Vec<TopicPartition>>,
-    /// Offsets that an open transaction is about to change are refused instead of answered (KIP-447).
+    /// Offsets that an open transaction is about to change are rejected instead of returned (KIP-447).
     pub require_stable: bool,
     pub member: Option<(MemberId, MemberEpoch)>,
 }
 
-/// The answer to [`FetchOffsets`].
+/// The response to [`FetchOffsets`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchedOffsets {
     /// `None`: nothing is committed for this partition.
@@ -111,7 +111,8 @@ impl CoordinatorRequests {
         mut heartbeat: Heartbeat,
     ) -> Result<HeartbeatReply, RequestError> {
         self.access().check_group(caller, Operation::Read, heartbeat.group.as_str())?;
-        // No topic can have an invalid name, so no right is needed for it. Some are long, and would fill the log.
+        // Invalid names are not checked against the ACLs: no topic can have one, and denials of long names would fill
+        // the log.
         for name in heartbeat.subscription.topics.iter().flatten().filter(|name| TopicName::new(name).is_ok()) {
             self.access().check_topic(caller, Operation::Describe, name)?;
         }
@@ -124,7 +125,7 @@ impl CoordinatorRequests {
         }
     }
 
-    /// Makes a unique member id that begins with the name of its client or its instance.
+    /// Creates a unique member id that begins with the name of its client or its instance.
     pub fn new_member_id(&self, client_id: &str, instance: Option<&InstanceId>) -> Result<MemberId, RequestError> {
         let random = self.entropy.next_u128();
         let name = instance.map_or(client_id, InstanceId::as_str);
@@ -209,8 +210,9 @@ impl CoordinatorRequests {
         committed
     }
 
-    /// Returns the change to log if an administrator may be resetting offsets: the client is not a member of the group. A
-    /// consumer that chooses its partitions itself commits in the same way, so this is limited.
+    /// Returns the change for the audit log if the commit may be an offset reset, because the client is not a member of
+    /// the group. A consumer with manually assigned partitions commits in the same way, so these lines are
+    /// rate-limited.
     fn possible_reset<'a>(&self, caller: &'a Caller, commit: &CommitOffsets) -> Option<AdminChange<'a>> {
         let group = commit.group.as_str();
         if commit.member.is_some() || group.starts_with(PUBLISHER_PREFIX) {
@@ -256,7 +258,7 @@ impl CoordinatorRequests {
     ///
     /// Example (T33): producer 7 keeps epoch 3 for all its transactions.
     /// 1. This broker takes a guard, and the coordinator confirms that the transaction is open.
-    /// 2. The client does not wait for the answer, and aborts the transaction. The marker arrives here before the
+    /// 2. The client does not wait for the response, and aborts the transaction. The marker arrives here before the
     ///    offsets are appended.
     /// 3. The guard is outdated now, so the offsets are not appended. Epoch 3 alone would not show that they are
     ///    late. They would open a transaction in this partition that nobody ends.
@@ -359,7 +361,7 @@ impl CoordinatorRequests {
     }
 
     /// Describes a group and its members. Fails if a member of a KIP-848 group has partitions of a topic that the
-    /// caller may not see. In the classic protocol, the right to see the group is enough, as in Kafka.
+    /// caller may not see. In the classic protocol, the permission to see the group is enough, as in Kafka.
     pub async fn describe_group(&self, caller: &Caller, group: &GroupId) -> Result<DescribedGroup, RequestError> {
         self.access().check_group(caller, Operation::Describe, group.as_str())?;
         let described = match self.ask_group(group, Request::DescribeGroup(group.clone())).await? {

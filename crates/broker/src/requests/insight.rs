@@ -2,7 +2,7 @@
 //! made from it.
 //!
 //! **Invariants**
-//! - A report takes about 2 seconds at most, whichever nodes are dead. Those that do not answer are missing in it.
+//! - A report takes about 2 seconds at most, whichever nodes are dead. Those that do not respond are missing in it.
 //! - However many callers there are, a broker collects one report at a time, and at most one in a second. While things
 //!   happen, there can be more.
 //! - A report has all events that this broker knows, but for the last moment. So nobody is told that all is well because
@@ -24,17 +24,17 @@ use super::{Caller, OtherBrokers};
 use crate::access::AccessControl;
 use crate::controller_link::ClusterLink;
 
-/// Time limit for the report of a broker. A coordinator gives up on the leader of a partition sooner than this.
+/// Timeout for the report of a broker. A coordinator gives up on the leader of a partition sooner than this.
 /// Otherwise one dead broker would make groups look unknown.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_300);
-/// The time that the metadata has to say that a broker without an answer is dead.
+/// The time that the metadata has to say that a broker without a response is dead.
 const DEATH_KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The age up to which a report is used again.
 const REMEMBERED: Duration = Duration::from_secs(1);
 /// The same, if something has happened since.
 const REMEMBERED_AFTER_EVENTS: Duration = Duration::from_millis(100);
 
-/// Makes the reports of this broker about itself.
+/// Creates the reports of this broker about itself.
 pub trait SelfReport: Send + Sync + 'static {
     /// Describes the broker, the partitions that it leads, and its clients.
     fn broker(&self) -> BoxFuture<'_, BrokerReport>;
@@ -64,14 +64,14 @@ impl InsightRequests {
         Self { link, access, me, others, newest: Mutex::default() }
     }
 
-    /// Returns the state of the whole cluster, which is about a second old at most. The caller needs the right to
+    /// Returns the state of the whole cluster, which is about a second old at most. The caller needs permission to
     /// describe the cluster.
     pub async fn report(&self, caller: &Caller) -> Result<Arc<ClusterReport>, RequestError> {
         self.image(caller).await?;
         self.report_not_older_than(REMEMBERED).await
     }
 
-    /// Returns the metadata, with the events. The caller needs the right to describe the cluster.
+    /// Returns the metadata, with the events. The caller needs permission to describe the cluster.
     pub async fn image(&self, caller: &Caller) -> Result<Arc<ClusterImage>, RequestError> {
         let image = self.link.known_image().await?;
         self.access.check_cluster(caller, Operation::Describe)?;
@@ -102,10 +102,10 @@ impl InsightRequests {
         Ok(report)
     }
 
-    /// Returns whether the metadata says before `deadline` that a broker that did not answer is out of service.
+    /// Returns whether the metadata says before `deadline` that a broker that did not respond is fenced.
     ///
     /// Example: broker 3 is killed. Its port refuses connections at once, and the controllers fence the broker 100 ms
-    /// later. A report from the time in between would call it a broker that runs and does not answer.
+    /// later. A report from the time in between would call it a broker that runs and does not respond.
     async fn learns_of_dead_broker(&self, report: &ClusterReport, deadline: Instant) -> bool {
         let online = report.image.brokers.values().filter(|broker| broker.is_active()).map(|broker| broker.id);
         let silent: Vec<BrokerId> = online.filter(|id| !report.brokers.contains_key(id)).collect();
@@ -138,7 +138,7 @@ impl InsightRequests {
         }
     }
 
-    /// Asks a broker about itself and its groups. `None`: it does not answer.
+    /// Asks a broker about itself and its groups. `None`: it does not respond.
     async fn ask(&self, broker: &BrokerState) -> (BrokerId, Option<BrokerReport>, Vec<GroupReport>) {
         let id = broker.id;
         if id == self.link.broker() {

@@ -1,4 +1,4 @@
-//! Answers administration for the partitions of this broker.
+//! Handles administrative requests for the partitions of this broker.
 
 use std::sync::Arc;
 

@@ -55,9 +55,9 @@ pub struct CoordinatorRequests {
     coordinators: Arc<Coordinators>,
     /// Asks the coordinators of transactions.
     verifier: Arc<dyn Verifier>,
-    /// Makes member ids.
+    /// Creates member ids.
     entropy: Arc<dyn Entropy>,
-    /// Limits the warnings about new groups and transactional ids that are refused.
+    /// Limits the warnings about new groups and transactional ids that are rejected.
     full_warnings: LogLimiter,
 }
 
@@ -86,7 +86,7 @@ impl CoordinatorRequests {
         self.partitions.me()
     }
 
-    /// Refuses a request for more partitions than the limit allows.
+    /// Rejects a request for more partitions than the limit allows.
     fn check_partition_count(&self, count: usize) -> Result<(), RequestError> {
         let max = self.partitions_per_request_max;
         if count > max {
@@ -118,7 +118,7 @@ impl CoordinatorRequests {
     }
 }
 
-/// Returns the error for an answer of a coordinator or a controller that does not fit the request.
+/// Returns the error for a response from a coordinator or a controller that does not fit the request.
 fn unexpected_response(response: &impl std::fmt::Debug) -> RequestError {
     RequestError::new(
         ErrorCode::Internal,

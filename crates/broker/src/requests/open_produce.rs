@@ -1,4 +1,4 @@
-//! The produce requests of one connection that are not answered yet, in any protocol.
+//! The produce requests of one connection that have no response yet, in any protocol.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ pub struct OpenProduceRequest<Context> {
     /// The request's part of [`OpenProduceRequests::bytes`].
     pub bytes: usize,
     pub arrived: Instant,
-    /// The time at which the request is answered in any case. Records that are not acknowledged by then have an unknown
-    /// outcome.
+    /// The time at which the request gets a response in any case. Records that are not acknowledged by then have an
+    /// unknown outcome.
     pub deadline: Instant,
-    /// What the protocol needs to encode the answer.
+    /// What the protocol needs to encode the response.
     pub context: Context,
 }
 
-/// A produce request with its answer.
+/// A produce request with its response.
 #[derive(Debug)]
 pub struct CompletedProduceRequest<Context> {
     pub context: Context,
@@ -39,13 +39,14 @@ pub struct CompletedProduceRequest<Context> {
 /// To add a request:
 /// 1. Take a [`next_token`](Self::next_token). Tokens grow, so their order is that of the requests.
 /// 2. Call [`RecordRequests::produce`](crate::RecordRequests::produce) with that token and
-/// [`responses`](Self::answers). 3. [`add`](Self::add) the request. Its answer may have arrived already.
+/// [`responses`](Self::answers). 3. [`add`](Self::add) the request. Its response may have arrived already.
 ///
-/// Whenever [`wait_for_response`](Self::wait_for_response) returns, one more request is answered. A protocol can then
-/// send the answers in either order:
+/// Whenever [`wait_for_response`](Self::wait_for_response) returns, one more request gets a response. A protocol can
+/// then send the responses in either order:
 /// - as they come, with [`remove_completed`](Self::remove_completed);
 /// - in the order of the requests, with [`remove_first_if_completed`](Self::remove_first_if_completed). Example:
-///   requests 1, 2 and 3 are open, and 2 is answered first. It is kept until 1 is answered; then both can be sent.
+///   requests 1, 2 and 3 are open, and 2 gets its response first. It is kept until 1 gets a response; then both can be
+///   sent.
 ///
 /// When this is dropped, because the client is gone, all requests are given up. So they do not keep their share of the
 /// broker's produce budget.
@@ -60,7 +61,7 @@ pub struct OpenProduceRequests<Context> {
 
 struct OpenEntry<Context> {
     request: OpenProduceRequest<Context>,
-    /// `None`: the request is not answered yet.
+    /// `None`: the request has no response yet.
     results: Option<Vec<(TopicPartition, ProduceResult)>>,
 }
 
@@ -94,7 +95,7 @@ impl<Context> OpenProduceRequests<Context> {
         token
     }
 
-    /// Returns where the answers of the requests must be sent.
+    /// Returns where the responses of the requests must be sent.
     pub fn responses(&self) -> &mpsc::UnboundedSender<ProduceReply> {
         &self.responses
     }
@@ -109,8 +110,8 @@ impl<Context> OpenProduceRequests<Context> {
         self.open.insert(token, OpenEntry { request, results: None });
     }
 
-    /// Waits until one more request is answered, and returns its token. Gives up requests whose deadline passes. Waits
-    /// for ever if no request is open. The future can be dropped at any time without losing an answer.
+    /// Waits until one more request gets a response, and returns its token. Gives up requests whose deadline passes.
+    /// Waits forever if no request is open. The future can be dropped at any time without losing a response.
     pub async fn wait_for_response(&mut self) -> u64 {
         loop {
             tokio::select! {
@@ -132,7 +133,7 @@ impl<Context> OpenProduceRequests<Context> {
         }
     }
 
-    /// Removes the request `token`. Returns `None` if it is not answered yet.
+    /// Removes the request `token`. Returns `None` if it has no response yet.
     pub fn remove_completed(&mut self, token: u64) -> Option<CompletedProduceRequest<Context>> {
         let results = self.open.get_mut(&token)?.results.take()?;
         let OpenProduceRequest { bytes, arrived, context, .. } = self.open.remove(&token)?.request;
@@ -140,7 +141,7 @@ impl<Context> OpenProduceRequests<Context> {
         Some(CompletedProduceRequest { context, took: arrived.elapsed(), results })
     }
 
-    /// Removes the oldest request. Returns `None` if it is not answered yet, whatever is answered behind it.
+    /// Removes the oldest request. Returns `None` if it has no response yet, even if later requests have theirs.
     pub fn remove_first_if_completed(&mut self) -> Option<CompletedProduceRequest<Context>> {
         let (&token, _) = self.open.first_key_value()?;
         self.remove_completed(token)

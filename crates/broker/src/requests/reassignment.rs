@@ -17,7 +17,7 @@ use crate::audit::partition_name;
 /// that small, and another thread would make its runs non-deterministic.
 const PLANNED_IN_PLACE_MAX: usize = 128;
 
-/// The replicas that partitions should have, the preferred leader first. `None` cancels the present move.
+/// The replicas that partitions should have, the preferred leader first. `None` cancels the current move.
 pub type ReplicaTargets = Vec<(TopicPartition, Option<Vec<BrokerId>>)>;
 
 /// The result for each partition, in the order of the request.
@@ -57,7 +57,7 @@ impl MovingPartition {
 }
 
 impl AdminRequests {
-    /// Begins to move replicas to other brokers, or cancels moves. Each partition is accepted or refused by itself.
+    /// Begins to move replicas to other brokers, or cancels moves. Each partition is accepted or rejected by itself.
     /// `planned` has the basis of each move that a plan has proposed. With `allow_replication_factor_change`, partitions
     /// may get more or fewer replicas (KIP-860).
     pub async fn reassign_partitions(
@@ -129,7 +129,7 @@ impl AdminRequests {
         plan.await.map_err(|error| RequestError::new(ErrorCode::Internal, format!("planning has failed: {error}")))
     }
 
-    /// Asks all brokers in service for their disks. Those that do not answer are left out.
+    /// Asks all unfenced brokers for their disks. Those that do not respond are left out.
     async fn disks(&self, image: &ClusterImage) -> ClusterDisks {
         let online = image.brokers.values().filter(|broker| broker.is_active());
         let responses = join_all(online.map(|broker| self.log_dirs_of(image, broker.id, false))).await;
@@ -148,7 +148,7 @@ impl AdminRequests {
         self.execute(caller, AdminCommand::SetBrokerDrained { broker, drained }).await.map(drop)
     }
 
-    /// Removes a broker from the metadata. Fails if the broker is in service, or still has replicas.
+    /// Removes a broker from the metadata. Fails if the broker is unfenced, or still has replicas.
     pub async fn unregister_broker(&self, caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
         self.execute(caller, AdminCommand::UnregisterBroker { broker }).await.map(drop)
@@ -156,7 +156,7 @@ impl AdminRequests {
 }
 
 fn disks_of(dirs: &[LogDir]) -> BrokerDisks {
-    // As in the broker's own report to the controllers, the space of a cordoned data dir does not count.
+    // The space of a cordoned data dir does not count, as in the broker's own report to the controllers.
     let online = dirs.iter().filter(|dir| dir.error.is_none() && (!dir.is_cordoned || dir.is_full));
     let space = |dir: &LogDir| DataDirSpace {
         total_bytes: dir.total_bytes,

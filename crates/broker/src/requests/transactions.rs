@@ -17,7 +17,7 @@ use crate::coordinator::CallError;
 pub struct InitTransactionalProducer {
     pub transactional_id: TransactionalId,
     pub timeout_ms: u32,
-    /// The identity that the producer had so far. It is refused if another producer took over since (KIP-360).
+    /// The identity that the producer had so far. It is rejected if another producer took over since (KIP-360).
     pub current: Option<ProducerIdentity>,
 }
 
@@ -29,7 +29,7 @@ pub struct AddPartitions {
     pub partitions: Vec<TopicPartition>,
     /// The group whose offsets the transaction is going to commit.
     pub group: Option<GroupId>,
-    /// Changes nothing: the request is refused unless all partitions are part of the transaction already.
+    /// Changes nothing: the request is rejected unless all partitions are part of the transaction already.
     pub verify_only: bool,
 }
 
@@ -107,7 +107,7 @@ impl CoordinatorRequests {
         }
     }
 
-    /// Refuses partitions that this broker does not know. It may be behind with the metadata, so the producer tries
+    /// Rejects partitions that this broker does not know. It may be behind with the metadata, so the producer tries
     /// again.
     ///
     /// Every partition of a transaction was known when it was added. So one that is unknown when the transaction ends
@@ -175,7 +175,7 @@ impl CoordinatorRequests {
         }
     }
 
-    /// Describes the producers that a partition remembers. With `any_replica`, a follower answers from its own log,
+    /// Describes the producers that a partition remembers. With `any_replica`, a follower responds from its own log,
     /// too.
     pub fn describe_producers(
         &self,

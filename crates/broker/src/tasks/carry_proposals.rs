@@ -1,4 +1,4 @@
-//! Carries ISR proposals from the partitions to the controller, and the controller's answers back.
+//! Carries ISR proposals from the partitions to the controller, and the controller's responses back.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use crate::controller_link::ClusterLink;
 
-/// Number of proposals that may wait for an answer. The link sends them together.
+/// Number of proposals that may wait for a response. The link sends them together.
 const UNDER_WAY_MAX: usize = 10_000;
 
 pub(crate) async fn run(

@@ -1,4 +1,4 @@
-//! Samples the broker's counters, which reports later compare with the present ones.
+//! Samples the broker's counters periodically. Reports compare the current values with these samples.
 
 use std::sync::Arc;
 use std::time::Duration;

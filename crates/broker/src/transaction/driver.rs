@@ -4,12 +4,12 @@
 //! every partition has its marker, or until another broker coordinates the transaction.
 //!
 //! The leaders of partitions may change in the meantime. So the driver works in rounds, and looks up the leaders in
-//! the newest metadata for each of them. A leader that has the marker already answers with success.
+//! the newest metadata for each of them. A leader that has the marker already responds with success.
 //!
 //! Example: a transaction has written to partitions 0, 1 and 2.
-//! 1. Broker 1 leads partitions 0 and 2, and writes both markers. Broker 2 leads partition 1 and does not answer.
+//! 1. Broker 1 leads partitions 0 and 2, and writes both markers. Broker 2 leads partition 1 and does not respond.
 //! 2. Broker 3 is elected for partition 1. In the next round, the driver asks broker 3. If broker 2 had written the
-//!    marker, and broker 3 has a copy of it, broker 3 answers with success and writes nothing.
+//!    marker, and broker 3 has a copy of it, broker 3 responds with success and writes nothing.
 //!
 //! A partition that the metadata lacks was deleted, and needs no marker. It can't be a partition that this broker
 //! does not know yet. The coordinator adds only partitions to a transaction that its metadata has. A new coordinator
@@ -42,7 +42,7 @@ pub struct Markers {
     /// The producer id, and the epoch that the markers have.
     pub producer: ProducerIdentity,
     pub result: TransactionResult,
-    /// The leader epoch of the coordinator's partition. Leaders refuse markers of an earlier coordinator.
+    /// The leader epoch of the coordinator's partition. Leaders reject markers of an earlier coordinator.
     pub coordinator_epoch: LeaderEpoch,
     pub partitions: Vec<TopicPartition>,
     /// The producer keeps its epoch for its next transaction, as
@@ -60,7 +60,7 @@ pub enum MarkerTarget {
     Deleted,
 }
 
-/// The answer of a leader: a result for each partition, or the reason why there is no answer.
+/// The response from a leader: a result for each partition, or the reason why there is no response.
 pub type WriteResults = Result<Vec<(TopicPartition, Result<(), RequestError>)>, RequestError>;
 
 /// The driver's access to the leaders of partitions. Tests replace it.
@@ -156,7 +156,7 @@ async fn write_round(leaders: &dyn Leaders, markers: &Markers, left: &BTreeSet<T
         for (tp, result) in results {
             match result {
                 Ok(()) if to.contains(&tp) => round.done.push(tp),
-                // The leader has answered for a partition that it was not asked for.
+                // The leader has responded for a partition that it was not asked for.
                 Ok(()) => {}
                 Err(error) => round.note_failure(Some(tp), error),
             }
@@ -270,12 +270,12 @@ mod tests {
         }
     }
 
-    /// Leaders that answer as the test says.
+    /// Leaders that respond as the test says.
     #[derive(Default)]
     struct ScriptedLeaders {
         /// The targets of each partition, one for each round. The last one stays.
         targets: Mutex<BTreeMap<TopicPartition, Vec<MarkerTarget>>>,
-        /// The answers of each broker, one for each request. After those it answers with success.
+        /// The responses from each broker, one for each request. After those it responds with success.
         responses: Mutex<BTreeMap<BrokerId, Vec<Result<(), ErrorCode>>>>,
         asked: Mutex<Vec<(BrokerId, Vec<TopicPartition>)>>,
     }

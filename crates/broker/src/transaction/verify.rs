@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const RETRY_FIRST: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(200);
 /// Time for the coordinator to be found, to load its state, and to complete the producer's previous transaction. After
-/// that the records are refused, and the producer sends them again.
+/// that the records are rejected, and the producer sends them again.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks the transaction coordinators of the cluster.
@@ -79,7 +79,7 @@ impl Verifier for ClusterVerifier {
     }
 }
 
-/// Asks until there is an answer, for [`VERIFY_TIMEOUT`] at most. Errors that can't be retried count as an answer.
+/// Asks until there is a response, for [`VERIFY_TIMEOUT`] at most. Errors that can't be retried count as a response.
 /// Repeating the question does no harm, because it adds the partition to the transaction only once.
 async fn until_response(
     entropy: Arc<dyn Entropy>,
@@ -106,7 +106,7 @@ async fn until_response(
     }
 }
 
-/// Returns the error for a question without an answer. It is certain that nothing was appended, even if the outcome of
+/// Returns the error for a question without a response. It is certain that nothing was appended, even if the outcome of
 /// the question itself is unknown.
 fn no_response(why: &str) -> RequestError {
     let message = format!(
@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// Lets the coordinator give these answers, and the last one for ever. Returns how often it was asked, and the
+    /// Lets the coordinator send these responses, and the last one forever. Returns how often it was asked, and the
     /// result.
     async fn ask_until_response(responses: &[Result<(), ErrorCode>]) -> (usize, Result<(), ErrorCode>) {
         let asked = AtomicUsize::new(0);
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(ask_until_response(&[wait, moved, broken, Ok(())]).await, (4, Ok(())));
         let fenced = Err(ErrorCode::InvalidProducerEpoch);
         assert_eq!(ask_until_response(&[wait, fenced, Ok(())]).await, (2, fenced));
-        // Without an answer nothing is appended, so the outcome is not unknown.
+        // Without a response nothing is appended, so the outcome is not unknown.
         assert_eq!(ask_until_response(&[broken]).await.1, Err(ErrorCode::CoordinatorNotAvailable));
         assert_eq!(ask_until_response(&[wait]).await.1, wait);
     }

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
     use crate::commands::{Cli, Command};
 
-    /// A broker that refuses a request names the command that would allow it.
+    /// A broker that denies a request names the command that would allow it.
     #[test]
     fn the_command_in_a_brokers_rejection_creates_the_missing_acl() {
         let principal = Principal::user("alice");

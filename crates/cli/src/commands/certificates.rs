@@ -1,4 +1,4 @@
-//! `highwater certificates`: makes what a cluster needs for TLS.
+//! `highwater certificates`: creates what a cluster needs for TLS.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -13,15 +13,15 @@ use crate::output::print_line;
 
 /// Names by which each node can be reached from its own machine. Its health check and its own services use them.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The days for which the two authorities are valid.
+/// The days for which the two CAs are valid.
 const AUTHORITY_DAYS: u32 = 3650;
 /// The file of the token for metrics.
 const METRICS_TOKEN_FILE: &str = "metrics.token";
 
-/// Make certificates for TLS: an authority for the nodes, one for clients, and what they sign.
+/// Create certificates for TLS: a CA for the nodes, one for clients, and what they sign.
 ///
-/// The files of an authority that are in the folder already are used again, so that nodes and users can be added later.
-/// Existing files are never changed. Keep the keys of the authorities (cluster-ca.key, clients-ca.key) away from the nodes:
+/// The files of a CA that are in the directory already are used again, so that nodes and users can be added later.
+/// Existing files are never changed. Keep the keys of the CAs (cluster-ca.key, clients-ca.key) away from the nodes:
 /// only this command needs them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -40,16 +40,16 @@ pub struct Certificates {
     /// A node that is only a controller. Can be repeated.
     #[arg(long = "controller", value_name = "ID@HOST,...")]
     controllers: Vec<NodeToSign>,
-    /// A user that logs in with a certificate. Can be repeated.
+    /// A user that authenticates with a certificate. Can be repeated.
     #[arg(long = "user", value_parser = parse_user_name, value_name = "NAME")]
     users: Vec<String>,
-    /// Make metrics.token, with which Prometheus reads the metrics of nodes (node.metrics_token_file).
+    /// Create metrics.token, with which Prometheus reads the metrics of nodes (node.metrics_token_file).
     #[arg(long)]
     metrics_token: bool,
-    /// The folder for the files.
+    /// The directory for the files.
     #[arg(long, default_value = "certificates", value_name = "DIR")]
     dir: PathBuf,
-    /// Make only what is not in the folder yet. Without this option, a certificate that exists is an error.
+    /// Create only what is not in the directory yet. Without this option, a certificate that exists is an error.
     #[arg(long)]
     keep_existing: bool,
     /// The days for which the certificates of nodes and users are valid.
@@ -128,7 +128,7 @@ impl Certificates {
         self.keep_existing && files_in(&self.dir, name).certificate.exists()
     }
 
-    /// Reads the authority `name` from the folder, or makes it.
+    /// Reads the CA `name` from the directory, or creates it.
     fn authority(&self, name: &str, subject: &str) -> Outcome<Authority> {
         let files = files_in(&self.dir, name);
         if files.certificate.exists() {

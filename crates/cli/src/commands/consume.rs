@@ -84,7 +84,7 @@ pub struct Consume {
     connect: ConnectArgs,
 }
 
-/// Returns the present time, from which a position such as `-1h` counts.
+/// Returns the current time, from which a position such as `-1h` counts.
 pub fn now() -> TimestampMs {
     TimestampMs::new(Env::real().clock.now_ms())
 }
@@ -182,7 +182,7 @@ impl Consume {
         ConsumerConfig::default().isolation(isolation).rack(self.rack.clone())
     }
 
-    /// Returns the present start and end of each partition that is to be read.
+    /// Returns the current start and end of each partition that is to be read.
     async fn offset_ranges(&self, client: &Client) -> Outcome<BTreeMap<NamedPartition, OffsetRange>> {
         let isolation = self.config().isolation;
         let mut ranges = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! `highwater context` and `highwater use`: clusters with a name, so that commands need no addresses and logins.
+//! `highwater context` and `highwater use`: clusters with a name, so that commands need no addresses and credentials.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use crate::output::{OutputArgs, format_table, print_line, print_message};
 
 /// Save clusters under a name, list and remove them.
 ///
-/// A context has the addresses of a cluster, and how to log in. Your config folder has them in highwater/contexts.toml
-/// ($XDG_CONFIG_HOME, or ~/.config). Flags and environment variables count before a context.
+/// A context has the addresses of a cluster, and how to authenticate. Your config directory has them in
+/// highwater/contexts.toml ($XDG_CONFIG_HOME, or ~/.config). Flags and environment variables count before a context.
 #[derive(Debug, Args)]
 pub struct ContextCommands {
     #[command(subcommand)]
@@ -32,7 +32,7 @@ enum ContextCommand {
     Use(Use),
 }
 
-/// Save a cluster and a login under a name.
+/// Save a cluster and credentials under a name.
 ///
 /// What no flag says is taken from environment variables such as HIGHWATER_USER and HIGHWATER_TLS_CA. No password is
 /// saved. Name a file or an environment variable that has it, or type it for each command.
@@ -162,7 +162,7 @@ impl Add {
     }
 }
 
-/// Returns the path of a file that works in each folder. Fails if there is no such file.
+/// Returns the path of a file that works in each directory. Fails if there is no such file.
 fn find_file(path: &Path) -> Outcome<PathBuf> {
     let found = std::fs::metadata(path).and_then(|_| std::path::absolute(path));
     found.map_err(|error| Failure::usage(format!("can't read {}: {error}", path.display())))

@@ -26,7 +26,7 @@ use crate::args::{ConnectArgs, block_on};
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_bytes, format_table, print_line, to_json};
 
-/// The folder in the archive.
+/// The directory in the archive.
 const DIRECTORY: &str = "highwater-debug";
 
 /// Collect information for a support request.
@@ -51,7 +51,7 @@ Examples:
   highwater debug bundle
   highwater debug bundle --output cluster.tar.gz --metrics broker-1:9644,broker-2:9644")]
 struct Bundle {
-    /// The archive to write, which must not exist yet. The default name has the present time.
+    /// The archive to write, which must not exist yet. The default name has the current time.
     #[arg(long, short = 'o', value_name = "FILE")]
     output: Option<PathBuf>,
     /// The addresses at which nodes serve their metrics (node.metrics_listen). The default is port 9644 of each node.

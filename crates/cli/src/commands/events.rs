@@ -60,7 +60,7 @@ impl From<ClusterEvent> for EventOut {
     }
 }
 
-/// Parses a time ago such as `1h`, or a time. Refuses a plain number, because it has no unit.
+/// Parses a time ago such as `1h`, or a time. Rejects a plain number, because it has no unit.
 fn parse_since(text: &str) -> Result<TimestampMs, String> {
     if let Some(ago) = units::milliseconds(text.trim_start_matches('-')) {
         return Ok(TimestampMs::new(now().get().saturating_sub_unsigned(ago)));
@@ -75,7 +75,7 @@ fn parse_since(text: &str) -> Result<TimestampMs, String> {
 struct PrintedEvents(BTreeSet<ClusterEvent>);
 
 impl PrintedEvents {
-    /// Takes the cluster's answer. Returns the events that were not printed yet, the oldest first.
+    /// Takes the cluster's response. Returns the events that were not printed yet, the oldest first.
     fn take_new(&mut self, response: Vec<ClusterEvent>) -> Vec<ClusterEvent> {
         let new = response.iter().rev().filter(|event| !self.0.contains(*event)).cloned().collect();
         self.0 = response.into_iter().collect();

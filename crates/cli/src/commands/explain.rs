@@ -17,7 +17,7 @@ mod addresses;
 
 /// Explain what is wrong with the cluster, a topic, a group or a broker, why, and what to do.
 ///
-/// Exit code 0 says that there is an answer, also if something is wrong. `highwater cluster health` tells that by its
+/// Exit code 0 says that there is a response, also if something is wrong. `highwater cluster health` tells that by its
 /// exit code.
 #[derive(Debug, Args)]
 #[command(
@@ -217,7 +217,7 @@ pub mod tests {
 
     use super::*;
 
-    /// Makes a finding that began 16 s after 1970.
+    /// Creates a finding that began 16 s after 1970.
     pub fn finding(code: &str, severity: Severity, what: &str) -> Finding {
         Finding {
             code: code.to_owned(),

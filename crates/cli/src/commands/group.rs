@@ -132,7 +132,7 @@ impl GroupListRow {
     /// Returns all groups with their partitions, and without the metadata that clients have committed.
     pub async fn fetch_all(admin: &Admin) -> Outcome<Vec<Self>> {
         let groups = admin.list_groups().await?;
-        // The lags need an answer of every partition's leader. Without it, the groups are listed all the same.
+        // The lags need a response from every partition's leader. Without it, the groups are listed all the same.
         let mut lags = admin.group_lags().await.unwrap_or_default();
         let row = |group: GroupListing| {
             let lags = lags.remove(&group.group_id);

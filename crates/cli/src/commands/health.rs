@@ -16,8 +16,8 @@ use crate::failure::{Failure, Outcome};
 /// Ask one node, broker or controller, whether it serves; exit with 0 if so.
 ///
 /// A broker serves once it has recovered its logs, is registered, and may lead. Nodes with TLS need --tls-ca, and
-/// controllers also the certificate of a node. No node asks for a login here. It is the standard gRPC health check, so
-/// that other tools can ask the same. `highwater cluster health` looks at the whole cluster.
+/// controllers also the certificate of a node. No node asks for authentication here. It is the standard gRPC health
+/// check, so that other tools can ask the same. `highwater cluster health` looks at the whole cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -29,7 +29,7 @@ pub struct Health {
     /// The node.
     #[arg(default_value = "127.0.0.1:9092", value_name = "HOST:PORT")]
     address: HostPort,
-    /// The time limit for the answer, in seconds.
+    /// The timeout for the response, in seconds.
     #[arg(long, default_value = "3", value_parser = parse_seconds, value_name = "SECONDS")]
     timeout: Duration,
     #[command(flatten)]

@@ -32,9 +32,9 @@ enum LogCommand {
     Dump(Dump),
 }
 
-/// Show segments and batches, and what is damaged in them; changes nothing, and works beside a running broker.
+/// Show segments and batches, and what is corrupt in them; changes nothing, and works beside a running broker.
 ///
-/// With --output json, each line is one object. Exit code 4 says that something is damaged. (The last batch of a log
+/// With --output json, each line is one object. Exit code 4 says that something is corrupt. (The last batch of a log
 /// that is being written may be seen cut.)
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -43,7 +43,7 @@ Examples:
   highwater log dump 00000000000000000000.log --records                # a segment file
   highwater log dump highwater-data/broker --output json               # all partitions, without a running cluster")]
 struct Dump {
-    /// A topic, with its files on this machine; or a segment file, a partition's folder, or a data folder with all its
+    /// A topic, with its files on this machine; or a segment file, a partition's directory, or a data dir with all its
     /// partitions.
     #[arg(value_name = "TOPIC|PATH")]
     what: PathBuf,
@@ -74,7 +74,7 @@ impl Log {
     }
 }
 
-/// The numbers of segments and of damaged places that were found so far.
+/// The numbers of segments and of corrupt regions that were found so far.
 #[derive(Default)]
 struct DumpCounts {
     segments: u64,
@@ -101,8 +101,8 @@ impl Dump {
         }
     }
 
-    /// Returns the files or folders to dump. An argument that exists as a path is one. Any other without a slash is the
-    /// name of a topic, and so is every argument with --partition.
+    /// Returns the files or directories to dump. An argument that exists as a path is one. Any other without a slash is
+    /// the name of a topic, and so is every argument with --partition.
     fn paths(&self) -> Outcome<Vec<PathBuf>> {
         let is_path = self.what.exists() || self.what.components().count() != 1;
         if self.partition.is_none() && is_path {
@@ -145,8 +145,8 @@ impl DumpPrinter {
         Ok(())
     }
 
-    /// Dumps the segments of a folder that was listed before. A running broker may have removed some of them since,
-    /// which is no failure.
+    /// Dumps the segments of a directory that was listed before. A running broker may have removed some of them since,
+    /// which is not a failure.
     fn dump_listed_segments(
         &self,
         segments: &[PathBuf],

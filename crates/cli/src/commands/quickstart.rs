@@ -28,15 +28,15 @@ use input::Input;
 
 pub const PARTITIONS: u32 = 6;
 const NODES: u32 = 3;
-/// Time limit for each step of the cluster, such as its start.
+/// Timeout for each step of the cluster, such as its start.
 const STEP_MAX: Duration = Duration::from_secs(20);
 
 /// Start a cluster on this machine, stream real data through it, kill a leader on the way, verify that nothing is lost.
 ///
-/// Three controllers and three brokers run as processes of their own, in a temporary folder. The topic has 6 partitions
-/// of 3 replicas each, and a record counts as written once at least 2 of them have it on disk. Half way through the
-/// stream, the leader of partition 0 is killed (kill -9); later it is started again. Then all is read back: every
-/// acknowledged record must be there, unchanged, and in order by key. Then a group of three processes shares the
+/// Three controllers and three brokers run as processes of their own, in a temporary directory. The topic has 6
+/// partitions of 3 replicas each, and a record counts as written once at least 2 of them have it on disk. Half way
+/// through the stream, the leader of partition 0 is killed (kill -9); later it is started again. Then all is read back:
+/// every acknowledged record must be there, unchanged, and in order by key. Then a group of three processes shares the
 /// partitions and reads the stream again, one of them is killed, and the others take over from what it committed; and a
 /// transaction over all partitions is aborted, another committed. Exit code 0 says that all of this held, 4 that it did
 /// not.
@@ -172,7 +172,7 @@ impl QuickstartRun {
         }
     }
 
-    /// Returns the present leader of each partition.
+    /// Returns the current leader of each partition.
     fn leaders(&self) -> Vec<(u32, Option<BrokerId>)> {
         let metadata = self.client.metadata();
         let topic = metadata.topic(&self.topic);

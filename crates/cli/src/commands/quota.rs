@@ -14,10 +14,10 @@ const DEFAULT: &str = "*";
 
 /// Set, list and delete quotas: how much clients may use of each broker.
 ///
-/// A client that has used up its quota gets its answers more slowly, and no errors. The quotas are: producer_byte_rate
-/// and consumer_byte_rate, in bytes per second; request_percentage, the share of one processor that its requests may take;
-/// controller_mutation_rate, the partitions per second that Kafka clients create and delete; connection_creation_rate, the
-/// connections per second from an IP address.
+/// A client that has used up its quota gets its responses more slowly, and no errors. The quotas are:
+/// producer_byte_rate and consumer_byte_rate, in bytes per second; request_percentage, the share of one CPU that its
+/// requests may take; controller_mutation_rate, the partitions per second that Kafka clients create and delete;
+/// connection_creation_rate, the connections per second from an IP address.
 #[derive(Debug, Args)]
 pub struct Quota {
     #[command(subcommand)]
@@ -129,7 +129,7 @@ impl EntityArgs {
         QuotaEntity::from_parts(&parts).map_err(Failure::usage)
     }
 
-    /// Returns the entity of a new quota. Refuses `User:alice`, because a quota of that name would never apply to the
+    /// Returns the entity of a new quota. Rejects `User:alice`, because a quota of that name would never apply to the
     /// user `alice`. Quotas of such names can still be deleted.
     fn to_new_entity(&self) -> Outcome<QuotaEntity> {
         if let Some(user) = &self.for_user {

@@ -9,13 +9,13 @@ use highwater_server::config::{SettingFlags, load};
 
 use crate::failure::{Failure, Outcome};
 
-/// Time limit for writing the reason of a failure before the process ends.
+/// Timeout for writing the reason of a failure before the process ends.
 const LAST_MESSAGE_MAX: Duration = Duration::from_secs(2);
 
 /// Run a controller, a broker, or both.
 ///
 /// Settings come from the file, environment variables over it, flags over both; `highwater config print-default` lists
-/// them all. SIGTERM or SIGINT ends it in good order: leadership moves away first, data is flushed, exit code 0. A
+/// them all. SIGTERM or SIGINT shuts it down cleanly: leadership moves away first, data is flushed, exit code 0. A
 /// second signal ends it at once.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -62,7 +62,7 @@ fn exit_when_stdin_closes() {
 }
 
 /// Ends the process with `code` after [`LAST_MESSAGE_MAX`]. Until then the main thread can print why the process ends.
-/// That would block for ever if standard error is a full pipe that nobody reads.
+/// That would block forever if standard error is a full pipe that nobody reads.
 fn exit_if_stderr_blocks(code: i32) {
     std::thread::spawn(move || {
         std::thread::sleep(LAST_MESSAGE_MAX);

@@ -19,7 +19,7 @@ pub use out::TopicOut;
 
 use out::ConfigOut;
 
-/// The configs by which a topic keeps more of its records, or less.
+/// The topic configs that decide how many records a topic retains.
 const RETENTION_CONFIGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 
 /// Create, list, describe, alter and delete topics.
@@ -127,7 +127,7 @@ struct Alter {
     /// Put a config back to its default; can be given several times.
     #[arg(long, value_name = "NAME", group = "change")]
     unset: Vec<String>,
-    /// Grow to so many partitions.
+    /// Increase the number of partitions to this.
     #[arg(long, short = 'p', value_parser = clap::value_parser!(u32).range(1..), group = "change")]
     partitions: Option<u32>,
     #[command(flatten)]
@@ -243,8 +243,8 @@ impl Topic {
     }
 }
 
-/// Runs `one` for each name, even after it has failed for others. Stops only if the cluster can't be reached. Returns
-/// the results, and one failure that joins all others.
+/// Runs `one` for each name, and continues after a failure unless the cluster is unreachable. Returns
+/// the successful results, and all failures combined into one.
 async fn run_for_each<T>(names: &[String], one: impl AsyncFn(&str) -> Outcome<T>) -> (Vec<T>, Outcome) {
     let mut done = Vec::new();
     let mut failures = Vec::new();
@@ -332,7 +332,7 @@ async fn fetch_topic(admin: &Admin, name: &str) -> Result<TopicOut, AdminError> 
     };
     match admin.describe_topic_configs(name).await {
         Ok(configs) => topic.configs = configs.into_iter().map(config).collect(),
-        // Users who may read or write a topic need another right to see its configs. The rest is shown without it.
+        // Users who may read or write a topic need another permission to see its configs. The rest is shown without it.
         Err(error) if error.code == ErrorCode::TopicNotAuthorized => print_message(format!("note: {error}")),
         Err(error) => return Err(error),
     }

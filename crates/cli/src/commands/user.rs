@@ -1,4 +1,4 @@
-//! `highwater user`: the users who log in with a password.
+//! `highwater user`: the users who authenticate with a password.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use crate::prompt;
 
 /// Create, list and delete users, and set their passwords.
 ///
-/// `highwater acl` says what a user may do. Users who log in with a TLS certificate are not listed here.
+/// `highwater acl` says what a user may do. Users who authenticate with a TLS certificate are not listed here.
 #[derive(Debug, Args)]
 pub struct User {
     #[command(subcommand)]
@@ -56,7 +56,7 @@ struct Create {
     connect: ConnectArgs,
 }
 
-/// List the users, and how they can log in.
+/// List the users, and how they can authenticate.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -73,7 +73,7 @@ struct List {
 ///
 /// The password is replaced for both SCRAM mechanisms. Setting the same password again closes nothing.
 ///
-/// This needs the rights of an administrator, also for one's own password.
+/// This needs the permissions of an administrator, also for one's own password.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -124,8 +124,8 @@ impl User {
     }
 }
 
-/// Returns whether there is a user `name`. Changes of users ask this first, and they need more than the right to list
-/// the users. So a refusal also names that right.
+/// Returns whether there is a user `name`. Changes of users ask this first, and they need more than the permission to
+/// list the users. So a denial also names that permission.
 async fn exists(admin: &Admin, name: &str) -> Outcome<bool> {
     let users = admin.describe_users().await.map_err(|error| {
         let is_rejected = error.code == ErrorCode::ClusterNotAuthorized;

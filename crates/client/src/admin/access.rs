@@ -10,13 +10,13 @@ use highwater_types::{ErrorCode, RequestError};
 use crate::AdminError;
 use crate::admin::{Admin, admin_client};
 
-/// A user who can log in with a password.
+/// A user who can authenticate with a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UserDescription {
     /// The user's name. In ACLs, the user is the principal `User:NAME`.
     pub name: String,
-    /// The mechanisms by which Kafka clients can log in as this user.
+    /// The mechanisms by which Kafka clients can authenticate as this user.
     pub mechanisms: Vec<ScramMechanism>,
 }
 
@@ -73,7 +73,7 @@ impl Admin {
         response.deleted.into_iter().map(|acl| acl.try_into().map_err(|error| unreadable(what, &error))).collect()
     }
 
-    /// Returns the users who can log in with a password, in the order of their names.
+    /// Returns the users who can authenticate with a password, in the order of their names.
     pub async fn describe_users(&self) -> Result<Vec<UserDescription>, AdminError> {
         let what = "list users";
         let users = self.user_infos(what).await?;
@@ -127,8 +127,8 @@ impl Admin {
         self.call_repeatable(&what, send).await.map(drop)
     }
 
-    /// Deletes a user: nobody can log in with this name and its password any more. The user's ACLs stay. Fails with
-    /// [`ErrorCode::UnknownUser`] if there is no such user.
+    /// Deletes a user: nobody can authenticate with this name and its password any more. The user's ACLs stay. Fails
+    /// with [`ErrorCode::UnknownUser`] if there is no such user.
     pub async fn delete_user(&self, user: &str) -> Result<(), AdminError> {
         let what = format!("delete user {user:?}");
         let known = self.describe_users().await?.into_iter().find(|known| known.name == user);
@@ -198,7 +198,7 @@ fn credential_change(
     }
 }
 
-/// The error if an answer has values that only newer versions know.
+/// The error if a response has values that only newer versions know.
 fn unreadable(what: &str, error: &RequestError) -> AdminError {
     AdminError::new(what, ErrorCode::Internal, format!("the broker's response can't be read: {error}")).without_effect()
 }

@@ -1,4 +1,4 @@
-//! The health of a cluster: which nodes answer, how much disk space there is, and which problems there are.
+//! The health of a cluster: which nodes respond, how much disk space there is, and which problems there are.
 
 use std::time::Duration;
 
@@ -27,9 +27,10 @@ pub struct ClusterCheck {
 pub struct ControllerCheck {
     /// The controller.
     pub id: ControllerId,
-    /// True if the controller does not answer.
+    /// True if the controller does not respond.
     pub is_unreachable: bool,
-    /// The time for which it has not answered the other controllers. `None` if it answers, or if that is not known.
+    /// The time for which it has not responded to the other controllers. `None` if it responds, or if that is not
+    /// known.
     pub unreachable_for: Option<Duration>,
 }
 
@@ -39,13 +40,13 @@ pub struct ControllerCheck {
 pub enum BrokerStatus {
     /// The broker can lead partitions.
     Online,
-    /// The broker is registered, and not in service yet.
+    /// The broker is registered, and still fenced.
     Starting,
     /// The broker's leadership moves to other brokers.
     ShuttingDown,
-    /// The broker ended in good order.
+    /// The broker shut down cleanly.
     Stopped,
-    /// The broker was in service, and does not answer.
+    /// The broker is unfenced, and does not respond.
     Unreachable,
 }
 
@@ -60,7 +61,7 @@ pub struct BrokerCheck {
     pub status_for: Option<Duration>,
     /// True if an operator has drained the broker: see [`Admin::set_broker_drained`].
     pub is_drained: bool,
-    /// The broker's data dirs. Empty if the broker did not answer.
+    /// The broker's data dirs. Empty if the broker did not respond.
     pub data_dirs: Vec<DataDirCheck>,
 }
 
@@ -73,7 +74,7 @@ pub struct DataDirCheck {
     pub free_bytes: u64,
     /// The size of the disk, in bytes.
     pub total_bytes: u64,
-    /// True if so little space is left that the broker refuses writes.
+    /// True if so little space is left that the broker rejects writes.
     pub is_full: bool,
     /// True if an operator has cordoned the data dir: see [`Admin::set_data_dir_cordoned`].
     pub is_cordoned: bool,
@@ -89,7 +90,7 @@ impl DataDirCheck {
 }
 
 impl Admin {
-    /// Asks every controller and every broker for its state. Takes about a second if some of them do not answer.
+    /// Asks every controller and every broker for its state. Takes about a second if some of them do not respond.
     pub async fn check_cluster(&self) -> Result<ClusterCheck, AdminError> {
         let send = |channel| async move { admin_client(channel).check_cluster(v1::CheckClusterRequest {}).await };
         self.call_read_only("check the cluster", send).await.map(ClusterCheck::from)

@@ -53,7 +53,7 @@ pub struct Explanation {
 /// The harm that a problem does. The worst is the smallest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Clients are refused, or records can't be read.
+    /// Clients are rejected, or records can't be read.
     Outage,
     /// Clients work now, but one more fault, or more time, can change that.
     Risk,
@@ -138,7 +138,7 @@ pub struct BrokerActivity {
     pub bytes_in_per_second: f64,
     /// The bytes that clients get in a second.
     pub bytes_out_per_second: f64,
-    /// 99 % of the produce requests of the last minute were answered within this time. `None` if there were none.
+    /// 99 % of the produce requests of the last minute completed within this time. `None` if there were none.
     pub produce_p99: Option<Duration>,
     /// 99 % of the fsyncs of the last minute took at most this time, on the slowest disk. `None` if there were none.
     pub fsync_p99: Option<Duration>,
@@ -190,7 +190,7 @@ pub struct GroupActivity {
 }
 
 impl Admin {
-    /// Explains the problems of `subject`, and what to do. Needs the right to describe the cluster.
+    /// Explains the problems of `subject`, and what to do. Needs permission to describe the cluster.
     pub async fn explain(&self, subject: Subject) -> Result<Explanation, AdminError> {
         let what = format!("explain {subject}");
         let request = v1::ExplainRequest { subject: subject_to_wire(subject) };
@@ -201,7 +201,7 @@ impl Admin {
         self.call_read_only(&what, send).await.map(Explanation::from)
     }
 
-    /// Returns the events of the cluster, the newest first. The cluster keeps its newest 1,000 events. Needs the right
+    /// Returns the events of the cluster, the newest first. The cluster keeps its newest 1,000 events. Needs permission
     /// to describe the cluster.
     pub async fn events(&self, filter: EventFilter) -> Result<Vec<ClusterEvent>, AdminError> {
         let request = v1::ListEventsRequest {
@@ -218,7 +218,7 @@ impl Admin {
         Ok(response.events.into_iter().map(ClusterEvent::from).collect())
     }
 
-    /// Returns the sizes and rates of all brokers, topics and groups. Needs the right to describe the cluster.
+    /// Returns the sizes and rates of all brokers, topics and groups. Needs permission to describe the cluster.
     pub async fn activity(&self) -> Result<Activity, AdminError> {
         let send =
             |channel| async move { insight_client(channel).describe_activity(v1::DescribeActivityRequest {}).await };

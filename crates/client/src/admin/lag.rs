@@ -23,9 +23,9 @@ pub struct PartitionLag {
     /// The group's committed offset, if any.
     pub committed: Option<CommittedOffset>,
     /// The offset at which the group goes on reading. Without a committed offset, this is the first record in the log.
-    /// `None` if the partition's leader did not answer.
+    /// `None` if the partition's leader did not respond.
     pub next: Option<Offset>,
-    /// The high watermark, below which records are committed. `None` if the partition's leader did not answer.
+    /// The high watermark, below which records are committed. `None` if the partition's leader did not respond.
     pub end: Option<Offset>,
     /// The number of offsets from `next` to `end`, never negative (T42). Control records and compacted records count
     /// too. `None` if it is not known.

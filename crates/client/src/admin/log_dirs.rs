@@ -105,7 +105,7 @@ impl Admin {
         self.call_repeatable(&format!("move a log of broker {broker} to {data_dir}"), send).await.map(drop)
     }
 
-    /// Returns the data dir of each replica of a topic, sorted by partition. Brokers that do not answer are left out.
+    /// Returns the data dir of each replica of a topic, sorted by partition. Brokers that do not respond are left out.
     pub async fn replica_locations(&self, topic: TopicId) -> Result<Vec<ReplicaLocation>, AdminError> {
         let send = |channel| async move {
             admin_client(channel).describe_log_dirs(v1::DescribeLogDirsRequest::default()).await
@@ -114,7 +114,7 @@ impl Admin {
         Ok(locations_of_topic(response, topic))
     }
 
-    /// Returns the sizes of all logs on these brokers, in bytes. Brokers that do not answer are left out.
+    /// Returns the sizes of all logs on these brokers, in bytes. Brokers that do not respond are left out.
     pub async fn replica_sizes(
         &self,
         brokers: &BTreeSet<BrokerId>,

@@ -53,7 +53,7 @@ use crate::metadata::{TopicMetadata, topic_from_wire};
 use crate::offsets::{self, OffsetLookup};
 use crate::{AdminError, OffsetAt, TimestampedOffset};
 
-/// The time limit of an unclean election. All replicas are asked first where their logs end.
+/// The timeout of an unclean election. All replicas are asked first where their logs end.
 const UNCLEAN_ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client for administration. Cloning is cheap.
@@ -75,9 +75,9 @@ impl Admin {
     /// Creates a topic. When this returns, this client knows the topic and its leaders. Other clients may learn of it
     /// some milliseconds later.
     ///
-    /// If an answer is lost, the request is repeated. The topic may exist by then. If it has exactly the settings that
+    /// If a response is lost, the request is repeated. The topic may exist by then. If it has exactly the settings that
     /// were asked for, it counts as created by this call, even if somebody else has created it. Comparing its configs
-    /// needs the right `DescribeConfigs`; without that, the call can fail with [`ErrorCode::TopicAlreadyExists`].
+    /// needs the permission `DescribeConfigs`; without that, the call can fail with [`ErrorCode::TopicAlreadyExists`].
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicMetadata, AdminError> {
         let what = format!("create topic {:?}", topic.name);
         let validate_only = topic.validate_only;

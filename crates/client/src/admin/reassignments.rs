@@ -47,7 +47,7 @@ pub struct MovingPartition {
     pub removing: Vec<BrokerId>,
     /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
-    /// The replicas that the move needs, and that can't catch up: their brokers are out of service, or can't use the log.
+    /// The replicas that the move needs, and that can't catch up: their brokers are fenced, or can't use the log.
     pub blocked_by: Vec<BrokerId>,
     /// True if the leader's log is corrupt, or its disk is full or has failed. New replicas may be unable to copy all of it.
     pub is_leader_unusable: bool,
@@ -84,7 +84,7 @@ impl Admin {
 
     /// Begins moves that the cluster has planned, as [`Admin::move_replicas`] does. A move is rejected with
     /// [`ErrorCode::Conflict`](crate::ErrorCode::Conflict) if its partition does not have the replicas
-    /// [`from`](ReplicaMove::from) any more, or if a broker that would get a new replica is drained or out of service.
+    /// [`from`](ReplicaMove::from) any more, or if a broker that would get a new replica is drained or fenced.
     /// Plan again in that case.
     pub async fn move_as_planned(&self, moves: &[ReplicaMove]) -> Result<Vec<Result<(), AdminError>>, AdminError> {
         self.begin_moves(moves, true).await

@@ -54,7 +54,7 @@ pub struct ProducerDescription {
 }
 
 /// An open transaction in a partition that no coordinator knows of. Nobody will end it by itself, and `read_committed`
-/// consumers wait for ever.
+/// consumers wait forever.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HangingTransaction {
@@ -146,7 +146,7 @@ impl Admin {
             return Ok(Vec::new());
         }
         // The coordinators are asked after the partitions. So each transaction in `open` had begun before the
-        // coordinators answer.
+        // coordinators respond.
         let send = |channel| async move {
             coordinator_client(channel).list_transactions(v1::ListTransactionsRequest {}).await
         };

@@ -16,7 +16,7 @@ pub struct TopicAlteration {
 }
 
 impl TopicAlteration {
-    /// Makes an empty change.
+    /// Creates an empty change.
     pub fn new() -> Self {
         Self::default()
     }

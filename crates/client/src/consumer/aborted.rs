@@ -1,4 +1,4 @@
-//! Finds the batches of aborted transactions in an answer (KIP-98), for `read_committed` consumers.
+//! Finds the batches of aborted transactions in a response (KIP-98), for `read_committed` consumers.
 //!
 //! With its records, the broker lists the transactions among them that were aborted: the producer, and the offset of
 //! its first record. The transactional batches of that producer are hidden from this offset to the producer's next
@@ -13,17 +13,17 @@ use highwater_protocol::v1;
 use highwater_record::BatchHeader;
 use highwater_types::{Offset, ProducerId};
 
-/// The aborted transactions in one answer.
+/// The aborted transactions in one response.
 #[derive(Debug, Default)]
 pub(crate) struct AbortedTransactions {
-    /// Transactions that begin later in the answer, by first offset.
+    /// Transactions that begin later in the response, by first offset.
     upcoming: VecDeque<(Offset, ProducerId)>,
-    /// Producers whose batches are aborted at this point of the answer.
+    /// Producers whose batches are aborted at this point of the response.
     open: BTreeSet<ProducerId>,
 }
 
 impl AbortedTransactions {
-    /// Takes the list from a broker's answer.
+    /// Takes the list from a broker's response.
     pub fn new(listed: &[v1::AbortedTransaction]) -> Self {
         let one =
             |listed: &v1::AbortedTransaction| (Offset::new(listed.first_offset), ProducerId::new(listed.producer_id));
@@ -32,7 +32,7 @@ impl AbortedTransactions {
         Self { upcoming: upcoming.into(), open: BTreeSet::new() }
     }
 
-    /// Returns whether the next batch of the answer is hidden from the application. Must be called for each batch, in
+    /// Returns whether the next batch of the response is hidden from the application. Must be called for each batch, in
     /// order.
     pub fn is_hidden(&mut self, batch: &BatchHeader) -> bool {
         while let Some((_, producer)) = self.upcoming.pop_front_if(|(first, _)| *first <= batch.last_offset()) {

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - `ready` has each partition with batches to return exactly once, unless it is paused.
 //! - `buffered_bytes` is the sum over all partitions.
-//! - An answer counts only if its token is still the partition's token.
+//! - A response counts only if its token is still the partition's token.
 
 mod failures;
 
@@ -29,8 +29,8 @@ const PREFERRED_REPLICA_TIME: Duration = Duration::from_secs(300);
 /// After a replica has failed, the partition is fetched from its leader for this long.
 const LEADER_TIME_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
-/// A partition fails after so many damaged answers in a row. Fewer may be due to the network, or to damage that the
-/// broker repairs.
+/// A partition fails after so many corrupt responses in a row. Fewer may be due to the network, or to corruption that
+/// the broker repairs.
 const CORRUPT_RESPONSES_MAX: u32 = 3;
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ pub(crate) struct RequestedPartition {
     pub epoch: LeaderEpoch,
     /// The broker that got the request.
     pub broker: BrokerId,
-    /// True if the broker must answer with records, and not name another replica.
+    /// True if the broker must respond with records, and not name another replica.
     pub no_redirect: bool,
 }
 
@@ -180,7 +180,7 @@ impl Assignment {
             if partition.leader == known.leader && partition.epoch == known.leader_epoch {
                 continue;
             }
-            // Answers of the old leader are ignored from now on.
+            // Responses from the old leader are ignored from now on.
             self.tokens += 1;
             partition.token = self.tokens;
             partition.in_flight = false;
@@ -254,7 +254,7 @@ impl Assignment {
         (asked, next)
     }
 
-    /// Handles a leader's answer that another replica is better to fetch from.
+    /// Handles a leader's response that another replica is better to fetch from.
     pub fn set_preferred_replica(&mut self, asked: &RequestedPartition, replica: BrokerId, now: Instant) {
         let Some(partition) = self.partitions.get_mut(&asked.id).filter(|p| p.token == asked.token) else { return };
         if partition.leader == Some(asked.broker) && replica != asked.broker {
@@ -293,7 +293,7 @@ impl Assignment {
         }
     }
 
-    /// Adds the records of an answer. Returns whether there is something new to return or to report.
+    /// Adds the records of a response. Returns whether there is something new to return or to report.
     pub fn add_batches(
         &mut self,
         asked: &RequestedPartition,

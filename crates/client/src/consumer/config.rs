@@ -43,12 +43,12 @@ pub struct ConsumerConfig {
     /// The most bytes of one partition in one request. Fetching of the partition pauses while so many of its bytes wait
     /// to be polled.
     pub partition_bytes_max: u32,
-    /// The most bytes in one answer of a broker. A single batch that is larger is sent all the same.
+    /// The most bytes in one response from a broker. A single batch that is larger is sent all the same.
     pub fetch_bytes_max: u32,
-    /// Fetching pauses while so many bytes, of all partitions together, wait to be polled. Answers to requests in
+    /// Fetching pauses while so many bytes, of all partitions together, wait to be polled. Responses to requests in
     /// flight may exceed this.
     pub prefetch_bytes: usize,
-    /// A broker answers once it has so many bytes, or after `fetch_wait_max`.
+    /// A broker responds once it has so many bytes, or after `fetch_wait_max`.
     pub fetch_bytes_min: u32,
     /// The longest time that a broker waits for `fetch_bytes_min`.
     pub fetch_wait_max: Duration,

@@ -45,7 +45,7 @@ use crate::producer::PartitionNumber;
 /// offsets, once all in-sync replicas have them.
 ///
 /// - A consumer never skips records silently. A position that is not in the log is an error, unless a [reset
-///   policy](OffsetReset) is set. A truncated log and a damaged batch are always errors. After such an error, the
+///   policy](OffsetReset) is set. A truncated log and a corrupt batch are always errors. After such an error, the
 ///   partition is not read until a [`seek`](Self::seek). Other partitions go on.
 /// - The failure of a broker is not an error: the consumer goes on at the next leader.
 pub struct Consumer {

@@ -24,13 +24,13 @@ pub(crate) struct PartitionFetch {
     pub preferred: Option<(BrokerId, Instant)>,
     /// Set after a replica has failed: until then, the partition is fetched from the leader.
     pub leader_until: Option<Instant>,
-    /// Changes with each seek and each new leader. An answer to a request with an older token is ignored.
+    /// Changes with each seek and each new leader. A response to a request with an older token is ignored.
     pub token: u64,
     pub in_flight: bool,
     /// After a failure, nothing is fetched before this time.
     pub retry_at: Option<Instant>,
     pub backoff: Backoff,
-    /// The number of damaged answers in a row.
+    /// The number of corrupt responses in a row.
     pub corrupt_responses: u32,
     /// True once an error was reported. Nothing is fetched until a seek.
     pub failed: bool,
@@ -48,14 +48,14 @@ pub(crate) struct FetchedBatch {
     pub from: Position,
 }
 
-/// The result of adding the records of an answer.
+/// The result of adding the records of a response.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AddedBatches {
     /// Bytes that now wait to be polled.
     pub bytes: usize,
     /// True if the fetch position moved, even if only past records that are hidden from applications.
     pub advanced: bool,
-    /// Why the rest of the answer can't be used.
+    /// Why the rest of the response can't be used.
     pub error: Option<BatchError>,
 }
 
@@ -113,7 +113,7 @@ impl PartitionFetch {
             "the position was not in the log; the reset policy has moved it to this offset");
     }
 
-    /// Adds the batches of an answer, except those of aborted transactions.
+    /// Adds the batches of a response, except those of aborted transactions.
     pub fn add_batches(&mut self, records: Bytes, mut aborted: AbortedTransactions) -> AddedBatches {
         let found = records.len();
         let began = self.next;
@@ -136,7 +136,7 @@ impl PartitionFetch {
                         }
                     }
                 }
-                // The last batch may be incomplete, because the size of an answer is bounded.
+                // The last batch may be incomplete, because the size of a response is bounded.
                 Ok(None) => break,
                 Err(found) => {
                     error = Some(found);
@@ -278,7 +278,7 @@ mod tests {
         let mut reader = partition(0);
         let taken = reader.add_batches(log.concat().into(), AbortedTransactions::new(&[named(2, 9), named(1, 0)]));
         assert_eq!((taken.error, bases(&reader), reader.next.offset.get()), (None, vec![2, 4, 6], 11));
-        // An answer may begin within an aborted transaction, and have no visible record. The position moves
+        // A response may begin within an aborted transaction, and have no visible record. The position moves
         // nevertheless.
         let mut late = partition(1);
         let taken = late.add_batches([&log[0][..], &log[3]].concat().into(), AbortedTransactions::new(&[named(1, 0)]));
@@ -289,7 +289,7 @@ mod tests {
         assert_eq!(bases(&uncommitted), [0, 2, 4, 6, 9]);
     }
 
-    /// Makes a batch as compaction leaves it: five offsets, and no record.
+    /// Creates a batch as compaction leaves it: five offsets, and no record.
     fn emptied(base: i64) -> Vec<u8> {
         let mut bytes = batch(base, 5)[..HEADER_LEN].to_vec();
         bytes[8..12].copy_from_slice(&((HEADER_LEN - LENGTH_PREFIX) as i32).to_be_bytes());

@@ -6,8 +6,8 @@ use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicName};
 
 /// A record that was read.
 ///
-/// Key, value and headers are slices of the broker's answer or, if the batch was compressed, of the decompressed batch.
-/// That memory is freed once none of them is in use. Copy what you keep for long.
+/// Key, value and headers are slices of the broker's response or, if the batch was compressed, of the decompressed
+/// batch. That memory is freed once none of them is in use. Copy what you keep for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerRecord {
     /// The topic.

@@ -1,4 +1,4 @@
-//! The cluster's metadata as this client knows it. An image is immutable: each change makes a new image, which shares
+//! The cluster's metadata as this client knows it. An image is immutable: each change creates a new image, which shares
 //! the unchanged topics with the one before.
 //!
 //! Invariants:
@@ -46,8 +46,8 @@ pub struct TopicMetadata {
     pub name: TopicName,
     /// The partitions, in the order of their ids.
     pub partitions: Vec<PartitionMetadata>,
-    /// The configs that were set on the topic. Configs that have their default are not listed. A user without the right
-    /// `DescribeConfigs` on the topic sees only `cleanup.policy` and `max.message.bytes`.
+    /// The configs that were set on the topic. Configs that have their default are not listed. A user without the
+    /// permission `DescribeConfigs` on the topic sees only `cleanup.policy` and `max.message.bytes`.
     pub configs: BTreeMap<String, String>,
 }
 

@@ -1,4 +1,4 @@
-//! The cluster's metadata: one image, kept up to date by one stream, and shared by everything that was made from the
+//! The cluster's metadata: one image, kept up to date by one stream, and shared by everything that was created from the
 //! client.
 
 mod image;

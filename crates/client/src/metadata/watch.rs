@@ -1,4 +1,4 @@
-//! Keeps the metadata image up to date with one WatchMetadata stream, to any broker that answers.
+//! Keeps the metadata image up to date with one WatchMetadata stream, to any broker that responds.
 //!
 //! Invariant: the image outlives the stream. When a stream ends or its broker is silent, another broker continues the
 //! image. That broker may lag behind: the image ignores its updates until they are newer.
@@ -31,7 +31,7 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(1);
 ///
 /// - `image` gets every update.
 /// - `unreachable` says which addresses were tried, while no broker can be reached.
-/// - `rejected` gets the error of a broker that refuses the client's login, or of TLS if it refuses the connections to
+/// - `rejected` gets the error if a broker rejects the client's credentials, or if the TLS handshake fails with
 ///   all brokers.
 /// - `failures` keeps the last error of each address.
 /// - `stale` fires when requests keep failing because of what the metadata says. The broker that sends it may be cut
@@ -47,7 +47,7 @@ pub(crate) async fn follow_metadata(
 ) {
     let mut next_address = connector.env.entropy.below(bootstrap.len() as u64) as usize;
     let mut failed_in_a_row = 0u32;
-    // The refusals of the last attempts, if TLS has refused all of them.
+    // The errors of the latest consecutive attempts that failed in the TLS handshake.
     let mut tls_rejections: Vec<String> = Vec::new();
     loop {
         let addresses = candidate_addresses(&bootstrap, &image.borrow());
@@ -112,9 +112,9 @@ pub(crate) async fn follow_metadata(
     }
 }
 
-/// Adds the refusal of the last attempt to those before it. Returns an error once TLS has refused the connections to all
-/// `addresses`, one after the other. Each broker has a certificate of its own, so one refusal says nothing about the
-/// others.
+/// Adds the rejection of the last attempt to those before it. Returns an error once TLS has rejected the connections to
+/// all `addresses`, one after the other. Each broker has a certificate of its own, so one rejection says nothing about
+/// the others.
 fn rejection_by_all(earlier: &mut Vec<String>, last: Option<TlsRejection>, addresses: usize) -> Option<ConnectError> {
     match last {
         Some(TlsRejection(reason)) => earlier.push(reason),
@@ -145,7 +145,7 @@ fn candidate_addresses(bootstrap: &[HostPort], image: &ClusterMetadata) -> Vec<H
 type OpenedStream = (v1::MetadataUpdate, Streaming<v1::MetadataUpdate>);
 
 /// Opens a metadata stream to one broker, and waits for the first update. Fails with the status of the call and, if TLS is
-/// the cause, with its refusal.
+/// the cause, with its rejection.
 async fn open_stream(
     connector: &Connector,
     address: &HostPort,
@@ -177,7 +177,7 @@ fn apply_update(image: &watch::Sender<Arc<ClusterMetadata>>, update: &v1::Metada
     });
 }
 
-/// Returns the reason why a broker did not answer.
+/// Returns the reason why a broker did not respond.
 fn describe_status(status: &Status) -> String {
     let text = std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost_cause);
     match status.code() {

@@ -184,7 +184,7 @@ impl Accumulator {
         }
         // The leader does not accept the session's sequence numbers any more. Batches that are certainly not in the log
         // are sent again in a new session. A batch that may be in the log fails: in a new session it could be stored
-        // twice, and in the old one it is refused.
+        // twice, and in the old one it is rejected.
         let session_ended = self.mode == ProducerMode::Idempotent && failure.from_broker && ends_session(failure.code);
         let mut settled = Vec::new();
         let mut retried = Vec::new();
@@ -234,7 +234,7 @@ impl Accumulator {
         settled
     }
 
-    /// Handles a request that the leader refused because of one of its batches, with nothing written. The `others` are
+    /// Handles a request that the leader rejected because of one of its batches, with nothing written. The `others` are
     /// sent again at once, with new sequence numbers. `given_up`, the batch at fault, is returned with its error.
     #[must_use]
     pub fn on_rejection(
@@ -246,7 +246,7 @@ impl Accumulator {
         now: Instant,
         entropy: &dyn Entropy,
     ) -> Vec<SettledBatch> {
-        // The other batches were not at fault, so the refusal must not count against them.
+        // The other batches were not at fault, so the rejection must not count against them.
         let message = format!("another batch of the same request was rejected: {}", failure.message).into();
         let again = AttemptFailure { message, retriable: true, from_broker: false, ..failure.clone() };
         let mut settled = self.on_failure(queue_index, others, &again, now, entropy);

@@ -99,8 +99,8 @@ impl std::fmt::Debug for Partitioning {
 /// | exactly once | [transactions](crate::TransactionalProducer) | is committed with its transaction | never |
 ///
 /// - A committed record survives all failures, as long as one eligible replica keeps its disk.
-/// - Duplicates arise when the answer to a request is lost, and the producer sends the records again. With idempotence,
-///   the leader recognises them, even after a change of leader or a restart of brokers (KIP-98).
+/// - Duplicates arise when the response to a request is lost, and the producer sends the records again. With
+///   idempotence, the leader recognises them, even after a change of leader or a restart of brokers (KIP-98).
 /// - `read_committed` consumers see all records of a transaction or none, whatever partitions they are in.
 ///
 /// Idempotence covers the retries that the producer makes itself. It does not cover an application that sends a failed
@@ -135,10 +135,10 @@ pub struct ProducerConfig {
     /// The buffer: the most bytes of records that are accepted and not yet settled. While it is full,
     /// [`send`](crate::Producer::send) waits.
     pub buffer_bytes: usize,
-    /// The time limit from [`send`](crate::Producer::send) to the acknowledgement, including all retries. Then the
+    /// The timeout from [`send`](crate::Producer::send) to the acknowledgement, including all retries. Then the
     /// record fails. Also the longest time that `send` waits for room in the buffer.
     pub delivery_timeout: Duration,
-    /// The time limit of one attempt.
+    /// The timeout of one attempt.
     pub request_timeout: Duration,
     /// The pause before the first retry. It doubles with each further retry, and is varied by up to a fifth, so that
     /// clients do not retry in step.
@@ -151,7 +151,7 @@ pub struct ProducerConfig {
     pub partitioning: Partitioning,
     /// Returns the current [`tracing`] span as the value of a W3C `traceparent` header. `None` if nobody collects spans.
     ///
-    /// If this is set, the producer makes a span of each record, from [`send`](crate::Producer::send) to the
+    /// If this is set, the producer creates a span of each record, from [`send`](crate::Producer::send) to the
     /// acknowledgement, and adds the span to the record's headers. So the spans of brokers and consumers join the same
     /// trace. Records that have the header already are sent as they are. docs/guides/tracing.md has an example for
     /// OpenTelemetry. Default: no spans.

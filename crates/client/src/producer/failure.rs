@@ -15,7 +15,7 @@ pub(crate) struct AttemptFailure {
     pub outcome: Outcome,
     /// True if the batches may be sent again.
     pub retriable: bool,
-    /// True if a broker answered with this failure. False if the client concluded it, for example from a broken
+    /// True if a broker responded with this failure. False if the client concluded it, for example from a broken
     /// connection.
     pub from_broker: bool,
 }
@@ -32,12 +32,12 @@ impl AttemptFailure {
 #[derive(Debug, Clone)]
 pub(crate) struct LastFailure {
     pub message: Arc<str>,
-    /// The error code, if a broker answered that nothing was written.
+    /// The error code, if a broker responded that nothing was written.
     pub rejection: Option<ErrorCode>,
 }
 
-/// Returns the error of a batch whose delivery timeout has passed. It has the code of the last refusal, if the batch is
-/// certainly not in the log. Otherwise the code is `RequestTimedOut`.
+/// Returns the error of a batch whose delivery timeout has passed. It has the code of the last rejection, if the batch
+/// is certainly not in the log. Otherwise the code is `RequestTimedOut`.
 pub(crate) fn expired_error(batch: &Batch, last: Option<&LastFailure>) -> ProduceError {
     let timeout = batch.deadline - batch.created;
     let message = match last {

@@ -5,7 +5,7 @@
 //!    its partition (`accumulator`, `topic`, `queue`).
 //! 2. One task for each broker (`tasks/send`) takes the batches that are due there, encodes them, and keeps several
 //!    requests in flight.
-//! 3. The broker's answer settles whole batches, and so the [`Delivery`] of each of their records (`delivery`).
+//! 3. The broker's response settles whole batches, and so the [`Delivery`] of each of their records (`delivery`).
 
 mod accumulator;
 mod batch;
@@ -108,7 +108,7 @@ impl Producer {
         }
     }
 
-    /// Makes a span that lasts until the record is settled.
+    /// Creates a span that lasts until the record is settled.
     async fn accept_in_span(
         &self,
         mut record: ProducerRecord,
@@ -161,7 +161,7 @@ impl Producer {
         shared.lock().take_failure().map_or(Ok(()), Err)
     }
 
-    /// Refuses further records, flushes, and ends the connections. With `acks=none` it also waits, for a few seconds at
+    /// Rejects further records, flushes, and ends the connections. With `acks=none` it also waits, for a few seconds at
     /// most, until the brokers have read everything. It may be called several times.
     pub async fn close(&self) -> Result<(), FlushError> {
         self.handle.shared.close();

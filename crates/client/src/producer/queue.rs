@@ -5,7 +5,7 @@
 //!   a partition keeps its order over retries.
 //! - Batches queue up while a request is in flight. The next request takes as many as fit. With idempotence it takes
 //!   five at most, because the leader recognises the last five batches of a producer (T29).
-//! - With idempotence, a batch that may be in the log already is sent alone. So the answer is about this batch and no
+//! - With idempotence, a batch that may be in the log already is sent alone. So the response is about this batch and no
 //!   other.
 
 use std::collections::VecDeque;
@@ -33,7 +33,7 @@ pub(crate) struct PartitionQueue {
     pub ready: VecDeque<Batch>,
     /// The batch that still takes records. It follows all batches in `ready`.
     pub open: Option<Batch>,
-    /// True while a request with batches of this partition awaits its answer.
+    /// True while a request with batches of this partition awaits its response.
     pub in_flight: bool,
     /// After a failure, nothing is sent before this time.
     pub retry_at: Option<Instant>,
@@ -107,7 +107,7 @@ impl PartitionQueue {
     }
 
     /// Returns when the next batch may be sent; a time that has passed means now. `None`: the queue is empty, or the
-    /// answer to a request has to come first.
+    /// response to a request has to come first.
     pub fn due_at(&self, due: &LingerRules) -> Option<Instant> {
         if self.in_flight {
             return None;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use highwater_record::HEADER_LEN;
 use highwater_types::{Offset, PartitionId, TimestampMs, TopicName};
 
-/// The name of a topic to produce to. To send many records to one topic, make one `TopicRef` and clone it: that copies
-/// no text.
+/// The name of a topic to produce to. To send many records to one topic, create one `TopicRef` and clone it: that
+/// copies no text.
 #[derive(Debug, Clone)]
 pub struct TopicRef(Name);
 
@@ -82,7 +82,7 @@ pub struct ProducerRecord {
 }
 
 impl ProducerRecord {
-    /// Makes a record without key and value.
+    /// Creates a record without key and value.
     pub fn new(topic: impl Into<TopicRef>) -> Self {
         Self { topic: topic.into(), partition: None, timestamp: None, key: None, value: None, headers: Vec::new() }
     }
@@ -166,8 +166,8 @@ pub struct RecordMetadata {
     pub topic: TopicName,
     /// The partition.
     pub partition: PartitionId,
-    /// The record's offset. `None` with [`Acks::None`](crate::Acks::None), where no broker answers. Also `None`, in
-    /// rare cases, after a lost answer: the leader says that it has the record already, but stored it too long ago to
+    /// The record's offset. `None` with [`Acks::None`](crate::Acks::None), where no broker responds. Also `None`, in
+    /// rare cases, after a lost response: the leader says that it has the record already, but stored it too long ago to
     /// know its offset.
     pub offset: Option<Offset>,
     /// The record's timestamp in the log. This is the leader's time if the topic has

@@ -11,11 +11,12 @@
 //!   then goes on in a new session.
 //!
 //! Example, with three batches of a partition in session 1:
-//! 1. Batch A has 3 records and gets the number 0. The leader stores it, but the answer is lost. The producer sends A
-//!    again with number 0. The leader recognises it, and answers with the offset of the first time.
-//! 2. Batch B has 2 records and gets the number 3. The leader refuses it as too large. B fails, and is certainly not in
+//! 1. Batch A has 3 records and gets the number 0. The leader stores it, but the response is lost. The producer sends A
+//!    again with number 0. The leader recognises it, and responds with the offset of the first time.
+//! 2. Batch B has 2 records and gets the number 3. The leader rejects it as too large. B fails, and is certainly not in
 //!    the log.
-//! 3. Batch C gets the number 3 again. No answer comes until the delivery timeout, so C fails with an unknown outcome.
+//! 3. Batch C gets the number 3 again. No response comes until the delivery timeout, so C fails with an unknown
+//!    outcome.
 //! 4. The leader now expects either 3 or the number after C. The next batch is sent in session 2, with number 0.
 
 use highwater_types::{ProducerEpoch, ProducerId, Sequence};

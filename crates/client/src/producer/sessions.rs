@@ -154,7 +154,7 @@ impl Accumulator {
     }
 }
 
-/// Returns whether a leader that answers with this code does not accept the session's sequence numbers any more.
+/// Returns whether a leader that responds with this code does not accept the session's sequence numbers any more.
 pub(crate) fn ends_session(code: ErrorCode) -> bool {
     use ErrorCode::{InvalidProducerEpoch, OutOfOrderSequence, ProducerFenced, UnknownProducerId};
     matches!(code, OutOfOrderSequence | UnknownProducerId | InvalidProducerEpoch | ProducerFenced)

@@ -143,8 +143,8 @@ impl ProducerShared {
         }
     }
 
-    /// Handles a refusal that was caused by one batch of a request. That batch fails if it is `given_up`; otherwise the
-    /// records at fault were removed, and it is among the `others`. The `others` are sent again.
+    /// Handles a rejection that was caused by one batch of a request. That batch fails if it is `given_up`; otherwise
+    /// the records at fault were removed, and it is among the `others`. The `others` are sent again.
     pub fn on_batch_rejected(
         &self,
         queue_index: QueueIndex,
@@ -217,7 +217,7 @@ impl ProducerShared {
         if self.runtime_ended.load(Ordering::Acquire) { RUNTIME_ENDED } else { "the producer is closed" }
     }
 
-    /// Refuses further records. The tasks end once all accepted records are settled.
+    /// Rejects further records. The tasks end once all accepted records are settled.
     pub fn close(&self) {
         let idle = {
             let mut accumulator = self.lock();

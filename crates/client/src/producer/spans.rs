@@ -7,8 +7,8 @@ use tracing::{Span, info_span};
 use crate::ProduceError;
 use crate::producer::{ProducerRecord, RecordMetadata};
 
-/// Makes a span for the record, and adds the span's `traceparent` to the record's headers. Returns `None` if the record
-/// has this header already, or if nobody collects spans: then `trace_parent` returns `None`.
+/// Creates a span for the record, and adds the span's `traceparent` to the record's headers. Returns `None` if the
+/// record has this header already, or if nobody collects spans: then `trace_parent` returns `None`.
 pub(super) fn begin(record: &mut ProducerRecord, trace_parent: fn() -> Option<String>) -> Option<Span> {
     if record.headers.iter().any(|(name, _)| name == TraceParent::HEADER) {
         return None;

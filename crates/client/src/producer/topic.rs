@@ -20,9 +20,9 @@ pub(crate) struct TopicQueues {
     pub batch_bytes: usize,
     /// The size of the largest batch that the topic accepts, in bytes.
     pub batch_bytes_max: usize,
-    /// True if the topic is compacted, and so refuses records without a key.
+    /// True if the topic is compacted, and so rejects records without a key.
     pub keys_required: bool,
-    /// The partition that records without a key go to at present.
+    /// The partition that records without a key go to at the moment.
     sticky_partition: Option<PartitionId>,
     /// Bytes of the records that went to the sticky partition since it was chosen.
     sticky_bytes: usize,

@@ -1,16 +1,16 @@
 //! Transactions: records in any partitions, and consumed offsets, take effect together or not at all (KIP-98, KIP-890).
 //!
-//! Each transaction has a producer epoch of its own (T34). When the coordinator ends a transaction, its answer has the
-//! epoch of the next one. So brokers refuse what arrives late from an earlier transaction, and each transaction numbers
-//! its batches from 0.
+//! Each transaction has a producer epoch of its own (T34). When the coordinator ends a transaction, its response has
+//! the epoch of the next one. So brokers reject what arrives late from an earlier transaction, and each transaction
+//! numbers its batches from 0.
 //!
 //! Example, with producer id 7:
 //! 1. The first transaction has epoch 3. The producer sends a batch, but the request is delayed on its way. The
 //!    connection breaks, so the producer sends the batch again, and this time it arrives.
-//! 2. The producer commits. The coordinator writes a commit marker with epoch 4 to the partition, and answers with
+//! 2. The producer commits. The coordinator writes a commit marker with epoch 4 to the partition, and responds with
 //!    epoch 4.
 //! 3. The second transaction sends its batches with epoch 4.
-//! 4. The delayed request arrives with epoch 3. The leader has seen epoch 4, and refuses it. Otherwise the batch would
+//! 4. The delayed request arrives with epoch 3. The leader has seen epoch 4, and rejects it. Otherwise the batch would
 //!    become part of the second transaction.
 
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ pub struct TransactionalConfig {
     /// Identifies the producer over its restarts. Only one producer can use an id at a time: a new producer with the
     /// same id fences the previous one, and aborts the transaction that it left open.
     pub transactional_id: String,
-    /// The time for which a transaction may be open. The coordinator then aborts it. The brokers refuse a time above
+    /// The time for which a transaction may be open. The coordinator then aborts it. The brokers reject a time above
     /// their `transaction.max.timeout.ms`.
     pub timeout: Duration,
     /// Settings for sending the records. They need `acks: All`, with idempotence.
@@ -51,7 +51,7 @@ pub struct TransactionalConfig {
 setters!(TransactionalConfig { transactional_id: String, timeout: Duration, producer: ProducerConfig });
 
 impl TransactionalConfig {
-    /// Makes the default settings: a transaction may be open for one minute.
+    /// Creates the default settings: a transaction may be open for one minute.
     pub fn new(transactional_id: impl Into<String>) -> Self {
         Self {
             transactional_id: transactional_id.into(),
@@ -86,7 +86,7 @@ impl TransactionalConfig {
 /// read committed records only.
 ///
 /// A producer has one transaction at a time, and a transactional id has one producer. After a [fatal
-/// error](TransactionError::is_fatal), make a new producer with the same id. It fences this one, and aborts what it
+/// error](TransactionError::is_fatal), create a new producer with the same id. It fences this one, and aborts what it
 /// left open.
 pub struct TransactionalProducer {
     core: Arc<TransactionCore>,
@@ -127,7 +127,7 @@ enum Phase {
     Ready,
     /// A transaction is open.
     Open,
-    /// The coordinator was asked to commit or abort, and has not answered.
+    /// The coordinator was asked to commit or abort, and has not responded.
     Ending { commit: bool },
     /// This producer can't be used any more.
     Failed(TransactionError),
@@ -151,8 +151,8 @@ impl TransactionalProducer {
 
     /// Begins a transaction.
     ///
-    /// If the end of the previous transaction is not certain, that is settled first: a commit whose answer was lost is
-    /// sent again, and a transaction that was dropped is aborted.
+    /// If the end of the previous transaction is not certain, that is settled first: a commit whose response was lost
+    /// is sent again, and a transaction that was dropped is aborted.
     pub async fn begin(&mut self) -> Result<Transaction<'_>, TransactionError> {
         let mut state = self.core.state.lock().await;
         self.core.end_previous(&mut state).await?;
@@ -291,8 +291,8 @@ impl TransactionCore {
 
     /// Tells the coordinator to commit or abort. All records must be settled.
     ///
-    /// The request is repeated until it is answered. That is safe: once the coordinator has decided, it gives the same
-    /// answer each time. The coordinator is not asked at all if it can't know of the transaction.
+    /// The request is repeated until it gets a response. That is safe: once the coordinator has decided, it gives the
+    /// same response each time. The coordinator is not asked at all if it can't know of the transaction.
     async fn end_transaction(&self, state: &mut TransactionState, commit: bool) -> Result<(), TransactionError> {
         let is_asked = matches!(state.phase, Phase::Ending { .. });
         if !is_asked && !self.may_be_known.load(Ordering::Relaxed) {
@@ -330,7 +330,7 @@ impl TransactionCore {
                 if !matches!(error, TransactionError::Unavailable { .. }) {
                     state.phase = Phase::Failed(error.clone());
                 }
-                // An earlier attempt may have ended the transaction, although the last one was refused, for example
+                // An earlier attempt may have ended the transaction, although the last one was rejected, for example
                 // because another producer has taken over. The caller must not conclude that the transaction ended the
                 // other way.
                 Err(if outcome == Outcome::Unknown { unknown } else { error })

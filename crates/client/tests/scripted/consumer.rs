@@ -251,7 +251,7 @@ async fn corruption_on_the_way_is_fetched_again_and_corruption_that_stays_is_rep
     drop(healed);
     until("the first consumer's fetches end", || fake.lock().on_fetch.len() < 21).await;
     let mut broken = consumer(&fake, quick(), offset(0)).await;
-    // The last batch of the answer is damaged. The batches before it are read.
+    // The last batch of the response is corrupt. The batches before it are read.
     expect(&mut broken, 0, 20).await;
     let error = soon(broken.poll(Duration::from_secs(10))).await.unwrap_err();
     let ConsumeError::CorruptBatch { position, .. } = &error else { panic!("{error}") };

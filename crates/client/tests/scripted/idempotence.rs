@@ -95,7 +95,7 @@ async fn batches_that_are_not_stored_go_on_in_a_new_session_if_the_leader_has_fo
             (fake.values("t", 0), fake.values("t", 1)),
             (vec!["a".into(), "b".into()], vec!["a".into(), "b".into()])
         );
-        // Only the refused partition goes on in a new session.
+        // Only the rejected partition goes on in a new session.
         assert_eq!(sent(&fake), [(1, 0), (1, 0), (1, 1), (2, 0), (1, 1)], "{code}");
     }
 }
@@ -224,7 +224,7 @@ async fn nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_is_t
         for (value, delivery) in deliveries {
             let is_stored = stored.binary_search(&value);
             match soon(delivery).await {
-                // There may be no offset, because the script also answers `DuplicateSequence` where there is no
+                // There may be no offset, because the script also responds with `DuplicateSequence` where there is no
                 // duplicate.
                 Ok(at) => {
                     assert!(at.offset.is_none_or(|at| is_stored == Ok(at.get() as usize)), "seed {seed}: {value}")
@@ -245,7 +245,7 @@ async fn a_record_that_the_leader_rejects_fails_alone_and_the_others_keep_their_
         let fake = Fake::start(1).await;
         fake.create_topic("t", &[1]);
         fake.lock().forbidden = Some("bad".into());
-        // Batches queue up while the first request waits. So the next request has several, some of them with refused
+        // Batches queue up while the first request waits. So the next request has several, some of them with rejected
         // records.
         fake.on_produce([OnProduce::Hold]);
         let config = quick().batch_bytes(400).compression(codec).idempotence(idempotent);

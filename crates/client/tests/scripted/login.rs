@@ -1,4 +1,4 @@
-//! Clients that log in, and the passwords of users.
+//! Clients that authenticate, and the passwords of users.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ async fn every_call_and_stream_carries_the_login() {
 async fn a_rejected_login_ends_the_attempt_to_connect_with_the_message_of_the_broker() {
     let fake = cluster().await;
     for builder in [fake.builder(), fake.builder().user("alice", "wrong")] {
-        // With this timeout, only the refusal can end the attempt.
+        // With this timeout, only the rejection can end the attempt.
         let rejected = soon(builder.connect_timeout(Duration::from_secs(3600)).build()).await;
         let Err(ConnectError::Rejected { message }) = rejected else { panic!("the login must be rejected") };
         assert_eq!(message, "scripted AuthenticationFailed");

@@ -174,7 +174,7 @@ async fn without_idempotence_a_retry_after_a_lost_response_stores_the_record_twi
     fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Drop]);
     let producer = fake.client().await.producer(quick().idempotence(false)).unwrap();
     let at = soon(producer.send(record("a")).await.unwrap()).await.unwrap();
-    // The first attempt was stored, and its answer was lost. Without idempotence, the retry stores a duplicate.
+    // The first attempt was stored, and its response was lost. Without idempotence, the retry stores a duplicate.
     assert_eq!(at.offset, Some(Offset::new(1)));
     assert_eq!(fake.values("t", 0), ["a", "a"]);
 }

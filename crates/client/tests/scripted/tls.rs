@@ -1,4 +1,4 @@
-//! Clients whose connections TLS refuses.
+//! Clients whose connections TLS rejects.
 
 use std::io;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net, TcpNet, TlsReject
 
 use crate::fake::{Fake, soon};
 
-/// With this timeout, only a refusal can end an attempt.
+/// With this timeout, only a rejection can end an attempt.
 const FOREVER: Duration = Duration::from_secs(3600);
 
-/// A network in which TLS refuses the connections to these addresses.
+/// A network in which TLS rejects the connections to these addresses.
 struct RefusingNet(Vec<String>);
 
 #[async_trait::async_trait]

@@ -103,7 +103,7 @@ mod tests {
     /// If this fails, the page of a broker has to leave the new setting out.
     #[test]
     fn no_setting_that_is_shown_is_a_secret() {
-        // The name of a file is no secret.
+        // The name of a file is not a secret.
         for setting in setting_rows(&BTreeMap::new()).into_iter().filter(|row| !row.name.ends_with("_file")) {
             let words = ["password", "secret", "token", "credential"];
             assert!(!words.iter().any(|word| setting.name.contains(word)), "{}", setting.name);

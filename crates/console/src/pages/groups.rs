@@ -31,7 +31,7 @@ pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
 
 pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
     let id = context.params.exact("id");
-    // The right to describe the cluster lists all groups, as in Kafka. It does not show their members and offsets.
+    // The permission to describe the cluster lists all groups, as in Kafka. It does not show their members and offsets.
     context.access().check_group(&context.caller, Operation::Describe, id)?;
     let overview = context.overview().await?;
     let (report, summary) = find_group(&overview, id)?;
@@ -81,7 +81,8 @@ fn partition_rows<'a>(
     group.partitions.iter().filter_map(row).collect()
 }
 
-/// Fails if the viewer may not change the offsets of the group in the topic. These are the rights that a member needs.
+/// Fails if the viewer may not change the offsets of the group in the topic. These are the permissions that a member
+/// needs.
 fn check_may_reset(context: &PageContext, group: &str, topic: &str) -> Result<(), RequestError> {
     context.access().check_group(&context.caller, Operation::Read, group)?;
     context.access().check_topic(&context.caller, Operation::Read, topic)

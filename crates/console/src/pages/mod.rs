@@ -1,5 +1,5 @@
-//! The addresses of the console, with a function for each. It checks the viewer's rights, collects what the page shows,
-//! and leaves the HTML to `views`.
+//! The addresses of the console, with a function for each. It checks the viewer's permissions, collects what the page
+//! shows, and leaves the HTML to `views`.
 
 mod brokers;
 mod events;

@@ -16,11 +16,11 @@ pub struct ShownBytes {
     pub kind: BytesKind,
     /// The beginning of the text, in one line.
     pub preview: String,
-    /// The text with line breaks and indentation, cut if it is too long.
+    /// The text with line breaks and indentation, truncated if it is too long.
     pub text: String,
     /// The number of bytes in the record.
     pub length: usize,
-    /// The text was cut.
+    /// The text was truncated.
     pub is_cut: bool,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! **Invariants**
 //! - A viewer reads only topics that the viewer may read.
-//! - Each page has bounds on its records, on the bytes that are read for it, and on the time. A search that reaches one
+//! - Each page has limits on its records, on the bytes that are read for it, and on the time. A search that reaches one
 //!   of them shows what it has found, and can be continued.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,15 +17,15 @@ use crate::context::PageContext;
 use crate::params::{Params, parse_offsets};
 use crate::problem::Problem;
 
-/// The bounds of a page.
+/// The limits of a page.
 pub const PAGE_LIMITS: ScanLimits =
     ScanLimits { records_max: 50, bytes_max: 64 << 20, time_max: Some(Duration::from_secs(3)) };
-/// The bounds of a download.
+/// The limits of a download.
 pub const DOWNLOAD_LIMITS: ScanLimits =
     ScanLimits { records_max: 10_000, bytes_max: 64 << 20, time_max: Some(Duration::from_secs(10)) };
 /// The largest number of words in a search. Each word is searched for in up to 64 MiB of records.
 const WORDS_MAX: usize = 16;
-/// The length limit of the positions in the address of the next page. Some browsers and proxies refuse long addresses.
+/// The length limit of the positions in the address of the next page. Some browsers and proxies reject long addresses.
 const PLACE_LENGTH_MAX: usize = 6_000;
 
 type Ranges = BTreeMap<NamedPartition, OffsetRange>;

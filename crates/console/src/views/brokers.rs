@@ -30,7 +30,7 @@ pub struct SlowFollower<'a> {
     pub partition: u32,
     pub broker: BrokerId,
     pub missing_records: u64,
-    /// The time after which the replica will have all records, at the present rate.
+    /// The time after which the replica will have all records, at the current rate.
     pub caught_up_in: Option<Duration>,
 }
 

@@ -15,7 +15,7 @@ use crate::overview::{BrokerSummary, ByteRates, GroupSummary, TopicSummary};
 pub struct NowView<'a> {
     /// `None`: the viewer may not see the cluster as a whole.
     pub cluster: Option<ClusterPart<'a>>,
-    /// The command that gives the viewer the right to see the cluster.
+    /// The command that gives the viewer the permission to see the cluster.
     pub missing_permission: String,
     /// The findings, the worst first, each with the time since it began.
     pub findings: Vec<(&'a Finding, Option<Duration>)>,
@@ -131,7 +131,7 @@ impl NowView<'_> {
     }
 }
 
-/// The commands that make the first topic, and write the first record.
+/// The commands that create the first topic, and write the first record.
 fn first_steps() -> Markup {
     html! {
         (command("highwater topic create orders --partitions 6"))

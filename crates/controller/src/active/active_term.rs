@@ -212,7 +212,7 @@ impl ActiveTerm {
             self.rivals.on_heartbeat(broker, Instant::now());
         }
         self.update_links(broker, unreachable);
-        // The report of damaged replicas has to come before the command that unfences the broker.
+        // The report of corrupt replicas has to come before the command that unfences the broker.
         if self.sessions.update_storage_report(broker, &replicas) {
             if !replicas.is_empty() {
                 let count = |has: fn(&ReplicaReport) -> bool| replicas.iter().filter(|(_, report)| has(report)).count();
@@ -313,7 +313,7 @@ impl ActiveTerm {
     }
 
     /// Decides `proposals`, this controller's own commands and all others that wait in the queue. Commits the
-    /// records as one Raft entry, and then answers the callers.
+    /// records as one Raft entry, and then responds to the callers.
     async fn decide_and_commit(
         &mut self,
         controller: &mut ActiveLoop,
@@ -394,7 +394,7 @@ impl ActiveTerm {
                 Ok(())
             }
             Err(error) => {
-                // Refused commands get this error too. A command may have been refused because of an earlier
+                // Rejected commands get this error too. A command may have been rejected because of an earlier
                 // one in the same entry, which is not committed now.
                 decided.into_iter().for_each(|(proposal, _)| proposal.reject(error.clone()));
                 if error.code() == v1::ErrorCode::Conflict { Ok(()) } else { Err(Deposed) }
@@ -402,10 +402,10 @@ impl ActiveTerm {
         }
     }
 
-    /// Makes sure that this controller still leads and has the newest metadata. Needed for commands that are
-    /// answered without a new record, such as refusals (Raft, section 8).
+    /// Makes sure that this controller still leads and has the newest metadata. Needed for commands that complete
+    /// without a new record, such as rejections (Raft, section 8).
     ///
-    /// Another controller may have proposals over without this one knowing it. A false refusal can do harm: a
+    /// Another controller may have proposals over without this one knowing it. A false rejection can do harm: a
     /// broker stops its process when it is told that its metadata belongs to another history.
     async fn confirm_leadership(&mut self, controller: &ActiveLoop) -> Result<(), v1::Error> {
         let timeout = controller.config.commit_timeout();
@@ -462,7 +462,7 @@ impl ActiveTerm {
         let timeout = controller.config.commit_timeout();
         let deposed = async {
             let mut metrics = controller.raft.metrics();
-            // A silent quorum does not count as a new leader. It may answer again before the timeout.
+            // A silent quorum does not count as a new leader. It may respond again before the timeout.
             let leads = |m: &crate::raft::Metrics| {
                 m.state == openraft::ServerState::Leader && m.current_term == self.term && m.running_state.is_ok()
             };
@@ -489,7 +489,7 @@ impl ActiveTerm {
     }
 }
 
-/// Sleeps until the deadline, or for ever if there is none.
+/// Sleeps until the deadline, or forever if there is none.
 async fn sleep_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,

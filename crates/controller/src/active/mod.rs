@@ -2,7 +2,7 @@
 //!
 //! Commands wait in a queue. The active controller takes all that are waiting and decides each one with the
 //! pure code of `highwater-metadata`, on a working copy of the cluster image. The records of all of them become
-//! one Raft entry, which names the version that they were decided on. Callers are answered once that entry is
+//! one Raft entry, which names the version that they were decided on. Callers get their responses once that entry is
 //! applied.
 //!
 //! **Invariant**: a controller begins to decide only after it has committed and applied a barrier entry of its
@@ -65,7 +65,7 @@ pub(crate) struct ActiveLoop {
 }
 
 impl ActiveLoop {
-    /// Runs until this controller stops. Answers every command, also those that it has to refuse.
+    /// Runs until this controller stops. Responds to every command, also those that it has to reject.
     pub(crate) async fn run(mut self) {
         let mut metrics = self.raft.metrics();
         let mut activations = 0;
@@ -85,7 +85,7 @@ impl ActiveLoop {
                 Some(proposal) = self.commands.recv() => {
                     let error = not_active(self.me, &metrics.borrow());
                     proposal.reject(error);
-                    // Refuses all waiting commands at once, so that none waits for the others.
+                    // Rejects all waiting commands at once, so that none waits for the others.
                     while let Ok(proposal) = self.commands.try_recv() {
                         proposal.reject(not_active(self.me, &metrics.borrow()));
                     }

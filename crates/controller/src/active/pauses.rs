@@ -1,7 +1,7 @@
-//! Notices that this process was paused: its machine was suspended, or gave it no processor.
+//! Notices that this process was paused: its machine was suspended, or gave it no CPU time.
 //!
 //! A process that runs calls [`PauseDetector::note_run`] often. So a long gap between two calls is a pause. Waiting for
-//! a commit is no pause: the process still hears its brokers meanwhile, and their heartbeats wait in a queue.
+//! a commit is not a pause: the process still hears its brokers meanwhile, and their heartbeats wait in a queue.
 
 use std::time::Duration;
 

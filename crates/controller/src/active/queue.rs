@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::sessions::ConnectionId;
 
-/// The most commands that may wait. Further ones are refused at once, which is better than an answer that comes
+/// The most commands that may wait. Further ones are rejected at once, which is better than a response that comes
 /// too late.
 const QUEUE_LENGTH: usize = 4096;
 
@@ -99,7 +99,7 @@ impl Proposals {
         (Self { commands, events }, command_queue, event_queue)
     }
 
-    /// Sends a command to the active controller and waits until it is applied. Fails if it is refused, or if
+    /// Sends a command to the active controller and waits until it is applied. Fails if it is rejected, or if
     /// there is no result within `deadline`.
     pub(crate) async fn submit(&self, command: Command, deadline: Duration) -> Result<AppliedCommand, v1::Error> {
         let (reply, result) = oneshot::channel();

@@ -20,7 +20,7 @@ pub(crate) struct ConnectionId(pub u64);
 pub(crate) struct LivenessTracker {
     timeout: Duration,
     grace: Duration,
-    /// Until this time a closed stream is no sign that its broker has died. This controller was paused, so live
+    /// Until this time a closed stream is not a sign that its broker has died. This controller was paused, so live
     /// brokers have closed their streams too.
     reconnecting_until: Instant,
     brokers: BTreeMap<BrokerId, BrokerLiveness>,
@@ -111,7 +111,7 @@ impl LivenessTracker {
         }
     }
 
-    /// Notes that the broker refused a connection. Has no effect on a broker that has an open stream: it may
+    /// Notes that the broker rejected a connection. Has no effect on a broker that has an open stream: it may
     /// listen on another port now.
     pub(crate) fn on_connection_refused(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch, now: Instant) {
         if let Some(session) = self.brokers.get_mut(&broker)

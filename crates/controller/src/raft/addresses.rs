@@ -5,7 +5,7 @@
 //! sources: the configuration, and the address that each controller states for itself in its messages.
 //!
 //! A wrong address does no harm. Each message names the controller that it is for, and any other controller
-//! refuses it.
+//! rejects it.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ impl Addresses {
         known[failures % known.len()].clone()
     }
 
-    /// Notes that `controller` did not answer at `at`. The next attempt goes to the next known address.
+    /// Notes that `controller` did not respond at `at`. The next attempt goes to the next known address.
     pub(super) fn on_no_response(&mut self, controller: u64, listed: &ControllerNode, at: &ControllerNode) {
         // Several calls to one address may fail at the same time: only the first one counts.
         if self.address_to_try(controller, listed) == *at {

@@ -77,11 +77,11 @@ pub(crate) struct Elections {
     pub contact: LeaderContact,
     pub entropy: Arc<dyn Entropy>,
     /// A leader counts as dead after a silence of a random length between these two. The shorter one is as long
-    /// as openraft's lease, during which other controllers refuse to vote.
+    /// as openraft's lease, during which other controllers do not vote.
     pub timeout_min: Duration,
     pub timeout_max: Duration,
     pub check_interval: Duration,
-    /// The time limit for the answers to a pre-vote.
+    /// The timeout for the responses to a pre-vote.
     pub call_timeout: Duration,
 }
 

@@ -10,7 +10,7 @@
 //!    as the leader.
 //! 3. If 2 followed 1, the two would be a majority. They would continue without the entry of term 2, which
 //!    would be lost.
-//! 4. Controller 2 first asks 1 for a proof. Only 2 itself answers 1, so 1 has no majority without 2, and
+//! 4. Controller 2 first asks 1 for a proof. Only 2 itself responds to 1, so 1 has no majority without 2, and
 //!    nothing is committed until 3 is back.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,7 @@ pub(crate) struct LeadershipRequest {
     pub term: u64,
 }
 
-/// The answer of a leader to a [`LeadershipRequest`].
+/// The response from a leader to a [`LeadershipRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Leadership {
     pub is_confirmed: bool,

@@ -86,7 +86,7 @@ pub(crate) type StoredMembership = openraft::StoredMembership<u64, ControllerNod
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, ControllerNode>;
 pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
 
-/// Opens the two parts of Raft's storage: its log and its state machine. Fails if the stored data is damaged.
+/// Opens the two parts of Raft's storage: its log and its state machine. Fails if the stored data is corrupt.
 pub(crate) async fn open(store: Arc<dyn MetaStore>) -> Result<(LogStore, StateMachine), StoreError> {
     let stored = store.load().await?;
     let machine = StateMachine::open(Arc::clone(&store), stored.snapshot.as_ref())?;

@@ -30,11 +30,11 @@ use super::{AppliedState, ControllerNode, TypeConfig};
 use crate::bootstrap::{LogSummary, LogSummaryRequest};
 use crate::config::ControllerConfig;
 
-/// A connection without an answer for this long is replaced by a new one. After a network failure the old one
+/// A connection without a response for this long is replaced by a new one. After a network failure the old one
 /// may never work again.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The envelope of every message between controllers. A controller refuses a message that is for another
+/// The envelope of every message between controllers. A controller rejects a message that is for another
 /// controller or of another cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Envelope<T> {
@@ -47,7 +47,7 @@ pub(crate) struct Envelope<T> {
     pub body: T,
 }
 
-/// Returns a request or an answer of this controller.
+/// Returns a request or a response from this controller.
 pub(super) fn raft_message(payload: Vec<u8>) -> RaftMessage {
     RaftMessage { payload: payload.into(), feature_level: FeatureLevel::SUPPORTED.get() }
 }
@@ -62,7 +62,7 @@ pub(crate) struct Peers {
     connections: Mutex<BTreeMap<(String, u16), PeerConnection>>,
     addresses: Mutex<Addresses>,
     reach: Mutex<Reachability>,
-    /// The level in the last request or answer of each controller, since this process has started.
+    /// The level in the last request or response of each controller, since this process has started.
     feature_levels: Mutex<BTreeMap<ControllerId, FeatureLevel>>,
     /// The initial voters. They count as the quorum until the metadata lists the controllers.
     configured: BTreeSet<u64>,
@@ -75,7 +75,7 @@ struct PeerConnection {
     last_response: Instant,
 }
 
-/// The reason why a call has no answer.
+/// The reason why a call has no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("no response within {0:?}")]
@@ -130,7 +130,7 @@ impl Peers {
         self.log_end_of_silence(controller);
     }
 
-    /// Notes the feature level that `controller` states in a request or an answer.
+    /// Notes the feature level that `controller` states in a request or a response.
     pub(super) fn note_feature_level(&self, controller: u64, message: &RaftMessage) {
         lock(&self.feature_levels).insert(ControllerId::new(controller), FeatureLevel::new(message.feature_level));
     }
@@ -177,7 +177,7 @@ impl Peers {
         self.call(Method::LogSummary, to, node, body, deadline).await
     }
 
-    /// Returns an error unless the controller `to` answers at `node`, and belongs to this cluster or to none yet. Does
+    /// Returns an error unless the controller `to` responds at `node`, and belongs to this cluster or to none yet. Does
     /// not count as a call to a member of the quorum, because `to` may never become one.
     pub(crate) async fn probe(&self, to: u64, node: &ControllerNode, deadline: Duration) -> Result<(), CallError> {
         self.call_at(Method::LogSummary, to, node, LogSummaryRequest {}, deadline).await.map(|_: LogSummary| ())
@@ -234,8 +234,8 @@ impl Peers {
         }
     }
 
-    /// Returns the controllers that do not answer this one at present, each with the time since its last
-    /// answer.
+    /// Returns the controllers that do not respond to this one at the moment, each with the time since its last
+    /// response.
     pub(crate) fn silent_controllers(&self) -> Vec<(u64, Duration)> {
         lock(&self.reach).silent(Instant::now())
     }
@@ -337,7 +337,7 @@ fn own_address(config: &ControllerConfig) -> ControllerNode {
     ControllerNode { host: named.unwrap_or(endpoint).host.clone(), port: endpoint.port }
 }
 
-/// Makes a [`Peer`] for each controller that openraft wants to call.
+/// Creates a [`Peer`] for each controller that openraft wants to call.
 #[derive(Clone)]
 pub(crate) struct Network {
     peers: Arc<Peers>,

@@ -94,7 +94,7 @@ impl RaftNode {
         }
     }
 
-    /// Returns the task that founds a cluster if there is none yet.
+    /// Returns the task that bootstraps a cluster if there is none yet.
     pub(crate) fn bootstrapper(&self) -> Bootstrapper {
         Bootstrapper {
             config: Arc::clone(&self.config),

@@ -1,4 +1,4 @@
-//! Logs which controllers do not answer, once for each change, and what it means for the quorum. openraft's own
+//! Logs which controllers do not respond, once for each change, and what it means for the quorum. openraft's own
 //! messages about this are filtered out, because it logs several lines for each attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 /// A failed call that is older than this says nothing any more, because the controller may have come back.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The time since which a controller does not answer.
+/// The time since which a controller does not respond.
 #[derive(Debug)]
 struct Silence {
     /// The time of the first failed call.
@@ -22,7 +22,7 @@ struct Silence {
     is_logged: bool,
 }
 
-/// The controllers that did not answer the last call to them.
+/// The controllers that did not respond to the last call to them.
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
     silent: BTreeMap<u64, Silence>,
@@ -42,7 +42,7 @@ impl Reachability {
         (lasted >= SILENCE_MIN && !std::mem::replace(&mut silence.is_logged, true)).then_some(lasted)
     }
 
-    /// Notes that `controller` has answered. If its silence was logged, returns how long it lasted.
+    /// Notes that `controller` has responded. If its silence was logged, returns how long it lasted.
     pub(super) fn on_response(&mut self, controller: u64, now: Instant) -> Option<Duration> {
         // This is the normal case, and has to be fast.
         if self.silent.is_empty() {
@@ -52,8 +52,8 @@ impl Reachability {
         silence.is_logged.then(|| now.duration_since(silence.since))
     }
 
-    /// Returns the controllers that did not answer the last call, if that was not long ago, each with the time
-    /// since which they do not answer.
+    /// Returns the controllers that did not respond to the last call, if that was not long ago, each with the time
+    /// since which they do not respond.
     pub(super) fn silent(&self, now: Instant) -> Vec<(u64, Duration)> {
         let is_current = |silence: &Silence| now.duration_since(silence.last) <= FAILURE_AGE_MAX;
         let current = self.silent.iter().filter(|(_, silence)| is_current(silence));

@@ -1,5 +1,5 @@
-//! Answers Raft's calls from other controllers. openraft trusts the messages that it gets, so this module first
-//! refuses those that no correct controller sends.
+//! Responds to Raft's calls from other controllers. openraft trusts the messages that it gets, so this module first
+//! rejects those that no correct controller sends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::{AppliedState, LogId, LogStore, Raft, TypeConfig};
 use crate::bootstrap::{LogSummary, LogSummaryRequest};
 use crate::eligibility::VoterEligibility;
 
-/// Answers other controllers.
+/// Responds to other controllers.
 pub(crate) struct RaftCalls {
     pub me: u64,
     pub raft: Raft,
@@ -93,7 +93,7 @@ impl RaftCalls {
         Ok((envelope.from, envelope.body))
     }
 
-    /// Refuses messages of a leader that may have been replaced, while this controller lacks metadata; see
+    /// Rejects messages of a leader that may have been replaced, while this controller lacks metadata; see
     /// [`ConfirmedLeadership`].
     async fn check_leader(&self, leader: u64, term: u64) -> Result<(), Status> {
         if !self.eligibility.needs_confirmed_leader() || mutation::is_on(Mutation::EmptyControllerVotes) {
@@ -208,7 +208,7 @@ impl RaftService for RaftCalls {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
             // A leader that has just restarted may have been replaced meanwhile. It does not count as leading
-            // until its quorum has answered.
+            // until its quorum has responded.
             let acknowledged = metrics.millis_since_quorum_ack.unwrap_or(u64::MAX);
             let followed = u128::from(acknowledged) <= self.lease.as_millis();
             (metrics.state == ServerState::Leader && followed, metrics.current_term)
@@ -240,7 +240,7 @@ impl RaftService for RaftCalls {
             }
             hand_over_vote(&request)
         };
-        // openraft 0.9 has no message for a hand-over. These entries can't follow any log, so they are refused,
+        // openraft 0.9 has no message for a hand-over. These entries can't follow any log, so they are rejected,
         // but the vote that comes with them is accepted first.
         let unreachable_position = LogId::new(openraft::CommittedLeaderId::new(u64::MAX, request.successor), INDEX_MAX);
         let hand_over = AppendEntriesRequest {
@@ -268,8 +268,8 @@ impl RaftService for RaftCalls {
 
     async fn confirm_leadership(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let (_, LeadershipRequest { term }) = self.open_envelope(request)?;
-        // This asks the other controllers, and succeeds if a majority answers. The controller that wants the
-        // confirmation refuses to answer, so it does not count.
+        // This asks the other controllers, and succeeds if a majority responds. The controller that wants the
+        // confirmation does not respond, so it does not count.
         let is_followed = self.raft.get_read_log_id().await.is_ok();
         reply(&Leadership { is_confirmed: is_followed && self.raft.metrics().borrow().current_term == term })
     }

@@ -171,7 +171,7 @@ impl StateMachine {
     /// Fails if the version that `change` was decided on is not a part of this controller's history of the
     /// metadata (T53).
     ///
-    /// Example: the metadata folder of this controller was restored from an old backup, or it has entries that
+    /// Example: the metadata directory of this controller was restored from an old backup, or it has entries that
     /// the quorum never committed. Version 250 here then has other records than version 250 of the quorum.
     /// Applying more entries would give a wrong image, so the controller stops.
     fn check_history(&self, change: &MetadataChange) -> Result<(), AnyError> {
@@ -269,7 +269,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), StorageError> {
         let snapshot_error = |error: AnyError| StorageIOError::read_snapshot(Some(meta.signature()), error);
         let received = StoredSnapshot { meta: meta.clone(), image: snapshot.into_inner().into() };
-        // The received image is parsed before anything is written, so that a damaged snapshot does not replace
+        // The received image is parsed before anything is written, so that a corrupt snapshot does not replace
         // a good one (T43).
         let image = ClusterImage::from_json(&received.image).map_err(|error| snapshot_error(AnyError::new(&error)))?;
         let mut current = self.snapshot.lock().await;

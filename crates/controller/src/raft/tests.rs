@@ -67,7 +67,7 @@ async fn a_change_decided_on_an_older_version_has_no_effect() {
     assert_eq!((image.cluster_id.as_str(), image.version), ("first", MetadataVersion::new(1)));
 }
 
-/// A controller whose folder was replaced by another copy can have applied entries that the quorum never
+/// A controller whose directory was replaced by another copy can have applied entries that the quorum never
 /// committed.
 #[tokio::test]
 async fn a_controller_with_another_history_of_the_metadata_stops_instead_of_applying_more() {

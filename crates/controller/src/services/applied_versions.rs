@@ -1,4 +1,4 @@
-//! Tracks which version of the metadata each broker has applied, for commands that are answered once all
+//! Tracks which version of the metadata each broker has applied, for commands that get their responses once all
 //! brokers have.
 
 use std::collections::BTreeMap;

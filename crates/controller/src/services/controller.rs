@@ -32,9 +32,9 @@ use crate::membership::Membership;
 use crate::raft::network::Peers;
 use crate::raft::{AppliedState, Raft};
 
-/// The time limit for a command, including its time in the queue. The commit has a shorter limit of its own.
+/// The timeout for a command, including its time in the queue. The commit has a shorter limit of its own.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time for which an answer waits until all brokers have applied the change. A slow broker does not
+/// The longest time for which a response waits until all brokers have applied the change. A slow broker does not
 /// delay it further.
 const APPLIED_TIMEOUT: Duration = Duration::from_secs(5);
 /// A stream is closed if the broker does not register within this time.

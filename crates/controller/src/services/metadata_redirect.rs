@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use crate::raft::AppliedState;
 
-/// Refuses every request for metadata. The error lists the addresses of the brokers, which serve such requests.
+/// Rejects every request for metadata. The error lists the addresses of the brokers, which serve such requests.
 #[derive(Clone)]
 pub(crate) struct MetadataRedirect {
     pub me: ControllerId,

@@ -1,4 +1,4 @@
-//! The controller's gRPC services. They decode requests, pass them on and encode the answers. They make no
+//! The controller's gRPC services. They decode requests, pass them on and encode the responses. They make no
 //! decisions.
 
 mod applied_versions;

@@ -109,7 +109,7 @@ impl BrokerSession {
             && image.controlled_shutdown_is_complete(self.broker)
     }
 
-    /// Answers a heartbeat. Returns whether the broker was told that it can stop.
+    /// Responds to a heartbeat. Returns whether the broker was told that it can stop.
     async fn respond_to_heartbeat(&self, image: &ClusterImage) -> Result<bool, SessionEnded> {
         let may_stop_now = self.may_stop(image);
         let fenced = image.broker(self.broker).is_none_or(|broker| broker.fenced);

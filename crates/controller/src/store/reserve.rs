@@ -24,7 +24,7 @@ pub(super) struct Reserve {
 }
 
 impl Reserve {
-    /// Makes a reserve in `directory`, which must exist. Takes no space yet.
+    /// Creates a reserve in `directory`, which must exist. Takes no space yet.
     pub(super) fn new(directory: &Path) -> Self {
         Self { path: directory.join(NAME) }
     }

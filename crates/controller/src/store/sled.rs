@@ -1,7 +1,7 @@
 //! Stores a controller's data on disk, in a sled database.
 //!
 //! One thread owns the database. It takes all waiting requests and applies them in order as one atomic batch.
-//! Then it syncs the database and answers all callers at once (group commit).
+//! Then it syncs the database and responds to all callers at once (group commit).
 //!
 //! A sync takes two steps. sled's `flush` writes the data to the file, but does not force it to disk (sled
 //! #1452). So `fdatasync` on the same file follows. Only one thread does this, because concurrent flushes can
@@ -43,7 +43,7 @@ pub struct SledStore {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Closes the database before it returns, so that the folder can be opened again at once.
+/// Closes the database before it returns, so that the directory can be opened again at once.
 impl Drop for SledStore {
     fn drop(&mut self) {
         self.requests = None;
@@ -89,7 +89,7 @@ impl SledStore {
             _ => open_error(error.to_string()),
         })?;
         let file = File::open(directory.join(DATABASE)).map_err(|e| open_error(e.to_string()))?;
-        // The folder and its parent are synced too, so that the new files still have their names after a power
+        // The directory and its parent are synced too, so that the new files still have their names after a power
         // failure (T24).
         for path in [Some(directory), directory.parent().filter(|p| !p.as_os_str().is_empty())].into_iter().flatten() {
             File::open(path).and_then(|dir| dir.sync_all()).map_err(|e| open_error(e.to_string()))?;
@@ -133,7 +133,7 @@ impl MetaStore for SledStore {
 /// Removes unfinished files that an interrupted start has left.
 ///
 /// sled writes a snapshot of its page table each time it is opened. If that was interrupted by a kill or a full
-/// disk, sled takes the unfinished file for a damaged database at the next start. The previous snapshot is
+/// disk, sled takes the unfinished file for a corrupt database at the next start. The previous snapshot is
 /// still there.
 fn remove_unfinished_snapshots(directory: &Path) -> io::Result<()> {
     let Ok(db) = File::open(directory.join(DATABASE)) else { return Ok(()) };

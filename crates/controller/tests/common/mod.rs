@@ -1,5 +1,5 @@
 //! Runs a quorum of controllers in one process, on the loopback interface, with their stores in temporary
-//! folders.
+//! directories.
 
 // Each test program uses only a part of this module.
 #![allow(dead_code)]

@@ -27,8 +27,8 @@ pub type Assignment = BTreeMap<MemberId, BTreeSet<TopicPartition>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Assignor {
     /// Gives all members the same number of partitions, or one more, if all subscribe to the same topics. Partitions
-    /// stay where they are as far as possible. They also move to become local to their reader, if no partition stops
-    /// being local by that.
+    /// stay where they are as far as possible. A partition also moves if that makes it local to its consumer and no
+    /// other partition becomes remote.
     #[default]
     Uniform,
     /// Gives each member a contiguous range of partition numbers, topic by topic. Topics with equal partitions and

@@ -25,7 +25,7 @@ struct AssignmentTable<'a> {
 
 /// Moves partitions to members in the racks of their replicas. Returns whether any partition has moved.
 ///
-/// A partition whose reader is in another rack goes to a local subscriber that has fewer partitions than its present
+/// A partition whose reader is in another rack goes to a local subscriber that has fewer partitions than its current
 /// reader. If there is none, a local subscriber takes it in exchange for another partition, which must not stop being
 /// local.
 ///

@@ -18,9 +18,9 @@ use crate::{CoordinatorRecord, Now, Topics};
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl GroupShard {
-    /// Handles a heartbeat of a KIP-848 member. Returns the answer, and the records to write.
+    /// Handles a heartbeat of a KIP-848 member. Returns the response, and the records to write.
     ///
-    /// Refuses a heartbeat that arrives after a later one of the same member, because its content is outdated (P5).
+    /// Rejects a heartbeat that arrives after a later one of the same member, because its content is outdated (P5).
     /// Example: a member sends heartbeat 2, which says that it owns nothing yet. It is assigned partition 0, and says
     /// so in heartbeat 3. If heartbeat 2 arrived last and were accepted, partition 0 would seem to be free, and two
     /// members would own it.
@@ -79,8 +79,8 @@ impl GroupShard {
         };
         let next = after.reconcile(&member, &known, request.owned.as_ref());
         let told = before.members.get(&member).map(|member| (member.epoch, member.assignment()));
-        // The member is told its assignment again if it states another epoch than the present one: the last answer may
-        // have been lost.
+        // The member is told its assignment again if it states another epoch than the current one: the last response
+        // may have been lost.
         let repeats = request.epoch != next.epoch;
         let news = joins || repeats || request.owned.is_some() || told != Some((next.epoch, next.assignment()));
         let response = HeartbeatReply {
@@ -107,7 +107,7 @@ impl GroupShard {
     }
 
     /// Checks that the member fits into one record. If an append failed because a record is too large, the driver would
-    /// have to load the whole coordinator anew.
+    /// have to reload the whole coordinator.
     fn check_record_size(&self, subscription: &Subscription, request: &Heartbeat) -> Result<(), Error> {
         let stated = [&request.client_id, &request.client_host].map(String::len);
         let found = subscription.bytes() + stated.iter().sum::<usize>() + request.rack.as_ref().map_or(0, String::len);
@@ -119,7 +119,8 @@ impl GroupShard {
     /// assignment.
     fn join_member(&mut self, group: &mut Group, request: &Heartbeat) -> Result<bool, Error> {
         if group.members.contains_key(&request.member) {
-            // The answer to the first join was lost, or the member has restarted. It begins again with the first epoch.
+            // The response to the first join was lost, or the member has restarted. It begins again with the first
+            // epoch.
             if let Some(member) = group.members.get_mut(&request.member) {
                 let member = Arc::make_mut(member);
                 (member.epoch, member.previous_epoch) = (MemberEpoch::FIRST, MemberEpoch::FIRST);
@@ -266,7 +267,7 @@ fn check_subscription(
         .map_err(|(stated, error)| Error::InvalidPattern { pattern: stated.pattern, problem: error.to_string() })
 }
 
-/// Checks the epoch that the member states. If its last answer was lost, the member still states its previous epoch.
+/// Checks the epoch that the member states. If its last response was lost, the member still states its previous epoch.
 /// That is accepted as long as it owns no partition that the coordinator has not given it. Always returns `false`: a
 /// correct epoch needs no new target.
 fn check_epoch(group: &Group, request: &Heartbeat) -> Result<bool, Error> {

@@ -1,10 +1,10 @@
-//! The reasons for which the group coordinator refuses requests.
+//! The reasons for which the group coordinator rejects requests.
 
 use std::time::Duration;
 
 use highwater_types::{ErrorCode, Generation, GroupId, InstanceId, MemberEpoch, MemberId, TopicId, TopicPartition};
 
-/// The reason why a request is refused. A refused request changes nothing.
+/// The reason why a request is rejected. A rejected request changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("the group {0:?} does not exist")]

@@ -24,7 +24,7 @@
 //! - A classic group has only classic members. The epoch of a group only grows; in a classic group it is the
 //!   generation.
 //! - No request creates a group beyond [`GroupConfig::groups_max`]. Requests to existing groups and the replay of a log
-//!   are never refused for that bound.
+//!   are never rejected for that limit.
 
 mod admin;
 mod classic;

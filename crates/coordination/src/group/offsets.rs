@@ -12,7 +12,7 @@ use super::state::ReplayedGroup;
 use super::{CommittedOffset, Error, GroupConfig, OffsetCommit, Request, Response, record};
 use crate::{CoordinatorRecord, Now, Write};
 
-/// The member that sends a request, with the epoch that it states. `None`: the sender is no member.
+/// The member that sends a request, with the epoch that it states. `None`: the sender is not a member.
 type StatedMember = Option<(MemberId, MemberEpoch)>;
 
 /// Returns the member with its epoch as a generation, for classic groups.
@@ -21,7 +21,7 @@ fn with_generation(who: &StatedMember) -> Option<(MemberId, Generation)> {
 }
 
 impl GroupShard {
-    /// Commits offsets. The whole request is refused if its sender is fenced, or if another member owns one of the
+    /// Commits offsets. The whole request is rejected if its sender is fenced, or if another member owns one of the
     /// partitions. Otherwise each partition has its own result: an unknown partition does not prevent the others from
     /// being committed.
     pub(super) fn commit(&mut self, now: Now, request: Request) -> Result<(Response, Option<Write>), Error> {
@@ -184,7 +184,7 @@ impl ReplayedGroup {
     ///
     /// Example: a member has owned partition 0 since epoch 1, and partition 1 since epoch 3, in which it is now. A
     /// delayed commit of epoch 2 is accepted for partition 0, because no other member can have committed there since.
-    /// It is refused for partition 1, which another member may have owned in epoch 2.
+    /// It is rejected for partition 1, which another member may have owned in epoch 2.
     fn check_epoch(
         &self,
         id: &GroupId,

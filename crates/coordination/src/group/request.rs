@@ -74,7 +74,7 @@ pub struct Heartbeat {
     pub rebalance_timeout: Option<Duration>,
     pub subscription: SubscriptionChange,
     pub assignor: Option<String>,
-    /// The partitions that the member owns at present.
+    /// The partitions that the member owns at the moment.
     pub owned: Option<BTreeSet<TopicPartition>>,
     pub client_id: String,
     pub client_host: String,
@@ -136,8 +136,8 @@ pub enum Request {
     },
     CommitOffsets {
         group: GroupId,
-        /// The member that commits, with its epoch, or with its generation in a classic group. `None`: the sender is no
-        /// member. That is allowed while the group has no members, and within a transaction.
+        /// The member that commits, with its epoch, or with its generation in a classic group. `None`: the sender is
+        /// not a member. That is allowed while the group has no members, and within a transaction.
         member: Option<(MemberId, MemberEpoch)>,
         instance: Option<InstanceId>,
         offsets: Vec<OffsetCommit>,
@@ -147,9 +147,9 @@ pub enum Request {
         group: GroupId,
         /// `None`: all partitions that have an offset.
         partitions: Option<Vec<TopicPartition>>,
-        /// Refuse to return an offset that an open transaction may still change.
+        /// Do not return an offset that an open transaction may still change.
         require_stable: bool,
-        /// The member that asks, fenced by its epoch as for a commit. `None`: the sender is no member.
+        /// The member that asks, fenced by its epoch as for a commit. `None`: the sender is not a member.
         member: Option<(MemberId, MemberEpoch)>,
     },
     DeleteOffsets {

@@ -120,7 +120,7 @@ impl GroupShard {
         self.groups.len() + self.unrecorded_groups.len()
     }
 
-    /// Refuses a request that would create a group while this shard has as many as it may.
+    /// Rejects a request that would create a group while this shard has as many as it may.
     fn check_group_count(&self, request: &Request) -> Result<(), Error> {
         let group = match request {
             Request::Join(join) => &join.group,
@@ -161,7 +161,7 @@ impl GroupShard {
         (result, out)
     }
 
-    /// Handles a request that never has to wait for its answer.
+    /// Handles a request that never has to wait for its response.
     fn handle_immediately(&mut self, now: Now, request: Request) -> Result<(Response, Option<Write>), Error> {
         let written = |response, records| Ok((response, non_empty_write(records)));
         match request {

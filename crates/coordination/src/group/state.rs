@@ -27,7 +27,7 @@ pub(super) struct Member {
     pub rebalance_timeout: Duration,
     /// The epoch that the member has reached. `LEAVE_STATIC`: a static member has left temporarily.
     pub epoch: MemberEpoch,
-    /// The epoch before `epoch`. The member still states it if it missed the last answer.
+    /// The epoch before `epoch`. The member still states it if it missed the last response.
     pub previous_epoch: MemberEpoch,
     /// The partitions that the member owns, with the epoch since which it has owned each.
     pub assigned: BTreeMap<TopicPartition, MemberEpoch>,
@@ -207,7 +207,7 @@ impl Group {
         self.members.iter().map(|(id, member)| (id.clone(), member.subscription.partitions(topics))).collect()
     }
 
-    /// Computes a target assignment for the present members and topics.
+    /// Computes a target assignment for the current members and topics.
     fn compute_target(&self, topics: &Topics) -> BTreeMap<MemberId, Arc<BTreeSet<TopicPartition>>> {
         let current: Assignment =
             self.target.iter().map(|(id, target)| (id.clone(), BTreeSet::clone(target))).collect();
@@ -261,7 +261,7 @@ impl Group {
     }
 
     /// Returns whether members or replicas have changed their racks in such a way that another target is better than
-    /// the present one. `before` are the topics that the present target was made for, if they are known.
+    /// the current one. `before` are the topics that the current target was made for, if they are known.
     pub(super) fn has_better_target(&self, before: Option<&Topics>, topics: &Topics) -> bool {
         let racks = |of: &Topics, id: TopicId| of.get(id).map(|topic| topic.racks.clone());
         let targeted: BTreeSet<TopicId> =

@@ -119,7 +119,7 @@ pub(super) struct CompiledPatterns {
 impl CompiledPatterns {
     /// The number of patterns below which none is removed.
     const CLEANUP_MIN: usize = 16;
-    /// The most different large patterns with which members can join. Without this bound, 1,000 members could take a
+    /// The most different large patterns with which members can join. Without this limit, 1,000 members could take a
     /// GiB of memory, and seconds of the threads that serve producers.
     const LARGE_MAX: usize = 8;
 
@@ -161,7 +161,7 @@ impl CompiledPatterns {
     }
 
     /// Compiles a subscription from a record, however many large patterns there are. A pattern that this version
-    /// refuses matches nothing.
+    /// rejects matches nothing.
     pub fn compile_recorded(&mut self, stated: Subscription) -> CompiledSubscription {
         self.compile_bounded(stated, usize::MAX).unwrap_or_else(|(stated, _)| CompiledSubscription {
             stated,

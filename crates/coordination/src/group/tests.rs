@@ -756,7 +756,7 @@ fn a_heartbeat_repeated_after_a_lost_response_gets_the_same_response() {
     let mut two = Client::join(&mut world, 2);
     one.beat(&mut world).unwrap();
     two.beat(&mut world).unwrap();
-    // The member gives up partitions and enters the next epoch, but the answer that says so is lost.
+    // The member gives up partitions and enters the next epoch, but the response that says so is lost.
     let before = one.epoch;
     let lost = world.beat(Heartbeat { owned: Some(one.owned.clone()), ..beat(1, before) }).unwrap();
     assert!(lost.epoch.get() > before);
@@ -842,7 +842,7 @@ enum Step {
     Join(usize),
     /// Sends a heartbeat with the partitions that the client owns.
     Beat(usize),
-    /// Sends a heartbeat whose answer is lost.
+    /// Sends a heartbeat whose response is lost.
     ResponseLost(usize),
     /// Sends a heartbeat that arrives only after the next one.
     Outdated(usize),

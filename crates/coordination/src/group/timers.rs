@@ -1,4 +1,4 @@
-//! The timers of groups. They are only in memory, so a new coordinator starts them anew.
+//! The timers of groups. They are only in memory, so a new coordinator restarts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -23,7 +23,7 @@ pub struct NamePattern {
     is_large: bool,
 }
 
-/// The reason why a pattern is refused.
+/// The reason why a pattern is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
     #[error("{problem}, at character {position} (the first is 0)")]
@@ -49,8 +49,8 @@ impl NamePattern {
         Self::parse_bounded(pattern, || true)
     }
 
-    /// Compiles a pattern as [`Self::parse`] does. Refuses a large one unless `allows_large` returns true, and does so
-    /// before it has spent more time than a small one takes.
+    /// Compiles a pattern as [`Self::parse`] does. Rejects a large pattern unless `allows_large` returns true. The
+    /// rejection takes no longer than compiling a small pattern.
     pub(crate) fn parse_bounded(pattern: &str, allows_large: impl FnOnce() -> bool) -> Result<Self, PatternError> {
         if pattern.len() > LENGTH_MAX {
             return Err(PatternError::TooLong { length: pattern.len() });
@@ -171,7 +171,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
 
-        /// A translated pattern can be refused by `regex` only because of its size, never because of its syntax.
+        /// A translated pattern can be rejected by `regex` only because of its size, never because of its syntax.
         #[test]
         fn every_translated_pattern_compiles(parts in proptest::collection::vec(
             prop_oneof![

@@ -1,8 +1,8 @@
-//! The reasons for which the transaction coordinator refuses requests.
+//! The reasons for which the transaction coordinator rejects requests.
 
 use highwater_types::{ErrorCode, PartitionId, ProducerEpoch, ProducerId, TopicId, TransactionalId};
 
-/// The reason why a request is refused. A refused request changes nothing, with one exception: `InitProducerId` gets
+/// The reason why a request is rejected. A rejected request changes nothing, with one exception: `InitProducerId` gets
 /// `StillCompleting` also when it has just caused the open transaction to be aborted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

@@ -9,10 +9,10 @@
 //! 1. `AddPartitions` in epoch 3 begins the transaction. Its state is `Ongoing`.
 //! 2. `EndTransaction` in epoch 3 asks for a commit. The coordinator writes the state `Prepare(Commit)` with epoch 4.
 //!    Once that record is committed, the result is final, and the producer is told to continue in epoch 4.
-//! 3. The leader of orders/0 gets a commit marker of epoch 4. From then on it refuses writes of epoch 3.
+//! 3. The leader of orders/0 gets a commit marker of epoch 4. From then on it rejects writes of epoch 3.
 //! 4. All markers are written: the state is `Complete(Commit)`. `AddPartitions` in epoch 4 begins the next transaction.
-//!    Before this step it was refused with `StillCompleting`.
-//! 5. The request of step 2 arrives a second time. It is refused, because epoch 3 is over.
+//!    Before this step it was rejected with `StillCompleting`.
+//! 5. The request of step 2 arrives a second time. It is rejected, because epoch 3 is over.
 //!
 //! Older Kafka clients can't be told a new epoch. Their transactions all have the same one: see
 //! [`Request::EndTransaction`].

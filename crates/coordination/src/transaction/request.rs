@@ -11,21 +11,21 @@ use crate::ProducerIdentity;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Makes the sender the only producer of this transactional id. Fences the previous producer, and aborts the
-    /// transaction that it left open. Until that transaction is complete, the request is refused with
+    /// transaction that it left open. Until that transaction is complete, the request is rejected with
     /// `StillCompleting`.
     InitProducerId {
         transactional_id: TransactionalId,
         timeout_ms: u32,
-        /// The identity that the producer already has, if it wants to continue with it. The request is refused if
-        /// another producer has taken over since. Repeating the request gives the same answer (KIP-360).
+        /// The identity that the producer already has, if it wants to continue with it. The request is rejected if
+        /// another producer has taken over since. Repeating the request gives the same response (KIP-360).
         current: Option<ProducerIdentity>,
         /// A producer id that was never used before. The coordinator takes it if the producer needs a new id. If the
         /// request fails, nobody knows whether the id was taken, so it must not be offered again.
         fresh: ProducerId,
     },
     /// Adds partitions to the transaction of this producer epoch. The first ones begin the transaction. A producer that
-    /// keeps its epoch may ask while its previous transaction is still being completed. The answer then waits for that,
-    /// and is `StillCompleting` after 3 s.
+    /// keeps its epoch may ask while its previous transaction is still being completed. The response then waits for
+    /// that, and is `StillCompleting` after 3 s.
     AddPartitions {
         transactional_id: TransactionalId,
         producer: ProducerIdentity,
@@ -33,13 +33,13 @@ pub enum Request {
         /// Only checks that all partitions are part of the open transaction, and adds none.
         verify_only: bool,
     },
-    /// Commits or aborts the transaction. The answer comes once the result is final. The epoch changes even if the
-    /// transaction has no partitions. Repeating the request with the same result gives the same answer.
+    /// Commits or aborts the transaction. The response comes once the result is final. The epoch changes even if the
+    /// transaction has no partitions. Repeating the request with the same result gives the same response.
     EndTransaction {
         transactional_id: TransactionalId,
         producer: ProducerIdentity,
         result: TransactionResult,
-        /// A producer id that was never used before, for the case that the present one has no epochs left. As in
+        /// A producer id that was never used before, for the case that the current one has no epochs left. As in
         /// `InitProducerId`.
         fresh: ProducerId,
         /// The producer can't be told a new epoch (older Kafka clients), so its next transaction has the same one.
@@ -62,15 +62,15 @@ pub enum Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// The answer to `InitProducerId`: the identity that the producer has to use.
+    /// The response to `InitProducerId`: the identity that the producer has to use.
     Producer(ProducerIdentity),
     PartitionsAdded,
-    /// The answer to `EndTransaction`.
+    /// The response to `EndTransaction`.
     Ended {
         /// The identity that the producer has to use for its next transaction.
         next: ProducerIdentity,
     },
-    /// The answer to `MarkersWritten`, even if the report was a duplicate.
+    /// The response to `MarkersWritten`, even if the report was a duplicate.
     MarkersRecorded,
     Transactions(Vec<TransactionDescription>),
     /// The number of transactional ids in each state.
@@ -103,7 +103,7 @@ pub enum Action {
     WriteMarkers {
         transactional_id: TransactionalId,
         /// The producer id, and the epoch after that of the transaction. With the marker, the partition starts to
-        /// refuse late writes of the transaction. A partition that already knows this epoch has the marker. It must not
+        /// reject late writes of the transaction. A partition that already knows this epoch has the marker. It must not
         /// get the marker again, because the producer's next transaction may be open there.
         producer: ProducerIdentity,
         result: TransactionResult,

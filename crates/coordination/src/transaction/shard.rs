@@ -56,16 +56,16 @@ pub struct TransactionShard {
 }
 
 /// Partitions that a producer has added too early: its previous transaction, of the same epoch, is still being
-/// completed. They join the next transaction, and the request is answered then.
+/// completed. They join the next transaction, and the request gets its response then.
 ///
-/// Kafka refuses such a request, and the client retries it. But with librdkafka the application may abort before the
+/// Kafka rejects such a request, and the client retries it. But with librdkafka the application may abort before the
 /// retry succeeds. librdkafka then asks to abort a transaction that has not begun. It would learn that the previous
 /// transaction was committed, and treat that as a fatal error.
 #[derive(Debug)]
 struct EarlyAddition {
     request_id: RequestId,
     partitions: Vec<TopicPartition>,
-    /// Time at which the request is refused if it still waits, as `Now::elapsed`.
+    /// Time at which the request is rejected if it still waits, as `Now::elapsed`.
     until: Duration,
 }
 
@@ -73,9 +73,9 @@ type Effects = crate::Effects<Response, Error, Action>;
 
 /// The decision on a request.
 enum Decision {
-    /// Nothing changes, and this is the answer.
+    /// Nothing changes, and this is the response.
     Reply(Response),
-    /// Writes the new state of the transactional id. The answer is sent once the record is committed.
+    /// Writes the new state of the transactional id. The response is sent once the record is committed.
     Write(TransactionalId, Transaction, Result<Response, Error>),
 }
 
@@ -119,7 +119,7 @@ impl TransactionShard {
         Some(self.transition_to(now, id, &next, &mut effects.actions))
     }
 
-    /// Refuses the early additions that have waited for too long.
+    /// Rejects the early additions that have waited for too long.
     fn reject_overdue_additions(&mut self, now: Now, effects: &mut Effects) {
         for (id, additions) in &mut self.early_additions {
             for it in additions.extract_if(.., |addition| addition.until <= now.elapsed) {
@@ -194,9 +194,9 @@ impl TransactionShard {
         }
         match transaction.state {
             TransactionState::Prepare(_) => Err(Error::StillCompleting { id }),
-            // The producer repeats its request because the answer was lost, so it gets the same answer (T35). This also
-            // holds for a late duplicate that arrives when the new epoch is already in use. The last epoch can't be
-            // given to a producer.
+            // The producer repeats its request because the response was lost, so it gets the same response (T35). This
+            // also holds for a late duplicate that arrives when the new epoch is already in use. The last epoch can't
+            // be given to a producer.
             _ if is_repeated && transaction.producer.epoch != EPOCH_MAX => {
                 Ok(Decision::Reply(Response::Producer(transaction.producer)))
             }

@@ -52,7 +52,7 @@ pub(super) struct Transaction {
     /// The current producer id and epoch: that of the open transaction, or of the next one.
     pub(super) producer: ProducerIdentity,
     /// The identity of the same producer before its last change. A request that still has it is a repetition, and gets
-    /// `producer` as its answer (T35). `None` after another producer has taken over.
+    /// `producer` as its response (T35). `None` after another producer has taken over.
     pub(super) previous: Option<ProducerIdentity>,
     pub(super) state: TransactionState,
     pub(super) timeout_ms: u32,
@@ -72,7 +72,7 @@ pub(super) struct Transaction {
 /// The reason why a transaction ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EndReason {
-    /// The producer asked for this result. The producer id is a new one, in case the present one has no epochs left.
+    /// The producer asked for this result. The producer id is a new one, in case the current one has no epochs left.
     Requested(TransactionResult, ProducerId),
     /// The producer asked for this result, and can't be told a new epoch.
     RequestedKeepingEpoch(TransactionResult),
@@ -112,7 +112,7 @@ impl Transaction {
     }
 
     /// Returns the next epoch of the same producer id, even if it is the last one. Markers with this epoch fence the
-    /// present one.
+    /// current one.
     fn fencing_identity(&self) -> ProducerIdentity {
         let epoch = self.producer.epoch.get().saturating_add(1);
         ProducerIdentity { id: self.producer.id, epoch: ProducerEpoch::new(epoch) }

@@ -89,7 +89,7 @@ fn describe_local(wrong: &WrongAddress<'_>) -> Finding {
     }
 }
 
-/// Returns the finding of a client that can't connect to a broker in service. `error` is the text of the failure.
+/// Returns the finding of a client that can't connect to an unfenced broker. `error` is the text of the failure.
 pub fn unreachable_address(broker: BrokerId, address: &HostPort, error: &str) -> Finding {
     Finding {
         subjects: vec![Subject::Broker(broker)],

@@ -1,4 +1,4 @@
-//! Brokers that are out of service or do not answer, and the reason.
+//! Brokers that are fenced or do not respond, and the reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,7 @@ pub(super) fn find(scan: &Scan<'_>, blamed: &BTreeSet<BrokerId>) -> Vec<Finding>
     found
 }
 
-/// Returns why each broker was last taken out of service, as far as the events tell.
+/// Returns why each broker was last fenced, as far as the events tell.
 pub(crate) fn fence_causes(report: &ClusterReport) -> BTreeMap<BrokerId, FenceCause> {
     let fenced = report.image.events.iter().filter_map(|event| match event.kind {
         EventKind::BrokerFenced { broker, cause, .. } => Some((broker, cause)),
@@ -170,7 +170,7 @@ fn can_do_without(report: &ClusterReport, id: BrokerId) -> bool {
     report.image.partitions_of(id).all(|(_, state)| state.replication_factor() <= others)
 }
 
-/// Describes a broker that the controllers have in service, and that does not answer the other brokers.
+/// Describes a broker that the controllers list as unfenced, and that does not respond to the other brokers.
 fn unresponsive(report: &ClusterReport, broker: &BrokerState) -> Finding {
     let led = count(report.image.led_by(broker.id), "partition");
     let why = match report.active_controller {

@@ -1,4 +1,4 @@
-//! Clients that are refused or slowed down.
+//! Clients that are rejected or slowed down.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::kinds::{AUTHENTICATION_FAILED, CLIENT_DENIED, CLIENT_THROTTLED};
 use crate::report::{ClientErrorKind, ClientErrorReport, ClusterReport};
 use crate::words::{count, sentence};
 
-/// The same trouble of a client, at all brokers together.
+/// One kind of problem of one client, summed over all brokers.
 struct ClientErrorTotal<'a> {
     client: &'a ClientErrorReport,
     requests: u64,

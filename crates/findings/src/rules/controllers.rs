@@ -1,4 +1,4 @@
-//! Controllers that do not answer, and what the cluster can't do without them.
+//! Controllers that do not respond, and what the cluster can't do without them.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::words::{by_number, count, list};
 /// The controllers that vote.
 struct QuorumVoters<'a> {
     total: usize,
-    /// The number of voters that must answer.
+    /// The number of voters that must respond.
     needed: usize,
     unreachable: Vec<&'a ControllerReport>,
 }

@@ -85,7 +85,7 @@ fn waiting(records: u64) -> String {
     format!("{} {} for it.", count(records, "record"), if records == 1 { "waits" } else { "wait" })
 }
 
-/// Returns the member of a group that stands still, if there is one.
+/// Returns the stalled member of a group, if there is one.
 fn stuck_member<'a>(report: &'a ClusterReport, group: &'a GroupReport) -> Option<StuckMember<'a>> {
     let still: Vec<&GroupPartition> = group.partitions.iter().filter(|partition| partition.is_stalled).collect();
     let partition = still.iter().copied().max_by_key(|partition| partition.lag())?;

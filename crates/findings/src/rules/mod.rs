@@ -40,7 +40,7 @@ const DESCRIBED_MAX: usize = 3;
 pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     let scan = Scan::new(report);
     let mut found = tls::find_rejected_certificates(report);
-    // A controller with a rejected certificate needs no second finding that it does not answer.
+    // A controller with a rejected certificate needs no second finding that it does not respond.
     let rejected: Vec<Subject> = found.iter().flat_map(|finding| finding.subjects.clone()).collect();
     let is_explained = |finding: &Finding| finding.subjects.iter().all(|subject| rejected.contains(subject));
     found.extend(controllers::find(report).into_iter().filter(|finding| !is_explained(finding)));
@@ -76,7 +76,7 @@ fn broker_of(subject: &Subject) -> Option<BrokerId> {
 
 /// Describes the first items. The last of these findings also counts the other items, and has them as subjects.
 ///
-/// Example: writes are refused on 200 topics. That gives three findings. The third one describes the third topic, and
+/// Example: writes are rejected on 200 topics. That gives three findings. The third one describes the third topic, and
 /// ends with `and 197 more topics have the same problem`.
 fn describe_first<T>(
     items: &[T],

@@ -1,4 +1,4 @@
-//! Brokers in service whose replicas are not in sync, or leave the in-sync replicas again and again.
+//! Unfenced brokers whose replicas are not in sync, or leave the in-sync replicas again and again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +25,7 @@ const SLOW_FSYNC_FACTOR: u32 = 3;
 /// about to join the ISR. Later, something else is wrong with it.
 const TIME_TO_JOIN_MS: i64 = 30_000;
 
-/// The copies that are missing although their broker is in service.
+/// The copies that are missing although their broker is unfenced.
 #[derive(Default)]
 struct Missing<'a> {
     /// The broker still copies records for these.
@@ -90,7 +90,7 @@ fn missing_by_broker<'a>(scan: &Scan<'a>) -> BTreeMap<BrokerId, Missing<'a>> {
                 Absence::Unusable => by_broker.entry(broker).or_default().unusable += 1,
                 Absence::Unknown if is_settled => by_broker.entry(broker).or_default().unexplained += 1,
                 Absence::Unknown => by_broker.entry(broker).or_default().joining += 1,
-                // Other rules report brokers that are out of service, and disks.
+                // Other rules report brokers that are fenced, and disks.
                 _ => {}
             }
         }

@@ -14,7 +14,7 @@ const HORIZON_SECONDS: f64 = 24.0 * 3600.0;
 /// The samples of the traffic of 5 minutes.
 const TRAFFIC_SAMPLES_MIN: usize = 20;
 
-/// Estimates when disks will be full. Topics grow at the present rate until retention deletes as much as producers
+/// Estimates when disks will be full. Topics grow at the current rate until retention deletes as much as producers
 /// write.
 pub(super) struct FillEstimate<'a> {
     report: &'a ClusterReport,

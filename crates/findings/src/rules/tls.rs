@@ -75,7 +75,7 @@ pub(super) fn find_rejected_certificates(report: &ClusterReport) -> Vec<Finding>
     describe_first(&rejected, "node", |(node, _)| node.clone(), describe)
 }
 
-/// Returns whether the node is a member of the cluster that should answer, and does not.
+/// Returns whether the node is a member of the cluster that should respond, and does not.
 fn is_cut_off(report: &ClusterReport, node: NodeName) -> bool {
     match node {
         NodeName::Broker(id) => {

@@ -6,7 +6,7 @@ use super::scene::{Scene, b};
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// Makes a cluster in which broker 2 stores two large topics and a small one.
+/// Creates a cluster in which broker 2 stores two large topics and a small one.
 fn scene() -> Scene {
     let replicas: [&[u32]; 4] = [&[1, 2, 3]; 4];
     let topics: [(&str, &[&[u32]]); 4] =

@@ -5,8 +5,8 @@ use highwater_types::*;
 
 use super::scene::{Scene, ago, b, group_id, name};
 
-/// Makes a cluster in which the group `billing` reads `orders`, to which producers write 100 records in a second. In each
-/// of the two partitions, the group has read 1,000 of `end` records.
+/// Creates a cluster in which the group `billing` reads `orders`, to which producers write 100 records in a second. In
+/// each of the two partitions, the group has read 1,000 of `end` records.
 fn scene(end: i64, catch_up_rate: f64) -> Scene {
     let replicas: [&[u32]; 2] = [&[1, 2, 3], &[2, 3, 1]];
     let mut scene = Scene::new(3, &[("orders", &replicas)]);

@@ -32,7 +32,7 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// Makes a cluster with 3 controllers. Its topics have one partition for each list of replicas, and the first
+    /// Creates a cluster with 3 controllers. Its topics have one partition for each list of replicas, and the first
     /// replica leads.
     pub fn new(brokers: u32, topics: &[(&str, &[&[u32]])]) -> Self {
         let mut image = ClusterImage::default();
@@ -74,7 +74,7 @@ impl Scene {
         Self { report }
     }
 
-    /// Makes a cluster with 3 brokers and the topic `payments`, of which each broker leads 4 partitions.
+    /// Creates a cluster with 3 brokers and the topic `payments`, of which each broker leads 4 partitions.
     pub fn with_payments() -> Self {
         let replicas: [&[u32]; 3] = [&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]];
         Self::new(3, &[("payments", &replicas.repeat(4))])
@@ -101,7 +101,7 @@ impl Scene {
         Arc::make_mut(&mut self.image().events).push_back(Event { at, kind });
     }
 
-    /// Takes a broker out of service, as the controllers do.
+    /// Fences a broker, as the controllers do.
     pub fn fence(&mut self, id: u32, cause: FenceCause, at: TimestampMs) {
         self.report.brokers.remove(&b(id));
         self.add_event(at, EventKind::BrokerFenced { broker: b(id), cause, unheard_ms: None });

@@ -4,7 +4,7 @@ use highwater_types::*;
 
 use super::scene::{Scene, ago, b, name};
 
-/// Makes a cluster in which broker 2 is stopped, and the disk of broker 3 is offline. The topic `logs` is on broker 1
+/// Creates a cluster in which broker 2 is stopped, and the disk of broker 3 is offline. The topic `logs` is on broker 1
 /// only.
 fn scene() -> Scene {
     let mut scene = Scene::new(3, &[("payments", &[&[1, 2, 3], &[2, 1, 3]]), ("logs", &[&[1]])]);

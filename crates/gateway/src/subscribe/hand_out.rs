@@ -17,10 +17,10 @@ use crate::subscribe::SubscribedStream;
 use crate::subscribe::session::PartitionKey;
 
 const POLL_WAIT: Duration = Duration::from_millis(500);
-/// The longest time between two polls of the group while the client grants no credit, takes no answers or has used
+/// The longest time between two polls of the group while the client grants no credit, reads no responses or has used
 /// up its quota.
 const ATTEND_WAIT: Duration = Duration::from_millis(200);
-/// The pause after a failure that does not end the stream. One that comes again at once must not keep a processor
+/// The pause after a failure that does not end the stream. One that comes again at once must not keep a CPU
 /// busy.
 const FAILURE_PAUSE: Duration = Duration::from_millis(1);
 /// The member may take this long to tell its group that it leaves. Without that, the coordinator removes it after the
@@ -57,7 +57,7 @@ async fn poll_until_failure(
         if let Err(error) = check_permissions(stream, consumer) {
             return error;
         }
-        // Set if the client has granted credit, but does not take its answers or has used up its quota.
+        // Set if the client has granted credit, but does not read its responses or has used up its quota.
         let mut is_stuck = false;
         while !is_stuck && stream.lock().can_deliver() {
             let quota_wait = stream.thin_client.quota_wait(QuotaKey::ConsumerByteRate);
@@ -108,8 +108,8 @@ async fn poll_until_failure(
     }
 }
 
-/// Fails if the client has lost a right since it joined, or if its pattern matches a topic that it may see and not read.
-/// This is checked before the records of a poll are sent.
+/// Fails if the client has lost a permission since it joined, or if its pattern matches a topic that it may see and not
+/// read. This is checked before the records of a poll are sent.
 fn check_permissions(stream: &SubscribedStream, consumer: &GroupConsumer) -> Result<(), v1::Error> {
     let topics: BTreeSet<TopicName> = consumer.assignment().into_iter().map(|(topic, _)| topic).collect();
     stream.check_permissions(topics.iter().map(TopicName::as_str))

@@ -65,7 +65,8 @@ impl SubscribedStream {
         self.failure.lock().take()
     }
 
-    /// Sends an answer. A client that takes no answer for `release_wait` holds up its group, so its stream is closed.
+    /// Sends a response. A client that reads no response for `release_wait` holds up its group, so its stream is
+    /// closed.
     async fn send(&self, response: Response) {
         let response = v1::SubscribeResponse { response: Some(response) };
         let sent = timeout(self.release_wait, self.responses.send(response)).await;

@@ -201,7 +201,7 @@ async fn commit_in_order(
             Ok(offsets) => match committer.commit(&offsets).await {
                 Ok(()) => None,
                 Err(error) => {
-                    // An offset that was refused for good is not tried again: the next commit would be refused
+                    // An offset that was rejected for good is not tried again: the next commit would be rejected
                     // because of it.
                     if error.is_retriable() {
                         stream.lock().commit_failed(offsets);

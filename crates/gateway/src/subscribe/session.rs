@@ -60,7 +60,7 @@ impl SubscriberSession {
         self.credit > 0 && self.is_waiting()
     }
 
-    /// Makes a delivery of about `bytes_max` bytes, as far as the credit goes. `None` if there is nothing to send.
+    /// Creates a delivery of about `bytes_max` bytes, as far as the credit goes. `None` if there is nothing to send.
     pub fn deliver(&mut self, bytes_max: usize) -> Option<v1::SubscribeDelivery> {
         let mut records = Vec::new();
         let mut positions: BTreeMap<PartitionKey, Position> = BTreeMap::new();
@@ -170,8 +170,8 @@ impl SubscriberSession {
         (change_id, awaits)
     }
 
-    /// Notes that the client releases the partitions of a revocation. A revocation that is over is no error, because
-    /// it may have ended a moment ago.
+    /// Notes that the client releases the partitions of a revocation. A revocation that is over is not an error,
+    /// because it may have ended a moment ago.
     pub fn release(&mut self, change_id: u64) -> Result<(), v1::Error> {
         if change_id == 0 || change_id > self.last_change {
             return Err(invalid(format!("there was no change {change_id}")));

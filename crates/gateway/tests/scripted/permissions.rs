@@ -52,7 +52,7 @@ impl Authorizer for TestPermissions {
     }
 }
 
-/// Returns the code of a refusal, which every gRPC client must recognise as such.
+/// Returns the code of a rejection, which every gRPC client must recognise as such.
 fn rejection(status: &Status) -> ErrorCode {
     assert_eq!(status.code(), Code::PermissionDenied, "{status:?}");
     error_from_status(status).error_code()
@@ -167,7 +167,7 @@ async fn a_pattern_shows_no_records_of_a_topic_that_the_client_may_not_read() {
         }
     };
     assert_eq!(rejection(&status), ErrorCode::TopicNotAuthorized);
-    // The coordinator is told whose rights limit the pattern.
+    // The coordinator is told whose permissions limit the pattern.
     let principal = test.fake.lock().coordination.groups["g"].heartbeats[0].principal.clone();
     assert_eq!(principal, "User:ANONYMOUS");
 }

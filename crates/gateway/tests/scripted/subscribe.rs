@@ -30,7 +30,7 @@ pub(super) struct TestGateway {
     pub permissions: Arc<TestPermissions>,
     pub quotas: Arc<TestQuotas>,
     port: u16,
-    /// The service itself, to call it without a connection. A connection would buffer answers for a client that does
+    /// The service itself, to call it without a connection. A connection would buffer responses for a client that does
     /// not read them.
     routes: Routes,
     ending: CancellationToken,
@@ -175,7 +175,7 @@ async fn a_member_is_sent_records_as_far_as_its_credit_goes_and_leaves_after_its
     assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), (0..10).collect::<Vec<_>>());
     let all_so_far = v1::SubscribeCommit { commit_id: 5, up_to_delivery: last, ..Default::default() };
     member.ask(Request::Commit(all_so_far)).await;
-    // No record may come before the answer, because the client has no credit left.
+    // No record may come before the response, because the client has no credit left.
     let response = member.next().await.unwrap();
     assert_eq!(response, Response::Commit(v1::SubscribeCommitResult { commit_id: 5, error: None }));
     assert_eq!(test.committed(), BTreeMap::from([(0, 10)]));

@@ -163,7 +163,7 @@ impl Handler for DeleteAcls {
         let mut deleted = deleted.map(Vec::into_iter);
         let mut results = Vec::with_capacity(decoded.len());
         for filter in decoded {
-            // The answer has one list for each valid filter, in their order.
+            // The response has one list for each valid filter, in their order.
             let matching = filter.and_then(|_| match &mut deleted {
                 Ok(lists) => Ok(lists.next().unwrap_or_default()),
                 Err(error) => Err(error.clone()),

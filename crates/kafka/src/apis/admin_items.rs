@@ -15,7 +15,7 @@ use crate::error::{self, Responder};
 /// The largest number of items of one request that are carried out at the same time.
 const CONCURRENT_ITEMS_MAX: usize = 16;
 
-/// Why an item of a request is refused.
+/// Why an item of a request is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ItemError {
     pub error: ResponseError,

@@ -44,7 +44,7 @@ impl Handler for AlterReplicaLogDirs {
 
 async fn move_replica(call: &Call, name: &str, index: i32, path: &str) -> Result<(), ItemError> {
     let (api, caller) = (&call.listener.api, call.caller());
-    // This comes first, so that the answer does not show whether the topic exists.
+    // This comes first, so that the response does not show whether the topic exists.
     call.access().check_cluster(&caller, Operation::Alter)?;
     let me = api.config.settings.id;
     let image = api.link.image();

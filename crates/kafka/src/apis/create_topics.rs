@@ -155,7 +155,7 @@ fn topic_result(created: Result<TopicState, ItemError>, validate_only: bool) -> 
         .with_configs(Some(describe_topic_configs(&overrides).into_iter().map(config).collect()))
 }
 
-/// Removes what only clients with the right DESCRIBE_CONFIGS are told about a new topic (KIP-525).
+/// Removes what only clients with the permission DESCRIBE_CONFIGS are told about a new topic (KIP-525).
 fn without_configs(result: CreatableTopicResult) -> CreatableTopicResult {
     result
         .with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code())

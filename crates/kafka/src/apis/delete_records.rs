@@ -49,7 +49,7 @@ async fn delete(
     name: &TopicName,
     request: &DeleteRecordsPartition,
 ) -> Result<i64, ItemError> {
-    // This comes first, so that the answer does not show whether the topic exists.
+    // This comes first, so that the response does not show whether the topic exists.
     call.access().check_topic(&call.caller(), Operation::Delete, name)?;
     let image = call.listener.api.link.image();
     let topic = image.topic_by_name(name).ok_or_else(|| ItemError::unknown_topic(name))?;

@@ -1,6 +1,6 @@
 //! ElectLeaders: elects the leaders of partitions (KIP-460). A preferred election makes the preferred replica the
 //! leader again. An unclean election is for a partition that no replica can lead without losing records. It elects one
-//! of those in service.
+//! of those on unfenced brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl Handler for ElectLeaders {
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[int8().since(1), array(&[text(), int32s()]), int32()] };
 
     async fn handle(call: &Call, request: ElectLeadersRequest) -> Result<ElectLeadersResponse, CloseConnection> {
-        // The right is checked first, so that the answer does not show which topics exist.
+        // The permission is checked first, so that the response does not show which topics exist.
         if let Err(error) = call.access().check_cluster(&call.caller(), Operation::Alter) {
             return Ok(reject_all(request, &error.into(), call.version));
         }
@@ -95,7 +95,7 @@ impl Handler for ElectLeaders {
     }
 }
 
-/// Returns the response to a request that is refused as a whole.
+/// Returns the response to a request that is rejected as a whole.
 fn reject_all(request: ElectLeadersRequest, error: &ItemError, version: i16) -> ElectLeadersResponse {
     let results = request.topic_partitions.into_iter().flatten().map(|topic| {
         let partitions = topic.partitions.iter().map(|index| partition_result(*index, &Err(error.clone())));

@@ -75,7 +75,7 @@ pub(super) fn node_id(broker: BrokerId) -> kafka_protocol::messages::BrokerId {
 }
 
 /// Returns the broker that is shown to clients as the controller. Clients send administrative requests to it. Every
-/// broker serves these, so this is the present broker if clients can reach it, and otherwise another one.
+/// broker serves these, so this is the current broker if clients can reach it, and otherwise another one.
 pub(super) fn advertised_controller(
     listener: &KafkaListener,
     image: &ClusterImage,

@@ -1,7 +1,7 @@
 //! The APIs of the Kafka protocol, and the table of those that are served.
 //!
-//! To add an API, write a type that implements [`Handler`], in a file of its own, and add a row to [`APIS`].
-//! ApiVersions answers from this table, so it lists exactly the APIs and versions that work.
+//! To add an API, write a type that implements [`Handler`], in a file of its own, and add a row to [`APIS`]. The
+//! response to ApiVersions comes from this table, so it lists exactly the APIs and versions that work.
 
 mod acls;
 mod admin_items;
@@ -225,7 +225,7 @@ impl Call {
 
     /// Charges the client for the time for which this broker has worked on the request. Returns how long it has to wait.
     pub(crate) fn charge_time(&self, spent: Duration) -> Duration {
-        // A client that has not logged in yet is no user, and has no quota.
+        // A client that has not authenticated yet is not a user, and has no quota.
         let client = self.client.login.principal().and_then(|_| self.metered_client());
         client.map_or(Duration::ZERO, |client| client.charge_time(spent, self.now()))
     }
@@ -292,7 +292,7 @@ pub(crate) enum CloseConnection {
     LoginEnded { api: ApiKey },
     #[error("a request waited for the quota {0} for too long, or while others waited for its memory")]
     QuotaExceeded(highwater_security::QuotaKey),
-    /// Records of a producer with `acks=0` were refused. It reads no response, so closing the connection is the only
+    /// Records of a producer with `acks=0` were rejected. It reads no response, so closing the connection is the only
     /// signal.
     #[error("records that were sent with acks=0 were rejected: {0}")]
     Rejected(String),

@@ -3,7 +3,7 @@
 //!
 //! 1. A consumer has read the records up to offset 19 in epoch 3, and would continue at offset 20.
 //! 2. An unclean election makes a replica the leader that has only the records up to offset 16. Its epoch is 4.
-//! 3. The consumer asks for the end of epoch 3. The new leader answers 17.
+//! 3. The consumer asks for the end of epoch 3. The new leader responds with 17.
 //! 4. So the records 17 to 19 that the consumer has read do not exist any more. It continues at offset 17, or reports
 //!    the truncation to its application.
 

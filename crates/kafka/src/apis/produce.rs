@@ -1,5 +1,5 @@
-//! Produce requests. They are appended in the order in which they arrive, and answered in the same order. A request
-//! begins while earlier ones still wait for their acknowledgement.
+//! Produce requests. They are appended in the order in which they arrive, and get their responses in the same order. A
+//! request begins while earlier ones still wait for their acknowledgement.
 //!
 //! The bytes of open requests are limited for each connection, and for the whole broker.
 
@@ -56,7 +56,7 @@ const OVERHEAD_BYTES: usize = 512;
 enum PartitionOutcome {
     /// From the broker. The number is the partition's index among the results.
     FromBroker(usize),
-    /// The partition was refused before the broker was asked.
+    /// The partition was rejected before the broker was asked.
     Rejected(Rejection),
 }
 
@@ -69,7 +69,7 @@ struct RequestedTopic {
     partitions: Vec<(i32, PartitionOutcome)>,
 }
 
-/// What is kept of a request until it is answered.
+/// What is kept of a request until it gets a response.
 struct PendingRequest {
     call: Call,
     acks: Acks,
@@ -93,12 +93,12 @@ impl Pipeline {
         self.open.is_empty()
     }
 
-    /// Returns the bytes of the requests that were not answered yet.
+    /// Returns the bytes of the requests that had no response yet.
     pub(crate) fn bytes(&self) -> usize {
         self.open.bytes()
     }
 
-    /// Begins a request: appends its records to the log. When this returns, they were appended or refused.
+    /// Begins a request: appends its records to the log. When this returns, they were appended or rejected.
     pub(crate) async fn begin_request(&mut self, mut call: Call, body: Bytes) -> Result<(), CloseConnection> {
         let body_bytes = body.len();
         let bytes = body_bytes + OVERHEAD_BYTES;
@@ -154,7 +154,7 @@ impl Pipeline {
         self.open.wait_for_response().await;
     }
 
-    /// Returns the response to the oldest request, once it is answered. Returns `Some(None)` if the client wants no
+    /// Returns the response to the oldest request, once it gets a response. Returns `Some(None)` if the client wants no
     /// response.
     pub(crate) fn next_response(&mut self) -> Result<Option<Option<ResponseBytes>>, CloseConnection> {
         let Some(responded) = self.open.remove_first_if_completed() else { return Ok(None) };
@@ -170,7 +170,7 @@ fn charge_bytes(call: &Call, bytes: usize) -> Duration {
     client.map_or(Duration::ZERO, |client| client.charge(QuotaKey::ProducerByteRate, bytes, call.now()))
 }
 
-/// Counts a refusal for a missing right, and converts it.
+/// Counts a denial for a missing permission, and converts it.
 fn not_authorized(call: &Call, error: RequestError) -> Rejection {
     call.listener.api.metrics.rejected(Measured::Produce, error.code);
     (error::from_code(Responder::Leader, error.code), Some(error.message))
@@ -189,8 +189,8 @@ fn find_topic(call: &Call, image: &ClusterImage, topic: &TopicProduceData) -> Re
     found.map(|topic| topic.id).ok_or((topics::unknown_topic(by_id), None))
 }
 
-/// Separates the records, which go to the broker, from what is kept until the answer. With `reject_all`, no records go
-/// to the broker.
+/// Separates the records, which go to the broker, from what is kept until the response. With `reject_all`, no records
+/// go to the broker.
 fn separate_records(
     call: &Call,
     topic_data: Vec<TopicProduceData>,
@@ -202,7 +202,8 @@ fn separate_records(
     let mut for_broker = Vec::new();
     let mut requested = Vec::with_capacity(topic_data.len());
     for mut topic in topic_data {
-        // Copies the name. Otherwise it would keep the memory of the whole request, with all records, until the answer.
+        // Copies the name. Otherwise it would keep the memory of the whole request, with all records, until the
+        // response.
         topic.name = StrBytes::from_string(topic.name.to_string()).into();
         let id = reject_all.clone().map_or_else(|| find_topic(call, &image, &topic), Err);
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
@@ -232,7 +233,7 @@ fn separate_records(
 
 impl PendingRequest {
     /// Returns the response, or `None` if the client wants none. Fails if records that were sent with `acks=0` were
-    /// refused: only the end of the connection can tell the client.
+    /// rejected: only the end of the connection can tell the client.
     fn encode_response(
         self,
         results: Vec<(TopicPartition, ProduceResult)>,
@@ -310,7 +311,7 @@ fn encode(
     }
 }
 
-/// Returns the invalid records of a refused batch (KIP-467). The client then reports these records, and does not send
+/// Returns the invalid records of a rejected batch (KIP-467). The client then reports these records, and does not send
 /// the batch again. Clients send one batch for each partition, so only the first batch matters.
 fn record_errors(error: &PartitionError) -> Vec<BatchIndexAndErrorMessage> {
     let PartitionError::Batch(BatchError::Rejected { at: 0, records }) = error else { return Vec::new() };

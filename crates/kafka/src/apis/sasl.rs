@@ -1,4 +1,4 @@
-//! SaslHandshake and SaslAuthenticate: the client chooses how to log in, and logs in.
+//! SaslHandshake and SaslAuthenticate: the client chooses how to authenticate, and authenticates.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -50,7 +50,7 @@ impl Handler for SaslAuthenticate {
         let response = call.client.login.advance(&call.listener.api.authentication, &request.auth_bytes).await;
         Ok(match response {
             Ok(message) => {
-                // 0 stands for a login without an end. Version 0 does not have this field.
+                // 0 stands for a session without an end. Version 0 does not have this field.
                 let left_ms = call.client.login.time_left().map_or(0, |left| left.as_millis().max(1));
                 SaslAuthenticateResponse::default()
                     .with_auth_bytes(message.into())

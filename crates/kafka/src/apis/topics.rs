@@ -47,7 +47,7 @@ pub(crate) fn partition(topic: TopicId, index: i32) -> Result<TopicPartition, Re
     Ok(TopicPartition::new(topic, PartitionId::new(index)))
 }
 
-/// Returns the protocol's error for a request that a partition has refused.
+/// Returns the protocol's error for a request that a partition has rejected.
 ///
 /// The topics of a request are looked up in `newest`, the newest metadata. The broker's partitions apply that metadata
 /// a little later. So a partition that is new in `newest` may still be unknown here. The client then gets
@@ -63,7 +63,7 @@ pub(crate) fn partition_error(newest: &ClusterImage, error: &PartitionError, by_
     }
 }
 
-/// The present leader of a partition and its address, for a client that asked another broker (KIP-951).
+/// The current leader of a partition and its address, for a client that asked another broker (KIP-951).
 pub(crate) struct LeaderHint {
     pub leader: BrokerId,
     pub leader_epoch: LeaderEpoch,

@@ -1,4 +1,4 @@
-//! DescribeUserScramCredentials and AlterUserScramCredentials: the users that log in with a password (KIP-554).
+//! DescribeUserScramCredentials and AlterUserScramCredentials: the users that authenticate with a password (KIP-554).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! A network between the processes of a local cluster that can be impaired.
 //!
 //! Each node is reached through a proxy of its own. The proxy finds out which process is at the other end of a
-//! connection, and forwards the bytes of each direction as the present [`Impairment`]s allow.
+//! connection, and forwards the bytes of each direction as the current [`Impairment`]s allow.
 //!
 //! This is how it compares with a real network:
 //! - A cut direction carries no bytes, and does not pass on the end of a connection either. The sender's buffers fill

@@ -103,7 +103,7 @@ impl DiskUse {
         self.brokers.get(&broker).is_none_or(|broker| !broker.is_too_full && (broker.total == 0 || fits(broker)))
     }
 
-    /// Returns whether the broker refuses writes, because a disk is full.
+    /// Returns whether the broker rejects writes, because a disk is full.
     pub(super) fn rejects_writes(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_some_and(|broker| broker.rejects_writes)
     }

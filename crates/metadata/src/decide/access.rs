@@ -30,7 +30,7 @@ pub(super) fn create_acls(image: &ClusterImage, acls: &[Acl]) -> Result<Decision
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// Deletes the ACLs that match any of the filters. Answers which ones each filter matched.
+/// Deletes the ACLs that match any of the filters. Returns which ones each filter matched.
 pub(super) fn delete_acls(
     image: &ClusterImage,
     filters: &[AclFilter],

@@ -90,7 +90,7 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
     };
     let storage_is_new = registration.cluster_id.is_none();
     // The marker of a clean shutdown counts only if it is from the last run. Later runs may have ended uncleanly. Runs
-    // that were never in service do not matter.
+    // in which the broker was never unfenced do not matter.
     let closed_in = registration.previous_broker_epoch;
     let was_clean = !storage_is_new
         && registration.clean_shutdown
@@ -131,8 +131,8 @@ fn holds_lock_of(known: &BrokerState, registration: &Registration) -> bool {
     known.data_dir_lock.is_some() && known.data_dir_lock == registration.data_dir_lock
 }
 
-/// Takes a broker out of service. A broker that was about to shut down, and then closed its connection, has stopped in
-/// good order.
+/// Fences a broker. A broker that was about to shut down, and then closed its connection, has shut down
+/// cleanly.
 pub(super) fn fence_broker(
     image: &ClusterImage,
     broker: BrokerId,
@@ -202,7 +202,7 @@ pub(super) fn alter_move_throttles(image: &ClusterImage, changes: &[ThrottleChan
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// Removes a broker from the cluster. It has to be out of service, and its replicas have to be moved away before. The
+/// Removes a broker from the cluster. It has to be fenced, and its replicas have to be moved away before. The
 /// image remembers the removal ([`ClusterImage::removed_brokers`]).
 pub(super) fn unregister_broker(image: &ClusterImage, broker: BrokerId) -> Result<Decision, CommandError> {
     let known = image.broker(broker).ok_or(CommandError::UnknownBroker { broker })?;

@@ -1,7 +1,7 @@
 //! Replaces leaders that are cut off from their followers, although the controller reaches all of them.
 //!
 //! Such a leader keeps its session with the controller, so it is not fenced. But no follower can fetch from it, and
-//! `acks=all` writes are refused for as long as the cut lasts. Kafka leaves it at that. Here followers report the
+//! `acks=all` writes are rejected for as long as the cut lasts. Kafka leaves it at that. Here followers report the
 //! leaders that they can't fetch from, and the controller elects a replica that the others reach.
 //!
 //! **Example** with `min.insync.replicas` 2: broker 1 leads, and brokers 2 and 3 report that they can't reach it.
@@ -72,7 +72,7 @@ fn find_leader_beyond_cut(
     if side_of(leader) >= min_insync {
         return None;
     }
-    // The present leader does not count for the other side: the cut may go both ways, so it may not be able to follow
+    // The current leader does not count for the other side: the cut may go both ways, so it may not be able to follow
     // there.
     let beyond = |b: &BrokerId| !reaches(*b, leader);
     let side_beyond = |to: BrokerId| copies.iter().filter(|from| **from != leader && reaches(**from, to)).count();

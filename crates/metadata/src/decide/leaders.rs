@@ -101,8 +101,8 @@ fn elect_preferred_leader(image: &ClusterImage, old: &PartitionState) -> (Electi
     (ElectionOutcome::Elected, election::with_new_partition_epoch(old, next))
 }
 
-/// Returns whether replicas are being moved, nobody leads, and a replica with every committed record is only out of
-/// service. It leads again once its broker is back.
+/// Returns whether replicas are being moved, nobody leads, and a replica with every committed record is only on a
+/// fenced broker. It leads again once its broker is back.
 ///
 /// **Example**: a partition moves from broker 1 to broker 2, which has copied a tenth of the log. Broker 1 restarts,
 /// and an operator asks for unclean elections in the whole cluster. Broker 2 would win, and nine tenths would be lost.

@@ -115,7 +115,7 @@ pub fn decide(
     decide_with(image, inputs, &command.clone().into(), seed)
 }
 
-/// Decides a command on the present image.
+/// Decides a command on the current image.
 ///
 /// The same arguments always give the same decision. The records fit only the image that they were decided on. `seed`
 /// is used for topic ids, and to place replicas where brokers are equal.
@@ -256,7 +256,7 @@ fn create_cluster(image: &ClusterImage, asked: Option<&str>, seed: u64) -> Resul
     Ok(Decision::new(records, created(cluster_id)))
 }
 
-/// Returns the broker if `broker_epoch` is its present epoch. Requests from an earlier run of the broker are refused
+/// Returns the broker if `broker_epoch` is its current epoch. Requests from an earlier run of the broker are rejected
 /// (T8).
 fn check_broker_epoch(
     image: &ClusterImage,
@@ -270,7 +270,7 @@ fn check_broker_epoch(
     Ok(state)
 }
 
-/// The brokers as they will be once the present decision is replayed.
+/// The brokers as they will be once the current decision is replayed.
 struct Brokers<'a> {
     image: &'a ClusterImage,
     changed: Option<&'a BrokerState>,

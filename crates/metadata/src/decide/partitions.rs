@@ -14,10 +14,10 @@ use crate::partition_state::{PartitionState, ReplicaLogEnd};
 use crate::record::Record;
 use crate::replica_condition::{LogPresence, LostStorage, ReplicaReport};
 
-/// Decides the ISR proposals of a leader. Each is accepted or refused by itself.
+/// Decides the ISR proposals of a leader. Each is accepted or rejected by itself.
 ///
-/// An accepted proposal can move the leadership at once: if the leader is shutting down or its data is damaged, and
-/// another replica can lead now. Then the answer is that the leader epoch is fenced.
+/// An accepted proposal can move the leadership at once: if the leader is shutting down or its data is corrupt, and
+/// another replica can lead now. Then the response is that the leader epoch is fenced.
 pub(super) fn alter_partitions(
     image: &ClusterImage,
     broker: BrokerId,
@@ -53,7 +53,7 @@ pub(super) fn alter_partitions(
 
 /// Decides one ISR proposal. Returns the partition's state after it, and whether that has changed. The order of the
 /// checks matters: any error after the comparison of the epochs tells the leader that its view of the partition is the
-/// present one (T13).
+/// current one (T13).
 fn decide_proposal(
     image: &ClusterImage,
     broker: BrokerId,
@@ -110,7 +110,7 @@ fn decide_proposal(
     Ok(settled.map_or_else(|| (old.clone(), false), |state| (state, true)))
 }
 
-/// Checks that a member of a proposed ISR is in service (T10, KIP-841), and still runs in the broker epoch in which it
+/// Checks that a member of a proposed ISR is unfenced (T10, KIP-841), and still runs in the broker epoch in which it
 /// was seen to be in sync (T8, KIP-903).
 fn check_isr_member(
     image: &ClusterImage,
@@ -177,7 +177,7 @@ pub(super) fn report_log_ends(
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// Takes a broker's report of copies that are damaged, lost, back or in doubt, and elects other leaders where that is
+/// Takes a broker's report of copies that are corrupt, lost, back or in doubt, and elects other leaders where that is
 /// necessary.
 pub(super) fn report_replicas(
     image: &ClusterImage,
@@ -194,7 +194,7 @@ pub(super) fn report_replicas(
         let report = reports.get(&partition).copied().unwrap_or_default();
         let known = next.condition(broker);
         // A broker finds lost copies when it starts, and is unfenced only after this report. If it repeats the report
-        // later, the copy may have been fetched anew, and be in sync by now.
+        // later, the copy may have been fetched again, and be in sync by now.
         let is_lost = report.presence.is_lost() && state.fenced;
         let may_return = report.presence == LogPresence::Missing;
         // A broker repeats a report until it sees its effect in the metadata. The repetition must not change anything.

@@ -29,7 +29,7 @@ use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::record::Record;
 
-/// Begins, replaces or cancels the moves of several partitions. Each is accepted or refused by itself.
+/// Begins, replaces or cancels the moves of several partitions. Each is accepted or rejected by itself.
 pub(super) fn reassign_partitions(
     image: &ClusterImage,
     partitions: &[(TopicPartition, Option<Vec<BrokerId>>)],
@@ -95,7 +95,7 @@ fn find_partition(
     Ok((topic, state.ok_or(CommandError::UnknownPartition { partition, partitions })?))
 }
 
-/// Checks the replicas that a partition should have. Returns why they are refused. Brokers that are down are allowed:
+/// Checks the replicas that a partition should have. Returns why they are rejected. Brokers that are down are allowed:
 /// the move waits for them.
 fn check_target(
     image: &ClusterImage,
@@ -178,7 +178,7 @@ fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], r
 ///
 /// Example: a partition with `min.insync.replicas` 2 moves from brokers 1 and 2 to 3 and 4. The ISR is 1 and 3, because
 /// broker 2 is down. The last committed records are on brokers 1 and 3 only. After a cancel, broker 1 would be alone
-/// with them. So the cancel is refused until broker 2 is back.
+/// with them. So the cancel is rejected until broker 2 is back.
 fn cancel_move(image: &ClusterImage, topic: &TopicState, old: &PartitionState) -> Result<PartitionState, String> {
     let original = old.original_replicas();
     let stays_in_sync =

@@ -52,7 +52,7 @@ pub(super) struct NewRestores {
 /// Returns the restores that this registration proves, and no earlier one has.
 ///
 /// **Example** of a copy that is restored twice. After the first restore numbers were skipped once, and given out from
-/// there on. The copy knows nothing of that. But the data dirs of a broker that was in service between the two remember
+/// there on. The copy knows nothing of that. But the data dirs of a broker that was unfenced between the two remember
 /// one restore. So this is the second, and the numbers are skipped twice.
 pub(super) fn find_new_restores(
     image: &ClusterImage,

@@ -60,7 +60,7 @@ impl ConfigChanges<'_> {
         self.set.keys().chain(self.unset).chain(lists).all(|key| topic_config_is_noted(key))
     }
 
-    /// Applies the changes to the present overrides.
+    /// Applies the changes to the current overrides.
     fn apply(&self, configs: &mut BTreeMap<String, String>) -> Result<(), CommandError> {
         check_configs(self.set)?;
         for key in self.unset {
@@ -203,7 +203,7 @@ fn apply_configs_to_partitions(
         let settled = brokers.decide_leadership(old, next, &old.isr, &CopyChanges::NONE, &after);
         let state = settled.or_else(|| {
             // The leader has yet to learn the new minimum, and may advance the high watermark by the old one until
-            // then. A new partition epoch makes the controller refuse its ISR proposals for so long (T16).
+            // then. A new partition epoch makes the controller reject its ISR proposals for so long (T16).
             min_insync_changes.then(|| PartitionState { partition_epoch: old.partition_epoch.next(), ..old.clone() })
         });
         if let Some(state) = state {
@@ -250,7 +250,7 @@ fn plan_new_partitions(
     Ok(placed.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect())
 }
 
-/// Refuses a change of an internal topic. Without `__consumer_offsets` and `__transaction_state`, all groups would lose
+/// Rejects a change of an internal topic. Without `__consumer_offsets` and `__transaction_state`, all groups would lose
 /// their committed offsets, and open transactions would never end.
 fn check_not_internal(name: &str) -> Result<(), CommandError> {
     if is_internal_topic(name) { Err(CommandError::InternalTopic { name: name.to_owned() }) } else { Ok(()) }
@@ -260,7 +260,7 @@ fn find_topic<'a>(image: &'a ClusterImage, name: &str) -> Result<&'a TopicState,
     image.topic_by_name(name).map(AsRef::as_ref).ok_or_else(|| CommandError::UnknownTopic { name: name.to_owned() })
 }
 
-/// Makes a topic id that was never used before. Its low half is different for each metadata version, and the version
+/// Creates a topic id that was never used before. Its low half is different for each metadata version, and the version
 /// only grows (T21).
 fn new_topic_id(image: &ClusterImage, name: &TopicName, seed: u64) -> TopicId {
     if mutation::is_on(Mutation::IdFromName) {
@@ -271,15 +271,15 @@ fn new_topic_id(image: &ClusterImage, name: &TopicName, seed: u64) -> TopicId {
     TopicId::from_u128(u128::from(high) << 64 | u128::from(mix(version)))
 }
 
-/// Makes a new partition. All its replicas in service are in sync, because its log is empty. A broker that is drained
-/// or has a full disk leads it only if there is no other.
+/// Creates a new partition. All its replicas on unfenced brokers are in sync, because its log is empty. A broker that
+/// is drained or has a full disk leads it only if there is no other.
 fn new_partition(image: &ClusterImage, disks: &ClusterDisks, replicas: Vec<BrokerId>) -> PartitionState {
     let isr: Vec<BrokerId> = replicas.iter().copied().filter(|b| image.is_active(*b)).collect();
     let leader = isr.iter().copied().min_by_key(|b| (disks.reject_writes(*b), !image.takes_load(*b)));
     PartitionState { leader, ..PartitionState::new(replicas, isr) }
 }
 
-/// Returns the brokers with their load. Drained ones count as out of service, unless there are no others. `topic` is the
+/// Returns the brokers with their load. Drained ones count as unavailable, unless there are no others. `topic` is the
 /// topic that gets more partitions, if it exists already.
 fn placement_brokers(image: &ClusterImage, disks: &ClusterDisks, topic: Option<&TopicState>) -> Vec<PlacementBroker> {
     let mut brokers: BTreeMap<BrokerId, PlacementBroker> = BTreeMap::new();
@@ -312,7 +312,7 @@ fn placement_brokers(image: &ClusterImage, disks: &ClusterDisks, topic: Option<&
     brokers.into_values().collect()
 }
 
-/// Refuses new partitions if a broker has no file descriptors left for their logs (T56).
+/// Rejects new partitions if a broker has no file descriptors left for their logs (T56).
 fn check_file_descriptors(image: &ClusterImage, added: &[Vec<BrokerId>]) -> Result<(), CommandError> {
     for broker in image.brokers.values() {
         let Some(room) = broker.partitions_max else { continue };
@@ -332,7 +332,7 @@ fn check_file_descriptors(image: &ClusterImage, added: &[Vec<BrokerId>]) -> Resu
     Ok(())
 }
 
-/// Refuses `records` if they add partitions, and the cluster would then have more than `max`. Each node keeps the state
+/// Rejects `records` if they add partitions, and the cluster would then have more than `max`. Each node keeps the state
 /// of all partitions in memory. Internal topics do not count, so that groups and transactions work in a full cluster.
 pub(super) fn check_cluster_partitions(image: &ClusterImage, records: &[Record], max: u32) -> Result<(), CommandError> {
     let count = |topic: &TopicState| if is_internal_topic(topic.name.as_str()) { 0 } else { topic.partitions.len() };

@@ -80,7 +80,7 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
     Some(Event { at, kind })
 }
 
-/// Returns the time for which a broker was out of service. It is in service again at `now`. `None`: the broker is new,
+/// Returns the time for which a broker was fenced. It is unfenced again at `now`. `None`: the broker is new,
 /// or the time is not known.
 fn find_away_ms(image: &ClusterImage, old: &BrokerState, now: TimestampMs) -> Option<u64> {
     if old.served_epoch == BrokerEpoch::NONE {

@@ -1,7 +1,7 @@
 //! Keeps the newest events of an image.
 //!
 //! Partitions that change for the same reason at the same time are one event. **Example**: broker 2 dies, and brokers 1
-//! and 3 take over its 10,000 partitions. That gives four events: broker 2 is out of service, broker 1 leads 5,000
+//! and 3 take over its 10,000 partitions. That gives four events: broker 2 is fenced, broker 1 leads 5,000
 //! partitions instead of it, broker 3 leads 5,000, and broker 2 has left the ISR of 10,000.
 //!
 //! Some changes come a few partitions at a time, although they have one reason ([`EventKind::is_gradual`]). Those of

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 
 use crate::cluster::{Cluster, b, ids};
 
-/// Makes a cluster whose broker `i + 1` is in the rack `racks[i]`. Each item of `topics` has the partitions and the
+/// Creates a cluster whose broker `i + 1` is in the rack `racks[i]`. Each item of `topics` has the partitions and the
 /// replicas of a topic, which the controller places on the first `placed_on` brokers.
 fn cluster(racks: &[Option<u8>], placed_on: u32, topics: &[(u32, u32)]) -> Cluster {
     let mut cluster = Cluster::new(placed_on);
@@ -46,7 +46,7 @@ fn unknown() -> ClusterDisks {
     ClusterDisks::default()
 }
 
-/// Makes the report of a broker with one disk.
+/// Creates the report of a broker with one disk.
 fn disk(total_bytes: u64, free_bytes: u64) -> BrokerDisks {
     BrokerDisks { data_dirs: vec![DataDirSpace { total_bytes, free_bytes, is_full: false }], ..BrokerDisks::default() }
 }
@@ -196,8 +196,8 @@ fn a_difference_of_a_tenth_is_not_worth_a_move() {
     assert_eq!(next_moves(&mut balancer, &cluster.image, &disks, later).len(), 1);
 }
 
-/// Makes a topic with 12 partitions on `brokers` brokers. Partition 0 has its replicas on brokers 1, 2, ...; partition 1
-/// on 2, 3, ...; and so on.
+/// Creates a topic with 12 partitions on `brokers` brokers. Partition 0 has its replicas on brokers 1, 2, ...;
+/// partition 1 on 2, 3, ...; and so on.
 fn round_robin(brokers: u32, replicas: u32) -> Cluster {
     let mut cluster = Cluster::new(brokers);
     let of_partition = |n: u32| (0..replicas).map(|i| b((n + i) % brokers + 1)).collect();

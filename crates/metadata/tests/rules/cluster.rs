@@ -37,7 +37,7 @@ pub fn strings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 impl Cluster {
-    /// Makes a cluster with `brokers` brokers that are registered and unfenced. Their ids start at 1.
+    /// Creates a cluster with `brokers` brokers that are registered and unfenced. Their ids start at 1.
     pub fn new(brokers: u32) -> Self {
         let mut cluster = Self {
             image: ClusterImage::default(),
@@ -56,7 +56,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes a cluster with a topic "t". Its only partition has replicas on all brokers, and broker 1 leads.
+    /// Creates a cluster with a topic "t". Its only partition has replicas on all brokers, and broker 1 leads.
     pub fn with_topic(brokers: u32, configs: &[(&str, &str)]) -> Self {
         let mut cluster = Self::new(brokers);
         cluster.create("t", vec![(1..=brokers).map(b).collect()], configs).unwrap();
@@ -268,7 +268,7 @@ impl Cluster {
         self.unfence(id);
     }
 
-    /// Starts a broker after an unclean stop. Recovery had to cut its log where synced records may have been.
+    /// Starts a broker after an unclean stop. Recovery had to truncate its log where synced records may have been.
     pub fn restart_in_doubt(&mut self, id: u32) {
         self.register(id, None, true).unwrap();
         self.report_copy(id, false, false, true);

@@ -33,7 +33,7 @@ fn a_full_cluster_rejects_new_partitions_except_those_of_internal_topics() {
     cluster.place(GROUPS_TOPIC, 16, 2).unwrap();
     cluster.alter(&[], 3).unwrap();
 
-    // A lower bound leaves the present topics as they are.
+    // A lower limit leaves the current topics as they are.
     cluster.partitions_max = 5;
     cluster.alter(&[("retention.ms", "5")], 0).unwrap();
     cluster.run(&AdminCommand::DeleteTopic { name: "other".to_owned() }).unwrap();

@@ -1,4 +1,4 @@
-//! Replicas in doubt: recovery had to cut their log where synced records may have been (T43).
+//! Replicas in doubt: recovery had to truncate their log where synced records may have been (T43).
 
 use crate::cluster::{Cluster, b, ids, replicas_with};
 use highwater_metadata::{AdminCommand, Election};
@@ -193,7 +193,7 @@ fn an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
         let configs = [("min.insync.replicas", "1"), ("unclean.leader.election", policy)];
         let mut cluster = Cluster::with_topic(3, &configs);
         cluster.set_isr(&[1]);
-        // All replicas are damaged. Broker 1, the only one with every record, does not come back.
+        // All replicas are corrupt. Broker 1, the only one with every record, does not come back.
         cluster.report_copy(1, true, false, false);
         cluster.report_unopened(2);
         cluster.report_copy(3, true, false, false);

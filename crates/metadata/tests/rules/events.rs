@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use crate::cluster::{Cluster, b, ids};
 use crate::invariants::{command, step};
 
-/// Makes a change at this second, and returns the events that it adds.
+/// Creates a change at this second, and returns the events that it adds.
 fn events_at(cluster: &mut Cluster, second: i64, change: impl FnOnce(&mut Cluster)) -> Vec<EventKind> {
     let now = TimestampMs::new(second * 1000);
     cluster.now = Some(now);

@@ -19,7 +19,7 @@ fn advance_to(image: &mut ClusterImage, version: u64) {
     }
 }
 
-/// Makes an image at `version`. Term A begins after version 0, and term B after version 100.
+/// Creates an image at `version`. Term A begins after version 0, and term B after version 100.
 fn two_terms(version: u64) -> ClusterImage {
     let mut image = ClusterImage::default();
     begin_term(&mut image, 0xa);

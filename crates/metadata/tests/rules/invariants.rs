@@ -474,7 +474,7 @@ proptest! {
             let differing = Changes::between(&before, &image);
             prop_assert!(differing.topics.is_subset(&changes.topics) && differing.brokers.is_subset(&changes.brokers));
             // Deciding the same command again changes nothing, if the command describes a state. (Doubt is an
-            // exception: it counts only for members of the ELR, and a damaged replica may have got there by the first
+            // exception: it counts only for members of the ELR, and a corrupt replica may have got there by the first
             // command.)
             let doubts = matches!(&asked, Node(NodeCommand::ReportReplicas { replicas, .. })
                 if replicas.iter().any(|(_, report)| report.doubtful));

@@ -38,14 +38,14 @@ fn send_reassignment(
     }
 }
 
-/// Makes a cluster with a topic "t", whose only partition has these replicas. `min.insync.replicas` is 2.
+/// Creates a cluster with a topic "t", whose only partition has these replicas. `min.insync.replicas` is 2.
 fn cluster(brokers: u32, replicas: &[u32]) -> Cluster {
     let mut cluster = Cluster::new(brokers);
     cluster.create("t", vec![ids(replicas)], &[]).unwrap();
     cluster
 }
 
-/// Has the leader propose an ISR that ends its term, because a move ends with it.
+/// Lets the leader propose an ISR that completes a move, and thereby ends the leader's epoch.
 fn end_move_with(cluster: &mut Cluster, isr: &[u32]) {
     let proposal = cluster.proposal(isr);
     assert_eq!(cluster.propose(proposal).unwrap_err().code(), ErrorCode::FencedLeaderEpoch);
@@ -338,7 +338,7 @@ pub fn a_replica_that_comes_back_is_a_newcomer_until_it_is_in_sync() {
     );
 }
 
-/// With two replicas and `min.insync.replicas` 2, a partition that has one in sync would refuse all writes.
+/// With two replicas and `min.insync.replicas` 2, a partition that has one in sync would reject all writes.
 #[test]
 fn a_partition_with_one_replica_works_as_before_while_it_moves() {
     let mut cluster = cluster(2, &[1]);
@@ -394,7 +394,7 @@ fn replicas_that_make_no_sense_are_rejected() {
     assert_eq!(rejected.code(), ErrorCode::InvalidReplicaAssignment);
     assert!(!cluster.partition().is_moving());
     reassign_with(&mut cluster, Some(&[3, 1]), false).unwrap();
-    // The number of replicas to come counts, and not that of the move.
+    // The replication factor is the number of target replicas, not the number of replicas during the move.
     reassign_with(&mut cluster, Some(&[3, 2]), false).unwrap();
     assert_eq!(cluster.image.topic_by_name("t").unwrap().replication_factor(), 2);
 }

@@ -31,7 +31,7 @@ impl ClusterWithDataDirs {
         self.show_metadata();
     }
 
-    /// Shows the present version of the metadata to every broker in service.
+    /// Shows the current version of the metadata to every unfenced broker.
     pub fn show_metadata(&mut self) {
         let image = &self.cluster.image;
         let active = image.brokers.values().filter(|broker| broker.is_active());
@@ -362,7 +362,7 @@ impl ClusterWithLogs {
         }
     }
 
-    /// Every broker in service reports where its log ends, if an election waits for it.
+    /// Every unfenced broker reports where its log ends, if an election waits for it.
     fn report_ends(&mut self) {
         for (id, (epoch, end)) in self.logs.clone() {
             if self.test.cluster.image.awaits_log_end(self.test.cluster.topic_partition(), b(id)) {

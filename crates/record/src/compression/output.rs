@@ -13,7 +13,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Makes an empty buffer that reuses the memory of `bytes`.
+    /// Creates an empty buffer that reuses the memory of `bytes`.
     pub fn reusing(bytes: Vec<u8>) -> Self {
         Self { bytes, filled: 0 }
     }

@@ -27,7 +27,7 @@ pub fn compress(level: Option<i32>, input: &[u8], out: &mut Vec<u8>) -> io::Resu
 }
 
 pub fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), DecompressError> {
-    // The size that the frames state. The codec refuses a frame that yields more. As a frame can state any
+    // The size that the frames state. The codec rejects a frame that yields more. As a frame can state any
     // size, the memory reserved below is also limited to what its blocks can yield.
     let bound = Decompressor::upper_bound(input)
         .ok_or_else(|| DecompressError::corrupt("the input is not a sequence of complete frames"))?;

@@ -2,9 +2,9 @@
 //!
 //! A request that waits for its acknowledgement has no task and no timer of its own. Each of its partitions holds an
 //! [`AckWaiter`] in a queue, and completes it when the high watermark (or the leader's disk) has reached the records.
-//! The last partition to complete sends the answer.
+//! The last partition to complete sends the response.
 //!
-//! **Invariant**: a request is answered exactly once, and has one result for each partition.
+//! **Invariant**: a request gets exactly one response, and has one result for each partition.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use super::PartitionError;
 use crate::traces::{PartitionTimes, ProduceTrace};
 
-/// The condition under which a produce request is answered.
+/// The condition under which a produce request gets a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acks {
-    /// The leader has appended the records, or refused them. Nothing is known about disks and followers.
+    /// The leader has appended the records, or rejected them. Nothing is known about disks and followers.
     None,
     /// The leader has stored the records as the topic's durability asks for.
     Leader,
@@ -42,7 +42,7 @@ pub struct Produced {
 
 pub type ProduceResult = Result<Produced, PartitionError>;
 
-/// The answer to a produce request.
+/// The response to a produce request.
 #[derive(Debug)]
 pub struct ProduceReply {
     /// The token of the request.
@@ -64,15 +64,15 @@ pub struct PendingProduce {
 struct PendingResults {
     /// `None`: the partition has no result yet.
     results: Vec<(TopicPartition, Option<ProduceResult>)>,
-    /// The number of partitions without a result. 0: the request is answered.
+    /// The number of partitions without a result. 0: the response has been sent.
     missing: usize,
-    /// The request's share of the broker's produce budget, which it holds until it is answered.
+    /// The request's share of the broker's produce budget, which it holds until it gets a response.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl PendingProduce {
-    /// Makes a request for `partitions`, whose answer goes to `responses`. A request without partitions is answered at
-    /// once.
+    /// Creates a request for `partitions`, whose response goes to `responses`. A request without partitions gets its
+    /// response at once.
     pub fn new(
         token: u64,
         partitions: impl Iterator<Item = TopicPartition>,
@@ -118,7 +118,7 @@ impl PendingProduce {
         self.state.lock()
     }
 
-    /// Takes the result of the partition with index `slot`. Ignores a result that arrives after the answer.
+    /// Takes the result of the partition with index `slot`. Ignores a result that arrives after the response.
     pub fn complete(&self, slot: u32, result: ProduceResult) {
         let mut state = self.lock();
         let Some((_, current)) = state.results.get_mut(slot as usize) else { return };
@@ -132,7 +132,7 @@ impl PendingProduce {
         }
     }
 
-    /// Answers the request now, because its time is over or its client is gone. The outcome is unknown for all
+    /// Responds to the request now, because its time is over or its client is gone. The outcome is unknown for all
     /// partitions without a result: their records may still be committed.
     pub fn expire(&self) {
         let mut state = self.lock();
@@ -149,7 +149,7 @@ impl PendingProduce {
         }
     }
 
-    /// Returns whether the answer has been sent.
+    /// Returns whether the response has been sent.
     pub fn is_completed(&self) -> bool {
         self.lock().missing == 0
     }
@@ -158,7 +158,7 @@ impl PendingProduce {
         state.permit = None;
         let results = std::mem::take(&mut state.results);
         let results = results.into_iter().filter_map(|(tp, result)| result.map(|result| (tp, result))).collect();
-        // Sending fails if the caller is gone. Then nobody needs the answer.
+        // Sending fails if the caller is gone. Then nobody needs the response.
         let _ = self.responses.send(ProduceReply { token: self.token, results });
         if let Some(trace) = &self.trace {
             trace.finish();

@@ -112,7 +112,7 @@ impl Partition {
         let Some(verifier) = self.context.verifier.get() else {
             let none = "this broker can't reach transaction coordinators yet";
             let error = RequestError::new(ErrorCode::CoordinatorNotAvailable, none);
-            // Another attempt would fail in the same way, so an outdated answer is delivered again at once.
+            // Another attempt would fail in the same way, so an outdated response is delivered again at once.
             while this.on_coordinator_response(&writer, Err(error.clone())) == Err(OutdatedResponse) {}
             return;
         };
@@ -125,7 +125,7 @@ impl Partition {
         });
     }
 
-    /// Delivers the coordinator's answer to all appends of `writer` that wait for it. Fails if the coordinator must
+    /// Delivers the coordinator's response to all appends of `writer` that wait for it. Fails if the coordinator must
     /// be asked again.
     fn on_coordinator_response(
         self: &Arc<Self>,
@@ -146,7 +146,7 @@ impl Partition {
 }
 
 impl LockedState {
-    /// Appends the batches, or queues them until the coordinator has answered. Returns the question for the
+    /// Appends the batches, or queues them until the coordinator has responded. Returns the question for the
     /// coordinator if the caller must ask it.
     fn append_or_verify(
         &mut self,
@@ -192,7 +192,7 @@ impl LockedState {
         }
     }
 
-    /// Returns the question that the transaction's coordinator must answer before the append. `None`: append at once.
+    /// Returns the query to which the transaction's coordinator must respond before the append. `None`: append at once.
     fn required_verification(
         &mut self,
         partition: &Partition,
@@ -213,7 +213,7 @@ impl LockedState {
         let is_confirmed = self.awaiting_verification.is_confirmed(&writer);
         let (_, log) = self.as_leader(partition.context.me, to_append.leader_epoch)?;
         let is_open = log.ongoing_transaction(producer.id).is_some_and(|open| open.epoch == producer.epoch);
-        // A retried batch that is in the log already is answered as a success, even if its transaction has ended since
+        // A retried batch that is in the log already gets a success response, even if its transaction has ended since
         // (T31).
         let is_new = || matches!(plan_append(log, &to_append.batches, true), Ok(AppendPlan::Append { .. }));
         let asks = is_waiting || (!(is_open && is_confirmed) && is_new());
@@ -285,14 +285,14 @@ impl LockedState {
             None => appended.base_offset,
             Some(stored) if stored.end == appended.base_offset => stored.base,
             // Records of others lie between the duplicates and the new batches. No single base offset describes both,
-            // so the answer has none.
+            // so the response has none.
             Some(_) => Offset::new(-1),
         };
         let produced = Produced { base_offset, append_time: appended.append_time, log_start, leader_epoch };
         Ok(self.acknowledge_or_wait(to_append, appended.end_offset, produced))
     }
 
-    /// Returns the answer if the records up to `end` are acknowledged already. Otherwise queues the request, and
+    /// Returns the response if the records up to `end` are acknowledged already. Otherwise queues the request, and
     /// returns `None`.
     fn acknowledge_or_wait(&mut self, to_append: &ToAppend, end: Offset, produced: Produced) -> Option<Produced> {
         let is_done = match to_append.acks {
@@ -341,7 +341,7 @@ fn plan_append(log: &Log, batches: &[Batch], is_oldest: bool) -> Result<AppendPl
 /// gap.
 ///
 /// Example: the log has sequence numbers 0 to 4 of the producer. A request with the batches 3, 4 and 5 has two
-/// duplicates: only batch 5 is appended. A request that begins with 6 is refused, because 5 is missing.
+/// duplicates: only batch 5 is appended. A request that begins with 6 is rejected, because 5 is missing.
 fn plan_append_with<'a>(
     headers: impl Iterator<Item = &'a BatchHeader>,
     check: impl Fn(&BatchHeader) -> Result<SequenceCheck, PartitionError>,

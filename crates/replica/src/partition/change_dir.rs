@@ -16,7 +16,7 @@ use super::{LogLocation, Partition};
 /// Time after which a replica without its log counts as unusable, so that other replicas take over.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The answer to [`Partition::take_log_to_move`].
+/// The response to [`Partition::take_log_to_move`].
 pub(crate) enum TakeOutcome {
     /// The log and its high watermark. The caller calls [`Partition::end_move`] or [`Partition::fail_move`] afterwards.
     Taken(Box<Log>, Offset),
@@ -27,7 +27,7 @@ pub(crate) enum TakeOutcome {
 }
 
 impl Partition {
-    /// Returns the present segments of the log, to copy them to another data dir. `None` if the log can't be moved now.
+    /// Returns the current segments of the log, to copy them to another data dir. `None` if the log can't be moved now.
     pub(crate) fn copy_source(&self) -> Option<CopySource> {
         let mut state = self.lock();
         if !state.log.can_be_moved() {
@@ -39,7 +39,7 @@ impl Partition {
     /// Takes the log out of the partition once no sync is running. The caller holds [`lock_files`](Self::lock_files).
     ///
     /// The wait for a sync can take long. So this compares `copy` with the log again. Example: the copy of a follower
-    /// lacks 10 kB. While a sync runs, the follower truncates its log, and fetches 500 MB anew.
+    /// lacks 10 kB. While a sync runs, the follower truncates its log, and fetches 500 MB again.
     pub(crate) async fn take_log_to_move(&self, copy: &mut LogCopy) -> TakeOutcome {
         loop {
             match self.try_take_log(copy) {
@@ -53,7 +53,7 @@ impl Partition {
         self.with_state(|state, wakeups| {
             state.log.set_to_be_moved(false);
             if !state.log.can_be_moved() {
-                // Requests to sync may have been refused meanwhile.
+                // Requests to sync may have been rejected meanwhile.
                 wakeups.request_flush();
                 return Ok(TakeOutcome::Rejected);
             }
@@ -100,7 +100,7 @@ impl Partition {
         });
     }
 
-    /// Leaves the replica out of service, because its log could not be opened again.
+    /// Leaves the replica offline, because its log could not be opened again.
     pub(crate) fn fail_move(&self, why: &str) {
         self.with_state(|state, wakeups| {
             state.log.fail_move(why);

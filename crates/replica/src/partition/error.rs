@@ -14,8 +14,8 @@ use highwater_types::{
     TopicPartition,
 };
 
-/// Why an operation on a partition failed. All operations share one enum, because a request for many partitions can be
-/// answered with any mix of errors.
+/// Why an operation on a partition failed. All operations share one enum, because a request for many partitions can get
+/// any mix of errors.
 #[derive(Debug, thiserror::Error)]
 pub enum PartitionError {
     #[error("there is no topic with id {0} (any more); look its name up again")]
@@ -46,7 +46,7 @@ pub enum PartitionError {
     Internal,
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The producer's id, epoch or sequence number was refused. Nothing was written.
+    /// The producer's id, epoch or sequence number was rejected. Nothing was written.
     #[error(transparent)]
     Producer(#[from] ProducerStateError),
     #[error(
@@ -66,7 +66,7 @@ pub enum PartitionError {
         .producer.id, .producer.epoch, open_text(*.open)
     )]
     NoSuchTransaction { producer: ProducerIdentity, open: Option<ProducerEpoch> },
-    /// The transaction's coordinator refused the records. Nothing was written.
+    /// The transaction's coordinator rejected the records. Nothing was written.
     #[error("{}", .0.message)]
     Coordinator(RequestError),
     #[error(transparent)]
@@ -89,7 +89,7 @@ pub enum PartitionError {
          the two agree up to leader epoch {}, offset {}", .diverging.epoch, .diverging.end
     )]
     LogTruncated { asked: Offset, asked_epoch: LeaderEpoch, diverging: EpochEnd, start: Offset, end: Offset },
-    /// A follower's fetch was refused.
+    /// A follower's fetch was rejected.
     #[error(transparent)]
     Fetch(#[from] FetchError),
     #[error("this replica's storage can't be used: {0}")]
@@ -159,7 +159,7 @@ impl PartitionError {
         }
     }
 
-    /// Returns whether the operation had an effect. A refusal before the append had none for certain, even where the
+    /// Returns whether the operation had an effect. A rejection before the append had none for certain, even where the
     /// error code alone leaves it open.
     pub fn outcome(&self) -> Outcome {
         match self {

@@ -97,7 +97,7 @@ impl Partition {
         Ok(read)
     }
 
-    /// Notes damage that a read of a file has found. The replica is reported as unusable, and repaired from another
+    /// Notes corruption that a read of a file has found. The replica is reported as unusable, and repaired from another
     /// one.
     pub fn note_corruption(&self, range: CorruptRange) {
         self.with_state(|state, wakeups| {

@@ -1,7 +1,7 @@
 //! The purgatory of consumers' fetch requests: requests that wait for new records.
 //!
 //! **Invariant**: a waiter fires at most once, and a request that goes on waiting registers a new one. Waiters of
-//! requests that have ended (answered, timed out or disconnected) are removed when others register, so that an idle
+//! requests that have ended (completed, timed out or disconnected) are removed when others register, so that an idle
 //! partition does not collect them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ pub struct FetchWaiter {
 }
 
 impl FetchWaiter {
-    /// Makes a waiter that sends `token` to `ready` when it fires.
+    /// Creates a waiter that sends `token` to `ready` when it fires.
     pub fn new(token: u64, ready: mpsc::UnboundedSender<u64>) -> Arc<Self> {
         Arc::new(Self { token, fired: AtomicBool::new(false), ready })
     }

@@ -9,7 +9,7 @@ use highwater_types::mutation::{self, Mutation};
 use super::{FilesToCheck, Partition};
 
 /// Time after which a reader looks again that did not find a file. If somebody has removed the file, each attempt fails
-/// until the file is restored. Without a pause the reader would keep a processor and the disk busy.
+/// until the file is restored. Without a pause the reader would keep a CPU and the disk busy.
 pub const MISSING_FILE_PAUSE: Duration = Duration::from_millis(50);
 
 impl Partition {

@@ -1,4 +1,4 @@
-//! Replication of one partition. As leader, answers the fetches of followers. As follower, applies the leader's
+//! Replication of one partition. As leader, responds to the fetches of followers. As follower, applies the leader's
 //! responses.
 
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub struct ReplicaRead {
 /// The effect of a leader's response on the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppliedResponse {
-    /// True if records were appended. If the response had records and this is false, it answered an outdated fetch.
+    /// True if records were appended. If the response had records and this is false, it belonged to an outdated fetch.
     pub appended: bool,
     /// True if records were truncated. The next fetch has to begin elsewhere.
     pub truncated: bool,
@@ -106,7 +106,7 @@ impl Partition {
     }
 
     /// Takes note that the replication stream of `follower` has ended. `silent_for`: the time for which the follower
-    /// owed an answer before that.
+    /// owed a response before that.
     pub(crate) fn on_replica_session_closed(&self, follower: BrokerId, silent_for: Duration) {
         self.with_state(|state, wakeups| {
             if let Some(leader) = state.role.leader_mut() {

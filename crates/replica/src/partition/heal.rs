@@ -1,4 +1,4 @@
-//! Repairs damaged parts of the log with records from the leader, and reports replicas that should not lead.
+//! Repairs corrupt parts of the log with records from the leader, and reports replicas that should not lead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use highwater_types::{BrokerId, LeaderEpoch, UncleanElection};
 use super::{Partition, PartitionError};
 
 impl Partition {
-    /// Returns the first damaged range, with the leader to fetch it from and its leader epoch. `None` if nothing is
-    /// damaged, or if this replica follows nobody.
+    /// Returns the first corrupt range, with the leader to fetch it from and its leader epoch. `None` if nothing is
+    /// corrupt, or if this replica follows nobody.
     pub(crate) fn next_corruption_to_heal(&self) -> Option<(CorruptRange, BrokerId, LeaderEpoch)> {
         let state = self.lock();
         let follower = state.role.follower()?;
         Some((state.log.open()?.corruption()?, follower.leader()?, follower.view().leader_epoch))
     }
 
-    /// Returns the first damaged range of a leader's log, with the leader epoch and the present time. `None` if the
+    /// Returns the first corrupt range of a leader's log, with the leader epoch and the current time. `None` if the
     /// topic's policy for unclean elections forbids to go on without lost records.
     pub fn corruption_to_give_up(&self) -> Option<(CorruptRange, LeaderEpoch, Duration)> {
         let state = self.lock();
@@ -26,15 +26,15 @@ impl Partition {
         Some((state.log.open()?.corruption()?, leader.leader_epoch(), self.context.clock.now()))
     }
 
-    /// Returns the empty batches (fillers) that replace a damaged range which no replica can repair. `None` unless
+    /// Returns the empty batches (fillers) that replace a corrupt range which no replica can repair. `None` unless
     /// this broker leads in `epoch`, and every other replica has shown after the time `noted` that its log ends before
     /// the range.
     ///
-    /// Example: broker 1 leads, and offsets 10 to 19 of its log are damaged.
-    /// 1. Followers 2 and 3 have the offsets below 10. Both ask for offset 10, and get an error: the partition stands
-    ///    still.
-    /// 2. Once the damage is noted, 2 and 3 state again that their logs end at 10. So no other copy of these offsets
-    ///    exists.
+    /// Example: broker 1 leads, and offsets 10 to 19 of its log are corrupt.
+    /// 1. Followers 2 and 3 have the offsets below 10. Both ask for offset 10, and get an error: the partition is
+    ///    stalled.
+    /// 2. Once the corruption is noted, 2 and 3 state again that their logs end at 10. So no other copy of these
+    ///    offsets exists.
     /// 3. Broker 1 puts one empty batch with the offsets 10 to 19 in their place. The followers copy it, and go on at
     ///    20.
     pub fn fillers_if_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> Option<Vec<Batch>> {
@@ -83,7 +83,7 @@ impl Partition {
     }
 
     /// Returns why this replica should not lead. Its log can't be opened, files of it are missing, some of it is
-    /// damaged, or its disk is offline, full or does not answer.
+    /// corrupt, or its disk is offline, full or does not respond.
     pub fn unusable_because(&self) -> Option<Arc<str>> {
         let state = self.lock();
         let Some(log) = state.log.open() else { return state.log.unopened_because(self.context.clock.now()) };

@@ -2,8 +2,7 @@
 //!
 //! A producer is forgotten after it has written nothing for a day, as with Kafka's `producer.id.expiration.ms`. The
 //! timestamps of its records don't prove that: clients choose them, and they may be old while the producer writes, or
-//! lie in the future. So the broker measures the silence with its own clock. After a restart it begins to measure
-//! anew.
+//! lie in the future. So the broker measures the silence with its own clock. After a restart it measures from scratch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

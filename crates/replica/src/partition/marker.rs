@@ -6,7 +6,7 @@
 //! Example: producer 7 writes in epoch 3, and commits.
 //! 1. The coordinator raises the producer's epoch to 4, and sends a marker with epoch 4. The open transaction has
 //!    epoch 3, so the marker is written.
-//! 2. The answer is lost, and the coordinator sends the marker again. The log has epoch 4 for this producer by now:
+//! 2. The response is lost, and the coordinator sends the marker again. The log has epoch 4 for this producer by now:
 //!    nothing is written.
 //! 3. The producer begins its next transaction, in epoch 4. Should the old marker arrive again, it does not end that
 //!    transaction, because 4 is not below 4.
@@ -124,7 +124,7 @@ impl LockedState {
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<OwnAppend>, PartitionError> {
         if end.by == EndedBy::CoordinatorInEpoch {
-            // Answers that the coordinator gave about the old transaction are outdated now. The producer epoch does
+            // Responses that the coordinator gave about the old transaction are outdated now. The producer epoch does
             // not show it, because the next transaction has the same one.
             self.awaiting_verification.outdate_response(end.producer);
         }

@@ -8,9 +8,9 @@
 //!
 //! **Invariants**
 //! - A log takes appends only in the leader epoch of the newest metadata. All checks come before the append.
-//! - A produce request that waits for its acknowledgement is answered exactly once. The answer is a success once the
+//! - A produce request that waits for its acknowledgement gets exactly one response. The response is a success once the
 //!   high watermark passes its records (with `acks=leader`: once they are on this disk). It is "outcome unknown" if
-//!   the records are truncated, or if they are not known to be committed within the time limit in `outcomes` after this
+//!   the records are truncated, or if they are not known to be committed within the timeout in `outcomes` after this
 //!   broker stopped leading.
 //! - Consumers never read at or above the high watermark (T26).
 
@@ -88,7 +88,7 @@ use role_state::RoleState;
 use verifications::Verifications;
 use waiting::WaitingRequests;
 
-/// An ISR proposal of one partition, for the controller. The controller's answer goes to
+/// An ISR proposal of one partition, for the controller. The controller's response goes to
 /// [`Partition::on_proposal_result`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IsrProposal {
@@ -161,7 +161,7 @@ struct LockedState {
 }
 
 impl Partition {
-    /// Makes a partition with an open log and no role.
+    /// Creates a partition with an open log and no role.
     pub(crate) fn new(
         tp: TopicPartition,
         context: Arc<PartitionContext>,
@@ -177,7 +177,7 @@ impl Partition {
         this
     }
 
-    /// Makes a partition whose log could not be opened. It refuses every request with the reason `why`.
+    /// Creates a partition whose log could not be opened. It rejects every request with the reason `why`.
     pub(crate) fn unusable(
         tp: TopicPartition,
         context: Arc<PartitionContext>,
@@ -288,7 +288,7 @@ impl Partition {
         self.lock().as_leader(self.context.me, asked).map(|_| ())
     }
 
-    /// Takes the controller's answer to an ISR proposal, or the fact that there was none.
+    /// Takes the controller's response to an ISR proposal, or the fact that there was none.
     pub fn on_proposal_result(&self, proposal: &Proposal, outcome: ProposalOutcome) {
         self.with_state(|state, wakeups| {
             let now = self.context.clock.now();
@@ -302,7 +302,7 @@ impl Partition {
     }
 
     /// Lets the replica act on the time that has passed. Leaders remove lagging followers from the ISR. Requests that
-    /// have waited for too long since this broker stopped leading are answered.
+    /// have waited for too long since this broker stopped leading get their responses.
     pub fn tick(&self) {
         self.with_state(|state, wakeups| {
             let now = self.context.clock.now();
@@ -337,7 +337,7 @@ impl LockedState {
         Ok((self.role.leader_mut().ok_or(PartitionError::ShuttingDown)?, self.log.get_mut()?))
     }
 
-    /// Returns the error for a request that only the leader in epoch `asked` can answer, sent to a replica that does
+    /// Returns the error for a request that only the leader in epoch `asked` can serve, sent to a replica that does
     /// not lead.
     fn not_leader_error(&self, me: BrokerId, asked: LeaderEpoch) -> PartitionError {
         let Some(view) = self.role.view() else {

@@ -13,7 +13,7 @@ use super::{LockedState, Partition, PartitionError};
 
 /// Number of times that a search is planned, if retention or compaction removes its files meanwhile.
 const SEARCHES_MAX: usize = 3;
-/// Time limit for all in-sync replicas to delete the same records.
+/// Timeout for all in-sync replicas to delete the same records.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of an offset look-up. `offset` is `None` if no record matches.

@@ -1,4 +1,4 @@
-//! Answers producers whose records were not yet committed when this broker stopped leading.
+//! Responds to producers whose records were not yet committed when this broker stopped leading.
 //!
 //! Their records are still in this broker's log, and the next leader may commit them. As long as nothing is truncated
 //! here, a high watermark above the records proves that they are committed. The producer then hears of a success, and
@@ -9,7 +9,7 @@
 //!   success.
 //! - Broker 2 has offsets up to 104 only. Broker 1 truncates its log to 105: the outcome is unknown.
 //!
-//! **Invariant**: a request is answered as `Committed` only if its records were never truncated from this log, and a
+//! **Invariant**: a request gets `Committed` only if its records were never truncated from this log, and a
 //! high watermark above them was decided by this broker as leader, or told by a leader whose log has all of this one.
 
 use std::time::Duration;
@@ -23,7 +23,7 @@ use super::{DeferredWakeups, LockedState, Partition};
 const OUTCOME_WAIT: Duration = Duration::from_secs(2);
 
 impl LockedState {
-    /// Ends the waits that only a leader in the present epoch can complete. Requests with `acks=all` go on waiting,
+    /// Ends the waits that only a leader in the current epoch can complete. Requests with `acks=all` go on waiting,
     /// for [`OUTCOME_WAIT`] at most after this broker last stopped leading.
     pub(super) fn release_waiters_of_role(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         self.reject_unverified_appends(partition, wakeups);
@@ -37,7 +37,7 @@ impl LockedState {
         }
     }
 
-    /// Refuses the records that waited for a transaction coordinator. None of them is written, so the producer can
+    /// Rejects the records that waited for a transaction coordinator. None of them is written, so the producer can
     /// send them to the next leader.
     fn reject_unverified_appends(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         for to_append in self.awaiting_verification.take_all() {
@@ -46,7 +46,7 @@ impl LockedState {
         }
     }
 
-    /// Answers producers that have waited for too long since this broker stopped leading.
+    /// Responds to producers that have waited for too long since this broker stopped leading.
     pub(super) fn fail_late_waiters(&mut self, now: Duration, wakeups: &mut DeferredWakeups) {
         if self.role.leader().is_some() {
             // This broker leads again, and will commit the records itself.

@@ -35,8 +35,8 @@ impl Partition {
         self.with_state(|state, wakeups| state.assign(self, assignment, wakeups));
     }
 
-    /// Ends this replica's role, because the partition was deleted or the broker stops. Answers all requests that wait
-    /// here, and serves no new ones. With `delete`, the log counts as closed; otherwise it stays open until
+    /// Ends this replica's role, because the partition was deleted or the broker stops. Responds to all requests that
+    /// wait here, and serves no new ones. With `delete`, the log counts as closed; otherwise it stays open until
     /// [`close`](Self::close).
     pub(crate) fn retire(self: &Arc<Self>, delete: bool) {
         self.with_state(|state, wakeups| {
@@ -188,7 +188,7 @@ impl LockedState {
         // T3: removes leader epochs without records from the log's epoch history.
         //
         // Example: this replica led in epoch 6, and wrote nothing. The leader of epoch 7 sends records of epoch 5.
-        // With epoch 6 still in the history, the log would refuse them, because epochs must not go back.
+        // With epoch 6 still in the history, the log would reject them, because epochs must not go back.
         let by_high_watermark = mutation::is_on(Mutation::TruncateByHighWatermark);
         if let Err(error) = log.truncate_to(if by_high_watermark { high_watermark } else { log.end_offset() }) {
             tracing::error!(
@@ -215,7 +215,7 @@ impl LockedState {
         }
     }
 
-    /// Ends the present role. Stops the fetcher, and answers the requests that depend on the role.
+    /// Ends the current role. Stops the fetcher, and responds to the requests that depend on the role.
     fn end_role(&mut self, partition: &Arc<Partition>, wakeups: &mut DeferredWakeups) {
         let high_watermark = self.high_watermark();
         self.release_waiters_of_role(partition, wakeups);

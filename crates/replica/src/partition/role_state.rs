@@ -11,7 +11,7 @@ pub(super) struct RoleState {
     role: Role,
     /// The newest decision of the controller about this partition. `None` until the first metadata arrives.
     view: Option<PartitionView>,
-    /// Time until which this replica stays in service although its disk is stalled, because the other replicas could
+    /// Time until which this replica stays online although its disk is stalled, because the other replicas could
     /// not take writes without it.
     online_until: Duration,
 }
@@ -82,7 +82,7 @@ impl RoleState {
         u64::try_from(high_watermark.get() - std::mem::replace(counted_to, high_watermark).get()).unwrap_or(0)
     }
 
-    /// Keeps the replica in service until the time `until`, although its disk is stalled.
+    /// Keeps the replica online until the time `until`, although its disk is stalled.
     pub fn stay_online(&mut self, until: Duration) {
         self.online_until = until;
     }

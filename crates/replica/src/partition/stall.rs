@@ -1,9 +1,9 @@
-//! Takes a replica out of service while its disk does not answer in time (T58), or is full (T46).
+//! Takes a replica offline while its disk does not respond in time (T58), or is full (T46).
 //!
-//! The broker reports the replica as unusable, as it does a damaged one. The replica loses its leadership and leaves
+//! The broker reports the replica as unusable, as it does a corrupt one. The replica loses its leadership and leaves
 //! the ISR, so that no write waits for its disk, and preferred elections pass it by. A leader does so only where the
 //! other replicas can take writes without it: a slow replica is better than none, and a full one can say why it
-//! refuses writes.
+//! rejects writes.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use highwater_replication::PartitionView;
 
 use super::{LockedState, Partition};
 
-/// Time that a replica on a stalled disk stays in service if the others can't take writes without it. The first
+/// Time that a replica on a stalled disk stays online if the others can't take writes without it. The first
 /// replica in the list stays for this time, the second for twice as long, and so on, so that they do not all step back
 /// at the same moment.
 ///
 /// Example: three replicas, `min.insync.replicas` 2, and slow disks at brokers 1 and 2.
-/// 1. Both step back at the same moment. Broker 3 alone can't take writes, so both are needed and return to service.
+/// 1. Both step back at the same moment. Broker 3 alone can't take writes, so both are needed and return to use.
 /// 2. After 30 s, broker 1 steps back again. Now broker 2 can't be spared, and stays, slow as it is.
 const NEEDED_FOR: Duration = Duration::from_secs(30);
 
@@ -35,7 +35,7 @@ impl LockedState {
         (status.is_stalled() && !is_needed && self.is_spared(partition)).then_some("the disk does not respond")
     }
 
-    /// Called with each decision of the controller. If the others can't do without this replica, it stays in service
+    /// Called with each decision of the controller. If the others can't do without this replica, it stays online
     /// for a while, although its disk is stalled.
     pub(super) fn note_whether_needed(&mut self, partition: &Partition) {
         let Some(view) = self.role.view() else { return };

@@ -1,7 +1,7 @@
 //! Tells fetch sessions and fetchers which partitions have changed.
 //!
 //! A partition that changes puts itself into the set of each subscriber, and wakes the subscriber once. The subscriber
-//! then reads the partition's present state.
+//! then reads the partition's current state.
 //!
 //! **Invariants**: a change after [`ChangedPartitions::take_changes`] is reported by the next call, so none is missed. A
 //! set has each partition at most once, so it never has more entries than the subscriber has partitions.
@@ -62,7 +62,7 @@ impl ChangedPartitions {
         Arc::default()
     }
 
-    /// Makes a subscription to the changes in `wants`. Pass it to [`super::Partition::subscribe`].
+    /// Creates a subscription to the changes in `wants`. Pass it to [`super::Partition::subscribe`].
     pub fn subscription(self: &Arc<Self>, partition: TopicPartition, wants: &[PartitionChange]) -> Arc<Subscription> {
         let wants = wants.iter().fold(PartitionChange::default(), |all, one| all.and(*one));
         Arc::new(Subscription { partition, set: Arc::clone(self), changes: AtomicU8::new(0), wants })

@@ -47,7 +47,7 @@ impl Flushable for Partition {
     }
 
     /// Returns whether a producer may wait for this replica. None waits for a replica outside the ISR, unless `acks=all`
-    /// writes are refused without it. Once it has all committed records, it is about to join the ISR, and the high
+    /// writes are rejected without it. Once it has all committed records, it is about to join the ISR, and the high
     /// watermark waits for it already (T12).
     fn is_awaited(&self) -> bool {
         let state = self.lock();
@@ -92,7 +92,7 @@ impl Partition {
         Duration::from_secs((topic + u64::from(self.tp.partition.get())) % CHECKPOINT_INTERVAL.as_secs())
     }
 
-    /// Starts a new segment if the present one is old enough. As leader, also deletes segments that exceed the topic's
+    /// Starts a new segment if the current one is old enough. As leader, also deletes segments that exceed the topic's
     /// retention. Followers delete when their leader's log start moves.
     pub(crate) fn apply_retention(&self, now: TimestampMs) {
         self.with_state(|state, wakeups| {

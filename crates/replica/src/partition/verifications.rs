@@ -10,12 +10,12 @@
 //! belong together, so its confirmation counts only for requests with the same transactional id (a [`Writer`]). The log
 //! does not store that id: a new leader asks again about a transaction that is open.
 //!
-//! An answer may be outdated when it arrives. Example: producer 7 writes in epoch 3.
-//! 1. The leader asks about epoch 3. The coordinator confirms it, and the answer is slow.
-//! 2. The transaction ends. Usually its marker has epoch 4, so the log refuses the records, which have epoch 3. If the
+//! A response may be outdated when it arrives. Example: producer 7 writes in epoch 3.
+//! 1. The leader asks about epoch 3. The coordinator confirms it, and the response is slow.
+//! 2. The transaction ends. Usually its marker has epoch 4, so the log rejects the records, which have epoch 3. If the
 //!    marker was not written yet, it follows the records and ends them, too.
 //! 3. Producers of older clients keep their epoch: the marker has epoch 3, and so has the next transaction. The log
-//!    would take the records, and they would open a transaction that nobody ends. So the marker makes the answer
+//!    would take the records, and they would open a transaction that nobody ends. So the marker makes the response
 //!    outdated ([`Verifications::outdate_response`]), and the leader asks again.
 //!
 //! A group coordinator asks by itself before it adds offsets to a transaction. It holds a [`TransactionGuard`]
@@ -65,7 +65,7 @@ pub trait Verifier: Send + Sync {
     fn verify(&self, question: Verification) -> BoxFuture<'static, Result<(), RequestError>>;
 }
 
-/// The requests of one partition that wait for the answer of a transaction coordinator, by producer.
+/// The requests of one partition that wait for the response from a transaction coordinator, by producer.
 #[derive(Debug)]
 pub struct Verifications<Waiter> {
     waiting: BTreeMap<Writer, WaitingRequests<Waiter>>,
@@ -79,11 +79,11 @@ pub struct Verifications<Waiter> {
 struct WaitingRequests<Waiter> {
     /// In the order in which they arrived.
     waiters: Vec<Waiter>,
-    /// A transaction of the producer has ended since the coordinator was asked. Its answer may be about that one.
+    /// A transaction of the producer has ended since the coordinator was asked. Its response may be about that one.
     is_outdated: bool,
 }
 
-/// Shows whether a coordinator's answer about a transaction is still true when its result is written. Take the guard
+/// Shows whether a coordinator's response about a transaction is still true when its result is written. Take the guard
 /// before the question is asked, and check it right before the append.
 #[derive(Debug, Clone)]
 pub struct TransactionGuard(Arc<AtomicBool>);
@@ -95,7 +95,7 @@ impl TransactionGuard {
     }
 }
 
-/// The coordinator's answer may be about an earlier transaction of the same producer and epoch. Ask again.
+/// The coordinator's response may be about an earlier transaction of the same producer and epoch. Ask again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutdatedResponse;
 
@@ -125,7 +125,7 @@ impl<Waiter> Verifications<Waiter> {
         self.confirmed.get(&producer.id) == Some(id)
     }
 
-    /// Adds a request that waits until the coordinator has answered about `writer`.
+    /// Adds a request that waits until the coordinator has responded about `writer`.
     pub fn add_waiter(&mut self, writer: Writer, waiter: Waiter) -> NextStep {
         match self.waiting.entry(writer) {
             Entry::Occupied(mut requests) => {
@@ -139,7 +139,7 @@ impl<Waiter> Verifications<Waiter> {
         }
     }
 
-    /// Removes and returns the requests that waited for the answer about `writer`, in their order. There are none if
+    /// Removes and returns the requests that waited for the response about `writer`, in their order. There are none if
     /// this broker has stopped leading the partition meanwhile.
     pub fn take_waiters(&mut self, writer: &Writer, is_confirmed: bool) -> Result<Vec<Waiter>, OutdatedResponse> {
         if let Some(requests) = self.waiting.get_mut(writer)
@@ -154,8 +154,8 @@ impl<Waiter> Verifications<Waiter> {
         Ok(requests.waiters)
     }
 
-    /// Call this when a transaction of `producer` ends, and the next one has the same producer epoch. An answer that is
-    /// on its way counts no more.
+    /// Call this when a transaction of `producer` ends, and the next one has the same producer epoch. A response that
+    /// is on its way counts no more.
     pub fn outdate_response(&mut self, producer: ProducerIdentity) {
         for (_, requests) in self.waiting.iter_mut().filter(|((of, _), _)| *of == producer) {
             requests.is_outdated = true;

@@ -13,12 +13,12 @@ use super::deferred_wakeups::DeferredWakeups;
 use super::fetch_waiters::{FetchWaiter, FetchWaiters};
 use super::subscription::{PartitionChange, Subscription};
 
-/// See the [module](self). The methods collect the requests to answer in a [`DeferredWakeups`].
+/// See the [module](self). The methods collect the requests that get a response in a [`DeferredWakeups`].
 #[derive(Default)]
 pub(super) struct WaitingRequests {
     /// Requests with `acks=all`, by the offset that the high watermark must reach.
     for_commit: AckQueue<AckWaiter>,
-    /// Time at which the requests in `for_commit` are answered with "outcome unknown". Set only while this broker does
+    /// Time at which the requests in `for_commit` get "outcome unknown". Set only while this broker does
     /// not lead and such requests are left from when it did.
     outcome_deadline: Option<Duration>,
     /// Requests with `acks=leader`, by the offset up to which this replica's log must be on disk.
@@ -30,12 +30,12 @@ pub(super) struct WaitingRequests {
 }
 
 impl WaitingRequests {
-    /// Answers `waiter` once the high watermark reaches `end`.
+    /// Responds to `waiter` once the high watermark reaches `end`.
     pub fn wait_for_commit(&mut self, end: Offset, waiter: AckWaiter) {
         self.for_commit.insert(end, waiter);
     }
 
-    /// Answers `waiter` once this replica's log is on disk up to `end`.
+    /// Responds to `waiter` once this replica's log is on disk up to `end`.
     pub fn wait_for_sync(&mut self, end: Offset, waiter: AckWaiter) {
         self.for_sync.insert(end, waiter);
     }
@@ -94,18 +94,18 @@ impl WaitingRequests {
         wakeups.wake_fetches(self.fetches.take_all());
     }
 
-    /// Answers the producers whose records are committed now, and wakes the consumers.
+    /// Responds to the producers whose records are committed now, and wakes the consumers.
     pub fn on_committed(&mut self, high_watermark: Offset, has_min_isr: bool, wakeups: &mut DeferredWakeups) {
         wakeups.complete_acks(self.for_commit.complete(high_watermark, has_min_isr));
         self.wake_fetches(wakeups);
     }
 
-    /// Answers the producers that waited for this replica's disk.
+    /// Responds to the producers that waited for this replica's disk.
     pub fn on_durable(&mut self, durable: Offset, wakeups: &mut DeferredWakeups) {
         wakeups.complete_acks(self.for_sync.complete(durable, true));
     }
 
-    /// Answers the deletions up to `start`, at which the log of every in-sync replica starts now.
+    /// Responds to the deletions up to `start`, at which the log of every in-sync replica starts now.
     pub fn on_deleted(&mut self, start: Offset) {
         for (_, followed) in self.deletions.extract_if(.., |(asked, _)| *asked <= start) {
             // Sending fails if the caller does not wait any more.
@@ -113,7 +113,7 @@ impl WaitingRequests {
         }
     }
 
-    /// Ends the waits that only a leader in the present epoch can complete. Requests with `acks=all` go on waiting.
+    /// Ends the waits that only a leader in the current epoch can complete. Requests with `acks=all` go on waiting.
     pub fn on_role_ended(&mut self, wakeups: &mut DeferredWakeups) {
         self.wake_fetches(wakeups);
         self.deletions.clear();
@@ -121,7 +121,7 @@ impl WaitingRequests {
         wakeups.complete_acks(self.for_sync.fail_all().into_iter().map(|waiter| (waiter, AckOutcome::LeadershipLost)));
     }
 
-    /// Answers all producers with "outcome unknown", because their records were truncated or this replica retires.
+    /// Responds to all producers with "outcome unknown", because their records were truncated or this replica retires.
     /// Wakes the consumers.
     pub fn fail_all(&mut self, wakeups: &mut DeferredWakeups) {
         self.outcome_deadline = None;

@@ -26,7 +26,8 @@ pub(super) struct FoundAtStart {
     /// The logs that were there, each with the broker epoch in which it was created. Logs without their files are left
     /// out.
     pub(super) logs: FoundLogs,
-    /// Partitions with a folder in a second data dir, and the index of that data dir. These folders are not open.
+    /// Partitions with a directory in a second data dir, and the index of that data dir. These directories are not
+    /// open.
     pub(super) second_directories: Vec<(TopicPartition, usize)>,
 }
 
@@ -52,7 +53,7 @@ impl Partitions {
     }
 
     /// Compares the copies with those that the controllers count on, and writes down that the data dirs are in
-    /// service. Call it with the first metadata image, before a partition gets its role.
+    /// use. Call it with the first metadata image, before a partition gets its role.
     pub(super) async fn begin_run(&self, image: &ClusterImage) {
         let Some(me) = image.broker(self.context.me) else { return };
         let (served, dirs) = self.dirs_found(me.served_epoch);
@@ -62,7 +63,7 @@ impl Partitions {
         self.note_run(me.broker_epoch, me.served_epoch).await;
     }
 
-    /// Returns the last run in which each data dir was in service. `broker_served` is the last run in which this
+    /// Returns the last run in which each data dir was in use. `broker_served` is the last run in which this
     /// broker was.
     fn dirs_found(&self, broker_served: BrokerEpoch) -> (Vec<ServiceRun>, DataDirsFound) {
         let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_use(broker_served)).collect();
@@ -116,7 +117,7 @@ impl Partitions {
         }
     }
 
-    /// Writes the present run into every data dir that is online.
+    /// Writes the current run into every data dir that is online.
     async fn note_run(&self, broker_epoch: BrokerEpoch, served: BrokerEpoch) {
         let run = ServiceRun { broker_epoch, data_dirs: self.dirs.len() as u32 };
         for DirWithFlusher { data_dir, .. } in
@@ -132,10 +133,10 @@ impl Partitions {
         }
     }
 
-    /// Keeps the better copy of each partition that has folders in two data dirs, and renames the other folder.
+    /// Keeps the better copy of each partition that has directories in two data dirs, and renames the other directory.
     ///
     /// Example: data dir A is missing for one run, and the partition is fetched again into data dir B. At the next
-    /// start A is back, so both have a folder.
+    /// start A is back, so both have a directory.
     async fn choose_among_two(&self, image: &ClusterImage, dirs: DataDirsFound, served: &[ServiceRun]) {
         let found = |change: &mut dyn FnMut(&mut FoundAtStart)| {
             self.found_at_start.lock().as_mut().into_iter().for_each(change);
@@ -144,7 +145,7 @@ impl Partitions {
         found(&mut |found| second_directories = std::mem::take(&mut found.second_directories));
         for (tp, index) in second_directories {
             // A topic that is missing from this metadata may have been deleted, or may return with newer metadata.
-            // Both folders stay.
+            // Both directories stay.
             let (Some(state), Some(open)) = (image.partition(tp), self.all().get(&tp).cloned()) else { continue };
             let dir = &self.dirs[index];
             let created_in = dir.data_dir.origin(tp).map(|origin| origin.run);
@@ -249,8 +250,8 @@ impl Partitions {
     }
 }
 
-/// Renames the folder of the copy that was not chosen. If that fails, the data dir goes offline: with two folders in
-/// service, the next start could not tell which of them is the better one.
+/// Renames the directory of the copy that was not chosen. If that fails, the data dir goes offline: with two
+/// directories in use, the next start could not tell which of them is the better one.
 async fn set_aside(data_dir: &Arc<DataDir>, tp: TopicPartition) {
     match data_dir.set_aside(tp).await {
         Ok(path) => tracing::warn!(

@@ -11,13 +11,13 @@ pub(super) struct DirState {
     /// The number of logs in the data dir.
     pub logs: usize,
     pub is_offline: bool,
-    /// The disk does not answer in time.
+    /// The disk does not respond in time.
     pub is_stalled: bool,
     /// An operator has closed the data dir for new logs.
     pub is_cordoned: bool,
 }
 
-/// Returns the data dir for a new log: the one with the most free space for each of its logs. Disks that do not answer
+/// Returns the data dir for a new log: the one with the most free space for each of its logs. Disks that do not respond
 /// or are too full come last. A cordoned one is chosen only if no other is online. `None`: all are offline.
 pub(super) fn dir_for_new_log(dirs: &[DirState]) -> Option<usize> {
     // Free space counts in hundredths of the largest one, so that small differences do not matter.

@@ -115,7 +115,7 @@ impl Partitions {
     pub(crate) fn next_log_move(&self) -> Option<(Arc<Partition>, Arc<DataDir>)> {
         let image = self.image();
         if image.version == MetadataVersion::ZERO {
-            // The data dirs are not in service yet, and there may be two copies of a partition to choose from.
+            // The data dirs are not in use yet, and there may be two copies of a partition to choose from.
             return None;
         }
         let all = self.all();

@@ -4,7 +4,7 @@
 //!
 //! **Invariants**
 //! - A log is removed only while another broker leads its partition. Until then it may be the last one.
-//! - An outdated log never fetches. A new log takes its place, and only after the old folder is gone.
+//! - An outdated log never fetches. A new log takes its place, and only after the old directory is gone.
 //! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and is
 //!   deleted once the new log has received records or is in sync. If the broker stops before that, it stays renamed.
 //!
@@ -23,12 +23,12 @@ use super::closing::close_in_order;
 use super::{DirWithFlusher, Partitions};
 use crate::partition::{Assignment, Partition};
 
-/// A folder that can't be deleted is tried again, because the process may only lack file descriptors. The broker's end
-/// waits for the last attempt.
+/// A directory that can't be deleted is tried again, because the process may only lack file descriptors. The broker's
+/// end waits for the last attempt.
 const DELETIONS_MAX: usize = 10;
 const DELETION_PAUSE: Duration = Duration::from_secs(1);
 
-/// What becomes of the directory of a log that is removed.
+/// The action to take on the directory of a removed log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disposal {
     Delete,
@@ -119,7 +119,7 @@ impl Partitions {
         !(state.leader_supersedes(log.extent) && (has_fetched || state.isr.contains(&self.context.me)))
     }
 
-    /// Ends these partitions, and removes their folders in the background.
+    /// Ends these partitions, and removes their directories in the background.
     pub(super) fn remove_logs(&self, logs: Vec<(Arc<Partition>, Disposal)>) {
         if logs.is_empty() {
             return;
@@ -131,14 +131,15 @@ impl Partitions {
             self.to_reopen.lock().remove(&tp);
             self.origins.lock().remove(&tp);
             if !self.being_deleted.lock().insert(tp) {
-                // The partition came back and was moved away again, before its first folder was gone. It has no other.
+                // The partition came back and was moved away again, before its first directory was gone. It has no
+                // other.
                 continue;
             }
             let being_deleted = Arc::clone(&self.being_deleted);
             let replaced = Arc::clone(&self.replaced);
             let context = Arc::clone(&self.context);
             self.directory_work.spawn(async move {
-                // Work that still writes to the old folder must not go on in a new one of the same name.
+                // Work that still writes to the old directory must not go on in a new one of the same name.
                 let _files = partition.lock_files().await;
                 if !partition.is_unopened() {
                     close_in_order(&partition).await;
@@ -154,7 +155,7 @@ impl Partitions {
     }
 }
 
-/// Removes the folder of a partition whose log is closed. Returns `None` if it is still there, and otherwise what is
+/// Removes the directory of a partition whose log is closed. Returns `None` if it is still there, and otherwise what is
 /// left to delete later.
 async fn remove_directory(partition: &Partition, disposal: Disposal) -> Option<Option<ReplacedLog>> {
     for attempt in 1..=DELETIONS_MAX {

@@ -87,7 +87,7 @@ impl ColdReads {
         self.reads.push(read.boxed());
     }
 
-    /// Returns the next finished read. Waits for ever if none is running.
+    /// Returns the next finished read. Waits forever if none is running.
     pub(super) async fn next(&mut self) -> ColdRead {
         match self.reads.next().await {
             Some(read) => read,

@@ -244,7 +244,7 @@ impl Fetcher {
                 continue;
             }
             fetch.disk_full = following.disk_full;
-            // The fetch offset and the last epoch in a response show which fetch it answers. If retention deletes all
+            // The fetch offset and the last epoch in a response show which fetch it is for. If retention deletes all
             // records of the log, its last epoch changes, so the open fetch must be sent again.
             let position = FetchPosition::from(&fetch);
             let wants = to_fetch.contains(&tp) || following.pending.is_some_and(|pending| pending != position);

@@ -18,7 +18,7 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 pub(super) struct FollowedPartition {
     pub partition: Arc<Partition>,
     subscription: Arc<Subscription>,
-    /// The position in the fetch that the leader has yet to answer. A response to any other fetch is outdated.
+    /// The position in the fetch to which the leader has yet to respond. A response to any other fetch is outdated.
     pub pending: Option<FetchPosition>,
     pub backoff: Backoff,
     /// The disk had no space for the last records. The leader is told, so that it does not wait for this replica.
@@ -61,7 +61,7 @@ impl FollowedPartitions {
         self.partitions.get_mut(&tp)
     }
 
-    /// Adds the partition. If it is there already, it starts anew, because its leader epoch has changed.
+    /// Adds the partition. If it is there already, it restarts, because its leader epoch has changed.
     pub(super) fn add(&mut self, partition: Arc<Partition>) {
         let tp = partition.tp();
         self.remove_partition(tp);
@@ -127,7 +127,7 @@ impl FollowedPartitions {
         }
     }
 
-    /// Requests all partitions anew, because the leader knows nothing of earlier streams.
+    /// Requests all partitions again, because the leader knows nothing of earlier streams.
     pub(super) fn reset_for_new_stream(&mut self) {
         self.retries.clear();
         self.to_acknowledge.clear();

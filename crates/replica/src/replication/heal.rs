@@ -1,11 +1,11 @@
-//! Repairs damaged records on this broker's disks (T43). Followers fetch them from the leader, one range after the
+//! Repairs corrupt records on this broker's disks (T43). Followers fetch them from the leader, one range after the
 //! other.
 //!
-//! The damaged records were synced once. They are fetched as a consumer would fetch them, so they are committed, and
-//! written to their old place. If this broker leads a partition that is damaged here, the controllers have been told,
+//! The corrupt records were synced once. They are fetched as a consumer would fetch them, so they are committed, and
+//! written to their old place. If this broker leads a partition that is corrupt here, the controllers have been told,
 //! and choose another leader.
 //!
-//! A leader may have the only copy of records, and that copy may be damaged. Its followers can't get past them. If the
+//! A leader may have the only copy of records, and that copy may be corrupt. Its followers can't get past them. If the
 //! topic's policy allows to lose records in an unclean election, the leader replaces just those offsets by empty
 //! batches, and logs it ([`Partition::fillers_if_only_copy`]).
 
@@ -27,7 +27,7 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_AT_ONCE: u32 = 4 << 20;
 
-/// Repairs damage until the broker stops.
+/// Repairs corruption until the broker stops.
 pub(super) async fn run(context: Arc<FollowerContext>) {
     let mut interval = tokio::time::interval(LOOK_PERIOD);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -52,11 +52,11 @@ pub(super) async fn run(context: Arc<FollowerContext>) {
     }
 }
 
-/// The damage of partitions that this broker leads, with the leader epoch and the time when it was first seen. Only
+/// The corruption of partitions that this broker leads, with the leader epoch and the time when it was first seen. Only
 /// what followers state after that time counts.
 type CorruptionOfLeaders = BTreeMap<TopicPartition, (CorruptRange, LeaderEpoch, Duration)>;
 
-/// Replaces a damaged range of a leader by empty batches, once every follower has shown that it has no copy.
+/// Replaces a corrupt range of a leader by empty batches, once every follower has shown that it has no copy.
 async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut CorruptionOfLeaders) {
     let tp = partition.tp();
     let Some((range, epoch, now)) = partition.corruption_to_give_up() else {
@@ -88,7 +88,7 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut CorruptionOf
     }
 }
 
-/// Repairs a damaged range, or the first part of it, with records from the leader.
+/// Repairs a corrupt range, or the first part of it, with records from the leader.
 async fn heal_from_leader(
     context: &FollowerContext,
     partition: &Arc<Partition>,
@@ -100,7 +100,7 @@ async fn heal_from_leader(
     write_range(partition, range, batches).await
 }
 
-/// Writes `batches` in the place of a damaged range.
+/// Writes `batches` in the place of a corrupt range.
 async fn write_range(partition: &Arc<Partition>, range: CorruptRange, batches: Vec<Batch>) -> Result<(), String> {
     let _files = partition.lock_files().await;
     let job = partition.begin_heal(range).map_err(|error| error.to_string())?;
@@ -122,7 +122,7 @@ async fn write_range(partition: &Arc<Partition>, range: CorruptRange, batches: V
     }
 }
 
-/// Fetches the committed records of a damaged range from the leader. May return only the first of them.
+/// Fetches the committed records of a corrupt range from the leader. May return only the first of them.
 async fn fetch_range(
     context: &FollowerContext,
     partition: &Partition,

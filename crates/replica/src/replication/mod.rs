@@ -1,11 +1,11 @@
 //! Replication between brokers. Each follower has one stream to each leader broker, for all partitions that it copies
 //! from there.
 //!
-//! - [`session`] is the leader's end. It takes fetches as acknowledgements, answers those that ask for records, and
+//! - [`session`] is the leader's end. It takes fetches as acknowledgements, responds to those that ask for records, and
 //!   tells followers the high watermark.
 //! - [`fetcher`] is the follower's end. It fetches, appends, and acknowledges what is on disk.
 //! - [`Throttles`](crate::Throttles) keep new replicas, and those that were away for long, from slowing down producers.
-//! - [`heal`] repairs damaged records with those of the leader.
+//! - [`heal`] repairs corrupt records with those of the leader.
 //!
 //! The crate `highwater-replication` decides, under the lock of each partition. This module carries records and
 //! positions of many partitions at once.
@@ -38,7 +38,7 @@ pub use service::ReplicationService;
 use crate::partition::FollowChange;
 use crate::tasks::Tasks;
 
-/// Starts the tasks that copy partitions from their leaders and repair damage. They run until the broker stops.
+/// Starts the tasks that copy partitions from their leaders and repair corruption. They run until the broker stops.
 pub fn start_following(tasks: &Tasks, context: FollowerContext, following: mpsc::UnboundedReceiver<FollowChange>) {
     let context = Arc::new(context);
     tasks.spawn(fetchers::run(Arc::clone(&context), following, tasks.clone()));

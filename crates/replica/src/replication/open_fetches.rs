@@ -1,4 +1,4 @@
-//! The last fetch of each partition in a follower's session, and the state of its answer.
+//! The last fetch of each partition in a follower's session, and the state of its response.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,12 +8,12 @@ use highwater_types::{Offset, TopicPartition};
 
 use crate::partition::{ChangedPartitions, Partition, PartitionChange, Subscription};
 
-/// The state of the answer to a fetch that asks for records.
+/// The state of the response to a fetch that asks for records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResponseState {
-    /// No answer is due: the fetch was answered, or asked for no records.
+    /// No response is due: the fetch got a response, or asked for no records.
     Idle,
-    /// The follower has all records. The answer waits for new ones.
+    /// The follower has all records. The response waits for new ones.
     Waiting,
     /// There are records, and the partition waits for its turn in a response.
     Ready,
@@ -118,7 +118,7 @@ impl OpenFetches {
         self.ready.push_front(tp);
     }
 
-    /// Removes the partition. Returns whether an answer was due.
+    /// Removes the partition. Returns whether a response was due.
     pub(super) fn forget(&mut self, tp: TopicPartition) -> bool {
         let Some(entry) = self.entries.remove(&tp) else { return false };
         entry.partition.unsubscribe(&entry.subscription);

@@ -35,7 +35,7 @@ pub struct ReplicationService {
 }
 
 impl ReplicationService {
-    /// Makes the service. Each session runs as a task of `tasks`.
+    /// Creates the service. Each session runs as a task of `tasks`.
     pub(crate) fn new(context: Arc<LeaderContext>, tasks: TaskTracker) -> Self {
         Self { context, tasks, sessions: Arc::default() }
     }

@@ -1,7 +1,8 @@
 //! The leader's end of one follower's replication stream.
 //!
-//! Each fetch is an acknowledgement, which is processed when it arrives. A fetch that asks for records is answered
-//! when there are some: at once, or when the log has grown. One response has as many partitions as are ready and fit.
+//! Each fetch is an acknowledgement, which is processed when it arrives. A fetch that asks for records gets its
+//! response when there are some: at once, or when the log has grown. One response has as many partitions as are ready
+//! and fit.
 //!
 //! New values of high watermark and log start are sent along with records. If there are none, the values are sent
 //! alone after [`POSITIONS_DELAY`]. Sending each at once would cost a response for each change (T27).
@@ -71,7 +72,7 @@ struct ReplicaFetchSession {
     positions_moved: BTreeSet<TopicPartition>,
     positions_due: Option<Instant>,
     pending: Option<AwaitingResponse>,
-    /// Time for which the follower owed an answer. Set when the session ends for that reason.
+    /// Time for which the follower owed a response. Set when the session ends for that reason.
     silent_for: Duration,
 }
 
@@ -83,7 +84,7 @@ struct AwaitingResponse {
 }
 
 impl AwaitingResponse {
-    /// Returns the time by which a live follower has answered, even over a slow connection.
+    /// Returns the time by which a live follower has responded, even over a slow connection.
     ///
     /// Example: 320 KiB were sent, and `lag_time_max` is 10 s. At 32 KiB a second they take 10 s, so the follower has
     /// 20 s.
@@ -191,7 +192,7 @@ pub(super) async fn run(
     }
 }
 
-/// Logs a warning if a follower does not open a new stream, although it is in service and should fetch from here. The
+/// Logs a warning if a follower does not open a new stream, although it is unfenced and should fetch from here. The
 /// link between the brokers may be cut.
 async fn warn_if_missing(
     context: &LeaderContext,
@@ -299,7 +300,7 @@ impl ReplicaFetchSession {
         let (tp, fetch) = match wire::entry_from_wire(self.follower, self.broker_epoch, entry) {
             Ok(found) => found,
             Err(error) => {
-                // The partition may be invalid, so the answer repeats what the follower sent.
+                // The partition may be invalid, so the response repeats what the follower sent.
                 let topic_id = entry.topic_id.clone();
                 let partition = entry.partition;
                 let error = Some(error.into());
@@ -346,7 +347,7 @@ impl ReplicaFetchSession {
         for (tp, changes) in self.fetches.dirty.take_changes() {
             let Some(entry) = self.fetches.get(tp) else { continue };
             if changes.has(PartitionChange::ROLE) {
-                // T25: a fetch that waits must be answered with an error when the leader epoch ends.
+                // T25: a fetch that waits must get an error when the leader epoch ends.
                 let fetch = entry.fetch;
                 if let Err(error) = entry.partition.on_replica_fetch(&fetch) {
                     self.reject(tp, &fetch, &error, false);
@@ -393,7 +394,7 @@ impl ReplicaFetchSession {
         }
     }
 
-    /// Ends the fetch with an error. Sends the error if the follower waits for an answer.
+    /// Ends the fetch with an error. Sends the error if the follower waits for a response.
     fn reject(&mut self, tp: TopicPartition, fetch: &FollowerFetch, error: &PartitionError, wants: bool) {
         let was_open = self.forget(tp);
         if wants || was_open {
@@ -523,7 +524,7 @@ impl ReplicaFetchSession {
     }
 }
 
-/// Returns whether an answer to one fetch also answers the other. Their acknowledgements may differ.
+/// Returns whether an response to one fetch also serves the other. Their acknowledgements may differ.
 fn is_same_fetch(one: &FollowerFetch, other: &FollowerFetch) -> bool {
     (one.leader_epoch, one.fetch_offset, one.last_fetched_epoch)
         == (other.leader_epoch, other.fetch_offset, other.last_fetched_epoch)

@@ -45,7 +45,7 @@ pub(super) fn entry_from_wire(
     Ok((entry.topic_partition()?, fetch))
 }
 
-/// Returns an empty answer to `fetch`.
+/// Returns an empty response to `fetch`.
 pub(super) fn result_head(tp: TopicPartition, fetch: &FollowerFetch) -> ReplicaFetchPartitionResult {
     ReplicaFetchPartitionResult {
         topic_id: topic_id_bytes(tp.topic),

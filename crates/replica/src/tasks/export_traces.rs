@@ -13,9 +13,9 @@ use crate::metrics::ReplicaMetrics;
 use crate::partitions::Partitions;
 use crate::traces::{QUEUE_MAX, Tracer, export_request};
 
-/// The pause between two calls. With [`QUEUE_MAX`], it bounds the traces that are sent in a second.
+/// The pause between two calls. With [`QUEUE_MAX`], it limits the traces that are sent in a second.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The time limit of a call.
+/// The timeout of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which failures are logged, at most.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,5 +1,5 @@
-//! Lets leaders act on the time that has passed: lagging followers leave the ISR (T22), and ISR proposals without an
-//! answer are repeated. Also adapts the rate of copies to the latency of produce requests.
+//! Lets leaders act on the time that has passed: lagging followers leave the ISR (T22), and ISR proposals without a
+//! response are repeated. Also adapts the rate of copies to the latency of produce requests.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Watches for disks that report no error, but do not answer either (T58). While a disk is stalled, other replicas
+//! Watches for disks that report no error, but do not respond either (T58). While a disk is stalled, other replicas
 //! take over.
 
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@
 //! The slowest requests count as well, because the average hides them: of 100 requests, 98 may take 3 ms, and 2 wait
 //! 150 ms for a disk that is busy with copies. So the rate is also halved if the p99 stays above twice its usual value.
 //!
-//! **Invariant**: unless somebody has set a bound, copies get at least [`RATE_MIN`] more than producers write to this
+//! **Invariant**: unless somebody has set a limit, copies get at least [`RATE_MIN`] more than producers write to this
 //! broker. So every copy reaches the end of its log.
 
 use std::collections::BTreeMap;
@@ -46,13 +46,13 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 /// What this broker has done for producers since it started.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ProducerLoad {
-    /// Number of produce requests that were answered.
+    /// Number of produce requests that got a response.
     pub responded: u64,
     /// The time that these requests took together, in microseconds.
     pub took_micros: u64,
     /// The number of requests by the time that they took.
     pub latencies: HistogramCounts,
-    /// Produce requests wait for their answers now.
+    /// Produce requests wait for their responses now.
     pub is_waiting: bool,
     pub appended_bytes: u64,
 }
@@ -63,7 +63,7 @@ pub(super) struct CopyRate {
     adaptive: f64,
     /// The least value of `adaptive` at the last observation.
     least: f64,
-    /// Bounds that somebody has set, in bytes per second, by the name of the setting. The smallest one counts.
+    /// Limits that somebody has set, in bytes per second, by the name of the setting. The smallest one counts.
     bounds: BTreeMap<&'static str, u64>,
     latency: UsualLatency,
     p99: UsualLatency,
@@ -99,7 +99,7 @@ impl CopyRate {
         Self { adaptive: RATE_MAX, ..Self::new(now) }
     }
 
-    /// Sets the bound with this name, in bytes per second, or removes it.
+    /// Sets the limit with this name, in bytes per second, or removes it.
     pub(super) fn set_bound(&mut self, name: &'static str, bytes_per_second: Option<u64>) {
         match bytes_per_second {
             Some(rate) => self.bounds.insert(name, rate),
@@ -107,7 +107,7 @@ impl CopyRate {
         };
     }
 
-    /// Returns the present rate: the adaptive one, or the smallest bound if that is smaller.
+    /// Returns the current rate: the adaptive one, or the smallest limit if that is smaller.
     pub(super) fn bytes_per_second(&self) -> f64 {
         let bound = self.bounds.values().min().map_or(f64::INFINITY, |bound| *bound as f64);
         self.adaptive.min(bound).max(1.0)
@@ -165,8 +165,8 @@ impl CopyRate {
         self.adaptive = (self.adaptive * factor).min(RATE_MAX).max(self.least);
     }
 
-    /// Takes the latencies of the requests that were answered since `before`. Returns whether they are slower than usual.
-    /// With `learns`, copies are not the cause if they are.
+    /// Takes the latencies of the requests that got a response since `before`. Returns whether they are slower than
+    /// usual. With `learns`, copies are not the cause if they are.
     fn note_latencies(&mut self, load: &ProducerLoad, before: &ProducerLoad, responded: u64, learns: bool) -> bool {
         let average = load.took_micros.saturating_sub(before.took_micros) as f64 / 1e6 / responded as f64;
         // The first requests may have been slow because of copies. So a lower average always counts.
@@ -187,7 +187,7 @@ impl UsualLatency {
     /// Returns whether a latency is more than `times` the usual one. With `learns`, it becomes a part of the usual one.
     ///
     /// So copies return to a higher rate if producers are slow for another reason, and never get producers used to slow
-    /// answers.
+    /// responses.
     fn note(&mut self, latency: f64, times: f64, learns: bool) -> bool {
         let usual = *self.0.get_or_insert(latency);
         if learns {

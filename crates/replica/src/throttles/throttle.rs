@@ -19,7 +19,7 @@ pub struct ReplicationThrottle {
 }
 
 impl ReplicationThrottle {
-    /// `bytes_per_second_max` is the value of `broker.move_bytes_per_second_max`. 0: there is no such bound.
+    /// `bytes_per_second_max` is the value of `broker.move_bytes_per_second_max`. 0: there is no such limit.
     pub(crate) fn new(clock: Clock, bytes_per_second_max: u64) -> Self {
         let mut rate = CopyRate::new(clock.now());
         let bound = Some(bytes_per_second_max).filter(|bound| *bound > 0);
@@ -37,13 +37,13 @@ impl ReplicationThrottle {
         Self { clock, rate: Mutex::new(rate), next: tokio::sync::Mutex::default(), changed: Notify::new() }
     }
 
-    /// Sets the bound with this name, in bytes per second, or removes it. The smallest of all bounds counts.
+    /// Sets the limit with this name, in bytes per second, or removes it. The smallest of all limits counts.
     pub fn set_bound(&self, name: &'static str, bytes_per_second: Option<u64>) {
         self.rate.lock().set_bound(name, bytes_per_second);
         self.changed.notify_one();
     }
 
-    /// Returns the present rate, in bytes per second.
+    /// Returns the current rate, in bytes per second.
     pub fn bytes_per_second(&self) -> u64 {
         self.rate.lock().bytes_per_second() as u64
     }

@@ -82,7 +82,7 @@ impl Tracer {
     }
 
     /// Ends a request that began at `began`, and queues its trace if it is to be traced. `parent` is the sampled span
-    /// of the client that the request belongs to. `to_span` gets the present time, also by the wall clock in
+    /// of the client that the request belongs to. `to_span` gets the current time, also by the wall clock in
     /// milliseconds since 1970.
     fn finish(&self, began: Instant, parent: Option<TraceParent>, to_span: impl FnOnce(Instant, i64) -> Span) {
         let now = Instant::now();

@@ -9,7 +9,7 @@ use highwater_types::BrokerId;
 
 use super::span::{Span, Trace};
 
-/// Makes the message that sends traces of `broker` to a collector. `image` has the names of the topics, and `entropy`
+/// Creates the message that sends traces of `broker` to a collector. `image` has the names of the topics, and `entropy`
 /// makes the ids.
 pub(crate) fn export_request(
     traces: &[Trace],

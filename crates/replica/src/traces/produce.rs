@@ -99,7 +99,7 @@ impl ProduceTrace {
         Box::new(Self { tracer: Arc::clone(tracer), times: Mutex::new(times) })
     }
 
-    /// Notes a step at the partition with index `slot`. `note` gets the present time.
+    /// Notes a step at the partition with index `slot`. `note` gets the current time.
     pub fn note(&self, slot: u32, note: impl FnOnce(&mut PartitionTimes, Instant)) {
         if let Some((_, times)) = self.times.lock().partitions.get_mut(slot as usize) {
             note(times, Instant::now());

@@ -14,9 +14,9 @@ pub struct LeaderConfig {
     pub durability: Durability,
     /// A member leaves the ISR once it has not been caught up for longer than this.
     pub lag_time_max: Duration,
-    /// The pause after each answered or failed proposal.
+    /// The pause after each completed or failed proposal.
     pub proposal_backoff: Duration,
-    /// The time for which a proposal without an answer may still reach the controller. It is longer than the call's
+    /// The time for which a proposal without a response may still reach the controller. It is longer than the call's
     /// deadline.
     pub proposal_lifetime: Duration,
 }

@@ -20,10 +20,10 @@
 //! nothing may be committed without it now. A leader that went on with the old minimum would commit records that broker
 //! 2 lacks.
 //!
-//! **A proposal without an answer** may have been accepted, or may still arrive at the controller. No timeout settles
+//! **A proposal without a response** may have been accepted, or may still arrive at the controller. No timeout settles
 //! it: if this leader is cut off and replaced, the metadata with the new ISR never reaches it. So the proposed members
 //! count as in sync until the leader has asked again, once the first attempt can't arrive any more
-//! ([`LeaderConfig::proposal_lifetime`]). An answer that shows the old partition epoch proves that the first attempt
+//! ([`LeaderConfig::proposal_lifetime`]). A response that shows the old partition epoch proves that the first attempt
 //! changed nothing.
 
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ pub struct IsrMember {
 pub struct Proposal {
     pub new_isr: Vec<IsrMember>,
     pub leader_epoch: LeaderEpoch,
-    /// The partition epoch that the change is based on. The controller refuses the change at any other.
+    /// The partition epoch that the change is based on. The controller rejects the change at any other.
     pub partition_epoch: PartitionEpoch,
     /// Set by the leader of an unclean election: it is ready for others to join its ISR.
     pub recovered: bool,
@@ -58,15 +58,15 @@ pub struct Proposal {
 pub enum ProposalOutcome {
     /// The controller has accepted the proposal. The metadata will show the new ISR at this partition epoch.
     Accepted { partition_epoch: PartitionEpoch },
-    /// The controller is at the same epochs, and has refused the proposal for another reason. The ISR has not changed.
+    /// The controller is at the same epochs, and has rejected the proposal for another reason. The ISR has not changed.
     ///
-    /// This holds only for a proposal that was sent once. If it was sent twice, one attempt may be refused because a
+    /// This holds only for a proposal that was sent once. If it was sent twice, one attempt may be rejected because a
     /// member is fenced, and the other accepted after the member was unfenced. The partition epoch does not show that.
     /// Then the outcome is [`Self::Unknown`].
     Rejected,
     /// The controller is at another partition epoch, leader epoch or leader. Newer metadata is on its way.
     Stale,
-    /// No answer came. The proposal may have been accepted, or may still be.
+    /// No response came. The proposal may have been accepted, or may still be.
     Unknown,
 }
 
@@ -79,13 +79,13 @@ pub const fn isr_error_outcome(code: ErrorCode) -> ProposalOutcome {
         | ErrorCode::InvalidUpdateVersion
         | ErrorCode::UnknownTopicId
         | ErrorCode::UnknownPartition => ProposalOutcome::Stale,
-        // The controller compares the epochs before it answers with one of these.
+        // The controller compares the epochs before it responds with one of these.
         ErrorCode::IneligibleReplica | ErrorCode::InvalidRequest => ProposalOutcome::Rejected,
         _ => ProposalOutcome::Unknown,
     }
 }
 
-/// The proposal of the present partition epoch that has not been decided, as far as the leader knows.
+/// The proposal of the current partition epoch that has not been decided, as far as the leader knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 enum ProposalState {
     #[default]
@@ -104,9 +104,9 @@ enum ProposalState {
 #[derive(Debug, Clone, Default)]
 pub(super) struct IsrProposals {
     state: ProposalState,
-    /// Members of proposals at the present partition epoch that were not answered.
+    /// Members of proposals at the current partition epoch that got no response.
     pending: BTreeSet<BrokerId>,
-    /// Unanswered proposals may still arrive at the controller until then. The answer to a proposal that is sent later
+    /// Pending proposals may still arrive at the controller until then. The response to a proposal that is sent later
     /// settles them.
     pending_until: Duration,
     /// The leader makes no proposal before this time.
@@ -139,7 +139,7 @@ impl IsrProposals {
     }
 
     /// Notes the outcome of the proposal that was made at partition epoch `proposed_at`. `known` is the leader's
-    /// present partition epoch.
+    /// current partition epoch.
     pub(super) fn on_result(
         &mut self,
         proposed_at: PartitionEpoch,
@@ -152,7 +152,7 @@ impl IsrProposals {
             ProposalState::InFlight { proposed_at: at, sent, members } if *at == proposed_at => {
                 (std::mem::take(members), *sent)
             }
-            // The metadata has arrived before this answer, and has settled the proposal (T13).
+            // The metadata has arrived before this response, and has settled the proposal (T13).
             _ => return,
         };
         self.state = ProposalState::Idle;
@@ -163,7 +163,7 @@ impl IsrProposals {
             }
             ProposalOutcome::Stale => self.state = ProposalState::AwaitsMetadata(members),
             // The controller is at the leader's partition epoch. So no proposal that arrived before this one was
-            // accepted. That settles the unanswered proposals, if none of them can still arrive. (If a proposal without
+            // accepted. That settles the pending proposals, if none of them can still arrive. (If a proposal without
             // a change is accepted, the pause keeps the leader from repeating it in a busy loop.)
             ProposalOutcome::Accepted { .. } | ProposalOutcome::Rejected => {
                 if sent >= self.pending_until {
@@ -177,7 +177,7 @@ impl IsrProposals {
         }
     }
 
-    /// Returns whether it is time to ask the controller what became of unanswered proposals.
+    /// Returns whether it is time to ask the controller what became of pending proposals.
     fn must_settle_unconfirmed(&self, now: Duration) -> bool {
         !self.pending.is_empty() && now >= self.pending_until
     }
@@ -222,7 +222,7 @@ impl Leader {
     /// - It does not have records that the leader has deleted.
     /// - Its broker may join ([`Self::is_eligible`]: T8, T10).
     /// - It has fsynced the committed records ([`crate::PartitionView::must_sync_to_join`]).
-    /// - It keeps up. While the high watermark stands still, having reached it proves little (T14).
+    /// - It keeps up. While the high watermark is stalled, having reached it proves little (T14).
     ///
     /// A replica with the whole log counts as keeping up. Otherwise a replica that was fenced for a moment could not
     /// come back: it has nothing to fetch until something is written, and below `min.insync.replicas` nothing is.

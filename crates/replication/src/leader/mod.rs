@@ -1,7 +1,7 @@
 //! The leader of one partition in one leader epoch. It takes the acknowledgements of followers, advances the high
 //! watermark, and proposes changes of the ISR.
 //!
-//! A [`Leader`] is made when the controller names this broker the leader of a new epoch. Before that the caller adds
+//! A [`Leader`] is created when the controller names this broker the leader of a new epoch. Before that the caller adds
 //! the epoch to the log's history, with `epochs.assign(leader_epoch, log_end)`. The leader is dropped when the epoch
 //! ends.
 
@@ -27,7 +27,7 @@ use crate::view::{LogOffsets, PartitionView};
 use isr::IsrProposals;
 use progress::FollowerProgress;
 
-/// The brokers that are unfenced and not shutting down, each with the broker epoch of its present run. All partitions
+/// The brokers that are unfenced and not shutting down, each with the broker epoch of its current run. All partitions
 /// share one map.
 pub type AliveBrokers = Arc<BTreeMap<BrokerId, BrokerEpoch>>;
 
@@ -37,7 +37,7 @@ pub type AliveBrokers = Arc<BTreeMap<BrokerId, BrokerEpoch>>;
 pub struct Effects {
     /// The high watermark has moved to this offset: complete the requests that wait for it, and tell followers.
     pub high_watermark: Option<Offset>,
-    /// Send this to the controller, and pass the answer to [`Leader::on_proposal_result`]. At most one proposal is in
+    /// Send this to the controller, and pass the response to [`Leader::on_proposal_result`]. At most one proposal is in
     /// flight.
     pub propose_isr: Option<Proposal>,
 }
@@ -66,7 +66,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Makes the leader for the leader epoch of `view`. `high_watermark` is the last one that this replica knew, as a
+    /// Creates the leader for the leader epoch of `view`. `high_watermark` is the last one that this replica knew, as a
     /// follower or from before a restart.
     pub fn new(
         me: BrokerId,
@@ -185,7 +185,7 @@ impl Leader {
         if view.leader_epoch == self.view.leader_epoch && view.partition_epoch > self.view.partition_epoch {
             self.proposals.on_newer_partition_epoch();
             // A replica that was taken out of the ISR (it was fenced or behind, or its disk is unusable) has to catch
-            // up anew. Until then the high watermark does not wait for it to join again (T12).
+            // up again. Until then the high watermark does not wait for it to join again (T12).
             for (_, left) in
                 self.followers.iter_mut().filter(|(b, _)| self.view.isr.contains(b) && !view.isr.contains(b))
             {
@@ -210,8 +210,8 @@ impl Leader {
         self.reevaluate()
     }
 
-    /// Takes the controller's answer to the proposal that was made at partition epoch `proposed_at`. If no answer came,
-    /// the outcome is [`ProposalOutcome::Unknown`].
+    /// Takes the controller's response to the proposal that was made at partition epoch `proposed_at`. If no response
+    /// came, the outcome is [`ProposalOutcome::Unknown`].
     pub fn on_proposal_result(
         &mut self,
         proposed_at: PartitionEpoch,
@@ -430,7 +430,7 @@ impl Leader {
     }
 
     /// Returns whether the controller would take the replica into the ISR: its broker is unfenced and not shutting down
-    /// (T10), still runs as it did when it fetched (T8), and its disk can serve the partition. The controller refuses a
+    /// (T10), still runs as it did when it fetched (T8), and its disk can serve the partition. The controller rejects a
     /// whole proposal if one new member is not eligible.
     fn is_eligible(&self, broker: BrokerId, progress: &FollowerProgress) -> bool {
         if self.view.unusable.contains(&broker) {

@@ -1,4 +1,4 @@
-//! What a follower fetches, and what it does with answers. Broker 2 follows broker 1 in leader epoch 5.
+//! What a follower fetches, and what it does with responses. Broker 2 follows broker 1 in leader epoch 5.
 
 use highwater_record::EpochHistory;
 use highwater_types::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset};
@@ -25,7 +25,7 @@ fn reply(high_watermark: i64) -> LeaderResponse {
         records: None,
     }
 }
-/// The answer to a fetch of a log that ends at 120, in epoch 4.
+/// The response to a fetch of a log that ends at 120, in epoch 4.
 fn diverging(epoch: i32, end: i64) -> LeaderResponse {
     LeaderResponse {
         position: position(120, 4),
@@ -78,8 +78,9 @@ fn records_are_appended_before_the_high_watermark_is_adopted() {
 
 #[test]
 fn a_log_is_truncated_by_epoch_and_the_high_watermark_of_the_same_response_is_ignored() {
-    // The high watermark of the follower, 40, is far below the cut: records from 40 to 80 may be the leader's. The
-    // leader's high watermark, 100, is not adopted: only the next fetch shows whether the log still diverges.
+    // The high watermark of the follower, 40, is far below the truncation point: records from 40 to 80 may be the
+    // leader's. The leader's high watermark, 100, is not adopted: only the next fetch shows whether the log still
+    // diverges.
     let mut follower = follower(log(0, 120), 40);
     let response = LeaderResponse { log_start_offset: o(5), ..diverging(3, 80) };
     let effects = follower.on_response(&response, log(0, 120), &history(&[(3, 0), (4, 100)]));
@@ -223,8 +224,8 @@ fn every_error_code_has_a_reaction() {
 
 #[test]
 fn a_late_response_does_not_truncate_records_that_were_acknowledged_since() {
-    // The answer to a fetch at 120 in epoch 4 arrives twice. After the first time the log was cut to 80, and has grown
-    // with the leader's records since: to 120, where it had ended before, or to 130.
+    // The response to a fetch at 120 in epoch 4 arrives twice. After the first time the log was truncated to 80, and
+    // has grown with the leader's records since: to 120, where it had ended before, or to 130.
     for end in [120, 130] {
         let now = log(0, end);
         let mut follower = follower(now, 80);
@@ -244,7 +245,7 @@ fn an_error_from_another_leader_epoch_deletes_nothing() {
     assert_eq!(follower.on_error(&late, log(0, 50), &history(&[(3, 0)])), FollowerReaction::RetryLater);
 }
 
-/// At the leader, compaction has merged offsets 30 to 59 into one empty batch. It answers a fetch from 50 with this
+/// At the leader, compaction has merged offsets 30 to 59 into one empty batch. It responds to a fetch from 50 with this
 /// batch.
 #[test]
 fn records_that_begin_before_the_end_of_the_log_are_appended_only_in_response_to_the_latest_fetch() {

@@ -13,7 +13,7 @@ fn proposes(effects: &Effects, broker: u32) -> bool {
     effects.propose_isr.iter().flat_map(|p| &p.new_isr).any(|member| member.broker == b(broker))
 }
 
-/// The controller refuses broker 3, which keeps up. All later fetches of broker 3 in the test are older ones that
+/// The controller rejects broker 3, which keeps up. All later fetches of broker 3 in the test are older ones that
 /// arrive late.
 fn reject_proposal(test: &mut TestLeader) {
     assert_eq!(test.respond_to_proposal(ProposalOutcome::Rejected), no_effects());

@@ -27,7 +27,7 @@ pub(super) fn ms(ms: u64) -> Duration {
 pub(super) fn history(entries: &[(i32, i64)]) -> EpochHistory {
     EpochHistory::from_entries(entries.iter().map(|&(epoch, start)| (e(epoch), o(start)))).unwrap()
 }
-/// Every broker in service. Each has broker epoch 10 + id.
+/// Every unfenced broker. Each has broker epoch 10 + id.
 pub(super) fn alive(ids: &[u32]) -> AliveBrokers {
     let epochs: BTreeMap<_, _> = ids.iter().map(|id| (b(*id), BrokerEpoch::new(10 + i64::from(*id)))).collect();
     Arc::new(epochs)
@@ -115,7 +115,7 @@ impl TestLeader {
     pub(super) fn append(&mut self, end: i64) -> Effects {
         self.leader.on_append(o(end), self.now)
     }
-    /// Sends the controller's answer to the proposal that was made at partition epoch 7.
+    /// Sends the controller's response to the proposal that was made at partition epoch 7.
     pub(super) fn respond_to_proposal(&mut self, outcome: ProposalOutcome) -> Effects {
         self.leader.on_proposal_result(PartitionEpoch::new(7), outcome, self.now)
     }
@@ -307,7 +307,7 @@ fn a_smaller_isr_that_was_accepted_counts_only_once_the_metadata_shows_it() {
 #[test]
 fn the_high_watermark_waits_for_a_replica_that_keeps_up_until_it_can_join() {
     let mut test = TestLeader::replicated(&[1], 1);
-    // The proposal for broker 3 is not answered, so broker 2 can't be proposed.
+    // The proposal for broker 3 gets no response, so broker 2 can't be proposed.
     let _ = test.fetch(3, 100);
     assert!(test.leader.maximal_isr().contains(&b(3)));
     let _ = test.fetch(2, 100);

@@ -71,7 +71,7 @@ fn a_replica_that_restarted_while_the_high_watermark_is_stalled_has_to_catch_up_
     restarted.insert(b(2), BrokerEpoch::new(40));
     let config = *test.leader.config();
     let _ = test.leader.on_view(&view(&[1], 8), config, &restarted.into(), test.now);
-    // The high watermark stands still at 80. Before its restart the replica had everything but what was appended a
+    // The high watermark is stalled at 80. Before its restart the replica had everything but what was appended a
     // moment ago.
     let entry = FollowerFetch { broker_epoch: BrokerEpoch::new(40), ..TestLeader::fetch_at(2, 100, 100) };
     assert_eq!(test.try_fetch(&entry).unwrap().effects, no_effects());
@@ -110,7 +110,7 @@ fn the_high_watermark_waits_for_a_proposed_member_until_the_proposal_is_rejected
     assert_eq!(test.leader.maximal_isr().into_iter().collect::<Vec<_>>(), [b(1), b(2), b(3)]);
     let _ = test.append(110);
     assert_eq!(test.fetch(2, 110), high_watermark(100));
-    // Broker 3 does not keep up any more. So after the refusal the high watermark does not wait for it.
+    // Broker 3 does not keep up any more. So after the rejection the high watermark does not wait for it.
     let _ = test.leader.on_session_closed(b(3), test.now);
     assert_eq!(test.leader.high_watermark(), o(100), "it may be in the ISR by now");
     assert_eq!(test.respond_to_proposal(ProposalOutcome::Rejected), high_watermark(110));
@@ -128,7 +128,7 @@ fn the_high_watermark_waits_for_a_member_that_is_to_leave_until_it_has_left() {
     assert_eq!(test.on_view(&view(&[1, 2], 8), &[1, 2, 3]), high_watermark(110));
 }
 
-/// The leader has proposed broker 3, and the answer was lost. The stream of broker 3 has broken, and broker 2 has the
+/// The leader has proposed broker 3, and the response was lost. The stream of broker 3 has broken, and broker 2 has the
 /// whole log.
 fn with_an_unconfirmed_proposal() -> TestLeader {
     let mut test = TestLeader::replicated(&[1, 2], 2);
@@ -146,7 +146,7 @@ fn an_unconfirmed_proposal_counts_until_the_controller_shows_that_it_changed_not
         let mut test = with_an_unconfirmed_proposal();
         let lifetime = test.leader.config().proposal_lifetime;
         assert_eq!(test.leader.tick(lifetime - ms(1)), no_effects(), "it may yet be on its way");
-        // There is nothing to change. But the answer shows what became of the first proposal.
+        // There is nothing to change. But the response shows what became of the first proposal.
         test.at(lifetime);
         let effects = test.leader.tick(lifetime);
         assert_eq!((members(&effects), effects.high_watermark), (vec![(1, -1), (2, 12)], None));
@@ -202,7 +202,7 @@ fn one_proposal_is_in_flight_at_a_time_and_late_responses_are_ignored() {
     assert_eq!(test.fetch(3, 100).propose_isr, None, "one is in flight");
     let effects = test.on_view(&view(&[1, 2], 8), &[1, 2, 3]);
     assert_eq!(members(&effects), [(1, -1), (2, 12), (3, 13)]);
-    // The answer to the first proposal arrives after the metadata.
+    // The response to the first proposal arrives after the metadata.
     let _ = test.respond_to_proposal(accepted(8));
     assert_eq!(test.leader.isr(), [b(1), b(2)]);
 }
@@ -224,7 +224,7 @@ fn a_late_response_to_an_older_proposal_does_not_end_the_newer_one() {
 fn a_replica_that_is_behind_does_not_join_because_the_high_watermark_is_stalled() {
     let mut test = TestLeader::replicated(&[1], 2);
     let _ = test.append(5_000);
-    // Broker 2 is beyond the high watermark, which stands still at 80, and beyond the start of the epoch. But it was
+    // Broker 2 is beyond the high watermark, which is stuck at 80, and beyond the start of the epoch. But it was
     // never caught up.
     assert_eq!(test.fetch(2, 150), no_effects());
     assert_eq!(test.at(ms(50)).fetch(2, 1_000), no_effects());
@@ -237,7 +237,7 @@ fn lag_is_measured_in_time_and_not_in_records() {
     let mut test = TestLeader::replicated(&[1, 2, 3], 2);
     let _ = (test.fetch(2, 100), test.fetch(3, 100));
     let mut end = 100;
-    // Broker 2 is always 500 records behind, but never by more than a second. Broker 3 stands still.
+    // Broker 2 is always 500 records behind, but never by more than a second. Broker 3 is stalled.
     for second in 1..=15 {
         let _ = test.at(Duration::from_secs(second)).append(end + 500);
         let _ = test.fetch(2, end);

@@ -18,7 +18,7 @@ pub struct Image {
 
 pub struct Controller {
     durability: Durability,
-    /// All versions of the metadata. The last one is the present one.
+    /// All versions of the metadata. The last one is the current one.
     pub images: Vec<Image>,
     fenced: BTreeSet<BrokerId>,
     broker_epochs: BTreeMap<BrokerId, BrokerEpoch>,

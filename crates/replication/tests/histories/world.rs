@@ -181,7 +181,8 @@ impl World {
             assert_eq!(self.durability, Durability::Replicated, "under sync no crash makes a replica ineligible");
             return;
         };
-        // Nothing was written for so long that a follower that is behind would have left the ISR.
+        // Writes stopped long ago, so a lagging follower would have left the ISR by now. A full ISR means that none
+        // lags.
         assert_eq!(image.view.isr.len(), self.nodes.len(), "{image:?}");
         let leader = self.node(leader);
         assert_eq!(leader.high_watermark, offset(leader.log.len()), "all is committed");
@@ -231,7 +232,7 @@ impl World {
         }
     }
 
-    /// Loses a message. If it was a proposal or the answer to one, the leader is told that no answer came.
+    /// Loses a message. If it was a proposal or the response to one, the leader is told that no response came.
     fn lose(&mut self, at: usize) {
         let message = self.messages.remove(at);
         let (caller, proposal) = match message.body {
@@ -283,7 +284,7 @@ impl World {
         let position = FetchPosition::from(fetch);
         let body = match leader.on_fetch(fetch, now, &node.epochs) {
             Ok(outcome) => {
-                // An answer has two records at most, so that there are many messages to lose.
+                // A response has two records at most, so that there are many messages to lose.
                 let from = index(fetch.fetch_offset);
                 let records: Vec<_> = match outcome.diverging {
                     None => node.log[from..].iter().take(2).copied().collect(),
@@ -353,7 +354,7 @@ impl World {
         }
     }
 
-    /// Starts a node that is down: it registers, and receives the present metadata.
+    /// Starts a node that is down: it registers, and receives the current metadata.
     fn start(&mut self, at: usize) {
         if self.nodes[at].is_up() {
             return;

@@ -117,7 +117,7 @@ impl Node {
         effects
     }
 
-    /// Handles a follower's fetch. Returns the answer with its records, and the effects at the leader.
+    /// Handles a follower's fetch. Returns the response with its records, and the effects at the leader.
     pub fn on_fetch(
         &mut self,
         fetch: &FollowerFetch,
@@ -165,7 +165,7 @@ impl Node {
         (Ok((response, records)), outcome.effects)
     }
 
-    /// Handles the leader's answer to a fetch of this node.
+    /// Handles the leader's response to a fetch of this node.
     pub fn on_response(&mut self, reply: &Result<(LeaderResponse, Vec<LogRecord>), LeaderError>) {
         let Role::Follower(follower) = &mut self.role else { return };
         let ends = self.log.ends();

@@ -12,8 +12,8 @@ const fn hear_metadata(node: usize) -> Step {
     Step::Metadata { node, all: true }
 }
 
-/// After three fast failovers one truncation is not enough: when the log of broker 2 is cut to 3, it still diverges at
-/// offset 2. It must not adopt the high watermark of the same answer (T4).
+/// After three fast failovers one truncation is not enough: when the log of broker 2 is truncated to 3, it still
+/// diverges at offset 2. It must not adopt the high watermark of the same response (T4).
 #[test]
 fn a_log_that_may_still_diverge_does_not_adopt_the_high_watermark() {
     let setup = Setup { nodes: 4, min_insync: 1, durability: Durability::Replicated, silent: None };
@@ -32,8 +32,8 @@ fn a_log_that_may_still_diverge_does_not_adopt_the_high_watermark() {
     check_case(&setup, &steps).unwrap();
 }
 
-/// Broker 3 has deleted everything that is committed, and the rest of its log diverges. The rest is cut, but the log
-/// keeps its start: broker 3 is in the ELR and may have to lead, and must not write the deleted offsets again.
+/// Broker 3 has deleted everything that is committed, and the rest of its log diverges. The rest is truncated, but the
+/// log keeps its start: broker 3 is in the ELR and may have to lead, and must not write the deleted offsets again.
 #[test]
 fn an_eligible_replica_does_not_go_back_below_what_it_deleted() {
     let setup = Setup { nodes: 3, min_insync: 2, durability: Durability::Replicated, silent: None };

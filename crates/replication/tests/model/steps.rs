@@ -38,14 +38,14 @@ pub enum Step {
         acks_all: bool,
     },
     Fetch(usize),
-    /// Delivers a fetch and its answer, and syncs the follower's log, with nothing in between.
+    /// Delivers a fetch and its response, and syncs the follower's log, with nothing in between.
     Exchange(usize),
     Message {
         of: MessageKind,
         at: usize,
         delivery: Delivery,
     },
-    /// The sender of a proposal stops waiting for the answer. The proposal itself may still arrive.
+    /// The sender of a proposal stops waiting for the response. The proposal itself may still arrive.
     AwaitingResponse(usize),
     Sync {
         node: usize,

@@ -31,7 +31,7 @@ pub struct SentProposal {
     sent_at: Duration,
 }
 
-/// A leader that waits for the answer to a proposal.
+/// A leader that waits for the response to a proposal.
 #[derive(Debug, Clone)]
 pub struct ProposalCall {
     id: u64,
@@ -253,7 +253,7 @@ impl World {
 
     fn deliver_response(&mut self, response: &FetchReply) {
         let node = &mut self.nodes[index_of(response.to)];
-        // The answer is lost if the process that asked has ended.
+        // The response is lost if the process that asked has ended.
         if node.up && node.broker_epoch == response.to_epoch {
             node.on_response(&response.body);
         }
@@ -300,13 +300,13 @@ impl World {
         let before = self.controller.view.isr.clone();
         let outcome = self.controller.alter(sent.from, sent.from_epoch, &sent.proposal);
         self.joined.extend(self.controller.view.isr.iter().copied().filter(|b| !before.contains(b)));
-        // If one attempt is refused, the other one may still be accepted when it arrives.
+        // If one attempt is rejected, the other one may still be accepted when it arrives.
         let is_open = outcome == ProposalOutcome::Rejected && self.repeated.contains(&sent.call);
         Some(if is_open { ProposalOutcome::Unknown } else { outcome })
     }
 
     fn deliver_decision(&mut self, call: u64, outcome: ProposalOutcome) {
-        // Only the first answer to a proposal counts.
+        // Only the first response to a proposal counts.
         let Some(open) = self.calls.iter().position(|c| c.id == call) else { return };
         let call = self.calls.swap_remove(open);
         let now = self.now;
@@ -445,7 +445,7 @@ impl World {
         }
     }
 
-    /// Loses all messages in flight. Leaders that wait for the answer to a proposal are told that none came.
+    /// Loses all messages in flight. Leaders that wait for the response to a proposal are told that none came.
     pub fn lose_all_messages(&mut self) {
         self.fetches.clear();
         self.responses.clear();
@@ -456,7 +456,7 @@ impl World {
         }
     }
 
-    /// Delivers every proposal and every answer to it.
+    /// Delivers every proposal and every response to it.
     pub fn deliver_all_decisions(&mut self) {
         while !self.proposals.is_empty() {
             self.handle_message(MessageKind::Proposals, 0, Delivery::Arrives);

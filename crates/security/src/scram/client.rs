@@ -1,4 +1,4 @@
-//! The client's side of a login.
+//! The client's side of an authentication exchange.
 
 use subtle::ConstantTimeEq;
 
@@ -20,7 +20,7 @@ pub struct ScramClientFinal {
     server_signature: Vec<u8>,
 }
 
-/// The reason why a client gives up a login.
+/// The reason why a client gives up authenticating.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScramClientError {
     #[error("the server's SCRAM message is malformed: {0:?}")]
@@ -39,8 +39,8 @@ pub enum ScramClientError {
 }
 
 impl ScramClient {
-    /// Returns the client's first message, and the state that waits for the server's answer. `nonce` must be random for
-    /// each login, of printable ASCII without commas.
+    /// Returns the client's first message, and the state that waits for the server's response. `nonce` must be random
+    /// for each authentication, of printable ASCII without commas.
     pub fn start(mechanism: ScramMechanism, user: &str, password: &str, nonce: &str) -> (String, Self) {
         let user = user.replace('=', "=3D").replace(',', "=2C");
         let bare = format!("n={user},r={nonce}");
@@ -49,7 +49,7 @@ impl ScramClient {
 
     /// Returns the client's proof for the server's first message, and the state that waits for the server's proof.
     ///
-    /// This takes milliseconds of processor time.
+    /// This takes milliseconds of CPU time.
     pub fn respond(self, message: &[u8]) -> Result<(String, ScramClientFinal), ScramClientError> {
         let malformed = || ScramClientError::Malformed(String::from_utf8_lossy(message).into_owned());
         let message = std::str::from_utf8(message).map_err(|_| malformed())?;

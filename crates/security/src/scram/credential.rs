@@ -9,12 +9,13 @@ use super::ScramMechanism;
 
 /// The fewest iterations that a new credential may have (RFC 7677).
 pub const SCRAM_ITERATIONS_MIN: u32 = 4_096;
-/// The most iterations that a new credential may have. It is Kafka's limit, and bounds what a login by PLAIN costs.
+/// The most iterations that a new credential may have. It is Kafka's limit, and caps what authentication by PLAIN
+/// costs.
 pub const SCRAM_ITERATIONS_MAX: u32 = 16_384;
-/// The iterations of credentials that Highwater's own tools make. Logins as unknown users are answered with the same
+/// The iterations of credentials that Highwater's own tools make. Unknown users who try to authenticate get the same
 /// number.
 pub const SCRAM_ITERATIONS_DEFAULT: u32 = SCRAM_ITERATIONS_MIN;
-/// The length of salts that Highwater's own tools make. Logins as unknown users are answered with salts of this length.
+/// The length of salts that Highwater's own tools make. Unknown users who try to authenticate get salts of this length.
 pub const SCRAM_SALT_BYTES: usize = 32;
 
 /// The credential that a server stores instead of a user's password, for one mechanism.
@@ -33,15 +34,16 @@ pub struct ScramCredential {
 }
 
 impl ScramCredential {
-    /// Makes the credential of a password. The salt must be random, and of [`SCRAM_SALT_BYTES`] bytes.
+    /// Creates the credential of a password. The salt must be random, and of [`SCRAM_SALT_BYTES`] bytes.
     ///
-    /// This takes milliseconds of processor time, in proportion to `iterations`.
+    /// This takes milliseconds of CPU time, in proportion to `iterations`.
     pub fn from_password(mechanism: ScramMechanism, password: &str, salt: &[u8], iterations: u32) -> Self {
         let salted_password = mechanism.salt_password(password, salt, iterations);
         Self::from_salted_password(mechanism, &salted_password, salt, iterations)
     }
 
-    /// Makes the credential of a password that the client has salted already, as `AlterUserScramCredentials` sends it.
+    /// Creates the credential of a password that the client has salted already, as `AlterUserScramCredentials` sends
+    /// it.
     pub fn from_salted_password(
         mechanism: ScramMechanism,
         salted_password: &[u8],
@@ -57,7 +59,7 @@ impl ScramCredential {
         }
     }
 
-    /// Makes a credential that no password fits, for a user who does not exist.
+    /// Creates a credential that no password fits, for a user who does not exist.
     ///
     /// The same name always gets the same salt, as an existing user does. So `secret` must be random, must not change,
     /// and must be the same on all brokers.
@@ -73,10 +75,11 @@ impl ScramCredential {
         }
     }
 
-    /// Returns whether this is the credential of `password`. A login by the mechanism PLAIN sends the password itself.
+    /// Returns whether this is the credential of `password`. Authentication by the mechanism PLAIN sends the password
+    /// itself.
     ///
-    /// This takes milliseconds of processor time. If the user does not exist, call it on the credential of
-    /// [`Self::of_unknown_user`], so that the answer takes as long.
+    /// This takes milliseconds of CPU time. If the user does not exist, call it on the credential of
+    /// [`Self::of_unknown_user`], so that the response takes as long.
     pub fn verify_password(&self, mechanism: ScramMechanism, password: &str) -> bool {
         self.has_stored_key(&Self::from_password(mechanism, password, &self.salt, self.iterations).stored_key)
     }

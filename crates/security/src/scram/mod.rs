@@ -1,7 +1,7 @@
 //! SCRAM (RFC 5802 and RFC 7677): a client proves that it knows a password without sending it.
 //!
-//! The server stores a [`ScramCredential`] for each user, from which the password can't be computed. A login has four
-//! messages. Alice's looks like this, with base64 shortened:
+//! The server stores a [`ScramCredential`] for each user, from which the password can't be computed. The exchange has
+//! four messages. Alice's looks like this, with base64 shortened:
 //!
 //! | from | message | meaning |
 //! |---|---|---|
@@ -13,8 +13,9 @@
 //! [`ScramClientFirst`] and [`ScramServer`] are the server's two steps, [`ScramClient`] and [`ScramClientFinal`] those
 //! of a client. Each step consumes its state, so that none can be repeated or left out.
 //!
-//! A stranger must not learn which users exist. So a login as an unknown user gets the same messages as any other, and
-//! fails at the end. As in Kafka, passwords and user names are used as they are, without SASLprep.
+//! An unauthenticated client must not learn which users exist. So an attempt to authenticate as an unknown user gets
+//! the same messages as any other, and fails at the end. As in Kafka, passwords and user names are used as they are,
+//! without SASLprep.
 
 mod client;
 mod credential;

@@ -1,4 +1,4 @@
-//! The server's side of a login.
+//! The server's side of an authentication exchange.
 
 use subtle::ConstantTimeEq;
 
@@ -36,14 +36,14 @@ pub struct ScramServer {
     gs2_header: String,
     nonce: String,
     /// The wrong nonce of librdkafka before 2.6.1: it has the client's part twice (confluentinc/librdkafka#4895). It is
-    /// accepted, because it belongs to this login as well, and the client's proof covers it.
+    /// accepted, because it belongs to this authentication as well, and the client's proof covers it.
     repeated_nonce: String,
     /// The first two messages, as both sides sign them.
     pub(super) messages: String,
 }
 
-/// The reason why a login failed. It is for the server's log: a client must not learn it, and gets the same answer for
-/// all reasons.
+/// The reason why authentication failed. It is for the server's log: a client must not learn it, and gets the same
+/// response for all reasons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ScramError {
     #[error("the SCRAM message is malformed: {0}")]
@@ -71,7 +71,7 @@ impl ScramClientFirst {
             return Err(Malformed("it has fewer than three parts"));
         };
         match binding {
-            // `y`: the client could bind the login to its TLS connection, and saw that the server can't.
+            // `y`: the client could bind the authentication to its TLS connection, and saw that the server can't.
             "n" | "y" => (),
             _ if binding.starts_with("p=") => return Err(ScramError::ChannelBinding),
             _ => return Err(Malformed("it does not start with n, y or p")),
@@ -92,15 +92,16 @@ impl ScramClientFirst {
         Ok(Self { user, nonce: nonce.to_owned(), gs2_header, bare: bare.to_owned() })
     }
 
-    /// Returns the name under which the client logs in. It is not proved yet.
+    /// Returns the name under which the client authenticates. It is not proved yet.
     pub fn user(&self) -> &str {
         &self.user
     }
 
-    /// Returns the server's first message, and the state that waits for the client's answer.
+    /// Returns the server's first message, and the state that waits for the client's response.
     ///
     /// `credential` is `None` if the user does not exist. `unknown_user_secret` is explained at
-    /// [`ScramCredential::of_unknown_user`]. `nonce` must be random for each login, of printable ASCII without commas.
+    /// [`ScramCredential::of_unknown_user`]. `nonce` must be random for each authentication, of printable ASCII without
+    /// commas.
     pub fn challenge(
         self,
         mechanism: ScramMechanism,
@@ -108,7 +109,8 @@ impl ScramClientFirst {
         unknown_user_secret: &[u8],
         nonce: &str,
     ) -> (String, ScramServer) {
-        // The credential of an unknown user is computed for existing users too, so that both answers take equally long.
+        // The credential of an unknown user is computed for existing users too, so that both responses take equally
+        // long.
         let of_unknown_user = ScramCredential::of_unknown_user(mechanism, unknown_user_secret, &self.user);
         let credential = credential.cloned().unwrap_or(of_unknown_user);
         let nonce = format!("{}{nonce}", self.nonce);

@@ -2,7 +2,7 @@ use super::*;
 
 const SECRET: &[u8] = b"the same on all brokers";
 
-/// The messages of a login as `user` with the password `pencil`.
+/// The messages that authenticate as `user` with the password `pencil`.
 struct Example {
     mechanism: ScramMechanism,
     salt: &'static str,
@@ -221,7 +221,7 @@ fn librdkafka_before_2_6_1_can_log_in_though_it_repeats_its_nonce() {
     let proof = xor(&client_key, &mechanism.hmac(&mechanism.hash(&client_key), signed.as_bytes())).unwrap();
     let message = format!("{unsigned},p={}", base64(&proof));
     assert!(server.verify(message.as_bytes()).is_ok());
-    // The client's part alone would fit to any login.
+    // The client's part alone would fit any authentication exchange.
     server = challenged(&SHA_256, &client_first);
     assert_eq!(server.verify(format!("c=biws,r={CLIENT_NONCE},p=AAAA").as_bytes()), Err(ScramError::OtherLogin));
 }

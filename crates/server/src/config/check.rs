@@ -70,7 +70,7 @@ fn check_further_ports(config: &Config, mistakes: &mut Vec<SettingMistake>) {
     }
 }
 
-/// Checks that TLS is complete where it is asked for, and that this node is not open to strangers by mistake.
+/// Checks that TLS is complete where it is asked for, and that this node is not open to untrusted hosts by mistake.
 fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
     let it = &config.security;
     let mut wrong = |setting, what: String| mistakes.push((setting, what));
@@ -87,7 +87,7 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         if let Err(what) = KeySource::parse(keys) {
             wrong("security.oauth_jwks", what);
         }
-        // If these are missing, a token that the same server has made for any other service would be a login here.
+        // If these are missing, a token that the same server has made for any other service would be accepted here.
         for (setting, value) in
             [("security.oauth_issuer", &it.oauth_issuer), ("security.oauth_audience", &it.oauth_audience)]
         {
@@ -201,7 +201,7 @@ fn open_listeners(config: &Config) -> Vec<HostPort> {
     open
 }
 
-/// Returns whether two listeners can't exist side by side: they have the same port, and the same host, or one of them
+/// Returns whether two listeners can't coexist: they have the same port, and the same host, or one of them
 /// listens on all addresses. Port 0 never conflicts, because it stands for a free port.
 fn addresses_conflict(one: &HostPort, other: &HostPort) -> bool {
     let same_host = one.host == other.host || one.is_unspecified() || other.is_unspecified();

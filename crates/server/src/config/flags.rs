@@ -1,4 +1,4 @@
-//! Makes a flag and an environment variable for every setting, from the table of settings.
+//! Creates a flag and an environment variable for every setting, from the table of settings.
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};

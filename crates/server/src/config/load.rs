@@ -77,8 +77,8 @@ pub fn load(file: Option<&Path>, flags: &SettingFlags) -> Result<Config, ConfigP
     loader.check_and_finish()
 }
 
-/// Returns a problem for each environment variable that names a section of the settings, and no setting in it.
-/// `variables` are the names of all variables.
+/// Returns a problem for each environment variable whose name has the prefix of a section, but matches none of its
+/// settings. `variables` are the names of all variables.
 ///
 /// A server starts in spite of these problems, because other programs can set such variables, too.
 pub fn find_unknown_variables(variables: impl Iterator<Item = String>) -> Vec<ConfigProblem> {
@@ -205,7 +205,7 @@ fn raw_from_toml(value: &DeValue<'_>) -> Result<RawValue, String> {
 
 fn unknown_key(section: &str, key: &str) -> String {
     let of_section = || SETTINGS.iter().filter(|s| s.section == section).map(|s| s.key);
-    // In a short name, three different characters leave nothing that is similar.
+    // A short name allows a smaller edit distance: three edits would turn it into an unrelated name.
     let distance_max = 3.min(key.chars().count() / 2);
     let is_near = |known: &&str| levenshtein(known, key) <= distance_max;
     match of_section().min_by_key(|known| levenshtein(known, key)).filter(is_near) {

@@ -29,7 +29,7 @@ async fn start_secured(fake: &Fake) -> Node {
     start_with_config(fake, 1, SimDisk::new(1), secure).await
 }
 
-/// Allows clients that have not logged in to do something. Returns once the broker knows that.
+/// Allows clients that have not authenticated to do something. Returns once the broker knows that.
 async fn allow(fake: &Fake, node: &Node, operation: Operation, resource_type: ResourceType, name: &str) {
     let acl = Acl {
         resource_type,

@@ -39,7 +39,7 @@ async fn wait_until_closed(mut stream: TcpStream) {
     let _ = soon(stream.read_to_end(&mut rest)).await;
 }
 
-/// Returns whether the broker answers on a new connection. One beyond the limit is closed instead.
+/// Returns whether the broker responds on a new connection. One beyond the limit is closed instead.
 async fn is_admitted(test: &TestBroker) -> bool {
     let mut stream = connect(test).await;
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -72,7 +72,7 @@ async fn a_connection_that_sends_nothing_or_too_little_is_closed() {
     still_serves(&mut test).await;
 }
 
-/// The client has begun to speak HTTP/2. After that it sends nothing, not even answers to pings, and does not close
+/// The client has begun to speak HTTP/2. After that it sends nothing, not even responses to pings, and does not close
 /// the connection.
 #[tokio::test]
 async fn a_connection_that_does_not_respond_to_pings_is_closed() {
@@ -155,7 +155,7 @@ async fn another_node_gets_in_where_silent_connections_have_filled_the_port_for_
 async fn a_connection_to_the_port_for_nodes_is_closed_if_no_call_comes() {
     let test = TestBroker::start_with(SimDisk::new(1), |config| {
         config.limits.handshake_ms = 100;
-        // Without this, the connection would be closed because it does not answer pings.
+        // Without this, the connection would be closed because it does not respond to pings.
         config.limits.keepalive_ms = 3_600_000;
     })
     .await;

@@ -66,7 +66,7 @@ pub(super) async fn find_coordinator(node: &Node, key: &str) -> v1::FindCoordina
     .unwrap()
 }
 
-/// Makes a producer. It is an idempotent one if `id` is empty.
+/// Creates a producer. It is an idempotent one if `id` is empty.
 pub(super) async fn init_producer(node: &Node, id: &str) -> Result<v1::InitProducerIdResponse, v1::Error> {
     let request = v1::InitProducerIdRequest {
         transactional_id: id.into(),
@@ -161,7 +161,7 @@ async fn a_broker_serves_its_first_producer_without_a_controller() {
     node.stop().await;
 }
 
-/// If they were created with the first broker, they would have one replica for ever.
+/// If they were created with the first broker, they would have one replica forever.
 #[tokio::test]
 async fn p1_internal_topics_are_created_only_once_there_are_enough_brokers_for_their_replicas() {
     let fake = Fake::start(1).await;
@@ -195,7 +195,7 @@ async fn a_broker_names_the_coordinator_and_a_new_leader_continues_with_its_stat
     let found = find_coordinator(&nodes[0], "t").await;
     let coordinating = nodes.remove(found.broker_id as usize - 1);
     let producer = init_producer(&coordinating, "t").await.unwrap();
-    // The other broker may not know the internal topic yet, and then answers with another error.
+    // The other broker may not know the internal topic yet, and then responds with another error.
     let request = v1::DescribeTransactionRequest { transactional_id: "t".into() };
     let rejected = soon(async {
         loop {

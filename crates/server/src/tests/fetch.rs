@@ -7,7 +7,7 @@ use highwater_types::{ErrorCode, LeaderEpoch, TimestampMs};
 
 use super::harness::*;
 
-/// Longer than any test: a request with this time limit must be answered for another reason.
+/// Longer than any test: a request with this timeout must get a response for another reason.
 const LONG: Duration = Duration::from_secs(60);
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn a_long_poll_ends_empty_after_its_time() {
     assert!(start.elapsed() >= Duration::from_millis(80));
 }
 
-/// After `max_wait_ms`, a long poll is answered with the records that there are, even if they are fewer than
+/// After `max_wait_ms`, a long poll gets the records that there are, even if they are fewer than
 /// `min_bytes`.
 #[tokio::test]
 async fn a_long_poll_waits_for_min_bytes_but_not_forever() {

@@ -15,10 +15,10 @@ use super::transactions::{committed_values, end_transaction, produce_in_transact
 use super::whole::{Node, start_with};
 use crate::tests::link::fake::Fake;
 
-/// Longer than any test: a request with this time limit must be answered for another reason.
+/// Longer than any test: a request with this timeout must get a response for another reason.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Makes a fetch request of a consumer in rack "b".
+/// Creates a fetch request of a consumer in rack "b".
 fn fetch_from_rack_b(max_wait: Duration, tp: TopicPartition, offset: i64) -> v1::FetchRequest {
     v1::FetchRequest { rack: "b".into(), ..fetch_request(1, max_wait, &[(tp, offset)]) }
 }

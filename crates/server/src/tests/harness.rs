@@ -31,7 +31,7 @@ use tonic::transport::Channel;
 
 use crate::broker::Ports;
 
-/// Accepts each token as a login of the user with that name.
+/// Accepts each token as a credential of the user with that name.
 struct AnyToken;
 
 impl TokenVerifier for AnyToken {
@@ -51,7 +51,7 @@ pub(crate) fn config(id: u32) -> BrokerConfig {
     config
 }
 
-/// A broker without controllers that serves records and replication by gRPC. Clients can log in with any token.
+/// A broker without controllers that serves records and replication by gRPC. Clients can authenticate with any token.
 pub(crate) struct DataServer {
     pub parts: BrokerParts,
     pub port: u16,
@@ -153,7 +153,7 @@ impl TestBroker {
         Producer { requests: Some(requests), responses }
     }
 
-    /// Sends one request on a stream of its own, and returns the answer.
+    /// Sends one request on a stream of its own, and returns the response.
     pub async fn produce(&self, request: v1::ProduceRequest) -> v1::ProduceResponse {
         let mut producer = self.producer().await;
         producer.send(request).await;
@@ -211,12 +211,12 @@ impl Producer {
     pub async fn next_response(&mut self) -> v1::ProduceResponse {
         soon(self.responses.message()).await.unwrap().expect("a response")
     }
-    /// Checks that no answer arrives for a while.
+    /// Checks that no response arrives for a while.
     pub async fn expect_no_response(&mut self) {
         let response = tokio::time::timeout(Duration::from_millis(100), self.responses.message()).await;
         assert!(response.is_err(), "{response:?}");
     }
-    /// Returns the error of the stream. `None`: the next message is an answer, or the stream has ended without an
+    /// Returns the error of the stream. `None`: the next message is a response, or the stream has ended without an
     /// error.
     pub async fn next_status(&mut self) -> Option<tonic::Status> {
         soon(self.responses.message()).await.err()
@@ -243,14 +243,14 @@ impl Consumer {
     pub async fn next_response(&mut self) -> v1::FetchResponse {
         soon(self.responses.message()).await.unwrap().expect("a response")
     }
-    /// Checks that no answer arrives for a while.
+    /// Checks that no response arrives for a while.
     pub async fn expect_no_response(&mut self) {
         let response = tokio::time::timeout(Duration::from_millis(100), self.responses.message()).await;
         assert!(response.is_err(), "{response:?}");
     }
 }
 
-/// Makes a produce request.
+/// Creates a produce request.
 pub(crate) fn produce_request(
     request_id: u64,
     acks: v1::Acks,

@@ -34,7 +34,7 @@ async fn a_report_has_every_broker_that_responds_and_works_without_a_controller(
     let tp = fake.create_topic("orders", &[2, 1], &[]);
     eventually(|| two.leads(tp)).await;
     assert_eq!(two.produce(tp, "a").await.error, None);
-    // The metadata has this broker in service, but no process listens at its address.
+    // The metadata lists this broker as unfenced, but no process listens at its address.
     fake.add_broker(3);
     eventually(|| one.handle.api().link.image().broker(broker(3)).is_some()).await;
 
@@ -69,7 +69,7 @@ async fn a_report_is_rebuilt_once_something_has_happened() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
     let insight = Arc::clone(&node.handle.api().insight);
-    // Without events, the same report would do for ever.
+    // Without events, the same report would do forever.
     let newest = || async { insight.report_not_older_than(Duration::MAX).await.unwrap() };
     soon(newest()).await;
     let tp = fake.create_topic("orders", &[1], &[]);
@@ -91,7 +91,7 @@ async fn a_report_of_a_moment_at_which_a_broker_dies_says_that_it_is_fenced() {
     eventually(|| node.handle.api().link.image().broker(broker(3)).is_some_and(|broker| !broker.fenced)).await;
 
     let fence = NodeCommand::FenceBroker { broker: broker(3), broker_epoch, reason: None };
-    // The report is begun first, so it begins with metadata that has the broker in service.
+    // The report is begun first, so it begins with metadata that lists the broker as unfenced.
     let (report, _) = tokio::join!(report(&node), async { fake.run(&fence).unwrap() });
     assert!(report.image.brokers[&broker(3)].fenced, "{report:?}");
     node.stop().await;

@@ -124,7 +124,7 @@ async fn after_a_restore_of_the_metadata_a_starting_broker_deletes_no_copy() {
     assert_eq!(test.read(tp, 0).await, [(0, "a".to_owned())]);
 }
 
-/// Other replicas may have removed records and their tombstones while this broker was no replica.
+/// Other replicas may have removed records and their tombstones while this broker was not a replica.
 #[tokio::test]
 async fn a_partition_that_comes_back_begins_with_an_empty_log() {
     let (mut test, tp) = start().await;
@@ -308,7 +308,7 @@ async fn a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_rep
     assert_eq!(reported, [end, PartitionLogEnd::without_log(other)]);
 }
 
-/// Starts a broker on a data dir from run 11, although it was last in service in run 20. It is outside the ISR of a
+/// Starts a broker on a data dir from run 11, although it was last unfenced in run 20. It is outside the ISR of a
 /// partition that broker 2 leads. `change` changes the partition before the start.
 async fn start_on_older_disk(change: impl FnOnce(&mut PartitionState)) -> (TestBroker, TopicPartition) {
     let (test, tp) = start().await;

@@ -1,4 +1,4 @@
-//! Tests of produce requests: when they are acknowledged, and which are refused without writing.
+//! Tests of produce requests: when they are acknowledged, and which are rejected without writing.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -231,7 +231,7 @@ async fn a_compressed_record_may_decompress_to_more_than_max_message_bytes() {
     assert_eq!(test.log_end(tp), 2);
 }
 
-/// Makes a request with a batch for each of several partitions. Each batch decompresses to 8 MB.
+/// Creates a request with a batch for each of several partitions. Each batch decompresses to 8 MB.
 async fn large_request(test: &mut TestBroker, partitions: u32) -> highwater_broker::produce::ProduceRequest {
     let topic = test.create_topic(partitions, &[ME], &[]).await;
     let mut builder = BatchBuilder::new(Compression::Zstd, None);
@@ -381,7 +381,7 @@ async fn with_log_append_time_records_get_the_leaders_timestamp() {
     assert_eq!(batches[0].header().max_timestamp.get(), result.log_append_time_ms);
 }
 
-/// Beyond the limit, the broker does not read from the stream. It continues when answers make room.
+/// Beyond the limit, the broker does not read from the stream. It continues when responses free memory.
 #[tokio::test]
 async fn the_pending_bytes_of_one_stream_are_limited() {
     let disk = highwater_storage::sim::SimDisk::new(1);
@@ -395,7 +395,7 @@ async fn the_pending_bytes_of_one_stream_are_limited() {
     eventually(|| test.log_end(tp) >= 3).await;
     for offset in 1..=8 {
         eventually(|| test.log_end(tp) >= offset).await;
-        // Three requests fill the limit. So at most three are stored and not answered, whenever this is checked.
+        // Three requests fill the limit. So at most three are stored and still pending, whenever this is checked.
         let responded = offset - 1;
         assert!(test.log_end(tp) <= responded + 3, "{} stored and {responded} responded", test.log_end(tp));
         test.acknowledge(tp, 2, offset);

@@ -1,4 +1,4 @@
-//! Tests of idempotent producers. The leader stores each of their batches once and in order, or refuses it without
+//! Tests of idempotent producers. The leader stores each of their batches once and in order, or rejects it without
 //! writing.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use highwater_types::{BrokerId, ErrorCode, TimestampMs, TopicPartition};
 
 use super::harness::*;
 
-/// Makes a batch of producer 7.
+/// Creates a batch of producer 7.
 fn idempotent(epoch: i16, sequence: i32, values: &[&str]) -> Bytes {
     producer_batch((7, epoch), sequence, values, false)
 }
@@ -21,7 +21,7 @@ async fn produce(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> i64 {
     result.base_offset
 }
 
-/// Produces a batch, and checks that it is refused and not written.
+/// Produces a batch, and checks that it is rejected and not written.
 async fn rejected(test: &TestBroker, tp: TopicPartition, batch: Bytes) -> v1::Error {
     let end = test.log_end(tp);
     let error = test.produce_to(tp, Acks::All, batch).await.error.expect("a rejection");
@@ -140,7 +140,7 @@ async fn a_producer_expires_once_its_records_are_old_and_it_has_long_been_silent
     produce(&test, tp, idempotent(0, 0, &["a"])).await;
     test.partition(tp).expire_producers(DAY, wall(100));
     assert_eq!(produce(&test, tp, idempotent(0, 0, &["a"])).await, 0);
-    // The producer writes again, so its silence starts anew.
+    // The producer writes again, so its silence is counted from zero again.
     produce(&test, tp, idempotent(0, 1, &["b"])).await;
     test.partition(tp).expire_producers(DAY * 2, wall(101));
     assert_eq!(produce(&test, tp, idempotent(0, 1, &["b"])).await, 1);

@@ -132,7 +132,7 @@ async fn a_partition_announces_which_leader_it_follows() {
     assert!(test.partition(tp).is_leader());
 }
 
-/// Makes an answer of the partition's leader to this follower's present fetch. `change` fills it.
+/// Builds a response from the partition's leader to this follower's current fetch. `change` fills it.
 pub(super) fn leader_response(
     test: &TestBroker,
     tp: TopicPartition,
@@ -150,7 +150,7 @@ pub(super) fn leader_response(
     response
 }
 
-/// Makes the batch of `values` that a leader in leader epoch `epoch` has at the offset `base`.
+/// Creates the batch of `values` that a leader in leader epoch `epoch` has at the offset `base`.
 pub(super) fn replicated(values: &[&str], base: i64, epoch: i32) -> Vec<highwater_record::Batch> {
     let mut bytes = batch(values).to_vec();
     highwater_record::stamp(&mut bytes, Offset::new(base), LeaderEpoch::new(epoch));

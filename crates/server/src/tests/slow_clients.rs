@@ -1,4 +1,4 @@
-//! Tests with gRPC clients that do not log in, do not read their answers, or do not finish their requests.
+//! Tests with gRPC clients that do not authenticate, do not read their responses, or do not finish their requests.
 
 use std::time::Duration;
 
@@ -89,10 +89,11 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
     };
     let (user, outsider) = (connect(), connect());
     log_in(user.clone()).await;
-    // The client that never logs in answers pings, calls the health check, and makes a call without a login.
+    // The client that never authenticates responds to pings, calls the health check, and makes a call without
+    // authentication.
     let _ = soon(HealthClient::new(outsider.clone()).check(HealthCheckRequest::default())).await;
     soon(DataClient::new(outsider.clone()).list_offsets(ListOffsetsRequest::default())).await.unwrap_err();
-    // Another client sends pings and does not read the answers, until the broker can't write.
+    // Another client sends pings and does not read the responses, until the broker can't write.
     let mut flood = RawClient::connect(&test).await;
     let pings = RawClient::frame(PING, 0, &[0; 8]).repeat(1_000);
     soon(async { while flood.0.write_all(&pings).await.is_ok() {} }).await;
@@ -110,7 +111,7 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
 async fn readers_that_do_not_read_hold_bounded_memory_delay_nobody_and_are_closed() {
     let mut test = TestBroker::start_with(SimDisk::new(1), |config| {
         config.limits.unsent_bytes_max = 3 * MIB;
-        // The reader does not answer pings. A long keepalive time keeps the broker from closing it for that reason.
+        // The reader does not respond to pings. A long keepalive time keeps the broker from closing it for that reason.
         config.limits.keepalive_ms = 3_600_000;
     })
     .await;

@@ -1,4 +1,4 @@
-//! Tests of restarts, and of disks that are full, fail, or have damaged or missing data.
+//! Tests of restarts, and of disks that are full, fail, or have corrupt or missing data.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -186,7 +186,7 @@ async fn a_replica_without_its_directory_is_reported_as_lost() {
     assert!(test.partitions.lost().is_empty(), "the metadata has the report");
 }
 
-/// Describes the loss of this broker's storage, which was last in service in `served_epoch`.
+/// Describes the loss of this broker's storage, which was last in use in `served_epoch`.
 fn lost_after(served_epoch: BrokerEpoch) -> LostStorage {
     LostStorage { served_epoch, found_in: served_epoch.next() }
 }
@@ -205,7 +205,7 @@ async fn restarted_after(
     (restart(disk, image).await, tp)
 }
 
-/// Changes the metadata as if the broker had been in service once more since the run that the disk is from.
+/// Changes the metadata as if the broker had been unfenced once more since the run that the disk is from.
 fn served_since(image: &mut ClusterImage) {
     let mut me = image.broker(broker(ME)).unwrap().clone();
     me.served_epoch = me.broker_epoch.next();
@@ -253,7 +253,7 @@ async fn lost_replicas_are_reported_as_returned_when_their_data_dir_is_back() {
     assert!(test.partitions.returned().is_empty(), "the metadata has the report");
 }
 
-/// Makes a broker with two copies of a partition:
+/// Creates a broker with two copies of a partition:
 /// 1. The broker runs with the data dir `/one`, and appends "a".
 /// 2. It runs with the data dir `/two` only, and appends "b" and "c" to a new log.
 /// 3. It starts with both data dirs, `first` first.
@@ -284,7 +284,7 @@ async fn two_copies(first: &str, lost: bool) -> (TestBroker, TopicPartition) {
     (TestBroker::start_with_image(test.kill().await, image, dirs(&[first, second])).await, tp)
 }
 
-/// Changes the metadata as if the broker registered again, after a run in which it was in service.
+/// Changes the metadata as if the broker registered again, after a run in which it was unfenced.
 fn next_run(image: &mut ClusterImage) {
     let mut me = image.broker(broker(ME)).unwrap().clone();
     me.served_epoch = me.broker_epoch;
@@ -391,7 +391,7 @@ async fn what_was_deleted_while_the_broker_was_away_is_deleted_when_it_starts() 
     let mut image = test.image.clone();
     let disk = test.kill().await;
     image.replay(&Record::TopicDeleted { topic: deleted.topic, at: TimestampMs::NONE }).unwrap();
-    // Syncs are slow, so the log's first sync is still running when its folder is deleted.
+    // Syncs are slow, so the log's first sync is still running when its directory is deleted.
     let slow = Duration::from_millis(100);
     disk.set_latency(SimLatency { sync: (slow, slow), ..SimLatency::default() });
     let test = restart(disk, image).await;
@@ -437,8 +437,8 @@ async fn the_data_dirs_remember_the_metadata_that_was_applied() {
     assert_eq!(test.last_run.known_metadata, [image.history()], "both data dirs have it, and it is reported once");
 }
 
-/// A broker starts with the folder of a topic that its metadata lacks. It ignores the folder while the log in it is
-/// being synced. That must not look like a failure of the disk.
+/// A broker starts with the directory of a topic that its metadata lacks. It ignores the directory while the log in it
+/// is being synced. That must not look like a failure of the disk.
 #[tokio::test]
 async fn a_directory_that_is_ignored_during_a_sync_takes_no_disk_offline() {
     let mut test = TestBroker::start().await;
@@ -555,7 +555,7 @@ async fn an_unmounted_data_dir_is_not_written_to() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     assert_eq!(test.produce_to(tp, Acks::All, batch(&["a"])).await.error, None);
-    // An unmounted disk shows the empty folder below its mount point.
+    // An unmounted disk shows the empty directory below its mount point.
     let disk = test.disk.mount();
     disk.rename(&PathBuf::from("/data"), &PathBuf::from("/elsewhere")).unwrap();
     disk.create_dir_all(&PathBuf::from("/data")).unwrap();

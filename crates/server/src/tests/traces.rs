@@ -63,7 +63,7 @@ fn settings(collector: &HostPort, slow_ms: u64) -> TracingSettings {
     TracingSettings { otlp_endpoint: Some(collector.clone()), slow_ms, sample_ratio: Ratio::from_millionths(0) }
 }
 
-/// Makes a compressed batch whose second record has the header `traceparent`.
+/// Creates a compressed batch whose second record has the header `traceparent`.
 fn traced_batch(parent: &str) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::Lz4, None);
     builder.append(TimestampMs::new(1_000), None, Some(b"a"), &[]).unwrap();

@@ -38,7 +38,7 @@ pub(super) async fn start_alone(fake: &Fake, disk: SimDisk) -> Node {
     start_with(fake, 1, disk, |settings| settings.internal_topics_replication_factor = 1).await
 }
 
-/// Starts broker `id`, and waits until it is in service. `change` can change its settings.
+/// Starts broker `id`, and waits until it is unfenced. `change` can change its settings.
 pub(super) async fn start_with(fake: &Fake, id: u32, disk: SimDisk, change: impl FnOnce(&mut BrokerSettings)) -> Node {
     start_with_config(fake, id, disk, |config| change(&mut config.settings)).await
 }

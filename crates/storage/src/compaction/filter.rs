@@ -98,8 +98,8 @@ pub(super) struct BatchFilter<'a> {
     keys: &'a KeyMap,
     /// Batches that reach beyond this offset stay as they are, because their keys were not read.
     clean_to: Offset,
-    /// Producers with a batch that was kept of their present transaction. The marker of that transaction has to stay
-    /// too.
+    /// Producers of whose current transaction compaction has kept at least one batch. The marker of that transaction
+    /// has to stay too.
     in_transaction: &'a mut BTreeSet<ProducerId>,
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct PassPlan {
     /// Earlier passes have cleaned the log up to here.
     pub(crate) dirty_from: Offset,
     pub(crate) epochs: Arc<EpochHistory>,
-    /// The base offsets of the batches from which the log's producer states follow.
+    /// The base offsets of the batches that are needed to rebuild the log's producer states.
     pub(crate) batches_to_keep: Vec<Offset>,
     /// The producers that the log knows.
     pub(crate) producers: BTreeSet<ProducerId>,
@@ -62,12 +62,12 @@ struct RunningPass {
     /// The keys of all records before this offset are known, so the log can be cleaned up to here.
     clean_to: Offset,
     groups: VecDeque<Vec<SealedSegment>>,
-    /// Producers with a batch that was kept of their present transaction.
+    /// Producers of whose current transaction compaction has kept at least one batch.
     in_transaction: BTreeSet<ProducerId>,
     done: Compacted,
 }
 
-/// A segment that was written anew, and the segments that it replaces. For [`crate::Log::swap_compacted`].
+/// A segment that was rewritten, and the segments that it replaces. For [`crate::Log::swap_compacted`].
 pub struct Rewritten {
     pub(crate) old: Vec<SealedSegment>,
     pub(crate) new: SealedSegment,
@@ -202,7 +202,7 @@ impl RunningPass {
         self.plan.disk.open(&sealed.segment.log_path(), OpenMode::Read).map_err(CompactionError::Io)
     }
 
-    /// Writes the next group of segments anew. Skips groups that would not change. Returns `None` at the end.
+    /// Rewrites the next group of segments. Skips groups that would not change. Returns `None` at the end.
     fn rewrite_next_group(&mut self) -> Result<Option<Rewritten>, CompactionError> {
         while let Some(old) = self.groups.pop_front() {
             self.done.segments_before += old.len();
@@ -212,7 +212,7 @@ impl RunningPass {
                 Ok(None) => {}
                 Ok(rewritten) => return Ok(rewritten),
                 Err(error) => {
-                    // Most of all this happens when the disk is full, so the new files are removed.
+                    // The usual cause is a full disk, so the new files are removed to free the space.
                     let cleared = settle::recover_interrupted_swaps(&*self.plan.disk, &self.plan.dir);
                     return Err(cleared.err().map_or(error, CompactionError::Unsettled));
                 }
@@ -438,8 +438,8 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Writes the remaining batches and the indexes, and syncs them, but not their names. `modified` is when the
-    /// records were written: retention may go by it.
+    /// Writes the remaining batches and the indexes, and fsyncs the files, but not their directory. `modified` is the
+    /// time at which the records were written, which retention may use.
     fn finish(
         mut self,
         disk: &dyn Disk,

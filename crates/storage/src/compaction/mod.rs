@@ -2,8 +2,8 @@
 //!
 //! A pass first reads the keys of the dirty part of the log into a map of limited size ([`KeyMap`]). What does not fit
 //! is left to the next pass. Then it goes through the log from its start, and writes one group of segments after the
-//! other anew ([`CompactionJob`]). The log swaps in each new segment by a rename, under its lock. The old files are
-//! removed outside the lock ([`Settlement`]).
+//! other from scratch ([`CompactionJob`]). The log swaps in each new segment by a rename, under its lock. The old files
+//! are removed outside the lock ([`Settlement`]).
 //!
 //! **Example.** A log has these batches:
 //! - offsets 0 to 2: `a=1`, `b=1`, `c=1`
@@ -102,7 +102,7 @@ pub enum CompactionError {
     Io(std::io::Error),
     #[error(transparent)]
     Log(#[from] crate::error::LogError),
-    /// The disk may have any of the old and new files in the folder. So the data dir must go offline (T44).
+    /// The disk may have any of the old and new files in the directory. So the data dir must go offline (T44).
     #[error("replacing segments failed half way: {0}")]
     Unsettled(std::io::Error),
 }

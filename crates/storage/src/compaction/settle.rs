@@ -4,8 +4,8 @@
 //! 1. `<b>.compacted.tmp` and its indexes are written and synced, and then their names.
 //! 2. If there is more than one old segment, the mark `<b>-<e>.compacted` is created, and its name is synced.
 //! 3. Under the log's lock, `<b>.compacted.tmp` is renamed to `<b>.log`.
-//! 4. The folder is synced. The other old segments are removed, and the folder is synced. The mark is removed, and the
-//!    folder is synced.
+//! 4. The directory is synced. The other old segments are removed, and the directory is synced. The mark is removed,
+//!    and the directory is synced.
 //!
 //! **Invariant**: after a crash the file names tell which step was reached.
 //! - The mark and `<b>.compacted.tmp` are there: the swap has not happened, and every old segment is there.

@@ -1,27 +1,27 @@
 //! Replaces the log of a partition by its copy in another data dir of the same broker.
 //!
-//! Partition P moves from data dir A to data dir B. The name of a folder shows whether its files count:
+//! Partition P moves from data dir A to data dir B. The name of a directory shows whether its files count:
 //!
 //! 1. P's log is copied to `B/P.copying`, while clients use the log in `A/P`.
 //! 2. The log in `A/P` is closed in order. The rest is copied, and everything in `B/P.copying` is synced.
-//! 3. `B/P.copying` is renamed to `B/P.copied`, durably. Both folders have the same records now.
+//! 3. `B/P.copying` is renamed to `B/P.copied`, durably. Both directories have the same records now.
 //! 4. `A/P` is renamed to `A/P.deleted`, durably.
 //! 5. `B/P.copied` is renamed to `B/P`, and clients use the log there.
 //! 6. The files in `A/P.deleted` are removed.
 //!
 //! After a crash, the next start of the broker finds one of these states, and keeps one copy:
 //!
-//! | crash | found folders | result |
+//! | crash | found directories | result |
 //! |---|---|---|
 //! | before step 3 | `A/P`, perhaps `B/P.copying` | `A/P` counts, and the incomplete copy is removed |
 //! | before step 4 | `A/P`, `B/P.copied` | they are the same: `A/P` is removed, and `B/P.copied` becomes `B/P` |
 //! | before step 5, or soon after it | `B/P.copied`, perhaps `A/P.deleted` | `B/P.copied` becomes `B/P` |
 //! | later | `B/P`, perhaps `A/P.deleted` | `B/P` counts |
 //!
-//! The name of step 5 need not be durable before clients use the log, because the folder counts under both names.
+//! The name of step 5 need not be durable before clients use the log, because the directory counts under both names.
 //!
 //! **If a data dir is missing after the crash**, the broker continues with the copy in the other one. When the data dir
-//! is back, the two copies may differ. The broker notices this because the two data dirs were not in service in the
+//! is back, the two copies may differ. The broker notices this because the two data dirs were not in use in the
 //! same last run. It then only renames `B/P.copied` to `B/P`, and chooses between the two copies as it does whenever a
 //! missing data dir is back.
 //!
@@ -56,7 +56,7 @@ impl DataDir {
         self.path.join(format!("{partition}{suffix}"))
     }
 
-    /// Returns the folder for an incomplete copy.
+    /// Returns the directory for an incomplete copy.
     pub(crate) fn copying_path(&self, partition: TopicPartition) -> PathBuf {
         self.marked_path(partition, COPYING_SUFFIX)
     }
@@ -81,7 +81,7 @@ impl DataDir {
         self.disk.rename(&copied, &self.partition_path(partition)).map_err(|error| undecided(self, error))
     }
 
-    /// Removes the files of a partition whose folder was renamed for that (step 6 of the [module](self)).
+    /// Removes the files of a partition whose directory was renamed for that (step 6 of the [module](self)).
     pub async fn remove_deleted(&self, partition: TopicPartition) -> Result<(), DataDirError> {
         let deleted = self.marked_path(partition, DELETED_SUFFIX);
         let disk = Arc::clone(&self.disk);
@@ -91,7 +91,7 @@ impl DataDir {
     }
 }
 
-/// Removes a folder, if there is one.
+/// Removes a directory, if there is one.
 pub(crate) fn remove_directory(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -113,7 +113,7 @@ pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> 
         for partition in copied {
             let copy = here.marked_path(partition, COPIED_SUFFIX);
             if here.has_partition(partition) {
-                // A copy is only begun where the partition has no folder. So that folder is newer.
+                // A copy is only begun where the partition has no directory. So that directory is newer.
                 let aside = set_directory_aside(&*here.disk, &here.path, partition, &copy).map_err(io)?;
                 tracing::warn!(%partition, path = %aside.display(), "set an older copy of a partition aside");
                 continue;

@@ -1,19 +1,19 @@
-//! The runs of its broker in which a data dir was in service. A run is identified by its broker epoch.
+//! The runs of its broker in which a data dir was in use. A run is identified by its broker epoch.
 //!
-//! The controllers know the last run in which a broker was in service. A data dir that was in service in that run has
-//! the newest copies of its partitions. Any other one is an older copy that was restored, or a folder that was not
+//! The controllers know the last run in which a broker was unfenced. A data dir that was in use in that run has
+//! the newest copies of its partitions. Any other one is an older copy that was restored, or a directory that was not
 //! mounted for a while.
 //!
-//! **Example**: broker 1 is in service in runs 5 and 9. Its data dir says "9, before that 5". An administrator restores
+//! **Example**: broker 1 is unfenced in runs 5 and 9. Its data dir says "9, before that 5". An administrator restores
 //! a backup that was made between the two runs. That one says "5", so none of its partitions counts as a full copy.
 
 use highwater_types::BrokerEpoch;
 use serde::{Deserialize, Serialize};
 
-/// A run of the broker in which the data dir was in service.
+/// A run of the broker in which the data dir was in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRun {
-    /// [`BrokerEpoch::NONE`]: the data dir was never in service.
+    /// [`BrokerEpoch::NONE`]: the data dir was never in use.
     pub broker_epoch: BrokerEpoch,
     /// The number of data dirs that the broker had in that run.
     pub data_dirs: u32,
@@ -28,20 +28,20 @@ impl Default for ServiceRun {
 /// The content of a data dir's `runs` file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Runs {
-    /// The latest run. It is written down before the broker goes into service. Only the controllers know whether the
-    /// broker ever was in service in it.
+    /// The latest run. It is written down before the broker is unfenced. Only the controllers know whether the
+    /// broker ever was unfenced in it.
     latest: ServiceRun,
     before: ServiceRun,
 }
 
 impl Runs {
-    /// Returns the last run that was written down, whether the broker was in service in it or not.
+    /// Returns the last run that was written down, whether the broker was unfenced in it or not.
     pub(super) fn latest(&self) -> BrokerEpoch {
         self.latest.broker_epoch
     }
 
-    /// Returns the last run in which the data dir was in service. `served` is the last run in which the broker itself
-    /// was in service.
+    /// Returns the last run in which the data dir was in use. `served` is the last run in which the broker itself
+    /// was unfenced.
     ///
     /// If the latest run is newer than `served`, it ended before the controllers let the broker lead or join anything.
     /// So it changed nothing, and the run before it counts.
@@ -49,7 +49,7 @@ impl Runs {
         if self.latest.broker_epoch > served { self.before } else { self.latest }
     }
 
-    /// Returns what to write down before the broker goes into service in the run `next`.
+    /// Returns what to write down before the broker is unfenced in the run `next`.
     pub(super) fn with_next_run(&self, next: ServiceRun, served: BrokerEpoch) -> Self {
         Self { latest: next, before: self.last_in_use(served) }
     }
@@ -71,7 +71,7 @@ mod tests {
     fn a_run_that_was_never_in_use_does_not_make_a_data_dir_newer() {
         let full = Runs::default().with_next_run(run(5), BrokerEpoch::NONE);
         assert_eq!(full.last_in_use(epoch(5)), run(5));
-        // An empty folder takes the place of the data dir, and the process dies before it is in service.
+        // An empty directory takes the place of the data dir, and the process dies before it is unfenced.
         let empty = Runs::default().with_next_run(run(6), epoch(5));
         assert_eq!(empty.last_in_use(epoch(5)), ServiceRun::default());
         // The same happens again and again.

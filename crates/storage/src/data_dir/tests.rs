@@ -50,7 +50,7 @@ fn a_clean_shutdown_marker_is_valid_for_one_start_only() {
     assert_eq!(open(&hardware).unwrap().1.was_clean, None, "the marker is gone before anything else happens");
 }
 
-/// A broker can start anew in its process. Then it must find its data dirs free, even if somebody still refers to the
+/// A broker can restart in its process. Then it must find its data dirs free, even if somebody still refers to the
 /// old ones.
 #[test]
 fn a_released_data_dir_can_be_opened_by_another_owner() {

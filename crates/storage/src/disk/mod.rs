@@ -31,18 +31,18 @@ pub enum OpenMode {
     /// For reading and writing. The file must exist.
     ReadWrite,
     /// For reading and writing. An empty file is created if there is none. Its name is durable only after `sync_dir` of
-    /// its folder.
+    /// its directory.
     Create,
 }
 
-/// One entry of a folder.
+/// One entry of a directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
     pub name: String,
     pub is_dir: bool,
 }
 
-/// Identifies a file or a folder, whatever its name is.
+/// Identifies a file or a directory, whatever its name is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FileId {
     pub device: u64,
@@ -68,14 +68,14 @@ pub trait Disk: Send + Sync + 'static {
     /// after they have closed it.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Renames a file atomically. The new name is durable after `sync_dir` of the folder.
+    /// Renames a file atomically. The new name is durable after `sync_dir` of the directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Returns the entries of a folder, sorted by name.
+    /// Returns the entries of a directory, sorted by name.
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     fn exists(&self, path: &Path) -> bool;
     /// Identifies the file that is at `path` now. `None` if there is none.
     fn file_id(&self, path: &Path) -> io::Result<Option<FileId>>;
-    /// Makes the names in a folder durable, after files were created, renamed or removed in it (T24).
+    /// Makes the names in a directory durable, after files were created, renamed or removed in it (T24).
     fn sync_dir(&self, path: &Path) -> BoxFuture<'static, io::Result<()>>;
     fn sync_dir_blocking(&self, path: &Path) -> io::Result<()>;
     /// Returns the free space and the size of the file system that holds `path`.
@@ -85,8 +85,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Runs `job` where it may block: on the disk's threads, or inline after the simulated latency of a read. If the
     /// future is dropped, the job may still run.
     fn execute(&self, job: DiskJob) -> BoxFuture<'static, ()>;
-    /// Returns the same file system, with threads of its own if it has any. This is for a folder on another device, so
-    /// that a device that hangs does not hold up the others (T58).
+    /// Returns the same file system, with threads of its own if it has any. This is for a directory on another device,
+    /// so that a device that hangs does not hold up the others (T58).
     fn with_own_threads(self: Arc<Self>) -> Arc<dyn Disk>;
 }
 

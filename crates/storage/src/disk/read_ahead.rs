@@ -27,7 +27,7 @@ pub(crate) const READ_AHEAD_BYTES: u64 = 4 << 20;
 const CHUNK_LEN: usize = READ_AHEAD_BYTES as usize;
 /// The alignment in memory that `O_DIRECT` needs on all common disks.
 const ALIGNMENT: usize = 4096;
-/// The most buffers of one disk, including those that unsent answers still refer to. A reader needs two.
+/// The most buffers of one disk, including those that unsent responses still refer to. A reader needs two.
 const LENT_MAX: usize = 16;
 /// The most buffers that are kept for later chunks.
 const SPARE_MAX: usize = 2;

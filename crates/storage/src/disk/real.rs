@@ -193,8 +193,8 @@ struct RealLock {
 }
 
 impl DiskLock for RealLock {
-    /// The identity consists of the kernel's boot id, the device and the inode. A copy of the folder has another inode,
-    /// and another machine has another boot id.
+    /// The identity consists of the kernel's boot id, the device and the inode. A copy of the directory has another
+    /// inode, and another machine has another boot id.
     fn identity(&self) -> Option<String> {
         if !is_on_local_file_system(&self.file) {
             return None;

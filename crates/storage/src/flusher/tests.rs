@@ -29,7 +29,7 @@ impl Owner {
         Arc::new(Self { log, durable, syncs, failed, is_awaited: true })
     }
 
-    /// Makes a log for whose syncs nobody waits.
+    /// Creates a log for whose syncs nobody waits.
     fn without_waiters(hardware: &SimDisk, index: u32) -> Arc<Self> {
         let mut owner = Self::new(hardware, index, &LogConfig::default());
         Arc::get_mut(&mut owner).unwrap().is_awaited = false;

@@ -281,8 +281,8 @@ impl Log {
         Ok(())
     }
 
-    /// Handles a write that failed, perhaps after a part of it was written. On a full disk that part is cut off again,
-    /// and later appends can succeed (T46). Any other error ends all writing (T44).
+    /// Handles a write that failed, perhaps after a part of it was written. On a full disk that part is truncated
+    /// again, and later appends can succeed (T46). Any other error ends all writing (T44).
     fn handle_failed_write(&mut self, error: std::io::Error) -> AppendError {
         if !disk::is_disk_full(&error) {
             return self.fail_append(error);

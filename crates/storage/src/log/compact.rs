@@ -26,7 +26,7 @@ pub(super) struct CompactionState {
     /// Segments below this offset may have been rewritten. So no recovery point may be written down that is lower: a
     /// rewritten batch could reach across it.
     rewritten_to: Offset,
-    /// The lowest offset from which on the log was truncated or healed since the present pass began.
+    /// The lowest offset from which on the log was truncated or healed since the current pass began.
     changed_from: Option<Offset>,
     /// A pass is running as long as this can be upgraded.
     running: Weak<()>,
@@ -35,7 +35,7 @@ pub(super) struct CompactionState {
 }
 
 impl CompactionState {
-    /// Reads what the last pass noted in the log's folder. It is ignored if the log was truncated and written anew
+    /// Reads what the last pass noted in the log's directory. It is ignored if the log was truncated and rewritten
     /// since.
     pub(super) fn load(
         disk: &dyn Disk,
@@ -84,7 +84,7 @@ impl Log {
     }
 
     /// Returns the segments that a pass may clean, from the log's first one on. [`crate::compaction`] has the rules.
-    /// `None` if there is no such segment, or if damage, a heal job or another pass is in the way.
+    /// `None` if there is no such segment, or if corruption, a heal job or another pass is in the way.
     fn compactable_segments(&self, limits: &CompactionLimits) -> Option<Vec<SealedSegment>> {
         let config = self.config.compaction?;
         let usable = self.check_open().is_ok() && !self.config.status.is_full();
@@ -159,7 +159,7 @@ impl Log {
         Ok(Ok(settlement))
     }
 
-    /// Returns the index of the first segment to be replaced. `None` if these segments are damaged, or are not the ones
+    /// Returns the index of the first segment to be replaced. `None` if these segments are corrupt, or are not the ones
     /// any more that were rewritten.
     fn index_of_replaced(&self, rewritten: &Rewritten) -> Option<usize> {
         let first = rewritten.old.first()?;
@@ -178,8 +178,8 @@ impl Log {
         same.then_some(place)
     }
 
-    /// Takes the result of a pass. Damage that the pass found is noted, so that it gets healed. If a swap failed half
-    /// way, it is not known which files the disk has, so the data dir goes offline (T44).
+    /// Takes the result of a pass. Corruption that the pass found is noted, so that it gets healed. If a swap failed
+    /// half way, it is not known which files the disk has, so the data dir goes offline (T44).
     pub fn finish_compaction(&mut self, result: &Result<Compacted, CompactionError>) {
         self.replace_outdated_snapshots();
         match result {

@@ -41,12 +41,12 @@ pub struct CopySource {
     disk: Arc<dyn Disk>,
     /// All segments, in order. The last one is written to, and is described as if it were sealed now.
     segments: Vec<SealedSegment>,
-    /// The lowest offset from which on records were cut off or replaced since the last call of [`Log::copy_source`].
+    /// The lowest offset from which on records were truncated or replaced since the last call of [`Log::copy_source`].
     replaced_from: Offset,
 }
 
 impl Log {
-    /// Returns the present segments, for the only copy of this log that is being made.
+    /// Returns the current segments, for the only copy of this log that is being made.
     pub fn copy_source(&mut self) -> CopySource {
         let active = self.segment_at(Offset::MAX);
         CopySource {
@@ -56,7 +56,7 @@ impl Log {
         }
     }
 
-    /// Notes that records from `offset` on were cut off or replaced, so that they have to be copied again.
+    /// Notes that records from `offset` on were truncated or replaced, so that they have to be copied again.
     pub(super) fn note_replaced_from(&mut self, offset: Offset) {
         self.replaced_from = Some(self.replaced_from.map_or(offset, |from| from.min(offset)));
     }
@@ -70,7 +70,7 @@ pub struct CopyProgress {
     pub end: Offset,
     /// At most 1 MiB is left, so that [`LogCopy::finish`] takes a short time.
     pub is_nearly_complete: bool,
-    /// [`LogCopy::finish`] takes an acceptable time. False if much was truncated and written anew, for example.
+    /// [`LogCopy::finish`] takes an acceptable time. False if much was truncated and rewritten, for example.
     pub can_be_finished: bool,
 }
 
@@ -84,8 +84,8 @@ pub enum CopyEnd {
     Undecided(DataDirError),
 }
 
-/// A copy of a log in another data dir, which is being made. If it is dropped, its folder stays until the next start of the
-/// broker: prefer [`LogCopy::discard`].
+/// A copy of a log in another data dir, which is being made. If it is dropped, its directory stays until the next start
+/// of the broker: prefer [`LogCopy::discard`].
 pub struct LogCopy {
     partition: TopicPartition,
     to: Arc<DataDir>,
@@ -115,7 +115,7 @@ struct Piece {
 }
 
 impl LogCopy {
-    /// Begins to copy a partition to the data dir `to`. Fails if that has a folder of the partition.
+    /// Begins to copy a partition to the data dir `to`. Fails if that has a directory of the partition.
     pub async fn begin(partition: TopicPartition, to: Arc<DataDir>) -> io::Result<Self> {
         if to.has_partition(partition) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -135,7 +135,7 @@ impl LogCopy {
     pub async fn discard(self) {
         let disk = Arc::clone(self.to.disk());
         let path = Arc::clone(&self.dir);
-        // If this fails, the next start of the broker removes the folder.
+        // If this fails, the next start of the broker removes the directory.
         let _ = disk::run_on(&**self.to.disk(), move || remove_directory(&*disk, &path)).await;
     }
 
@@ -186,7 +186,7 @@ impl LogCopy {
         let has_changed =
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
         let file = match copied {
-            // Unless somebody has removed the folder of the copy, it is the log that has changed.
+            // Unless somebody has removed the directory of the copy, it is the log that has changed.
             Err(error) if has_changed(&error) && self.to.disk().exists(&self.dir) => return Ok(None),
             copied => copied?,
         };
@@ -233,7 +233,7 @@ impl LogCopy {
             }
             Err(AdoptError::Undecided(error)) => CopyEnd::Undecided(error),
             Err(AdoptError::NotBegun(error)) => {
-                // If this fails, the next start of the broker removes the folder.
+                // If this fails, the next start of the broker removes the directory.
                 let _ = remove_directory(&**self.to.disk(), &self.dir);
                 log.undo_close();
                 CopyEnd::Stayed(log, error)

@@ -1,14 +1,14 @@
-//! Healing replaces the batches of a damaged range by those that the leader has for the same offsets.
+//! Healing replaces the batches of a corrupt range by those that the leader has for the same offsets.
 //!
 //! All replicas have the same bytes, except where compaction has changed them. So the leader's batches usually fit
-//! exactly where the damaged ones are. If they don't, the segment is rewritten to a new file, which is then renamed.
+//! exactly where the corrupt ones are. If they don't, the segment is rewritten to a new file, which is then renamed.
 //!
 //! If no replica has the batches any more, empty batches take their place ([`Log::fillers_for`]).
 //!
 //! **Invariants**
 //! - Offsets never change, and neither does anything outside the range.
 //! - If the log is truncated there, the heal job writes nothing more.
-//! - After a crash the range is either damaged or healed.
+//! - After a crash the range is either corrupt or healed.
 //! - A healed range counts as not compacted ([`Log::cleaned_to`]), because the leader may have compacted it less.
 
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ pub(super) struct RunningHeal {
     may_write: Arc<Mutex<bool>>,
 }
 
-/// A job that replaces a damaged range. Run it outside the log's lock.
+/// A job that replaces a corrupt range. Run it outside the log's lock.
 pub struct HealJob {
     disk: Arc<dyn Disk>,
     sealed: SealedSegment,
@@ -62,7 +62,7 @@ impl Healed {
     }
 }
 
-/// The damaged place in a segment's file: positions `start..end`, offsets `first..end_offset`.
+/// The corrupt region in a segment's file: positions `start..end`, offsets `first..end_offset`.
 struct CorruptionLocation {
     start: u64,
     end: u64,
@@ -98,7 +98,7 @@ impl HealJob {
         let room = place.end - place.start;
         let whole = end == place.end_offset;
         // If the batches heal only a part of the range, the bytes behind them stay where they are. Apart from the
-        // damage they are the same as the leader's.
+        // corruption they are the same as the leader's.
         let fits = if whole { size == room } else { size < room };
 
         let mut changed = None;
@@ -145,9 +145,9 @@ impl HealJob {
         })
     }
 
-    /// Makes the batches begin where the damage begins in the file.
+    /// Makes the batches begin where the corruption begins in the file.
     ///
-    /// If the batches before the range are damaged too, nothing tells where in the file the range begins. Then the
+    /// If the batches before the range are corrupt too, nothing tells where in the file the range begins. Then the
     /// earlier ones must be healed with it, and this fails with `BeginsEarlier`. Only offsets before the log's start
     /// are filled with empty batches: nobody reads them, and perhaps no replica has them any more.
     fn extend_to_corruption_start(
@@ -168,7 +168,7 @@ impl HealJob {
         Ok(whole)
     }
 
-    /// Returns the batches that go into the damaged place: those before the next good batch, which may come before the
+    /// Returns the batches that go into the corrupt region: those before the next good batch, which may come before the
     /// range's end. Fails if they are not contiguous, or if their leader epochs are not those that this log knows.
     fn check_batches<'a>(&self, batches: &'a [Batch], place: &CorruptionLocation) -> Result<&'a [Batch], HealError> {
         let range = self.range;
@@ -194,7 +194,8 @@ impl HealJob {
         }
     }
 
-    /// Writes the segment to a new file: the part before the damage, then `batches`, then the part after the damage.
+    /// Writes the segment to a new file: the part before the corruption, then `batches`, then the part after the
+    /// corruption.
     fn rewrite_segment(
         &self,
         old: &dyn DiskFile,
@@ -224,8 +225,8 @@ impl HealJob {
             index.add(segment.base, header, position, self.index_interval_bytes);
             ControlFlow::<()>::Continue(())
         })?;
-        // Batches behind damage that is still there are not indexed. Their timestamps are covered by the segment's old
-        // maximum.
+        // Batches behind corruption that is still there are not indexed. Their timestamps are covered by the segment's
+        // old maximum.
         index.max_timestamp = index.max_timestamp.max(Some(self.sealed.max_timestamp));
         index.seal(segment.base, self.sealed.end);
         let offsets = segment.path(index::EXTENSION);
@@ -246,10 +247,10 @@ impl HealJob {
     }
 }
 
-/// Clips the leader's fillers to the damaged place. The leader's log may be compacted further than this one, or less,
+/// Clips the leader's fillers to the corrupt region. The leader's log may be compacted further than this one, or less,
 /// so that its fillers reach beyond the place. All other batches begin and end where batches of this log do.
 ///
-/// Example: offsets 10 to 19 are damaged, and the leader has a filler for offsets 5 to 29. The log is healed by a
+/// Example: offsets 10 to 19 are corrupt, and the leader has a filler for offsets 5 to 29. The log is healed by a
 /// filler for offsets 10 to 19.
 fn clip_fillers(batches: &[Batch], place: &CorruptionLocation) -> Vec<Batch> {
     let cut = |batch: &Batch| {
@@ -312,7 +313,7 @@ pub(super) fn copy_range(
 }
 
 impl Log {
-    /// Begins to heal a damaged range, or a part of it. One job runs at a time, so an earlier one is given up. Pass the
+    /// Begins to heal a corrupt range, or a part of it. One job runs at a time, so an earlier one is given up. Pass the
     /// job's result to [`Log::finish_heal`]. If it fails, call [`Log::abandon_heal`].
     pub fn begin_heal(&mut self, range: CorruptRange) -> Result<HealJob, LogError> {
         self.check_open()?;

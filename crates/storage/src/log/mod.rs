@@ -8,7 +8,7 @@
 //! - start offset <= high watermark <= end offset, and durable offset <= end offset.
 //! - Each record below the durable offset was synced by a job that began after the record was written, and no
 //!   truncation removed the record while that job ran.
-//! - Segments are contiguous. Offsets that are missing or damaged inside them are listed in `corruption`.
+//! - Segments are contiguous. Offsets that are missing or corrupt inside them are listed in `corruption`.
 //! - After a failed write or sync nothing is written any more (T44).
 
 mod append;
@@ -97,14 +97,14 @@ pub struct Log {
     cache: AppendCache,
     page_cache: PageCacheUse,
     corruption: Vec<CorruptRange>,
-    /// Recovery cut the log here although sound batches followed: see [`Log::doubt`].
+    /// Recovery truncated the log here although intact batches followed: see [`Log::doubt`].
     doubt: Option<Offset>,
     producers: LogProducers,
     compaction: CompactionState,
     unsynced: Unsynced,
     /// Bytes that were appended since the last [`Log::checkpoint`].
     bytes_since_checkpoint: u64,
-    /// The name of the log's folder is durable, and so are the names of the files that every log has.
+    /// The name of the log's directory is durable, and so are the names of the files that every log has.
     names_are_durable: bool,
     /// `Some` while a sync job runs: the log's end offset when the job began, or the lowest offset to which the log was
     /// truncated since. Only records below it become durable by this job.
@@ -112,7 +112,7 @@ pub struct Log {
     removals: PendingRemovals,
     /// The heal job that is running.
     running_heal: Option<heal::RunningHeal>,
-    /// The lowest offset from which on records were cut off or replaced since the last [`Log::copy_source`].
+    /// The lowest offset from which on records were truncated or replaced since the last [`Log::copy_source`].
     replaced_from: Option<Offset>,
     state: LogState,
 }
@@ -234,19 +234,20 @@ impl Log {
     pub fn segment_count(&self) -> usize {
         self.sealed.len() + 1
     }
-    /// The first damaged range, if there is any. Healing, truncation and retention remove ranges from the list.
+    /// The first corrupt range, if there is any. Healing, truncation and retention remove ranges from the list.
     pub fn corruption(&self) -> Option<CorruptRange> {
         self.corruption.first().copied()
     }
-    /// All damaged ranges, in ascending order.
+    /// All corrupt ranges, in ascending order.
     pub fn corrupt_ranges(&self) -> &[CorruptRange] {
         &self.corruption
     }
-    /// The offset at which recovery cut this log although sound batches followed. `None` if that has not happened.
+    /// The offset at which recovery truncated this log although intact batches followed. `None` if that has not
+    /// happened.
     ///
-    /// Such a cut may be harmless: writes that were never synced can reach the disk in any order. Or the log has lost
-    /// records that were synced and acknowledged. Nothing on the disk tells which (T43). So a log in doubt must not
-    /// count as a full copy before it is known to have all committed records.
+    /// Such a truncation may be harmless: writes that were never synced can reach the disk in any order. Or the log has
+    /// lost records that were synced and acknowledged. Nothing on the disk tells which (T43). So a log in doubt must
+    /// not count as a full copy before it is known to have all committed records.
     ///
     /// The doubt outlives restarts, until [`Log::doubt_is_known`] is called. The module `recovery` has an example.
     pub fn doubt(&self) -> Option<Offset> {
@@ -263,7 +264,7 @@ impl Log {
         matches!(self.state, LogState::Failed(_) | LogState::FilesLost(_))
     }
 
-    /// Notes a damaged range that a read from the disk has found ([`crate::ReadError::Corrupt`]), so that it gets
+    /// Notes a corrupt range that a read from the disk has found ([`crate::ReadError::Corrupt`]), so that it gets
     /// healed.
     pub fn note_corruption(&mut self, range: CorruptRange) {
         let range = CorruptRange { start: range.start.max(self.start), end: range.end.min(self.end_offset()) };
@@ -286,7 +287,7 @@ impl Log {
     }
 
     /// Notes the new high watermark. The next checkpoint stores it, and the recovery point follows it, so that recovery
-    /// never cuts off what is committed and synced. This is cheap: call it whenever the high watermark moves.
+    /// never truncates what is committed and synced. This is cheap: call it whenever the high watermark moves.
     pub fn note_high_watermark(&mut self, high_watermark: Offset) {
         self.high_watermark = high_watermark.clamp(self.start, self.end_offset());
         self.producers.states.on_high_watermark(self.high_watermark);

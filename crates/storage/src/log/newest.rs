@@ -112,7 +112,7 @@ fn newest_in_segment(
     if let Some(indexed) = indexed {
         let end = indexed.end.min(below);
         // The record that the index refers to may lie before the log's start. It may have been removed by compaction,
-        // or be damaged. Then the whole segment is scanned.
+        // or be corrupt. Then the whole segment is scanned.
         if let SegmentSearch::Found(one) =
             search_segment(disk, sealed, Some(indexed.search_from), indexed.newest, first, end)?
         {
@@ -140,7 +140,7 @@ fn newest_by_scan(
     loop {
         match scanner.next()? {
             Scanned::End => return Ok(best),
-            // Damage is reported by reads. This search only passes over it, to find what follows.
+            // Corruption is reported by reads. This search only passes over it, to find what follows.
             Scanned::Bad(_) => match scanner.find_next_good_batch(sealed.end)? {
                 Some((position, offset)) => scanner.seek(position, offset),
                 None => return Ok(best),

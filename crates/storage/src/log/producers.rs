@@ -22,10 +22,10 @@ use crate::segment::SealedSegment;
 pub(super) struct LogProducers {
     pub(super) states: ProducerStates,
     snapshots: Option<Snapshots>,
-    /// Some batches could not be read because they are damaged. The states are then not written to snapshots, and are
-    /// rebuilt once the damage is healed.
+    /// Some batches could not be read because they are corrupt. The states are then not written to snapshots, and are
+    /// rebuilt once the corruption is healed.
     has_gaps: bool,
-    /// The offset of the last transaction marker that the present compaction pass has removed.
+    /// The offset of the last transaction marker that the current compaction pass has removed.
     last_removed_marker: Option<Offset>,
 }
 
@@ -177,8 +177,9 @@ impl Log {
         Ok(())
     }
 
-    /// Updates the producer states after offsets `start..end` were healed. Batches that the damage had hidden are there
-    /// again. Transaction markers that compaction has removed from the peer's log are now missing from this one, too.
+    /// Updates the producer states after offsets `start..end` were healed. Batches that the corruption had hidden are
+    /// there again. Transaction markers that compaction has removed from the peer's log are now missing from this one,
+    /// too.
     pub(super) fn update_healed_producers(&mut self, start: Offset, end: Offset) -> io::Result<()> {
         if self.producers.has_gaps {
             return self.rebuild_producers();
@@ -227,7 +228,7 @@ impl Log {
     }
 
     /// Writes a new snapshot if a compaction pass has removed transaction markers. With an older snapshot, the
-    /// transactions of those markers would count as open for ever.
+    /// transactions of those markers would count as open forever.
     pub(super) fn replace_outdated_snapshots(&mut self) {
         let Some(last) = self.producers.last_removed_marker.take() else { return };
         self.write_producer_snapshot();
@@ -297,7 +298,7 @@ fn missing_markers(
                     }
                     break;
                 }
-                // This place is damaged. It is checked again once it is healed.
+                // This region is corrupt. It is checked again once it is healed.
                 Scanned::End | Scanned::Bad(_) => break,
             }
         }
@@ -314,8 +315,8 @@ fn apply_segment(
     gaps: &mut Vec<CorruptRange>,
 ) -> io::Result<()> {
     let file = disk.open(&sealed.segment.log_path(), OpenMode::Read)?;
-    // CRCs are checked here. Otherwise a damaged header could be applied, or good batches beside it be taken for
-    // damaged.
+    // CRCs are checked here. Otherwise a corrupt header could be applied, or good batches beside it be taken for
+    // corrupt.
     let mut scanner = Scanner::new(&*file, 0, sealed.base(), sealed.len).with_end_offset(Some(sealed.end));
     loop {
         match scanner.next()? {

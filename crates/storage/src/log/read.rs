@@ -95,8 +95,8 @@ pub struct FileRead {
 
 impl FileRead {
     /// Reads batches and checks each of them: its CRC, and what the CRC does not cover. The latter means that offsets
-    /// continue, and that the leader epoch is the one that is known for the offset. If damage follows good batches, the
-    /// next read reports it.
+    /// continue, and that the leader epoch is the one that is known for the offset. If corruption follows good batches,
+    /// the next read reports it.
     pub async fn run(self) -> Result<Bytes, ReadError> {
         let disk = self.disk.clone();
         let path = self.segment.log_path();
@@ -125,7 +125,7 @@ impl FileRead {
     }
 
     /// Reads good batches from `offset` on, which should be at `position`. Returns `None` if the batch there has
-    /// another offset or is damaged.
+    /// another offset or is corrupt.
     fn read_from(&self, file: &dyn DiskFile, (offset, position): BatchPosition) -> io::Result<Option<Bytes>> {
         let left = self.len - position;
         let wanted = left.min(self.max_bytes.max(HEADER_LEN) as u64);
@@ -211,11 +211,11 @@ impl FileRead {
         if good { BatchCheck::Batch(header) } else { BatchCheck::Bad }
     }
 
-    /// Finds out how far the damage goes that starts at offset `expected`, and returns it as an error.
+    /// Finds out the extent of the corruption that starts at offset `expected`, and returns it as an error.
     fn corruption_from(&self, file: &dyn DiskFile, expected: Offset, position: u64) -> io::Result<ReadError> {
         let mut scanner = Scanner::new(file, position, expected, self.len).with_end_offset(Some(self.end));
         let next = scanner.find_next_good_batch(self.end)?.map_or(self.end, |(_, offset)| offset);
-        // A damaged range has one offset at least.
+        // A corrupt range has one offset at least.
         let range = CorruptRange { start: expected, end: next.max(expected.next()) };
         tracing::warn!(
             file = %self.segment.log_path().display(),
@@ -312,7 +312,7 @@ pub(super) fn search_segment(
         let (header, position) = match scanner.next()? {
             Scanned::Batch { header, position } => (header, position),
             Scanned::End => return Ok(SegmentSearch::NotHere),
-            // Damage is reported by reads. This search only passes over it, to find what follows.
+            // Corruption is reported by reads. This search only passes over it, to find what follows.
             Scanned::Bad(_) => match scanner.find_next_good_batch(sealed.end)? {
                 Some((position, offset)) => {
                     scanner.seek(position, offset);

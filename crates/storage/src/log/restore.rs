@@ -6,7 +6,7 @@
 //!
 //! Example: a log has segments with the base offsets 0, 100 and 200. The last one is the active one. Somebody removes
 //! all three files. The file of the active segment is still open, so it is copied, with everything that was appended
-//! since. The other two are lost. Offsets 0 to 199 count as damaged, and are healed from a peer. The log's end offset
+//! since. The other two are lost. Offsets 0 to 199 count as corrupt, and are healed from a peer. The log's end offset
 //! stays the same.
 
 use std::collections::BTreeSet;
@@ -135,8 +135,8 @@ impl Log {
         Ok(restored)
     }
 
-    /// Writes the checkpoint first. If the process crashes after that, the missing records show as damage, and not as a
-    /// log that ends earlier than it did.
+    /// Writes the checkpoint first. If the process crashes after that, the missing records show as corruption, and not
+    /// as a log that ends earlier than it did.
     fn make_missing_files(&mut self) -> io::Result<RestoredFiles> {
         let disk = self.disk.clone();
         let dir = self.dir.clone();
@@ -197,7 +197,7 @@ fn sync_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     disk.open(path, OpenMode::ReadWrite)?.sync_blocking()
 }
 
-/// Makes the names in a log's folder durable, and the name of the folder itself.
+/// Makes the names in a log's directory durable, and the name of the directory itself.
 fn sync_directory_and_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir_blocking(dir)?;
     dir.parent().map_or(Ok(()), |parent| disk.sync_dir_blocking(parent))
@@ -211,7 +211,7 @@ fn copy_to_segment_file(
     from: &dyn DiskFile,
     len: u64,
 ) -> io::Result<Arc<dyn DiskFile>> {
-    // The copy must fit. If it filled the disk, all other partitions there would refuse writes.
+    // The copy must fit. If it filled the disk, all other partitions there would reject writes.
     if !status.has_room(len) {
         return Err(io::ErrorKind::StorageFull.into());
     }

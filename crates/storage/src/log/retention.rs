@@ -1,7 +1,7 @@
 //! Removes the oldest records, by retention or delete-records. Also starts new segments by age.
 //!
 //! **Invariant**: the files of removed segments are deleted only once the new log start offset is durable. So a missing
-//! first segment is always damage, and never a retention that a crash has interrupted.
+//! first segment always means corruption, and never a retention that a crash has interrupted.
 
 use std::io;
 use std::sync::Arc;
@@ -136,7 +136,7 @@ impl Log {
     }
 
     /// Moves the log start offset up, because of delete-records or because the leader's has moved. Readers no longer
-    /// get the records before it, and their files are deleted with the next sync. An offset below the present start
+    /// get the records before it, and their files are deleted with the next sync. An offset below the current start
     /// changes nothing.
     pub fn advance_start(&mut self, offset: Offset) -> Result<(), LogError> {
         self.check_open()?;

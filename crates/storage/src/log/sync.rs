@@ -48,9 +48,9 @@ pub(super) struct Unsynced {
     pub(super) files: Vec<Arc<dyn DiskFile>>,
     /// Files that are closed, such as indexes. One that does not exist any more when the sync runs needs no sync.
     pub(super) closed_files: Vec<PathBuf>,
-    /// Files were created, renamed or removed in the log's folder.
+    /// Files were created, renamed or removed in the log's directory.
     pub(super) file_names: bool,
-    /// The log's folder is new, so that its name in the data dir must be synced.
+    /// The log's directory is new, so that its name in the data dir must be synced.
     pub(super) directory_name: bool,
     pub(super) epochs: bool,
     pub(super) checkpoint: bool,
@@ -129,8 +129,8 @@ impl SyncJob {
         self.began
     }
 
-    /// Syncs the files, several at a time, and then the folders. After an error the disk may lack any of the data for
-    /// good, so the job must not be run again (T44).
+    /// Syncs the files, several at a time, and then the directories. After an error the disk may lack any of the data
+    /// for good, so the job must not be run again (T44).
     pub async fn run(&self) -> io::Result<()> {
         let mut files = self.files.clone();
         let mut left = self.paths.as_slice();
@@ -278,7 +278,7 @@ impl Log {
     /// new records are appended at offsets 4 to 11. The job has not synced those. So the durable offset becomes 4, and
     /// not 10.
     pub fn finish_sync(&mut self, job: SyncJob) -> Offset {
-        // Records that were cut off and written again since the job began are not covered by it.
+        // Records that were truncated and written again since the job began are not covered by it.
         let cut_to = self.sync_valid_to.take().unwrap_or(Offset::ZERO);
         self.durable = self.durable.max(job.end.min(cut_to));
         self.names_are_durable |= job.covers_names;

@@ -20,11 +20,11 @@ impl Log {
     /// The caller derives `offset` from the leader's epochs, and never from a high watermark (T1). Example: broker 1
     /// leads in epoch 3, appends offsets 0 to 104, and fails. Broker 2 has copied offsets 0 to 99. It becomes the
     /// leader in epoch 4, which starts at offset 100. Broker 1 returns as a follower that ends at offset 105 in epoch
-    /// 3. The leader answers that epoch 3 ends at offset 100. So broker 1 calls `truncate_to(100)`, and offsets 100 to
+    /// 3. The leader responds that epoch 3 ends at offset 100. So broker 1 calls `truncate_to(100)`, and offsets 100 to
     /// 104, which only it has, are gone.
     ///
-    /// This reads the batches around `offset` from the page cache. It blocks on a small fsync only if it cuts below the
-    /// recovery point, and so below the high watermark. That happens after an unclean election only.
+    /// This reads the batches around `offset` from the page cache. It blocks on a small fsync only if it truncates
+    /// below the recovery point, and so below the high watermark. That happens after an unclean election only.
     pub fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
         self.check_open()?;
         let end = self.end_offset();
@@ -60,7 +60,7 @@ impl Log {
         let offsets = loaded.as_ref().map_or(&self.active.index.offsets, |index| &index.offsets);
         let candidate = offsets.floor(target.base(), offset);
         let found = locate_batch(&*file, (target.base(), target.end), target.len, &[candidate], offset);
-        // If `offset` lies in a damaged range, the log is cut where the damage starts.
+        // If `offset` lies in a corrupt range, the log is truncated where the corruption starts.
         let (end, position) = self.check_io(found)?.unwrap_or_else(|stop| stop);
         if end < self.start {
             // The log's start lies inside that batch, so nothing is left of the log.

@@ -7,12 +7,12 @@
 //!
 //! **Example: a marker raises the producer epoch.** Producer 7 has epoch 0, and writes offsets 10 and 11 in a
 //! transaction. The coordinator commits it with a marker at offset 12, which has epoch 1. From then on batches with
-//! epoch 0 are refused. So a late batch of the old transaction can't become a part of the next one (T33, T34). The next
-//! transaction begins with epoch 1 and sequence number 0.
+//! epoch 0 are rejected. So a late batch of the old transaction can't become a part of the next one (T33, T34). The
+//! next transaction begins with epoch 1 and sequence number 0.
 //!
 //! **Invariants**
 //! - The last [`BATCHES_KEPT`] batches of each producer are known. If one of them is sent again, it is not stored
-//!   again, and the answer has its offset (T29).
+//!   again, and the response has its offset (T29).
 //! - Producer epochs and coordinator epochs never decrease.
 //! - Any client can state any producer id, but only the owner of a transactional id gets transactional batches and
 //!   markers into the log. So other batches never change the state of a transactional producer: they are rejected once
@@ -62,7 +62,7 @@ struct ProducerState {
     coordinator_epoch: i32,
     /// The timestamp of its last batch or marker.
     last_timestamp: TimestampMs,
-    /// Its last batches in the present epoch, the oldest first.
+    /// Its last batches in the current epoch, the oldest first.
     batches: VecDeque<StoredBatch>,
     /// The first offset of its open transaction.
     transaction_start: Option<Offset>,
@@ -154,7 +154,7 @@ pub enum SequenceCheck {
     /// The log knows no sequence number of the producer in this epoch, and the batch does not begin at 0. The producer
     /// may have expired (KIP-360), or an earlier batch may be missing.
     Unconfirmed,
-    /// The batch is stored already. This must be answered as a success (T29, T31).
+    /// The batch is stored already. This must get a success response (T29, T31).
     Duplicate(DuplicateOf),
 }
 

@@ -3,7 +3,7 @@
 //! A snapshot saves reading the batches before its offset. It also keeps what they said once retention has removed them
 //! (T30).
 //!
-//! A snapshot that is incomplete or damaged (it has a CRC) is skipped. Then an older one is used, or the log is read
+//! A snapshot that is incomplete or corrupt (it has a CRC) is skipped. Then an older one is used, or the log is read
 //! from its start.
 //!
 //! A power loss can bring back a snapshot of a log that was truncated since. To tell that, a snapshot has the leader
@@ -38,7 +38,7 @@ fn path(dir: &Path, offset: Offset) -> PathBuf {
 }
 
 impl Snapshots {
-    /// Lists the snapshots in a log's folder.
+    /// Lists the snapshots in a log's directory.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         let entries = disk.read_dir(dir)?;
         let offset = |name: &str| {
@@ -74,7 +74,7 @@ impl Snapshots {
     }
 
     /// Writes a snapshot, and keeps only it and the one before. Returns the path of the file, which has to be synced
-    /// with its folder.
+    /// with its directory.
     pub(crate) fn write(
         &mut self,
         disk: &dyn Disk,

@@ -129,7 +129,7 @@ fn a_transaction_is_unstable_until_its_marker_is_committed() {
         let expected = if found { vec![aborted] } else { Vec::new() };
         assert_eq!(states.aborted_in(Offset::new(from), Offset::new(to)), expected, "{from}..{to}");
     }
-    // The marker has raised the producer epoch, so a late record of the transaction is refused (T33, T34).
+    // The marker has raised the producer epoch, so a late record of the transaction is rejected (T33, T34).
     assert!(matches!(states.check(&header(13, 0, 2, 1, true)), Err(ProducerStateError::Fenced { .. })));
     assert_eq!(states.check(&header(13, 1, 0, 1, true)), Ok(SequenceCheck::Append));
 }

@@ -17,7 +17,7 @@ impl Recovery<'_> {
         has_synced_records && self.epochs.entries().first().is_none_or(|(_, first)| *first >= recovery_point)
     }
 
-    /// Rebuilds the leader epochs from the batches. For a log whose file of epochs is damaged or lost.
+    /// Rebuilds the leader epochs from the batches. For a log whose file of epochs is corrupt or lost.
     pub(super) fn epochs_from_batches(&self, segments: &[ScannedSegment]) -> io::Result<EpochHistory> {
         let mut epochs = EpochHistory::new();
         for scanned in segments {

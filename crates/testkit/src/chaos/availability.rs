@@ -10,7 +10,7 @@ use super::fault::FaultKind;
 use crate::history::{Event, PartitionName, Timed};
 
 /// A partition is stalled if it acknowledges nothing for at least this long although it is written to all the time.
-/// The bound is well above the time that an fsync takes on a busy machine.
+/// The limit is well above the time that an fsync takes on a busy machine.
 pub const STALL_MIN: Duration = Duration::from_millis(250);
 /// A fault is blamed for a stall that begins at most this long after the fault has ended.
 const BLAMED_WITHIN: Duration = Duration::from_secs(1);

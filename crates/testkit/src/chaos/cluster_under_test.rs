@@ -14,7 +14,7 @@ pub enum ClusterUnderTest {
 }
 
 impl ClusterUnderTest {
-    /// Connects to the cluster that `highwater cluster up` runs in the folder `dir`.
+    /// Connects to the cluster that `highwater cluster up` runs in the directory `dir`.
     pub async fn in_directory(dir: &Path) -> Result<Self, ClusterError> {
         Ok(Self::Remote(RemoteCluster::connect(dir).await?))
     }

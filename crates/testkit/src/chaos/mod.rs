@@ -78,7 +78,7 @@ pub enum ChaosError {
 /// Adds to `config` what faults of these kinds need. For faults of the network, nodes are reached through proxies.
 /// For full disks, the last broker gets a small disk of `disk_bytes`, which must be enough for the run.
 ///
-/// Some machines can't provide this: a process may lack the right to mount a disk, or there is no way to tell who
+/// Some machines can't provide this: a process may lack permission to mount a disk, or there is no way to tell who
 /// opened a connection. Then the kinds are removed from `kinds`, and the second value says so. The same holds for
 /// removals in a cluster with too few brokers.
 pub fn cluster_config(

@@ -47,7 +47,7 @@ impl Removal {
         }
         let node = NodeId::Broker(self.broker);
         subject.act(node, Action::Kill).await?;
-        // The controllers refuse until they have noticed that the broker is dead.
+        // The controllers reject until they have noticed that the broker is dead.
         let unregister = async || briefly(admin.unregister_broker(self.broker)).await.is_ok();
         self.was_unregistered = until(REQUEST_MAX, unregister).await.is_some();
         subject.act(node, Action::Start).await?;
@@ -71,7 +71,7 @@ async fn move_replicas_away(admin: &Admin, broker: BrokerId) -> Result<usize, Ad
     let moving =
         admin.moving_partitions().await?.iter().filter(|partition| partition.removing.contains(&broker)).count();
     if !plan.moves.is_empty() {
-        // A move that is refused is in the next plan again.
+        // A move that is rejected is in the next plan again.
         admin.move_as_planned(&plan.moves).await?;
     }
     Ok(plan.moves.len() + plan.impossible.len() + moving)

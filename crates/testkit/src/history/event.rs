@@ -125,7 +125,7 @@ pub struct ReplicaRoles {
     pub eligible: Vec<BrokerId>,
     /// `min.insync.replicas`, bounded by the replication factor.
     pub min_insync: usize,
-    /// The replicas that can be asked to lead: they are undamaged, and their brokers are in service and not drained.
+    /// The replicas that can be asked to lead: they are intact, and their brokers are unfenced and not drained.
     pub willing: Vec<BrokerId>,
     /// The replicas on drained brokers.
     pub drained: Vec<BrokerId>,
@@ -238,11 +238,11 @@ pub enum Event {
     Committed { group: Arc<str>, member: u32, partition: PartitionName, offset: Offset, began: Duration },
     /// The group's committed offset, as its coordinator reported it while no transaction could change it.
     GroupIsAt { group: Arc<str>, partition: PartitionName, offset: Offset },
-    /// ACLs forbade this record: its user had no right to write to the topic when it was sent, and all brokers in
-    /// service knew that.
+    /// ACLs forbade this record: its user had no permission to write to the topic when it was sent, and all unfenced
+    /// brokers knew that.
     Forbidden { id: RecordId },
-    /// The cluster decided wrongly about a right. `granted`: it carried out a request that the sender had no right to.
-    /// Otherwise it refused one that the sender had the right to.
+    /// The cluster decided wrongly about a permission. `granted`: it carried out a request that the sender was not
+    /// authorized for. Otherwise it rejected one that the sender was authorized for.
     WrongAccess { granted: bool, what: String },
     /// The controllers have committed a change of the partition. Changes that follow each other at once may appear as
     /// one.

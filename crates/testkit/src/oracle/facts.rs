@@ -9,7 +9,7 @@ use highwater_types::Offset;
 use super::Expectations;
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, ReportedResult, Timed, TransactionId};
 
-/// A record from its send on, with what became of it.
+/// A record that was sent, and its outcome.
 pub struct RecordOutcome<'a> {
     pub sent_at: Duration,
     pub topic: &'a Arc<str>,
@@ -280,7 +280,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Returns whether every offset of the topic must hold a record. A topic that does not fsync is an exception
-    /// after a power loss: the only copy of a record that is left may be damaged, and then its offset stays without
+    /// after a power loss: the only copy of a record that is left may be corrupt, and then its offset stays without
     /// one.
     pub fn is_dense(&self, topic: &Arc<str>) -> bool {
         let topic = self.topic(topic);

@@ -1,4 +1,4 @@
-//! Liveness: after the last fault everything works again within a bound. A write to every partition is acknowledged
+//! Liveness: after the last fault everything works again within a limit. A write to every partition is acknowledged
 //! and read, every group makes progress, a transaction commits, and all replicas are in sync.
 
 use super::facts::Facts;

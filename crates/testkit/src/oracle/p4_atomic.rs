@@ -132,7 +132,7 @@ fn accepted_instances<'a>(facts: &Facts<'a>) -> AcceptedInstances<'a> {
 /// Example: instance 1 of a producer sends a record in a transaction. At 3 s the coordinator accepts instance 2 with
 /// a higher producer epoch, which fences instance 1. At 5 s instance 1 asks for a commit. The commit must fail, and
 /// readers of committed records must never be given the record. If instance 1 had asked at 2 s, the commit could
-/// succeed, even if the answer came at 4 s.
+/// succeed, even if the response came at 4 s.
 fn check_fencing(
     facts: &Facts<'_>,
     accepted: &AcceptedInstances<'_>,

@@ -42,7 +42,7 @@ struct Partition {
     /// The offset that was committed when the last owner lost the partition. The next owner must not start before
     /// this offset.
     settled: Offset,
-    /// True if the present owner has not read anything yet.
+    /// True if the current owner has not read anything yet.
     is_fresh: bool,
 }
 
@@ -215,7 +215,7 @@ mod tests {
             released(1),
             assigned(2),
             reads(2, 1),
-            // Member 1 began this commit while it had the partition; the answer came late.
+            // Member 1 began this commit while it had the partition; the response came late.
             committed(1, 1, 102),
             committed(2, 2, 107),
             Event::MemberGone { member: 2 },

@@ -1,4 +1,4 @@
-//! P6, honest: every request is answered, every failure says why, and no answer is false.
+//! P6, honest: every request gets a response, every failure says why, and no response is false.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn is_offset_final(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>)
 }
 
 fn check_responded(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, violations: &mut Vec<Violation>) {
-    // The answer to a transaction's end also answers for the records of the transaction.
+    // The response to a transaction's end also stands for the records of the transaction.
     let by_its_end =
         outcome.transaction.and_then(|id| facts.transactions.get(&id)).is_some_and(|it| it.ended.is_some());
     if outcome.acknowledged.is_none() && outcome.rejected.is_none() && outcome.unknown.is_none() && !by_its_end {
@@ -67,7 +67,7 @@ fn check_rejected(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, 
     }
 }
 
-/// Checks an event that is an answer to a client: errors must have a text, and claims about offsets must be true.
+/// Checks an event that is a response to a client: errors must have a text, and claims about offsets must be true.
 fn check_response(facts: &Facts<'_>, at: Duration, event: &Event, violations: &mut Vec<Violation>) {
     let mut silent = |of: &dyn std::fmt::Display, why: &str| {
         if why.trim().is_empty() {
@@ -106,7 +106,7 @@ fn check_response(facts: &Facts<'_>, at: Duration, event: &Event, violations: &m
     }
 }
 
-/// Why the offset is not out of range, contrary to the answer; `None` if the answer may be right.
+/// Why the offset is not out of range, contrary to the response; `None` if the response may be right.
 fn why_in_range(
     facts: &Facts<'_>,
     at: Duration,

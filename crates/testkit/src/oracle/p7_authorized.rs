@@ -1,4 +1,4 @@
-//! P7, authorized: clients and nodes can do what they have a right to, and nothing else.
+//! P7, authorized: clients and nodes can do what they are authorized to do, and nothing else.
 
 use super::facts::Facts;
 use super::{Anomaly, Violation};
@@ -9,7 +9,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         match &timed.event {
             Event::Forbidden { id } => {
                 // A record with an unknown outcome may be in the log of a former leader that had old ACLs. P6 covers
-                // records that were refused.
+                // records that were rejected.
                 if let Some(ack) = facts.outcomes.get(id).and_then(|outcome| outcome.acknowledged.as_ref()) {
                     let (partition, offset) = (ack.partition, ack.offset);
                     let what =

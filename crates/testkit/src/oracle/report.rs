@@ -119,9 +119,9 @@ pub enum Anomaly {
     /// A lookup by time did not return the first record from that time on.
     WrongByTime,
 
-    /// A request was carried out that its sender had no right to.
+    /// A request was carried out that its sender was not authorized for.
     GrantedWithoutPermission,
-    /// A request was refused although its sender had the right to it.
+    /// A request was denied although its sender was authorized for it.
     DeniedDespitePermission,
 
     /// Something that worked before the faults does not work again.

@@ -57,7 +57,7 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// Starts the writers. They record the fate of each record in `history`. If the producer refuses its settings,
+    /// Starts the writers. They record the fate of each record in `history`. If the producer rejects its settings,
     /// [`Self::stop`] panics.
     pub fn start(client: &Client, history: &History, config: &WritersConfig) -> Self {
         let (stop, stopping) = watch::channel(false);

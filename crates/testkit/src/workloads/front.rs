@@ -11,7 +11,7 @@ use super::readers::{read_event, record_out_of_range};
 use super::sleep_unless_stopped;
 use crate::history::{Event, History, PartitionName};
 
-/// The reader waits this long for an answer to a read of a deleted record.
+/// The reader waits this long for a response to a read of a deleted record.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 
 /// Tries to read deleted records of one partition after the other.
@@ -37,7 +37,7 @@ impl FrontReader {
     }
 
     /// The next partition in turn, with its log start offset and log end offset. `None` if its leader does not
-    /// answer.
+    /// respond.
     pub(super) async fn next_partition(&self, turn: &mut u32) -> Option<(PartitionName, Offset, Offset)> {
         *turn += 1;
         let partition =

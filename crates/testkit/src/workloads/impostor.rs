@@ -18,7 +18,7 @@ use super::sleep_unless_stopped;
 use crate::history::{Event, History};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A controller may take this long to answer.
+/// A controller may take this long to respond.
 const RESPONSE_MAX: Duration = Duration::from_secs(2);
 /// The id of a broker that does not exist.
 const NEW_BROKER: u32 = 99;
@@ -56,7 +56,7 @@ impl Impostor {
     }
 
     /// Asks a controller for its vote, in the name of the controller `from`. The term is over, so the vote changes
-    /// nothing. Returns whether the controller answers the question.
+    /// nothing. Returns whether the controller responds to the query.
     async fn ask_for_vote(&self, from: u64, to: u64, at: &HostPort) -> bool {
         let vote = serde_json::json!({ "leader_id": { "term": 0, "node_id": from }, "committed": false });
         let message =

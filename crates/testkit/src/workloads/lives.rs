@@ -47,7 +47,7 @@ pub async fn recreate_repeatedly(
             let admin = client.admin();
             let delete = || async {
                 match admin.delete_topic(&config.topic).await {
-                    // An earlier attempt has deleted the topic, and its answer was lost.
+                    // An earlier attempt has deleted the topic, and its response was lost.
                     Err(error) if error.code == ErrorCode::UnknownTopic => Ok(()),
                     response => response,
                 }

@@ -1,5 +1,5 @@
-//! A user whose right to write to a topic is given, denied and taken away, over and over. After each change the user
-//! writes, within a small quota.
+//! A user whose permission to write to a topic is given, denied and taken away, over and over. After each change the
+//! user writes, within a small quota.
 
 use std::slice;
 use std::sync::Arc;
@@ -17,21 +17,21 @@ use super::appends::{record_outcome, writer_event};
 use super::{PAUSE, retry, sleep_unless_stopped};
 use crate::history::{Event, History, RecordId, checksum, payload};
 
-/// The controllers answer a command once all brokers in service have applied it. They leave a broker out only after a
-/// session timeout, which is 3 s by default. So a quicker answer speaks for all brokers.
+/// The controllers respond to a command once all unfenced brokers have applied it. They leave a broker out only after a
+/// session timeout, which is 3 s by default. So a faster response speaks for all brokers.
 const QUICK: Duration = Duration::from_secs(1);
-/// The time for which a change of rights is tried.
+/// The time for which a change of permissions is tried.
 const CHANGE_MAX: Duration = Duration::from_secs(20);
-/// The time within which a write must succeed that the user has a right to.
+/// The time within which a write must succeed that the user is authorized for.
 const WRITE_MAX: Duration = Duration::from_secs(30);
-/// The time limit of one record.
+/// The timeout of one record.
 const DELIVERY: Duration = Duration::from_secs(10);
 /// The size of a record. The quota soon allows no more than two of them in a second.
 const VALUE_BYTES: usize = 500;
 /// The bytes that the user may write to each broker in a second.
 const QUOTA: f64 = 1_000.0;
 
-/// A user whose rights change. The cluster must have access control, and no other ACLs and quotas for this user.
+/// A user whose permissions change. The cluster must have access control, and no other ACLs and quotas for this user.
 pub struct ChangingPermissions {
     /// A client that may do everything.
     pub admin: Client,
@@ -54,12 +54,12 @@ struct User<'a> {
 }
 
 impl ChangingPermissions {
-    /// Changes the rights until told to stop. Goes through all changes at least once.
+    /// Changes the permissions until told to stop. Goes through all changes at least once.
     ///
     /// # Panics
-    /// If the producer refuses its settings.
+    /// If the producer rejects its settings.
     pub async fn change_repeatedly(self, mut stopping: watch::Receiver<bool>) {
-        // Without idempotence, the producer needs no right but the one to write.
+        // Without idempotence, the producer needs no permission but the one to write.
         let config = ProducerConfig::default().idempotence(false).delivery_timeout(DELIVERY);
         self.history.record(writer_event(self.writer, &config));
         let client = self.connect().await;
@@ -112,14 +112,14 @@ impl ChangingPermissions {
         retry(CHANGE_MAX, || admin.create_acls(&new)).await
     }
 
-    /// Returns whether all brokers in service certainly decide by these ACLs, which are sorted.
+    /// Returns whether all unfenced brokers certainly decide by these ACLs, which are sorted.
     ///
     /// Faults make that uncertain. Example: a broker hangs with the request to delete an ACL. The client deletes the
     /// ACL through another broker, and creates it again. Then the first broker goes on, and deletes the new ACL.
     async fn are_in_force(&self, acls: &[Acl]) -> Result<bool, AdminError> {
         let admin = self.admin.admin();
         let entity = QuotaEntity::User(Some(self.user.clone()));
-        // An answer can also be quick because another controller has just become active. That does not happen twice in
+        // A response can also be quick because another controller has just become active. That does not happen twice in
         // a row. Each command changes the quota, so that brokers have something to apply.
         for quota in [QUOTA + 1.0, QUOTA] {
             let changes = [(QuotaKey::ProducerByteRate, Some(quota))];
@@ -136,7 +136,8 @@ impl ChangingPermissions {
 }
 
 impl User<'_> {
-    /// Gives the user the right to write, denies it, and takes it away. Checks after each change what the user can do.
+    /// Gives the user the permission to write, denies it, and takes it away. Checks after each change what the user can
+    /// do.
     async fn check_all_permissions(&mut self) -> Result<(), AdminError> {
         let allow = self.permissions.acl(Permission::Allow, Operation::Write);
         let deny = self.permissions.acl(Permission::Deny, Operation::Write);

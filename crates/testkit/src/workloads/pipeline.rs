@@ -216,7 +216,7 @@ pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> 
 /// them.
 ///
 /// # Errors
-/// If the cluster does not answer within `patience`.
+/// If the cluster does not respond within `patience`.
 pub async fn record_offsets(
     client: &Client,
     history: &History,

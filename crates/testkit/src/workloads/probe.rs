@@ -39,7 +39,7 @@ impl Probe {
     /// Tries everything at once. Returns the signs that the history must have now if everything works.
     ///
     /// # Panics
-    /// If the producer refuses its settings.
+    /// If the producer rejects its settings.
     pub async fn check_all(&self, targets: &ProbeTargets) -> Vec<ProgressSignal> {
         let config = ProducerConfig::default().delivery_timeout(self.patience);
         self.history.record(writer_event(self.writer, &config));

@@ -80,7 +80,7 @@ impl Reader {
     }
 }
 
-/// Reads `topic` up to its present end, and records that. Returns how many records were read.
+/// Reads `topic` up to its current end, and records that. Returns how many records were read.
 pub async fn read_whole(
     client: &Client,
     history: &History,

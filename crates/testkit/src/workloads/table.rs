@@ -52,7 +52,7 @@ fn key_of_write(number: u64) -> (String, bool) {
 /// with another key.
 ///
 /// # Panics
-/// If the producer refuses its settings.
+/// If the producer rejects its settings.
 pub async fn write(
     client: Client,
     history: History,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::{PAUSE, sleep_unless_stopped};
 use crate::history::{AckedBy, Event, History, PartitionName, RecordId, checksum, payload};
 
-/// A broker may take this long to answer.
+/// A broker may take this long to respond.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 const RECORDS: u64 = 3;
 
@@ -65,7 +65,7 @@ impl Publisher {
         }
     }
 
-    /// Sends the request to one broker after the other until one answers. Returns whether the publisher can continue.
+    /// Sends the request to one broker after the other until one responds. Returns whether the publisher can continue.
     async fn send_until_response(&self, ids: &[RecordId], request: &v1::PublishRequest, sequence: u64) -> bool {
         let until = Instant::now() + self.patience;
         let mut why = "not asked".to_owned();

@@ -1,4 +1,4 @@
-//! Certificates in a temporary folder, and a server that tells who has connected.
+//! Certificates in a temporary directory, and a server that tells who has connected.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 pub const DEADLINE: Duration = Duration::from_secs(30);
 pub const DAYS: u32 = 10;
 
-/// A CA whose files are in a temporary folder.
+/// A CA whose files are in a temporary directory.
 pub struct Ca {
     pub authority: Authority,
     directory: TempDir,
@@ -40,7 +40,7 @@ impl Ca {
         files(self.directory.path(), "ca")
     }
 
-    /// Writes a certificate into the folder, over an older one of that name.
+    /// Writes a certificate into the directory, over an older one of that name.
     pub fn write(&self, name: &str, issued: &IssuedCertificate) -> CertificateFiles {
         let files = files(self.directory.path(), name);
         std::fs::write(&files.certificate, &issued.certificate).unwrap();

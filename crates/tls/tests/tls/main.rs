@@ -1,4 +1,4 @@
-//! TLS over loopback, with certificates that are made for each test.
+//! TLS over loopback, with certificates that are created for each test.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panics")]
 

@@ -5,7 +5,7 @@ use highwater_tls::ClusterTlsMode::{self, Accept, Off, Prefer, Require};
 
 use crate::harness::{Ca, Echo, connect_and_ping, node};
 
-/// Connects node 2 to node 1. Returns whether the connection is encrypted. `None`: it was refused.
+/// Connects node 2 to node 1. Returns whether the connection is encrypted. `None`: it was rejected.
 async fn connect(ca: &Ca, from: ClusterTlsMode, to: ClusterTlsMode) -> Option<bool> {
     let mut echo = Echo::start(&node(ca, ca.node(1), to), ListenerRole::Nodes).await;
     connect_and_ping(&node(ca, ca.node(2), from), "localhost", echo.port).await.ok()?;

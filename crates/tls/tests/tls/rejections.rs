@@ -183,7 +183,8 @@ async fn a_client_that_gives_up_during_the_handshake_is_named() {
 async fn tls_to_a_plaintext_port_is_rejected() {
     let ca = Ca::new();
     let client = client(&ca, None);
-    // The echo server answers with the first byte of the handshake, which looks like TLS. So another answer is needed.
+    // The echo server responds with the first byte of the handshake, which looks like TLS. So another response is
+    // needed.
     let mut listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
     let port = listener.port();
     let serve = async {
@@ -219,7 +220,7 @@ async fn a_server_that_does_not_respond_is_given_up() {
     );
 }
 
-/// Makes a certificate for `localhost` that expired in 2020, and its key.
+/// Creates a certificate for `localhost` that expired in 2020, and its key.
 fn expired(ca: &Ca) -> (rcgen::Certificate, KeyPair) {
     let files = ca.files();
     let key = KeyPair::from_pem(&std::fs::read_to_string(files.key).unwrap()).unwrap();

@@ -60,7 +60,7 @@ fn config(ca: &Ca, version: &'static rustls::SupportedProtocolVersion) -> Client
     config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots).with_no_client_auth()
 }
 
-/// Kafka clients state no protocol by ALPN, and gRPC clients refuse a server that does not answer `h2`.
+/// Kafka clients state no protocol by ALPN, and gRPC clients reject a server that does not respond with `h2`.
 #[tokio::test]
 async fn clients_with_tls_1_2_and_1_3_get_aes_128_gcm_and_the_protocol_that_they_ask_for() {
     let ca = Ca::new();

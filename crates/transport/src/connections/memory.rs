@@ -1,9 +1,9 @@
-//! Bounds the memory that slow clients occupy: answers that they have not read, and gRPC requests that have not fully
+//! Limits the memory that slow clients occupy: responses that they have not read, and gRPC requests that have not fully
 //! arrived.
 //!
 //! **Invariants**
-//! - The unsent answers to all clients fit into `limits.unsent_bytes_max`. Beyond that, each connection can have one
-//!   small answer. So a consumer never waits for another connection to read.
+//! - The unsent responses to all clients fit into `limits.unsent_bytes_max`. Beyond that, each connection can have one
+//!   small response. So a consumer never waits for another connection to read.
 //! - Connections of other nodes do not count against these budgets, so clients can't hold up followers (T57).
 //!
 //! Example: the budget is 256 MiB, and a client asks for 56 MiB on each of ten connections, and reads nothing.
@@ -22,16 +22,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::budget::Budget;
 
-/// The most bytes of records in an answer for which the budget has no room. The first batch may be larger.
+/// The most bytes of records in a response for which the budget has no room. The first batch may be larger.
 pub const SMALL_RESPONSE_BYTES: usize = 256 << 10;
-/// The longest wait for the connection's previous small answer to be sent, before the budget is tried again.
+/// The longest wait for the connection's previous small response to be sent, before the budget is tried again.
 const SMALL_RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
 /// The budgets that the connections of all clients share.
 pub struct ClientBudgets {
     unsent_bytes: AtomicUsize,
     unsent_bytes_max: usize,
-    /// The number of times that there was no room for an answer.
+    /// The number of times that there was no room for a response.
     pub(super) response_shortages: AtomicU64,
     /// Limits the bytes of gRPC requests that are being received.
     pub requests: Budget,
@@ -59,11 +59,11 @@ impl ClientBudgets {
 /// The memory that one connection occupies. All of its streams share this.
 pub struct ConnectionMemory {
     pub budgets: Arc<ClientBudgets>,
-    /// The bytes of all answers that were made for the connection so far.
+    /// The bytes of all responses that were built for the connection so far.
     pub(super) made_bytes: AtomicU64,
     /// The part of `made_bytes` that is no longer in memory.
     pub(super) freed_bytes: AtomicU64,
-    /// The single permit for an answer beyond the budget.
+    /// The single permit for a response beyond the budget.
     small_response: Arc<Semaphore>,
     pub requests: RequestCounts,
 }
@@ -98,7 +98,7 @@ impl ConnectionMemory {
         })
     }
 
-    /// Makes the counters for a connection of another node, whose answers are not limited.
+    /// Creates the counters for a connection of another node, whose responses are not limited.
     pub fn unlimited() -> Arc<Self> {
         Self::new(ClientBudgets::new(&Limits { unsent_bytes_max: usize::MAX, ..Limits::default() }))
     }
@@ -108,8 +108,8 @@ impl ConnectionMemory {
         ResponseShare { memory: Arc::clone(self), reserved_bytes: 0, made_bytes: 0, _small_response: None }
     }
 
-    /// Reserves room for an answer of `bytes`. Returns `None` if there is none. An answer that is larger than the whole
-    /// budget has room if it is alone.
+    /// Reserves room for a response of `bytes`. Returns `None` if there is none. A response that is larger than the
+    /// whole budget has room if it is alone.
     pub fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<ResponseShare> {
         let budgets = &self.budgets;
         let add = |used: usize| used.checked_add(bytes).filter(|sum| used == 0 || *sum <= budgets.unsent_bytes_max);
@@ -120,7 +120,7 @@ impl ConnectionMemory {
         Some(ResponseShare { memory: Arc::clone(self), reserved_bytes: bytes, made_bytes: 0, _small_response: None })
     }
 
-    /// Waits until the connection may have an answer of [`SMALL_RESPONSE_BYTES`] beyond the budget. Returns `None` if
+    /// Waits until the connection may have a response of [`SMALL_RESPONSE_BYTES`] beyond the budget. Returns `None` if
     /// the client has not read the previous one in time. The caller then tries the budget again.
     pub async fn wait_for_small_response(self: &Arc<Self>) -> Option<ResponseShare> {
         let permit = Arc::clone(&self.small_response).acquire_owned();
@@ -134,7 +134,7 @@ impl ConnectionMemory {
     }
 }
 
-/// An answer's part of `limits.unsent_bytes_max`. Drop it once the answer is sent.
+/// A response's part of `limits.unsent_bytes_max`. Drop it once the response is sent.
 #[derive(Debug)]
 pub struct ResponseShare {
     memory: Arc<ConnectionMemory>,

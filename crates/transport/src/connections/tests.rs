@@ -48,7 +48,7 @@ fn connections_without_a_call_give_way_to_nodes_and_take_no_places_of_clients() 
     silent.extend((0..1_000).map(|_| limiter.admit(host(2), NODES_LISTENER).unwrap()));
     assert!(!is_evicted(&mut node) && !is_evicted(&mut second), "only the address with many of them loses some");
     assert_eq!(silent.iter_mut().map(is_evicted).filter(|is_evicted| !is_evicted).count(), 15);
-    // One of the silent connections has a place that clients have left free.
+    // A silent connection occupies one slot that clients have left free.
     let _clients: Vec<_> = (0..47).map(|_| admit_client(&limiter, host(3)).unwrap()).collect();
     assert_eq!(admit_client(&limiter, host(3)).err(), Some(Rejection::Full));
     assert!(admit_node(&limiter, host(4)).is_ok());

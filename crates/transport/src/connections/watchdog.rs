@@ -1,4 +1,5 @@
-//! Decides when a connection is closed because its peer does not log in, or is too slow for the memory that it holds.
+//! Decides when a connection is closed because its peer does not authenticate, or is too slow for the memory that it
+//! holds.
 //!
 //! The connection asks its watchdog whenever it reads, and whenever a write has to wait. The streams of a connection
 //! can't do that themselves, because HTTP/2 does not poll a stream whose client does not read.
@@ -20,7 +21,7 @@ use crate::metrics::TooSlow;
 
 /// The time between two samples of a connection's progress.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-/// A client has to read fast enough to get its unsent answers within this many intervals, which is 40 s. Most clients
+/// A client has to read fast enough to get its unsent responses within this many intervals, which is 40 s. Most clients
 /// give up on a request after 30 s.
 const READ_INTERVALS_MAX: u64 = 8;
 /// The bytes that a client has to send in an interval: 64 KiB a second.
@@ -82,9 +83,9 @@ impl Sample {
 /// Watches one connection.
 pub(super) struct Watchdog {
     pub memory: Arc<ConnectionMemory>,
-    /// Set once a node or a client that has logged in has made a call.
+    /// Set once a node or a client that has authenticated has made a call.
     pub has_caller: Arc<AtomicBool>,
-    /// The time limit for `has_caller`. `None`: the connection needs no caller, or has one.
+    /// The timeout for `has_caller`. `None`: the connection needs no caller, or has one.
     pub caller_timer: Option<Pin<Box<Sleep>>>,
     pub received_bytes: u64,
     sent_bytes: u64,
@@ -93,7 +94,8 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    /// `caller_within` is the time limit for the first call of a node or a logged-in client. `None`: there is no limit.
+    /// `caller_within` is the timeout for the first call of a node or an authenticated client. `None`: there is no
+    /// limit.
     pub(super) fn new(memory: Arc<ConnectionMemory>, caller_within: Option<Duration>) -> Self {
         Self {
             memory,
@@ -164,7 +166,7 @@ mod tests {
         assert_eq!(slow.timeout_reason_since(&before), Some(TimeoutReason::SlowReader));
         assert_eq!(Sample { response_shortages: 0, ..slow }.timeout_reason_since(&before), None);
         assert_eq!(Sample { sent_bytes: 100, ..slow }.timeout_reason_since(&before), None);
-        // The client has taken the last bytes of its answer, and has a new one.
+        // The client has taken the last bytes of its response, and has a new one.
         assert_eq!(Sample { made_bytes: 2_000, freed_bytes: 900, ..slow }.timeout_reason_since(&before), None);
     }
 

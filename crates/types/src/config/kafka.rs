@@ -1,7 +1,7 @@
 //! Topic configs under the names and values that Kafka's tools use, and how Highwater treats each one.
 //!
 //! A config that Highwater has, under the same or another name, is honoured. A config that Highwater does not
-//! have is refused, with two exceptions: Kafka's own default value, which asks for nothing, and a value that
+//! have is rejected, with two exceptions: Kafka's own default value, which asks for nothing, and a value that
 //! describes what Highwater does anyway. These are accepted and not stored. Two configs that tools set on their own
 //! during moves are stored, so that the tools can read them back, and have no effect.
 
@@ -168,7 +168,7 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
     ),
 ];
 
-/// The reason why a config from a Kafka client was refused.
+/// The reason why a config from a Kafka client was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KafkaConfigError {
     #[error("there is no topic config {key:?}; known are {}", known_keys())]

@@ -11,7 +11,7 @@ impl Scenario<'_> {
     /// broker is in sync. The moves are cancelled twice (T23).
     ///
     /// 1. The old brokers are drained, so the new one leads. It must give way when the moves are cancelled.
-    /// 2. Two old brokers are dead, so only the third and the new one are in sync. The cancel must be refused.
+    /// 2. Two old brokers are dead, so only the third and the new one are in sync. The cancel must be rejected.
     ///
     /// Then the new brokers are removed. The one that is down must stay registered until it has no replicas.
     pub(super) fn cancelled(&mut self) {

@@ -20,7 +20,7 @@ pub(super) enum Request {
     Dump,
     /// Fails.
     Reject,
-    /// Answered once the key is set.
+    /// The response is sent once the key is set.
     AwaitChange(String),
     /// Removes the key after this time.
     ExpireAfter(String, Duration),

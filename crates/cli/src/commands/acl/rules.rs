@@ -1,4 +1,4 @@
-//! ACLs as flags: `acl create` makes the ACLs that the flags describe, and `acl list` and `acl delete` find them.
+//! ACLs as flags: `acl create` creates the ACLs that the flags describe, and `acl list` and `acl delete` find them.
 
 use std::collections::BTreeSet;
 
@@ -48,10 +48,10 @@ fn parse_operation(text: &str) -> Result<Operation, String> {
 /// Sets of operations that `acl create` knows by a name.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct Shortcuts {
-    /// The rights of a producer: write and describe, on the topics and on the transactional ids.
+    /// The permissions of a producer: write and describe, on the topics and on the transactional ids.
     #[arg(long, conflicts_with = "operation")]
     pub producer: bool,
-    /// The rights of a member of a consumer group: read and describe on the topics, and read on the groups.
+    /// The permissions of a member of a consumer group: read and describe on the topics, and read on the groups.
     #[arg(long, conflicts_with = "operation")]
     pub consumer: bool,
 }

@@ -15,8 +15,8 @@ use crate::output::OutputArgs;
 
 /// Measure reading: a topic from its beginning to its end.
 ///
-/// Without --topic, one is made and filled first; what is then read comes from the brokers' memory as far as it holds
-/// it.
+/// Without --topic, one is created and filled first; what is then read comes from the brokers' memory as far as it
+/// holds it.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

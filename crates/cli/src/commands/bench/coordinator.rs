@@ -14,7 +14,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_facts, format_thousands};
 
 /// Measure a group coordinator: how fast it takes commits, and, once its broker is killed (kill -9), how soon the next
-/// one has read them all and answers.
+/// one has read them all and responds.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -35,7 +35,7 @@ pub struct Coordinator {
 
 /// Commit requests that are in flight at a time.
 const IN_FLIGHT: usize = 4;
-/// Time limit for the next coordinator to answer.
+/// Timeout for the next coordinator to respond.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Serialize)]
@@ -44,7 +44,7 @@ struct CoordinatorReport {
     commits: u64,
     partitions: usize,
     commits_per_second: f64,
-    /// Time from the kill of the coordinator to the first answer of the next one, in seconds. It covers the detection
+    /// Time from the kill of the coordinator to the first response of the next one, in seconds. It covers the detection
     /// of the failure, the election, and the loading of the offsets.
     taken_over: f64,
 }

@@ -54,7 +54,7 @@ pub async fn usage_at(target: &BenchTarget, warm: Instant) -> (Vec<(String, Usag
     (target.usage(), own_cpu())
 }
 
-/// Returns the processor time that this process has used.
+/// Returns the CPU time that this process has used.
 pub fn own_cpu() -> Duration {
     Usage::of_process(std::process::id()).unwrap_or_default().cpu
 }

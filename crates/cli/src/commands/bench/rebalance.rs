@@ -43,7 +43,7 @@ pub struct Rebalance {
     output: OutputArgs,
 }
 
-/// Time limit for a rebalance. No healthy cluster should come near it.
+/// Timeout for a rebalance. No healthy cluster should come near it.
 const REBALANCE_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Serialize)]

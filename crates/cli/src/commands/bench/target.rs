@@ -17,16 +17,16 @@ use crate::failure::{Failure, Outcome};
 #[derive(Debug, Clone, Args)]
 pub struct TargetArgs {
     /// Measure a cluster started for this alone, on this machine: 3 controllers and 3 brokers as processes. Then the
-    /// servers' processor time and memory are reported too.
+    /// servers' CPU time and memory are reported too.
     #[arg(long)]
     pub local: bool,
     /// With --local: a setting of every node, by name and as TOML; can be given several times.
     #[arg(long, value_parser = parse_setting, value_name = "NAME=VALUE", requires = "local")]
     pub set: Vec<(String, String)>,
-    /// Use this topic, and leave it; otherwise one is made, and deleted at the end.
+    /// Use this topic, and leave it; otherwise one is created, and deleted at the end.
     #[arg(long, short = 't', value_name = "NAME")]
     pub topic: Option<String>,
-    /// Partitions of the topic that is made.
+    /// Partitions of the topic that is created.
     #[arg(long, short = 'p', default_value = "6", value_parser = clap::value_parser!(u32).range(1..))]
     pub partitions: u32,
     /// Replicas of each.

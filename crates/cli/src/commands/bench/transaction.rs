@@ -13,7 +13,7 @@ use crate::args::{parse_seconds, size_within};
 use crate::failure::Outcome;
 use crate::output::OutputArgs;
 
-/// Measure transactions, one after the other: how long from begin to the answer to commit.
+/// Measure transactions, one after the other: how long from begin to the response to commit.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

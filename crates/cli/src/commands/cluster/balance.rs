@@ -158,7 +158,7 @@ impl RemoveBroker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RemovalProgress {
     Running,
-    /// The broker has ended or does not answer, and the controllers have fenced it.
+    /// The broker has ended or does not respond, and the controllers have fenced it.
     Stopped,
     /// Another command has removed the broker.
     Unregistered,

@@ -34,7 +34,7 @@ pub struct AtOnceArgs {
     at_once: u16,
 }
 
-/// What the moves of a command are for.
+/// The purpose of a command's moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveGoal {
     Balance,

@@ -16,7 +16,7 @@ use crate::output::print_line;
 /// The interval at which the cluster is asked again.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Say whether the whole cluster is healthy; exit with 0 if so, and with 1 if clients are refused or may be soon.
+/// Say whether the whole cluster is healthy; exit with 0 if so, and with 1 if clients are rejected or may be soon.
 ///
 /// Prints one line if all is well, and otherwise the findings, as `highwater explain` does. Consumer groups that are stuck
 /// or slow do not count. `highwater health` asks a single node, and is for container health checks.

@@ -1,5 +1,5 @@
 //! `highwater cluster kill` and `highwater cluster start`: kill and start single nodes of a local cluster, to see how
-//! it takes their failure.
+//! the cluster handles their failure.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use highwater_local_cluster::{Action, RemoteCluster};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
 
-/// Time limit for an answer of the process that runs the cluster. It answers at once, unless it serves another client.
+/// Timeout for a response from the process that runs the cluster. It responds at once, unless it serves another client.
 pub const RESPONSE_MAX: Duration = Duration::from_secs(10);
 
 /// A node of a cluster that `highwater cluster up` runs on this machine.
@@ -19,7 +19,7 @@ pub const RESPONSE_MAX: Duration = Duration::from_secs(10);
 pub struct LocalNode {
     /// The node's name, as `cluster up` prints it: broker-1, controller-3.
     node: NodeId,
-    /// The folder of the cluster, as given to `cluster up`, or as printed by it.
+    /// The directory of the cluster, as given to `cluster up`, or as printed by it.
     #[arg(long, short = 'd', value_name = "DIR")]
     data_dir: PathBuf,
 }

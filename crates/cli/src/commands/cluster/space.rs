@@ -9,7 +9,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::format_bytes;
 
 /// Fails if a broker lacks the disk space for the replicas that `moves` bring to it. Such a move would never end.
-/// Brokers that do not answer are not checked.
+/// Brokers that do not respond are not checked.
 pub async fn check_space(admin: &Admin, moves: &[ReplicaMove]) -> Outcome {
     if moves.is_empty() {
         return Ok(());

@@ -23,14 +23,14 @@ Examples:
   highwater cluster up --data-dir ./my-cluster      # goes on where it was left
   highwater cluster up --set broker.replica_lag_time_max_ms=2000")]
 pub struct Up {
-    /// The number of controllers: 1, 3 or 5. [default: that of the cluster in the folder, or 3]
+    /// The number of controllers: 1, 3 or 5. [default: that of the cluster in the directory, or 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
     controllers: Option<u32>,
-    /// The number of brokers. [default: that of the cluster in the folder, or 3]
+    /// The number of brokers. [default: that of the cluster in the directory, or 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
     brokers: Option<u32>,
-    /// Keep everything in this folder, and go on with the cluster that is in it; otherwise a temporary one, removed at
-    /// the end.
+    /// Keep everything in this directory, and go on with the cluster that is in it; otherwise a temporary one, removed
+    /// at the end.
     #[arg(long, short = 'd', value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// The port of the first broker. The other brokers take the next ones, controllers begin 100 higher, and consoles for
@@ -164,7 +164,7 @@ fn meaning_of_end(node: NodeId, cluster: &LocalCluster) -> &'static str {
     }
 }
 
-/// Serves the control socket until its next event. Without a socket, it waits for ever.
+/// Serves the control socket until its next event. Without a socket, it waits forever.
 async fn serve_control(
     control: &mut Option<ControlSocket>,
     cluster: &mut LocalCluster,
@@ -181,7 +181,7 @@ async fn serve_control(
 async fn check_not_running(dir: &Path) -> Outcome {
     match tokio::time::timeout(RESPONSE_MAX, RemoteCluster::connect(dir)).await {
         Ok(Err(_)) => Ok(()),
-        // The socket is there, but nobody answers in time: the cluster serves `highwater-chaos`, or is shutting down.
+        // The socket is there, but nobody responds in time: the cluster serves `highwater-chaos`, or is shutting down.
         Ok(Ok(_)) | Err(_) => {
             let dir = dir.display();
             Err(Failure::usage(format!("a cluster runs in {dir} already; end it first, or use another directory")))
@@ -189,7 +189,7 @@ async fn check_not_running(dir: &Path) -> Outcome {
     }
 }
 
-/// Refuses an even number of controllers.
+/// Rejects an even number of controllers.
 pub fn check_controllers(controllers: u32) -> Outcome {
     if controllers.is_multiple_of(2) {
         let why = "an even number of controllers survives no more failures than one less; take 1, 3 or 5";

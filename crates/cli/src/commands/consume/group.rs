@@ -16,7 +16,7 @@ use crate::output::print_message;
 /// Time without a record after which the buffered output is written.
 const FLUSH_AFTER: Duration = Duration::from_millis(20);
 
-/// Follows a refusal. The broker names only the first right that is missing, and a member needs several.
+/// Follows a rejection. The broker names only the first permission that is missing, and a member needs several.
 const PERMISSIONS_OF_MEMBERS: &str = "all that a member of a group needs: highwater acl create --allow User:NAME \
                                  --consumer --topic TOPIC --group GROUP";
 
@@ -41,7 +41,7 @@ fn join_names(partitions: &[(TopicName, PartitionId)]) -> String {
     partitions.iter().map(|(topic, id)| format!("{topic}/{id}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns whether the group has committed an offset in one of the topics. If the broker refuses to tell, the answer is
+/// Returns whether the group has committed an offset in one of the topics. If the broker does not tell, the answer is
 /// no: only a note depends on it.
 async fn has_committed(args: &Consume, client: &Client, group: &str) -> bool {
     let committed = client.admin().group_offsets(group).await.unwrap_or_default();
@@ -65,7 +65,7 @@ pub async fn consume(args: &Consume, client: &Client, group: &str) -> Outcome {
             ));
         }
     };
-    // This request fails if the group has no coordinator within the time limit. The consumer alone would wait for one
+    // This request fails if the group has no coordinator within the timeout. The consumer alone would wait for one
     // without a limit.
     client.admin().group_coordinator(group).await.map_err(|error| {
         let is_rejected = error.code == ErrorCode::GroupNotAuthorized;

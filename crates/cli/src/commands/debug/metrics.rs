@@ -20,7 +20,7 @@ use crate::failure::{Failure, Outcome};
 
 /// The port of `node.metrics_listen` in all examples of configurations.
 const USUAL_PORT: u16 = 9644;
-/// The longest time that a node may take to answer.
+/// The longest time that a node may take to respond.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The most bytes that are read from a node. The metrics of 10,000 topics fit in.
 const PAGE_BYTES_MAX: usize = 64 << 20;
@@ -39,7 +39,7 @@ pub fn networks(cluster: &Context) -> Outcome<Vec<Arc<dyn Net>>> {
     let tls = TlsArgs::of(cluster);
     let mut nets: Vec<Arc<dyn Net>> = vec![Arc::new(TcpNet)];
     if tls.is_used() {
-        // The network for brokers offers only HTTP/2 in its handshake, which the port for metrics refuses.
+        // The network for brokers offers only HTTP/2 in its handshake, which the port for metrics rejects.
         nets.push(Arc::new(TlsNet::web_client(Arc::new(TcpNet), cluster.tls_ca.as_deref()).map_err(Failure::usage)?));
     }
     Ok(nets)

@@ -12,7 +12,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time within which clients hear that a broker whose process has ended is fenced.
 const FENCING_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Adds a finding for each broker in service that matters to `subject`, and that this machine can't connect to.
+/// Adds a finding for each unfenced broker that matters to `subject`, and that this machine can't connect to.
 pub async fn add_unreachable(explanation: &mut Explanation, client: &Client, subject: &Subject) {
     let metadata = client.metadata();
     let brokers = metadata.brokers().filter(|broker| !broker.fenced && matters(broker.id, subject, &metadata));

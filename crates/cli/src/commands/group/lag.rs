@@ -21,7 +21,7 @@ pub struct LagRow {
     /// record.
     pub next: Option<i64>,
     pub end: Option<i64>,
-    /// `None`: the partition's leader did not answer.
+    /// `None`: the partition's leader did not respond.
     pub lag: Option<u64>,
     pub metadata: String,
     pub member: Option<String>,

@@ -7,8 +7,8 @@ use highwater_client::{BrokerId, PartitionMetadata, ReplicaLocation, TopicId};
 use crate::args::ConnectArgs;
 use crate::failure::{Failure, Outcome};
 
-/// Asks the cluster where the replicas of a topic are. Returns the folder of each partition, or only that of
-/// `partition`. It is the leader's folder, or that of another replica if the leader's is not on this machine.
+/// Asks the cluster where the replicas of a topic are. Returns the directory of each partition, or only that of
+/// `partition`. It is the leader's directory, or that of another replica if the leader's is not on this machine.
 pub async fn find_partition_directories(
     connect: &ConnectArgs,
     topic: &str,

@@ -9,7 +9,7 @@ use crate::output::format_thousands;
 pub enum LineStatus {
     Written,
     NotWritten,
-    /// The answer was lost. The record may or may not be in the log.
+    /// The response was lost. The record may or may not be in the log.
     Unknown,
 }
 
@@ -60,7 +60,7 @@ impl Ledger {
     /// Returns the line with which the user can go on: the one after the last written line. If no line is written, it
     /// is `first`, the first line of this run.
     ///
-    /// Example: lines 1 to 3 are written, line 4 is not, line 5 is, and the answer for line 6 was lost. The user goes
+    /// Example: lines 1 to 3 are written, line 4 is not, line 5 is, and the response for line 6 was lost. The user goes
     /// on with line 6, and [`Ledger::summary`] says that line 4 is missing.
     pub fn next_line(&self, first: u64) -> u64 {
         self.ranges.iter().rfind(|range| range.status == LineStatus::Written).map_or(first, |range| range.last + 1)

@@ -69,7 +69,7 @@ impl QuickstartRun {
     }
 }
 
-/// Counts the records of a topic by the first word of their value, up to the present ends of the partitions.
+/// Counts the records of a topic by the first word of their value, up to the current ends of the partitions.
 async fn count_by_first_word(
     client: &Client,
     topic: &str,

@@ -94,7 +94,7 @@ impl ClusterView {
         let latency = |ms: Option<f64>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"));
         let row = |activity: &BrokerActivityOut| {
             let free_disk = match activity.total_bytes {
-                // The broker did not answer.
+                // The broker did not respond.
                 0 => "-".to_owned(),
                 total => format!("{} of {}", format_bytes(activity.free_bytes), format_bytes(total)),
             };

@@ -192,7 +192,7 @@ mod tests {
 
     use super::*;
 
-    /// Makes a topic whose only partition moves from the brokers 1, 2 and 3 to 4, 1 and 2.
+    /// Creates a topic whose only partition moves from the brokers 1, 2 and 3 to 4, 1 and 2.
     fn moving_topic(isr: &[u32]) -> TopicOut {
         let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId::new).collect::<Vec<_>>();
         let partition = PartitionMetadata {

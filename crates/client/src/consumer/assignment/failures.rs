@@ -28,7 +28,7 @@ impl Assignment {
         });
     }
 
-    /// Handles the leader's answer that its log is not the one that was read.
+    /// Handles the leader's response that its log is not the one that was read.
     pub fn on_truncation(&mut self, asked: &RequestedPartition, diverged: &v1::EpochEndOffset) {
         self.fail_if_current(asked, |partition| ConsumeError::LogTruncated {
             topic: partition.topic.to_string(),
@@ -39,7 +39,7 @@ impl Assignment {
         });
     }
 
-    /// Handles a leader's refusal to serve one partition.
+    /// Handles a leader's rejection of one partition.
     pub fn on_rejection(
         &mut self,
         asked: &RequestedPartition,
@@ -107,7 +107,7 @@ impl Assignment {
         self.wake_source(reset.id);
     }
 
-    /// Fails the partition, unless its answer is outdated.
+    /// Fails the partition, unless its response is outdated.
     fn fail_if_current(&mut self, asked: &RequestedPartition, error: impl FnOnce(&PartitionFetch) -> ConsumeError) {
         if self.partitions.get(&asked.id).is_some_and(|partition| partition.token == asked.token) {
             self.fail_partition(asked.id, error);

@@ -111,7 +111,7 @@ pub struct GroupConfig {
     /// A name for the application, which `highwater group describe` shows.
     pub client_id: String,
     /// The client for which this is a member. Only nodes of the cluster can be members for others: in the group, the
-    /// rights of that client count then. Brokers ignore this value if anybody else sends it.
+    /// permissions of that client count then. Brokers ignore this value if anybody else sends it.
     pub on_behalf_of: Option<ClientIdentity>,
     /// Settings for fetching records. Their `offset_reset` is not used.
     pub consumer: ConsumerConfig,
@@ -131,8 +131,8 @@ setters!(GroupConfig {
 });
 
 impl GroupConfig {
-    /// Makes the default settings: auto commit every 5 s, a new group begins at the first record, and at most 5 minutes
-    /// between polls.
+    /// Creates the default settings: auto commit every 5 s, a new group begins at the first record, and at most 5
+    /// minutes between polls.
     pub fn new(group_id: impl Into<String>) -> Self {
         Self {
             group_id: group_id.into(),

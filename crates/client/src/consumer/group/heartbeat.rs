@@ -13,7 +13,7 @@ use crate::consumer::group::shared::GroupShared;
 /// The longest time for one attempt at a heartbeat. It is at most half the session timeout, so that another attempt,
 /// perhaps at a new coordinator, can still keep the session.
 const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
-/// The time limit for leaving the group.
+/// The timeout for leaving the group.
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs until the consumer is dropped, and then leaves the group.

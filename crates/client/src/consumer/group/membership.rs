@@ -1,17 +1,17 @@
 //! The member's side of the group protocol of KIP-848, without I/O. It decides which heartbeat to send when, and which
 //! partitions to give up and to take.
 //!
-//! The coordinator's answers say which partitions the member should have. The member gives up all others, reports that,
-//! and then takes the new ones. Its *member epoch* says which state of the group it has reached.
+//! The coordinator's responses say which partitions the member should have. The member gives up all others, reports
+//! that, and then takes the new ones. Its *member epoch* says which state of the group it has reached.
 //!
 //! Example: member A has the partitions 0 and 1, in epoch 1.
 //! 1. Member B joins. The group's epoch becomes 2, and partition 1 is to move to B. B gets no partition yet, because A
 //!    still has it.
-//! 2. The answer to A's next heartbeat has epoch 1 and partition 0 only. A commits its position in partition 1, stops
+//! 2. The response to A's next heartbeat has epoch 1 and partition 0 only. A commits its position in partition 1, stops
 //!    reading it, and reports that it has partition 0.
-//! 3. The answer to this has epoch 2. From now on the coordinator refuses commits of A with epoch 1. A then asks for
+//! 3. The response to this has epoch 2. From now on the coordinator rejects commits of A with epoch 1. A then asks for
 //!    the current epoch with a heartbeat, and commits again (T40).
-//! 4. The answer to B's next heartbeat has partition 1. B takes it, and begins where A has committed.
+//! 4. The response to B's next heartbeat has partition 1. B takes it, and begins where A has committed.
 //!
 //! Invariants:
 //! - A partition is taken only if the coordinator's last assignment has it.
@@ -21,9 +21,9 @@
 //! - The member drops its partitions before the coordinator can give them to others because of a missed session
 //!   timeout. This needs no message from the coordinator.
 //!
-//! Example of the last one, with a session timeout of 10 s: the member sends a heartbeat at 100 s, and gets the answer
-//! at 101 s. The coordinator got the heartbeat after 100 s, so it keeps the partitions for this member until after 110
-//! s. If no later heartbeat is answered, the member drops its partitions at 110 s.
+//! Example of the last one, with a session timeout of 10 s: the member sends a heartbeat at 100 s, and gets the
+//! response at 101 s. The coordinator got the heartbeat after 100 s, so it keeps the partitions for this member until
+//! after 110 s. If no later heartbeat gets a response, the member drops its partitions at 110 s.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,7 +73,7 @@ pub(crate) struct Membership {
     /// True if the member has dropped an assignment without telling the coordinator. The coordinator may then wait to
     /// hear that the partitions are given up.
     dropped_assignment: bool,
-    /// The number of the last request. Each request has its own, so that the coordinator can refuse one that arrives
+    /// The number of the last request. Each request has its own, so that the coordinator can reject one that arrives
     /// after a later one.
     number: u64,
     /// When the heartbeat in flight was sent. `None` if there is none.
@@ -93,7 +93,7 @@ pub(crate) struct Membership {
 /// The member's relation to its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum MembershipState {
-    /// The consumer has not subscribed yet, so it is no member.
+    /// The consumer has not subscribed yet, so it is not a member.
     Out,
     /// A heartbeat that joins the group is due or in flight.
     Joining,
@@ -109,7 +109,7 @@ enum MembershipState {
     Failed(Failure),
 }
 
-/// A refusal of the coordinator that a retry can't change.
+/// A rejection of the coordinator that a retry can't change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub code: ErrorCode,
@@ -233,7 +233,7 @@ impl Membership {
         self.losses
     }
 
-    /// Returns when the member's partitions are lost, unless the coordinator answers before.
+    /// Returns when the member's partitions are lost, unless the coordinator responds before.
     pub fn session_ends_at(&self) -> Option<Instant> {
         self.session_ends_at.filter(|_| self.is_member())
     }
@@ -311,7 +311,7 @@ impl Membership {
         self.number
     }
 
-    /// Makes the next heartbeat. It has all fields if the coordinator may not know them, and otherwise only the
+    /// Builds the next heartbeat. It has all fields if the coordinator may not know them, and otherwise only the
     /// changes.
     fn request(&mut self) -> v1::GroupHeartbeatRequest {
         let number = self.next_number();
@@ -375,13 +375,13 @@ impl Membership {
         self.next_heartbeat = now;
     }
 
-    /// Handles the answer to the heartbeat in flight.
+    /// Handles the response to the heartbeat in flight.
     pub fn on_response(&mut self, response: &v1::GroupHeartbeatResponse, now: Instant) {
         let sent = self.in_flight.take().unwrap_or(now);
         if !matches!(self.state, MembershipState::Member | MembershipState::Joining) {
             return;
         }
-        // The member has begun to join again since the heartbeat was sent, so the answer is about its former
+        // The member has begun to join again since the heartbeat was sent, so the response is about its former
         // membership.
         if self.state == MembershipState::Joining && self.send_all_fields {
             self.next_heartbeat = now;
@@ -396,7 +396,7 @@ impl Membership {
         self.session_timeout = Duration::from_millis(response.session_timeout_ms.into());
         let until = self.session_timeout().map(|timeout| sent + timeout);
         if until.is_some_and(|until| until <= now) {
-            // The answer took so long that the session may have ended since.
+            // The response took so long that the session may have ended since.
             self.on_session_end();
             self.next_heartbeat = now;
             return;
@@ -574,7 +574,7 @@ mod tests {
             self.membership.on_response(&response, self.now);
         }
 
-        /// Makes a member in epoch 1 that has these partitions.
+        /// Creates a member in epoch 1 that has these partitions.
         fn holding(numbers: &[u32]) -> Self {
             let mut member = Self::new();
             member.sends();
@@ -661,8 +661,8 @@ mod tests {
         member.now += Duration::from_secs(11);
         let all = member.sends();
         assert_eq!((all.member_epoch, stated(&all)), (1, Some(partitions(&[]))), "its session may be over");
-        // The coordinator had not answered for a while. For it, partition 0 still belongs to this member, and this
-        // answer takes it away.
+        // The coordinator had not responded for a while. For it, partition 0 still belongs to this member, and this
+        // response takes it away.
         member.respond(1, Some(&[]));
         assert_eq!(stated(&member.sends()), Some(partitions(&[])), "it has given that up");
         member.respond(2, Some(&[1]));
@@ -730,7 +730,7 @@ mod tests {
         let NextStep::Send(leaving) = member.membership.next(member.now, Some(silent)) else { panic!("it leaves") };
         assert_eq!(leaving.member_epoch, -1);
         assert_eq!(member.membership.plan().lost, partitions(&[0]));
-        // The application polls while the member is leaving. The answer to that request is not an answer to the new
+        // The application polls while the member is leaving. The response to that request is not a response to the new
         // join.
         assert!(member.membership.on_poll(member.now));
         assert_eq!(member.next(), NextStep::Idle);
@@ -752,7 +752,7 @@ mod tests {
         let plan = member.membership.plan();
         assert_eq!((plan.lost.clone(), plan.take), (partitions(&[0]), partitions(&[])));
         member.membership.forget_lost(&plan.lost);
-        // This answer belongs to the heartbeat that renewed the session, so its assignment is valid for the rest of
+        // This response belongs to the heartbeat that renewed the session, so its assignment is valid for the rest of
         // that session.
         member.now += Duration::from_secs(1);
         member.respond(1, Some(&[0]));
@@ -760,8 +760,8 @@ mod tests {
         let again = member.sends();
         assert_eq!((again.member_epoch, stated(&again)), (1, Some(partitions(&[0]))));
         assert!(again.subscription.is_some());
-        // When this answer comes, the session that it belongs to may have ended. The member must not take anything from
-        // it.
+        // When this response comes, the session that it belongs to may have ended. The member must not take anything
+        // from it.
         member.now += Duration::from_secs(10);
         member.respond(1, Some(&[0, 1]));
         assert_eq!(member.membership.plan().lost, partitions(&[0]));

@@ -77,7 +77,7 @@ pub struct GroupCommitter {
     group: Arc<GroupShared>,
 }
 
-/// Identifies a member at one moment, for a commit within a transaction. The commit is refused if the member's
+/// Identifies a member at one moment, for a commit within a transaction. The commit is rejected if the member's
 /// partitions have gone to another member since (KIP-447).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMetadata {
@@ -93,7 +93,7 @@ pub struct GroupMetadata {
 
 impl GroupCommitter {
     /// Commits these offsets, and waits for the result. Fails if the member was fenced, or if the coordinator does not
-    /// answer within the client's request timeout.
+    /// respond within the client's request timeout.
     pub async fn commit(&self, offsets: &[OffsetToCommit]) -> Result<(), CommitError> {
         self.group.commit(offsets, self.group.request_deadline()).await
     }
@@ -155,7 +155,7 @@ impl GroupConsumer {
     ///
     /// The records of the previous poll count as processed from now on.
     ///
-    /// Fails if a partition can't be read any further, or if the group's coordinator refuses this member. Other
+    /// Fails if a partition can't be read any further, or if the group's coordinator rejects this member. Other
     /// partitions go on with the next poll. Dropping the future before it is ready loses no record.
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumerRecord>, ConsumeError> {
         let _polling = self.group.polling();

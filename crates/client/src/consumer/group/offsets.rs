@@ -1,4 +1,4 @@
-//! Committed offsets: requests to the coordinator, and their answers.
+//! Committed offsets: requests to the coordinator, and their responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,8 +89,8 @@ pub(crate) fn to_wire(
     offsets.iter().map(one).collect()
 }
 
-/// Commits offsets, with retries until `deadline`. Committing the same offsets twice is harmless, so a lost answer is
-/// no problem.
+/// Commits offsets, with retries until `deadline`. Committing the same offsets twice is harmless, so a lost response
+/// does no harm.
 pub(crate) async fn commit(
     coordinator: &Coordinator,
     who: CommitIdentity,
@@ -116,8 +116,8 @@ pub(crate) async fn commit(
     first_rejection(&who.group, &response.partitions)
 }
 
-/// Fails the whole answer if the refusal of any partition is temporary, so that the request is repeated. An example is
-/// a topic that the coordinator does not know yet. Committing the other partitions again changes nothing.
+/// Fails the whole response if the rejection of any partition is temporary, so that the request is repeated. An example
+/// is a topic that the coordinator does not know yet. Committing the other partitions again changes nothing.
 pub(crate) fn fail_if_retriable<T>(
     response: Response<T>,
     partitions: impl Fn(&T) -> &[v1::CommittedPartition],
@@ -129,7 +129,7 @@ pub(crate) fn fail_if_retriable<T>(
     }
 }
 
-/// Returns the first refusal among the partitions of an answer.
+/// Returns the first rejection among the partitions of a response.
 pub(crate) fn first_rejection(group: &str, partitions: &[v1::CommittedPartition]) -> Result<(), CommitError> {
     let Some((partition, error)) = partitions.iter().find_map(|p| Some((p, p.error.as_ref()?))) else { return Ok(()) };
     let place = partition.topic_partition();

@@ -31,7 +31,7 @@ pub(crate) struct GroupShared {
     pub has_changes: AtomicBool,
     /// Fires when the background task may have a heartbeat to send.
     pub wake: Notify,
-    /// The member epoch in the last answer.
+    /// The member epoch in the last response.
     pub epoch: watch::Sender<i32>,
     /// Counts how often the member has lost its partitions.
     losses: watch::Sender<u64>,
@@ -89,7 +89,7 @@ impl GroupShared {
         *self.silent_since.lock() = Some(Instant::now());
     }
 
-    /// Wakes the application's poll if the member's partitions have to change, or if the coordinator has refused the
+    /// Wakes the application's poll if the member's partitions have to change, or if the coordinator has rejected the
     /// member.
     pub fn wake_poll_if_needed(&self) {
         let membership = self.lock();
@@ -173,7 +173,7 @@ impl GroupShared {
         from_now(self.client.request_timeout)
     }
 
-    /// Returns the time limit of everything that has to be done before a partition is given up.
+    /// Returns the timeout of everything that has to be done before a partition is given up.
     pub fn revocation_deadline(&self) -> Instant {
         Instant::now() + (self.config.max_poll_interval / 2).min(Duration::from_secs(30))
     }
@@ -202,7 +202,7 @@ impl Drop for Polling {
     }
 }
 
-/// Makes a random UUID (version 4) from these bits.
+/// Creates a random UUID (version 4) from these bits.
 fn uuid(bits: u128) -> String {
     let bits = bits & !(0xf << 76) & !(0x3 << 62) | (0x4 << 76) | (0x2 << 62);
     let text = format!("{bits:032x}");

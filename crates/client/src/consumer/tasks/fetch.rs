@@ -26,7 +26,7 @@ use crate::deadline::deadline_after;
 use crate::error::is_access_denial;
 use crate::offsets;
 
-/// A broker may wait for records for `fetch_wait_max`. Its answer may take so much longer.
+/// A broker may wait for records for `fetch_wait_max`. Its response may take so much longer.
 const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 /// The most requests in flight. Each asks for other partitions, so more would be of little use.
 const REQUESTS_MAX: usize = 8;
@@ -165,7 +165,7 @@ impl Fetcher {
         Some(Stream { requests, state: StreamState::Opening(Box::pin(opening)), _channel: stream })
     }
 
-    /// Handles the answer to a request.
+    /// Handles the response to a request.
     fn on_response(&mut self, response: v1::FetchResponse) {
         self.backoff.reset();
         let Some(request) = self.in_flight.remove(&response.request_id) else { return };
@@ -231,8 +231,8 @@ impl Fetcher {
         }
     }
 
-    /// Handles the end of the stream: all requests in flight are repeated later. If the broker has refused the user, their
-    /// partitions fail instead.
+    /// Handles the end of the stream: all requests in flight are repeated later. If the broker has rejected the user,
+    /// their partitions fail instead.
     fn on_stream_end(&mut self, status: &Status) {
         tracing::debug!(broker = %self.broker, %status, "the fetch stream failed; its requests are repeated");
         self.stream = None;
@@ -267,7 +267,8 @@ impl Fetcher {
     }
 }
 
-/// Waits for the next answer on the stream. Without a stream, it waits for ever. Dropping the future loses no answer.
+/// Waits for the next response on the stream. Without a stream, it waits forever. Dropping the future loses no
+/// response.
 async fn next_response(stream: &mut Option<Stream>) -> Result<v1::FetchResponse, Status> {
     let Some(stream) = stream else { return std::future::pending().await };
     loop {

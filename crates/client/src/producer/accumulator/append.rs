@@ -70,7 +70,7 @@ impl Accumulator {
     }
 }
 
-/// The reason for which a record is refused.
+/// The reason for which a record is rejected.
 type Rejection = (ErrorCode, Arc<str>);
 
 fn reject(topic: &str, (code, why): Rejection) -> AppendResult {

@@ -45,7 +45,7 @@ pub(super) enum StreamEvent {
     RequestTaken,
 }
 
-/// Waits for the next event of the stream. Without a stream, it waits for ever. Dropping the future loses no event.
+/// Waits for the next event of the stream. Without a stream, it waits forever. Dropping the future loses no event.
 pub(super) async fn next_event(stream: &mut Option<ProduceStream>) -> StreamEvent {
     let Some(stream) = stream else { return std::future::pending().await };
     let outbox = Arc::clone(&stream.outbox);

@@ -1,4 +1,4 @@
-//! Sends the batches for one broker: fills requests, keeps several in flight on one stream, and handles the answers.
+//! Sends the batches for one broker: fills requests, keeps several in flight on one stream, and handles the responses.
 //!
 //! Invariant: each batch that was taken from the accumulator is given back exactly once, settled or to be tried again,
 //! whatever happens to the stream.
@@ -24,9 +24,9 @@ use crate::producer::failure::{AttemptFailure, expired_error};
 use crate::producer::shared::ProducerShared;
 use crate::producer::tasks::produce_stream::{ProduceStream, StreamEvent, next_event};
 
-/// A request gives the broker a timeout. Its answer may take so much longer.
+/// A request gives the broker a timeout. Its response may take so much longer.
 const RESPONSE_GRACE: Duration = Duration::from_secs(1);
-/// The time that a deposed leader has to answer, before the partition's batches are sent to the new leader.
+/// The time that a deposed leader has to respond, before the partition's batches are sent to the new leader.
 const DEPOSED_GRACE: Duration = Duration::from_millis(500);
 /// The time that the broker has to end the stream, after the producer has ended its side.
 const END_GRACE: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ pub(crate) struct Sender {
     sent_at: Instant,
 }
 
-/// A request that awaits its answer.
+/// A request that awaits its response.
 struct InFlightRequest {
     request: u64,
     deadline: Instant,
@@ -60,7 +60,7 @@ struct SentPartition {
     id: TopicPartition,
     epoch: LeaderEpoch,
     batches: Vec<Batch>,
-    /// Set once the partition has a newer leader epoch: its batches are given up if no answer has come until then.
+    /// Set once the partition has a newer leader epoch: its batches are given up if no response has come until then.
     give_up_at: Option<Instant>,
 }
 
@@ -180,7 +180,7 @@ impl Sender {
     fn send(&mut self, outgoing: Vec<Outgoing>, now: Instant) {
         let Some(stream) = &self.stream else { return self.return_unsent(outgoing) };
         let config = &self.shared.config;
-        // No batch needs an answer after its deadline, so the broker need not wait for longer.
+        // No batch needs a response after its deadline, so the broker need not wait for longer.
         let deadlines = outgoing.iter().flat_map(|out| &out.batches).map(|batch| batch.deadline);
         let left = deadlines.max().map_or(Duration::ZERO, |deadline| deadline.saturating_duration_since(now));
         let wait = config.request_timeout.min(left).max(Duration::from_millis(1));
@@ -217,7 +217,7 @@ impl Sender {
         });
     }
 
-    /// Finds the partitions in flight that have a new leader. The old leader gets [`DEPOSED_GRACE`] to answer.
+    /// Finds the partitions in flight that have a new leader. The old leader gets [`DEPOSED_GRACE`] to respond.
     fn find_deposed_partitions(&mut self) {
         let metadata_refreshes = self.shared.metadata_refreshes();
         if metadata_refreshes == self.metadata_refreshes || self.in_flight.is_empty() {
@@ -233,7 +233,7 @@ impl Sender {
         }
     }
 
-    /// Handles the answer to a request.
+    /// Handles the response to a request.
     fn on_response(&mut self, response: v1::ProduceResponse) {
         self.backoff.reset();
         let Some(index) = self.in_flight.iter().position(|request| request.request == response.request_id) else {
@@ -249,7 +249,7 @@ impl Sender {
         }
         let mut results: Vec<_> = response.partitions.into_iter().map(Some).collect();
         for (index, partition) in request.partitions.into_iter().enumerate() {
-            // The answer usually has the partitions in the request's order.
+            // The response usually has the partitions in the request's order.
             let is_it = |result: &Option<v1::ProducePartitionResult>| {
                 result.as_ref().is_some_and(|result| result.topic_partition().is_ok_and(|id| id == partition.id))
             };
@@ -300,8 +300,8 @@ impl Sender {
         self.settle_stored(partition, at);
     }
 
-    /// Handles a refusal that one batch caused, after which nothing was written. Only the records at fault fail. If the
-    /// leader names none, or they can't be removed, their batch fails.
+    /// Handles a rejection that one batch caused, after which nothing was written. Only the records at fault fail. If
+    /// the leader names none, or they can't be removed, their batch fails.
     fn on_batch_fault(&self, mut partition: SentPartition, error: &v1::Error, fault: &v1::BatchFault) {
         let failure = failure_from_broker(error);
         let mut position = 0;
@@ -346,7 +346,7 @@ impl Sender {
         self.shared.settle(settled.collect());
     }
 
-    /// Settles the requests that the transport has taken, if `acks=none`: no answer will come.
+    /// Settles the requests that the transport has taken, if `acks=none`: no response will come.
     fn settle_without_response(&mut self) {
         if self.shared.config.acks != Acks::None {
             return;
@@ -377,14 +377,14 @@ impl Sender {
         let message = if is_rejected { error.message } else { format!("broker {}: {}", self.broker, error.message) };
         let message: Arc<str> = message.into();
         for request in std::mem::take(&mut self.in_flight) {
-            // A broker checks the login before it reads the stream.
+            // A broker checks the credentials before it reads the stream.
             let was_read = request.request <= taken && code != ErrorCode::AuthenticationFailed;
             let failure = AttemptFailure {
                 code,
                 message: Arc::clone(&message),
                 outcome: if was_read { Outcome::Unknown } else { Outcome::NotApplied },
                 // Another attempt, or another leader, may succeed. A server without this service never will, and neither
-                // will one that refuses the user.
+                // will one that rejects the user.
                 retriable: code != ErrorCode::Unsupported && !is_rejected,
                 from_broker: false,
             };
@@ -398,7 +398,7 @@ impl Sender {
     fn on_timer(&mut self) {
         let now = Instant::now();
         if self.in_flight.iter().any(|request| request.deadline <= now) {
-            // A broker answers in time if it can. So the stream or the broker is stuck.
+            // A broker responds in time if it can. So the stream or the broker is stuck.
             let waited = self.shared.config.request_timeout;
             return self.on_stream_end(&Status::deadline_exceeded(format!("no response within {waited:?}")));
         }

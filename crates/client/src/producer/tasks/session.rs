@@ -15,7 +15,7 @@ use crate::client::ClientInner;
 use crate::producer::sequences::ProducerSession;
 use crate::producer::shared::ProducerShared;
 
-/// The time limit of one search for a broker that gives a producer id. The search is then repeated, and the records
+/// The timeout of one search for a broker that gives a producer id. The search is then repeated, and the records
 /// that wait remember the last failure.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 

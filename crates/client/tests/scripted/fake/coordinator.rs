@@ -16,7 +16,7 @@ use super::services::Broker;
 pub enum OnCall {
     Serve,
     Reject(v1::Error),
-    /// Carries the call out, and answers with this error as if the answer were lost.
+    /// Carries the call out, and responds with this error as if the response were lost.
     ServeThenFail(v1::Error),
 }
 
@@ -87,7 +87,7 @@ impl Coordination {
     fn end(&mut self, request: &v1::EndTransactionRequest) -> Result<v1::EndTransactionResponse, v1::Error> {
         let transactions = self.transactions.get_mut(&request.transactional_id);
         let transactions = transactions.ok_or_else(|| super::error(ErrorCode::InvalidProducerIdMapping))?;
-        // A request that is repeated gets the same answer.
+        // A request that is repeated gets the same response.
         if transactions.ended.last() != Some(&(request.producer_epoch, request.commit)) {
             transactions.check(request.producer_id, request.producer_epoch)?;
             transactions.ended.push((request.producer_epoch, request.commit));

@@ -9,7 +9,7 @@ use super::services::Broker;
 
 #[tonic::async_trait]
 impl Insight for Broker {
-    /// Answers with one finding, whose subject is the one that was asked for.
+    /// Responds with one finding, whose subject is the one that was asked for.
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<v1::ExplainResponse>, Status> {
         self.scripted_admin()?;
         let subject = match request.into_inner().subject {

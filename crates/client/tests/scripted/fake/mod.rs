@@ -27,19 +27,19 @@ pub use coordinator::OnCall;
 /// What a broker does with the next produce request.
 #[derive(Debug, Clone)]
 pub enum OnProduce {
-    /// Appends and answers.
+    /// Appends and responds.
     Accept,
-    /// Answers every partition with this error; nothing is appended.
+    /// Responds to every partition with this error; nothing is appended.
     Reject(v1::Error),
-    /// Appends, then answers with this error.
+    /// Appends, then responds with this error.
     AppendThenFail(v1::Error),
-    /// Appends, and ends the stream without an answer.
+    /// Appends, and ends the stream without a response.
     AppendThenDrop,
     /// Ends the stream; nothing is appended.
     Drop,
-    /// Never answers; nothing is appended.
+    /// Never responds; nothing is appended.
     Ignore,
-    /// Waits for `Fake::release`, and then appends and answers.
+    /// Waits for `Fake::release`, and then appends and responds.
     Hold,
 }
 
@@ -48,9 +48,9 @@ pub enum OnProduce {
 pub enum OnFetch {
     Serve,
     Reject(v1::Error),
-    /// Answers with records that have one wrong bit.
+    /// Responds with records that have one wrong bit.
     Corruption,
-    /// Answers that the log has diverged from what the client read.
+    /// Responds that the log has diverged from what the client read.
     Diverge {
         leader_epoch: i32,
         end_offset: i64,
@@ -68,7 +68,8 @@ pub struct State {
     pub logs: BTreeMap<(Vec<u8>, u32), FakeLog>,
     pub on_produce: VecDeque<OnProduce>,
     pub on_fetch: VecDeque<OnFetch>,
-    /// The errors with which the services Admin and Insight answer their next calls. After these, all calls succeed.
+    /// The errors with which the services Admin and Insight respond to their next calls. After these, all calls
+    /// succeed.
     pub on_admin: VecDeque<v1::Error>,
     /// Groups, transactions and producer ids.
     pub coordination: Coordination,
@@ -84,11 +85,11 @@ pub struct State {
     pub login: Option<String>,
     /// The number of calls of GetMetadata.
     pub metadata_calls: usize,
-    /// The broker that refuses all calls of GetMetadata.
+    /// The broker that rejects all calls of GetMetadata.
     pub without_metadata: Option<u32>,
     /// The number of open produce streams.
     pub produce_streams: usize,
-    /// Leaders refuse records with this value, and name them.
+    /// Leaders reject records with this value, and name them.
     pub forbidden: Option<String>,
     /// True if the error `NotLeader` names the leader.
     pub names_leader: bool,
@@ -135,7 +136,7 @@ impl Fake {
         state.servers.insert(id, handle.abort_handle());
     }
 
-    /// Kills a broker like kill -9: its connections break, and new ones are refused.
+    /// Kills a broker like kill -9: its connections break, and new ones are rejected.
     pub fn kill_broker(&self, id: u32) {
         self.lock().servers.remove(&id).unwrap().abort();
         // The server's connection tasks outlive it. Without the port, they end their streams.
@@ -206,7 +207,7 @@ impl Fake {
         partition.leader_epoch += 1;
     }
 
-    /// Publishes the cluster's present state as new metadata.
+    /// Publishes the cluster's current state as new metadata.
     pub fn publish(&self) {
         let version = {
             let mut state = self.lock();

@@ -341,7 +341,7 @@ impl Broker {
             }
         });
         let responses = UnboundedReceiverStream::new(receiver);
-        // The answers end after the first error.
+        // The responses end after the first error.
         let responses = responses.scan(false, |ended, response: Result<A, Status>| {
             let over = std::mem::replace(ended, response.is_err());
             futures::future::ready(if over { None } else { Some(response) })

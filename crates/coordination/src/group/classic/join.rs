@@ -98,9 +98,10 @@ impl ClassicOperation<'_> {
         let is_same = self.group.members.get(&member).is_some_and(|known| known.protocols == request.protocols);
         let leads = self.group.leader.as_ref() == Some(&member);
         let is_completed = match self.group.phase {
-            // The answer to the member's last join was lost, so it is repeated.
+            // The response to the member's last join was lost, so it is repeated.
             RebalancePhase::Completing => is_same,
-            // A follower gets the same answer again. A leader joins again because it wants to assign anew.
+            // A follower gets the same response again. A leader joins again because it wants to reassign the
+            // partitions.
             RebalancePhase::Stable => is_same && !leads,
             RebalancePhase::Empty | RebalancePhase::Preparing { .. } => false,
         };

@@ -12,8 +12,8 @@
 //!
 //! Example: A (the leader) and B form generation 4.
 //! 1. C joins. A and B are told to join again when they send their next heartbeats.
-//! 2. A and B have joined. The coordinator writes generation 5 with all three members, and answers their joins.
-//! 3. A sends the assignments with its sync. The coordinator writes them, and answers the syncs of A, B and C.
+//! 2. A and B have joined. The coordinator writes generation 5 with all three members, and responds to their joins.
+//! 3. A sends the assignments with its sync. The coordinator writes them, and responds to the syncs of A, B and C.
 //!
 //! If B had not joined in time, generation 5 would have begun without it.
 //!
@@ -24,7 +24,7 @@
 //! - A new coordinator continues where the previous one was: generations, member ids and instance ids stay valid. Only
 //!   requests that were waiting are lost, and members that were not in any generation yet. Both have to send their
 //!   requests again.
-//! - Each request is answered exactly once: at once, later, or when a newer request of the member replaces it.
+//! - Each request gets exactly one response: at once, later, or when a newer request of the member replaces it.
 //! - A member can commit offsets only in the current generation (T40).
 
 pub(super) mod consumer_protocol;
@@ -87,13 +87,14 @@ impl ClassicOperation<'_> {
     }
 
     /// Checks the size of the group's record. If an append failed because the record is too large, the driver would
-    /// have to load the whole coordinator anew.
+    /// have to reload the whole coordinator.
     fn check_record_size(&self, found: usize) -> Result<(), Error> {
         let max = self.config.classic_bytes_max;
         if found <= max { Ok(()) } else { Err(Error::TooLarge { group: self.id.clone(), found, max }) }
     }
 
-    /// Keeps a request until it can be answered. If an earlier request of the member is waiting, that one is refused.
+    /// Keeps a request until its response is ready. If an earlier request of the member is waiting, that one is
+    /// rejected.
     fn keep_waiting(&mut self, member: &MemberId, wait: WaitingRequest) {
         if let Some(before) = self.group.waiting_requests.insert(member.clone(), wait) {
             let error = self.rebalance_in_progress();
@@ -117,7 +118,7 @@ impl ClassicOperation<'_> {
         }
     }
 
-    /// Writes the present state of the group to the log.
+    /// Writes the current state of the group to the log.
     fn write_group(&mut self) {
         let empty_since = self.group.members.is_empty().then_some(self.now.wall);
         self.out.records.push(group_record::group(self.id, self.group.generation, empty_since));
@@ -125,7 +126,7 @@ impl ClassicOperation<'_> {
     }
 
     /// Continues a group that this coordinator has just loaded, or that has just become a classic one. All timeouts
-    /// start anew.
+    /// restart.
     pub(super) fn resume(&mut self) {
         let members: Vec<MemberId> = self.group.members.keys().cloned().collect();
         members.iter().for_each(|member| self.restart_session(member));

@@ -10,7 +10,7 @@ use super::state::{InitialDelay, RebalancePhase, WaitingRequest};
 use super::{ClassicOperation, Timer};
 
 impl ClassicOperation<'_> {
-    /// Reacts to a change of members: starts a rebalance, or completes the present one if everybody has joined.
+    /// Reacts to a change of members: starts a rebalance, or completes the current one if everybody has joined.
     pub(super) fn rebalance(&mut self) {
         match self.group.phase {
             RebalancePhase::Preparing { .. } => self.complete_if_all_joined(),
@@ -37,7 +37,7 @@ impl ClassicOperation<'_> {
         self.complete_if_all_joined();
     }
 
-    /// Refuses the syncs that wait for an assignment. The leader's assignment would be for members that have changed
+    /// Rejects the syncs that wait for an assignment. The leader's assignment would be for members that have changed
     /// since.
     fn reject_waiting_syncs(&mut self) {
         let syncs = self.group.waiting_requests.iter().filter(|(_, wait)| matches!(wait, WaitingRequest::Sync(_)));
@@ -136,7 +136,7 @@ impl ClassicOperation<'_> {
         }
     }
 
-    /// Removes a member, and refuses its waiting request. The caller decides whether a rebalance follows.
+    /// Removes a member, and rejects its waiting request. The caller decides whether a rebalance follows.
     pub(super) fn remove_member(&mut self, member: &MemberId) {
         self.timers.clear_member(self.id, member);
         self.group.promised_ids.remove(member);

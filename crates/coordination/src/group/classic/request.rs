@@ -1,4 +1,4 @@
-//! Requests of classic members, and the answers to them.
+//! Requests of classic members, and the responses to them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub struct JoinReply {
     pub protocol: String,
     pub leader: MemberId,
     pub member: MemberId,
-    /// The present assignment stays valid, so the leader does not have to send a new one (KIP-814).
+    /// The current assignment stays valid, so the leader does not have to send a new one (KIP-814).
     pub skip_assignment: bool,
     /// All members of the generation. Empty for members that are not the leader.
     pub members: Vec<JoinedMember>,

@@ -83,7 +83,7 @@ pub(super) struct InitialDelay {
     pub has_grown: bool,
 }
 
-/// A request of a member that is answered later.
+/// A request of a member that gets its response later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitingRequest {
     Join(RequestId),
@@ -108,7 +108,7 @@ pub(in super::super) struct ClassicGroup {
     pub(super) protocol: String,
     pub(super) leader: Option<MemberId>,
     pub(super) members: BTreeMap<MemberId, Arc<ClassicMember>>,
-    /// The request of each member that waits for its answer.
+    /// The request of each member that waits for its response.
     pub(super) waiting_requests: BTreeMap<MemberId, WaitingRequest>,
     /// Members that have joined but are not in any generation yet.
     pub(super) new_members: BTreeSet<MemberId>,
@@ -118,7 +118,7 @@ pub(in super::super) struct ClassicGroup {
     pub(super) promised_ids: BTreeSet<MemberId>,
     /// See [`StoredClassicGroup::must_rejoin`].
     pub(super) must_rejoin: bool,
-    /// When this coordinator learned of the present assignment (as `Now::elapsed`): from the leader or from the log.
+    /// When this coordinator learned of the current assignment (as `Now::elapsed`): from the leader or from the log.
     pub(super) assignment_known_since: Duration,
 }
 
@@ -247,7 +247,7 @@ impl ClassicGroup {
         Err(Error::IllegalGeneration { group: id.clone(), current, found })
     }
 
-    /// Checks whether the member may commit offsets (T40). `None`: the sender is no member.
+    /// Checks whether the member may commit offsets (T40). `None`: the sender is not a member.
     pub(in super::super) fn check_commit(
         &self,
         id: &GroupId,
@@ -269,7 +269,7 @@ impl ClassicGroup {
     }
 
     /// Returns whether the sender of a join request fits into the group. It must have the same protocol type as all
-    /// other members, and a protocol that all of them support. `itself` is its present member id, if it has one.
+    /// other members, and a protocol that all of them support. `itself` is its current member id, if it has one.
     pub(super) fn has_common_protocol(&self, request: &JoinRequest, itself: Option<&MemberId>) -> bool {
         let others = || self.members.iter().filter(|(id, _)| Some(*id) != itself).map(|(_, member)| member);
         let is_shared = |protocol: &Protocol| others().all(|other| other.supports(&protocol.name));
@@ -304,7 +304,7 @@ impl ClassicGroup {
         self.members.values().map(|member| member.rebalance_timeout).max().unwrap_or_default()
     }
 
-    /// Returns the answer to a member's join. Only the leader gets the list of members.
+    /// Returns the response to a member's join. Only the leader gets the list of members.
     pub(super) fn join_response(&self, member: &MemberId, skip_assignment: bool) -> JoinReply {
         let leader = self.leader.clone().unwrap_or_else(|| member.clone());
         let leads = leader == *member;

@@ -56,7 +56,7 @@ impl ClassicOperation<'_> {
         }
     }
 
-    /// Stores the assignments that the leader has sent, and answers all waiting syncs. A member that the leader has
+    /// Stores the assignments that the leader has sent, and responds to all waiting syncs. A member that the leader has
     /// left out gets an empty assignment.
     fn store_assignments(&mut self, mut request: SyncRequest) {
         for (id, member) in &mut self.group.members {

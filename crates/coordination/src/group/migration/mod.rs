@@ -3,8 +3,8 @@
 //! When a KIP-848 member joins a classic group of consumers, the group becomes a KIP-848 group, and its classic members
 //! stay in it. The coordinator assigns partitions to them too, and translates between the protocols:
 //! - With a join, a classic member states the partitions that it owns.
-//! - The answer to its sync has the partitions that it should own.
-//! - The answer to its heartbeat tells it to join again if its target has changed.
+//! - The response to its sync has the partitions that it should own.
+//! - The response to its heartbeat tells it to join again if its target has changed.
 //!
 //! When only classic members are left, the group becomes a classic one again.
 //!
@@ -20,7 +20,7 @@
 //! - A partition has one owner among the members of both protocols. A classic member owns what it was assigned or said
 //!   to own, until it joins without that partition or is removed (P5).
 //! - The generation of a classic member is its member epoch. It can commit offsets only in that generation (T40).
-//! - No request waits: each is answered at once from the state in the log.
+//! - No request waits: each gets its response at once from the state in the log.
 
 mod downgrade;
 mod translation;

@@ -1,5 +1,5 @@
-//! Answers classic members in a KIP-848 group. The coordinator translates their requests into steps towards the target
-//! assignment.
+//! Responds to classic members in a KIP-848 group. The coordinator translates their requests into steps towards the
+//! target assignment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -196,8 +196,8 @@ impl GroupShard {
             return Err(Error::InconsistentProtocol(request.group.clone()));
         }
         self.restart_classic_session(now, &request.group, &request.member, known);
-        // A member in an older epoch has to join again. But if it must give up partitions, it first gets an answer here
-        // that tells it which ones it keeps.
+        // A member in an older epoch has to join again. But if it must give up partitions, it first gets a response
+        // here that tells it which ones it keeps.
         if known.epoch.get() != group.epoch && known.revoking.is_empty() {
             return Err(Error::RebalanceInProgress(request.group.clone()));
         }

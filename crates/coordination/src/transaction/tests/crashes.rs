@@ -37,7 +37,7 @@ enum CrashPoint {
 const CRASH_POINTS: [CrashPoint; 4] =
     [CrashPoint::Before, CrashPoint::AppendedAndLost, CrashPoint::AppendedAndKept, CrashPoint::After];
 
-/// A transaction whose producer and partitions repeat each request until it is answered.
+/// A transaction whose producer and partitions repeat each request until it gets a response.
 struct Run {
     coordinator: Coordinator,
     id: TransactionalId,
@@ -75,7 +75,7 @@ impl Run {
         }
     }
 
-    /// Sends the request of one step. Returns whether it was answered.
+    /// Sends the request of one step. Returns whether it got a response.
     fn attempt(&mut self, step: Step, result: TransactionResult, crash_point: Option<CrashPoint>) -> bool {
         if matches!(step, Step::ReportFirst | Step::ReportSecond) && self.coordinator.actions.is_empty() {
             assert_eq!(self.coordinator.transaction(&self.id).state, TransactionState::Complete(result));
@@ -123,7 +123,7 @@ fn run(result: TransactionResult, crashes: &[(Step, CrashPoint)]) {
             run.finish_markers(result);
             assert_eq!(run.coordinator.transaction(&run.id).state, TransactionState::Complete(result));
         }
-        // If a crash leaves the request without an answer, the same request is sent again.
+        // If a crash leaves the request without a response, the same request is sent again.
         let mut crashes = crashes.iter().filter(|(at, _)| *at == step).map(|(_, crash_point)| *crash_point);
         while !run.attempt(step, result, crashes.next()) {}
         if step == Step::End {

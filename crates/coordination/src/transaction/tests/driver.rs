@@ -31,9 +31,9 @@ pub struct Coordinator {
     pub config: TransactionConfig,
     requests_sent: u64,
     fresh: i64,
-    /// Answers that clients have received. They survive a crash; a request that a crash left unanswered has none.
+    /// Responses that clients have received. They survive a crash; a request that a crash left pending has none.
     pub replies: BTreeMap<RequestId, Reply>,
-    /// Requests that the shard has not answered yet.
+    /// Requests to which the shard has not responded yet.
     pub waiting: BTreeSet<RequestId>,
     /// Actions that the current coordinator has asked for.
     pub actions: Vec<Action>,
@@ -84,7 +84,7 @@ impl Coordinator {
         request_id
     }
 
-    /// Sends the request, commits its records, and returns the answer.
+    /// Sends the request, commits its records, and returns the response.
     pub fn ask(&mut self, request: Request) -> Reply {
         let request_id = self.request(request);
         self.commit();

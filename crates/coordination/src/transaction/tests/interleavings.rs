@@ -106,7 +106,7 @@ struct World {
     partitions: BTreeMap<TopicPartition, Partition>,
     /// Messages in the network, with the client that sent them.
     network: Vec<(Option<usize>, Request)>,
-    /// Requests that the coordinator has not answered yet.
+    /// Requests to which the coordinator has not responded yet.
     asked: BTreeMap<RequestId, (Option<usize>, Request)>,
     /// Markers that are still to be sent, each possibly several times.
     markers: Vec<(TransactionalId, ProducerIdentity, TransactionResult, Vec<TopicPartition>)>,
@@ -176,7 +176,7 @@ impl World {
             Event::Append { pick, keep } => self.append(pick, keep),
             Event::Time { ms } => self.coordinator.advance(Duration::from_millis(ms)),
             Event::Crash { survive } => {
-                // A crash leaves the waiting requests without an answer, and the clients repeat them.
+                // A crash leaves the waiting requests without a response, and the clients repeat them.
                 self.observe();
                 self.coordinator.crash(survive);
                 self.asked.clear();
@@ -207,7 +207,7 @@ impl World {
         self.asked.insert(request_id, (client, request));
     }
 
-    /// Checks the answers and actions that the coordinator has released since the last call.
+    /// Checks the responses and actions that the coordinator has released since the last call.
     fn observe(&mut self) {
         let responded: Vec<_> =
             self.asked.keys().filter(|request_id| self.coordinator.replies.contains_key(request_id)).copied().collect();

@@ -21,17 +21,17 @@ use crate::reply::{ReplyHeader, VectoredReply};
 const FLEXIBLE_SINCE: i16 = 12;
 /// The first version with a session id, and with an error code for the whole request.
 const SESSIONS_SINCE: i16 = 7;
-/// The first version that lists the addresses of present leaders (KIP-951).
+/// The first version that lists the addresses of current leaders (KIP-951).
 const LEADER_ENDPOINTS_SINCE: i16 = 16;
 
-/// Encodes the response to a request that is refused as a whole.
+/// Encodes the response to a request that is rejected as a whole.
 pub(super) fn error_response(call: &Call, rejected: &RejectedFetch) -> Result<ResponseBytes, CloseConnection> {
     call.listener.metrics.count_error(ApiKey::Fetch, rejected.error.code());
     encode_rejection(call.reply_header(), call.version, rejected)
 }
 
 /// Versions without an error code for the whole request have it in each partition, as in Kafka. Without that, the
-/// client would take the refusal for a response without new records.
+/// client would take the rejection for a response without new records.
 fn encode_rejection(
     header: ReplyHeader,
     version: i16,

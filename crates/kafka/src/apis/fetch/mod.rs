@@ -2,7 +2,7 @@
 //!
 //! A long poll works as in the gRPC API. A request that finds too few bytes registers a waiter with its partitions.
 //! Whenever one of them has something new, the request reads all of them again. Each attempt checks leadership, epochs
-//! and offsets anew, so the response has what holds at its end (T25).
+//! and offsets again, so the response has what holds at its end (T25).
 //!
 //! A client that has used up its quota gets an empty response at once, and keeps its session (KIP-219).
 
@@ -65,14 +65,14 @@ pub(crate) const LAYOUT: Layout = Layout {
 /// The first version in which requests identify topics by id.
 pub(crate) const TOPIC_IDS_SINCE: i16 = 13;
 
-/// Delays the response to a request of which every partition is refused. Some clients repeat such a request at once,
+/// Delays the response to a request of which every partition is rejected. Some clients repeat such a request at once,
 /// thousands of times a second.
 const ALL_REJECTED_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a fetch for one partition.
 enum FetchResult {
     Fetched(Fetched),
-    /// The partition has refused the request.
+    /// The partition has rejected the request.
     Failed(PartitionError),
     /// The partition does not exist, or the client has named a topic that it may not read.
     NotFound(ResponseError),
@@ -225,7 +225,7 @@ async fn fetch(
         with_empty: true,
     };
     let attempt = long_poll(call, &request).await;
-    // The answer's share of the memory ends here. The connection takes its own for the encoded response.
+    // The response's share of the memory ends here. The connection takes its own for the encoded response.
     let fetched = api.records.respond(&request, attempt, &call.client.memory).await.partitions;
     let mut results: BTreeMap<TopicPartition, _> =
         fetched.into_iter().map(|fetched| (fetched.partition, fetched.result)).collect();

@@ -103,7 +103,7 @@ pub(crate) struct FetchContext {
     pub rack: Option<String>,
 }
 
-/// A request that is refused as a whole.
+/// A request that is rejected as a whole.
 pub(super) struct RejectedFetch {
     pub error: ResponseError,
     /// The partitions that the request lists. Empty if it continues a session.

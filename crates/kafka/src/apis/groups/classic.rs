@@ -6,7 +6,7 @@
 //!    members and their subscriptions.
 //! 2. The leader assigns the partitions, and sends all assignments with SyncGroup. The other member sends SyncGroup
 //!    without any. Both get their own assignment.
-//! 3. A heartbeat that still states generation 4 is refused with ILLEGAL_GENERATION. Its sender has missed the
+//! 3. A heartbeat that still states generation 4 is rejected with ILLEGAL_GENERATION. Its sender has missed the
 //!    rebalance, and joins again.
 
 use highwater_broker::requests::{JoinResult, names};
@@ -96,7 +96,7 @@ fn rejected_response(error: ResponseError, member_id: StrBytes, version: i16) ->
 
 fn joined_response(response: JoinReply, version: i16) -> JoinGroupResponse {
     // A static member that leads the group has restarted, so the group keeps its assignment. A client of an older
-    // version would assign the partitions anew if it knew that it leads. So its response names no leader.
+    // version would reassign the partitions if it knew that it leads. So its response names no leader.
     let hide_leadership = response.skip_assignment && version < SKIP_ASSIGNMENT_SINCE;
     let member = |member: JoinedMember| {
         JoinGroupResponseMember::default()

@@ -36,7 +36,7 @@ fn str_bytes_or_null(text: String) -> Option<StrBytes> {
     Some(text).filter(|text| !text.is_empty()).map(str_bytes)
 }
 
-/// Converts a time in a request. A negative time becomes zero. The coordinator refuses zero, or treats it as not
+/// Converts a time in a request. A negative time becomes zero. The coordinator rejects zero, or treats it as not
 /// stated.
 fn milliseconds(milliseconds: i32) -> Duration {
     Duration::from_millis(u64::try_from(milliseconds).unwrap_or(0))

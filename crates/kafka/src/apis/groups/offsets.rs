@@ -20,7 +20,7 @@ use super::{str_bytes, string_or_empty};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, text as string};
 
-/// The partitions of a request whose offsets were refused, and the errors.
+/// The partitions of a request whose offsets were rejected, and the errors.
 pub(crate) type RejectedPartitions = BTreeMap<TopicPartition, ResponseError>;
 
 /// Returns the error for one partition of a request.
@@ -33,7 +33,7 @@ fn offset_error(code: ErrorCode) -> ResponseError {
     }
 }
 
-/// Returns the partitions whose offsets the coordinator has refused.
+/// Returns the partitions whose offsets the coordinator has rejected.
 pub(crate) fn rejected_partitions(results: &CommitResults) -> RejectedPartitions {
     let rejected = |(tp, result): &(TopicPartition, Result<(), RequestError>)| {
         let error = result.as_ref().err()?;
@@ -183,8 +183,9 @@ impl Handler for OffsetCommit {
     }
 }
 
-/// Returns the error code of one partition: the partition does not exist, the coordinator has refused the whole
-/// request, or it has refused this partition. A missing right on the group or the transactional id takes precedence.
+/// Returns the error code of one partition: the partition does not exist, the coordinator has rejected the whole
+/// request, or it has rejected this partition. A missing permission on the group or the transactional id takes
+/// precedence.
 pub(crate) fn partition_error_code(
     partition: Result<TopicPartition, ResponseError>,
     result: &Result<RejectedPartitions, ResponseError>,
@@ -338,7 +339,7 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
     Ok(topics.into_iter().map(of_topic).collect())
 }
 
-/// The coordinator's answer for one partition. `None`: no offset is committed.
+/// The coordinator's response for one partition. `None`: no offset is committed.
 type FetchedOffset = (TopicPartition, Result<Option<CommittedOffset>, RequestError>);
 
 /// Groups offsets by topic. Leaves out topics that were deleted.
@@ -415,7 +416,7 @@ impl Handler for OffsetDelete {
         Layout { flexible: Layout::NEVER_FLEXIBLE, fields: &[string(), array(&[string(), array(&[int32()])])] };
 
     /// Deletes the offsets of one topic at a time. So if members subscribe to one of the topics, only that one is
-    /// refused.
+    /// rejected.
     async fn handle(call: &Call, request: OffsetDeleteRequest) -> Result<OffsetDeleteResponse, CloseConnection> {
         let response = OffsetDeleteResponse::default();
         let image = call.listener.api.image();

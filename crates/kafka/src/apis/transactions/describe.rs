@@ -54,7 +54,7 @@ fn describe_producers(call: &Call, topic: &TopicName, index: i32) -> PartitionRe
         Ok(tp) => tp,
         Err(error) => return rejected(error, None),
     };
-    // Followers answer from their own logs, as in Kafka. An administrator can choose the broker to ask
+    // Followers respond from their own logs, as in Kafka. An administrator can choose the broker to ask
     // (`DescribeProducersOptions.brokerId`).
     match call.listener.api.coordinator.describe_producers(&call.caller(), tp, true) {
         Ok(found) => partition.with_active_producers(found.into_iter().map(producer_state).collect()),

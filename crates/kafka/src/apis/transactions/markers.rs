@@ -48,9 +48,9 @@ impl Handler for WriteTxnMarkers {
 }
 
 /// Aborts the transaction in one partition. Only the coordinator knows whether a transaction can be committed, so that is
-/// refused.
+/// rejected.
 async fn abort(call: &Call, marker: &WritableTxnMarker, topic: &TopicName, index: i32) -> Result<(), ResponseError> {
-    // The right is checked first, so that the answer does not show whether the topic exists.
+    // The permission is checked first, so that the response does not show whether the topic exists.
     let allowed = call.access().check_cluster(&call.caller(), Operation::Alter);
     allowed.map_err(|error| error::from_code(Responder::Leader, error.code))?;
     if marker.transaction_result {

@@ -80,7 +80,8 @@ fn a_broker_whose_disk_is_full_becomes_no_preferred_leader() {
     assert_eq!(leaders(&cluster.image), [4, 4, 0]);
 }
 
-/// Makes a topic whose partitions 0 to 3 are led by broker 1, and 4 to 7 by broker 2. `second` are the other replicas.
+/// Creates a topic whose partitions 0 to 3 are led by broker 1, and 4 to 7 by broker 2. `second` are the other
+/// replicas.
 fn two_leaders(second: [&[u32]; 2]) -> Cluster {
     let mut cluster = Cluster::new(2);
     let replicas = |leader: u32, second: &[u32]| vec![[ids(&[leader]), ids(second)].concat(); 4];

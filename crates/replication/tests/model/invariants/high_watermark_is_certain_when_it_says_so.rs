@@ -1,4 +1,4 @@
-//! If a leader calls its high watermark certain, and is still the present leader, its high watermark is at least as
+//! If a leader calls its high watermark certain, and is still the current leader, its high watermark is at least as
 //! high as any that an earlier leader has shown (T6, KIP-207).
 
 use crate::log::index;

@@ -1,4 +1,4 @@
-//! An offset that was below the high watermark of any leader keeps its record for ever, in every leader epoch. No
+//! An offset that was below the high watermark of any leader keeps its record forever, in every leader epoch. No
 //! replica has a higher high watermark than the leaders have shown.
 
 use crate::log::index;

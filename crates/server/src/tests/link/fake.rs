@@ -43,9 +43,9 @@ pub(crate) struct Fake {
     pub endpoints: Vec<HostPort>,
     active: Arc<watch::Sender<Option<usize>>>,
     version: Arc<watch::Sender<u64>>,
-    /// The controller that reads everything and answers nothing, if any.
+    /// The controller that reads everything and never responds, if any.
     pub mute: Arc<watch::Sender<Option<usize>>>,
-    /// While this is false, ISR proposals get no answer.
+    /// While this is false, ISR proposals get no response.
     pub responds_to_proposals: Arc<watch::Sender<bool>>,
 }
 

@@ -32,7 +32,7 @@ use tonic::Request;
 use super::fake::{Fake, code};
 use super::*;
 
-/// Answers requests about local partitions, as if this broker led all of them.
+/// Responds to requests about local partitions, as if this broker led all of them.
 #[derive(Default)]
 struct Local {
     deleted: Mutex<Vec<(TopicPartition, Option<Offset>)>>,
@@ -85,7 +85,7 @@ fn admin(link: &ClusterLink) -> AdminService {
     admin_with(link, Arc::new(Local { leader: link.broker().get(), ..Local::default() }))
 }
 
-/// Makes an access control that allows everything.
+/// Creates an access control that allows everything.
 fn open_access() -> Arc<AccessControl> {
     Arc::new(AccessControl::new(Vec::new(), false))
 }

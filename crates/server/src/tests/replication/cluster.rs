@@ -35,7 +35,7 @@ pub(super) struct Node {
     records: Arc<RecordRequests>,
     pub disk: SimDisk,
     pub port: u16,
-    /// Counts the pauses of the broker's fetchers: one for each refused fetch, and one for each lost stream.
+    /// Counts the pauses of the broker's fetchers: one for each rejected fetch, and one for each lost stream.
     pub pauses: Arc<Pauses>,
     /// The leaders that the broker reports as unreachable.
     pub unreachable: Arc<Mutex<BTreeSet<BrokerId>>>,
@@ -139,7 +139,7 @@ impl Cluster {
         self.receiving_metadata.lock().remove(&id);
     }
 
-    /// Sends the present metadata to the broker, and all later changes.
+    /// Sends the current metadata to the broker, and all later changes.
     pub async fn deliver_metadata(&self, id: u32) {
         let partitions = Arc::clone(&self.nodes[&id].replicas.partitions);
         self.receiving_metadata.lock().insert(id, Arc::clone(&partitions));
@@ -268,7 +268,7 @@ impl Cluster {
     }
 }
 
-/// Accepts every ISR proposal that was made on the present partition epoch.
+/// Accepts every ISR proposal that was made on the current partition epoch.
 async fn run_controller(
     image: Arc<Mutex<ClusterImage>>,
     receiving_metadata: Arc<Mutex<BTreeMap<u32, Arc<Partitions>>>>,

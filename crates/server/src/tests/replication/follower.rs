@@ -308,7 +308,7 @@ async fn a_follower_that_learns_of_a_topic_before_its_leader_retries_until_the_l
     cluster.withhold_metadata(1);
     let topic = cluster.create_topic(4, &[1, 2], &[]).await;
     eventually(|| cluster.nodes[&2].replicas.partitions.find(tp(topic, 3)).is_ok()).await;
-    // There are more refusals than partitions, so at least one fetch was repeated.
+    // There are more rejections than partitions, so at least one fetch was repeated.
     let pauses = Arc::clone(&cluster.nodes[&2].pauses);
     eventually(|| pauses.count() > 4).await;
     cluster.deliver_metadata(1).await;

@@ -1,4 +1,4 @@
-//! Followers repair damaged records. Leaders replace damage that has no other copy.
+//! Followers repair corrupt records. Leaders replace corrupt ranges that have no other copy.
 
 use highwater_types::{BrokerId, Offset};
 
@@ -17,11 +17,11 @@ async fn a_corrupt_range_of_a_follower_is_fetched_again_from_the_leader() {
     cluster.change(tp, |state| state.isr = vec![BrokerId::new(1)]).await;
     let logs: Vec<_> = disk.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).collect();
     assert!(logs.len() > 3);
-    // Damages one record in the middle of a segment, and one at the end of another.
+    // Corrupts one record in the middle of a segment, and one at the end of another.
     disk.flip_bit(&logs[1], 8_000, 3).unwrap();
     disk.flip_bit(&logs[2], 17_000, 1).unwrap();
     cluster.start_node(2, disk, |_| {}).await;
-    // Damage is found when the broker starts, or when the records are read.
+    // Corruption is found when the broker starts, or when the records are read.
     let partition = cluster.partition(2, tp);
     let found_at_start = partition.unusable_because().is_some();
     let found = corrupt_ranges(&cluster, tp).await;
@@ -78,7 +78,7 @@ async fn a_leader_keeps_its_corruption_if_the_policy_forbids_loss() {
     }
 }
 
-/// Reads broker 2's whole log, and returns the damaged ranges.
+/// Reads broker 2's whole log, and returns the corrupt ranges.
 async fn corrupt_ranges(
     cluster: &Cluster,
     tp: highwater_types::TopicPartition,

@@ -53,7 +53,7 @@ impl Follower {
         result
     }
 
-    /// Returns the next result that answers a fetch. Skips results that only have new high watermarks.
+    /// Returns the next result that is the response to a fetch. Skips results that only have new high watermarks.
     async fn next_response(&mut self) -> ReplicaFetchPartitionResult {
         loop {
             let found = self.results().await.into_iter().find(|result| result.completes_fetch);
@@ -63,7 +63,7 @@ impl Follower {
         }
     }
 
-    /// Checks that no fetch is answered for a while. New high watermarks may arrive.
+    /// Checks that no fetch gets a response for a while. New high watermarks may arrive.
     async fn silent(&mut self) {
         let response = tokio::time::timeout(Duration::from_millis(120), self.next_response()).await;
         assert!(response.is_err(), "{response:?}");
@@ -189,7 +189,7 @@ async fn an_open_fetch_is_rejected_when_the_leader_epoch_ends() {
     cluster.change(tps[1], |state| state.leader_epoch = state.leader_epoch.next()).await;
     let result = follower.next_response().await;
     assert_eq!(result.error.as_ref().unwrap().error_code(), ErrorCode::FencedLeaderEpoch);
-    // T7: a fetch in an old leader epoch is refused, so it acknowledges nothing.
+    // T7: a fetch in an old leader epoch is rejected, so it acknowledges nothing.
     follower.send(0, vec![entry(tps[1], 0, 0, true)]).await;
     let result = follower.next_response().await;
     assert_eq!(result.error.as_ref().unwrap().error_code(), ErrorCode::FencedLeaderEpoch);
@@ -264,7 +264,7 @@ async fn a_leader_that_stops_does_not_wait_for_the_registration_of_a_follower() 
     let broker_epoch = epoch_of(2).next().get();
     let first = ReplicaFetchRequest { broker_id: 2, broker_epoch, ..Default::default() };
     soon(unknown.requests.send(first)).await.unwrap();
-    // The leader reads the request above before it answers these.
+    // The leader reads the request above before it responds to these.
     let mut known = Follower::connect(&cluster).await;
     known.send(0, vec![entry(tps[0], 0, 0, true)]).await;
     let _ = cluster.append(1, tps[0], Acks::None, batch(&["a"]));

@@ -1,6 +1,6 @@
 //! A simulated disk, in memory. It does what real disks do at the worst moment. It loses what was not synced (data, and
-//! names in folders), tears writes, flips bits, fills up, fails, and lies about syncs. Everything follows from a seed:
-//! the same calls in the same order have the same result.
+//! names in directories), tears writes, flips bits, fills up, fails, and lies about syncs. Everything follows from a
+//! seed: the same calls in the same order have the same result.
 //!
 //! [`SimDisk`] is the hardware, which survives a crash. [`SimDisk::mount`] returns the disk as one run of a process
 //! sees it. A crash makes that unusable, so that the old process can't write to the files of the new one.
@@ -53,7 +53,7 @@ pub enum Crash {
 #[derive(Debug, Clone, Default)]
 struct Faults {
     fail_syncs: Option<String>,
-    /// Syncs of this folder fail. Those of the files in it do not.
+    /// Syncs of this directory fail. Those of the files in it do not.
     fail_dir_syncs: Option<PathBuf>,
     fail_writes: Option<String>,
     fail_reads: Option<String>,
@@ -103,7 +103,7 @@ struct SimState {
     syncs: u64,
     /// The number of syncs after which the file's pages left the page cache.
     evictions: u64,
-    /// The number of files that the present run has open, and the limit.
+    /// The number of files that the current run has open, and the limit.
     open_files: usize,
     open_files_max: usize,
 }
@@ -147,7 +147,7 @@ impl SimDisk {
         Arc::new(mount::Mount { disk: self.clone(), run })
     }
 
-    /// Ends the present run: all its open files and locks become unusable. `crash` decides what stays on the disk.
+    /// Ends the current run: all its open files and locks become unusable. `crash` decides what stays on the disk.
     pub fn crash(&self, crash: Crash) {
         let mut state = self.state();
         state.run += 1;
@@ -162,7 +162,7 @@ impl SimDisk {
         }
     }
 
-    /// Replaces the disk by another, empty one. This ends the present run.
+    /// Replaces the disk by another, empty one. This ends the current run.
     pub fn replace(&self) {
         self.crash(Crash::Process);
         self.state().tree = FileTree::new();
@@ -175,13 +175,13 @@ impl SimDisk {
         state.put_aside = Some(std::mem::replace(&mut state.tree, FileTree::new()));
     }
 
-    /// Keeps a copy of the present content, as a backup does. The process that used it must have ended.
+    /// Keeps a copy of the current content, as a backup does. The process that used it must have ended.
     pub fn keep_copy(&self) {
         let mut state = self.state();
         state.put_aside = Some(state.tree.clone());
     }
 
-    /// Restores the content that was last taken away or copied, in place of the present one. The process that used it
+    /// Restores the content that was last taken away or copied, in place of the current one. The process that used it
     /// must have ended.
     pub fn put_back(&self) {
         let mut state = self.state();
@@ -190,7 +190,7 @@ impl SimDisk {
         }
     }
 
-    /// Removes every file in the selected folders, and leaves the folders, as a cleaner of old files does.
+    /// Removes every file in the selected directories, and leaves the directories, as a cleaner of old files does.
     pub fn empty_directories(&self, directories: impl Fn(&Path) -> bool) {
         let mut state = self.state();
         for file in state.tree.files().into_iter().filter(|file| file.parent().is_some_and(&directories)) {
@@ -218,18 +218,18 @@ impl SimDisk {
         self.state().open_files_max = files;
     }
 
-    /// Returns the number of files that the present run has open.
+    /// Returns the number of files that the current run has open.
     pub fn open_files(&self) -> usize {
         self.state().open_files
     }
 
-    /// Ends the present run after `calls` more calls, wherever that is: all later ones fail. Then call
+    /// Ends the current run after `calls` more calls, wherever that is: all later ones fail. Then call
     /// [`SimDisk::crash`] to decide what is left.
     pub fn end_run_after(&self, calls: u64) {
         self.state().calls_left = Some(calls);
     }
 
-    /// Returns whether the calls are used up that [`SimDisk::end_run_after`] has left to the present run.
+    /// Returns whether the calls are used up that [`SimDisk::end_run_after`] has left to the current run.
     pub fn is_run_over(&self) -> bool {
         self.state().calls_left == Some(0)
     }
@@ -255,7 +255,7 @@ impl SimDisk {
         self.state().faults.fail_syncs = path_part.map(str::to_owned);
     }
 
-    /// Lets syncs of one folder fail, and not those of the files in it; `None` ends that.
+    /// Lets syncs of one directory fail, and not those of the files in it; `None` ends that.
     pub fn fail_dir_syncs(&self, dir: Option<&Path>) {
         self.state().faults.fail_dir_syncs = dir.map(Path::to_owned);
     }

@@ -1,4 +1,4 @@
-//! The simulated folders: their names as the process sees them, and as the device has them.
+//! The simulated directories: their names as the process sees them, and as the device has them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ enum TreeNode {
 
 type Names = BTreeMap<String, NodeId>;
 
-/// A change of a folder. `None` removes the name. All parts of a change reach the device together.
+/// A change of a directory. `None` removes the name. All parts of a change reach the device together.
 type NameChange = Vec<(String, Option<NodeId>)>;
 
 #[derive(Clone, Default)]
@@ -189,8 +189,8 @@ impl FileTree {
         Ok(())
     }
 
-    /// Simulates a power loss. Files lose data, and folders lose the changes of names that were not synced. The changes
-    /// of a folder reach the device in order, as with a journal. So the first ones of them survive.
+    /// Simulates a power loss. Files lose data, and directories lose the changes of names that were not synced. The
+    /// changes of a directory reach the device in order, as with a journal. So the first ones of them survive.
     pub(super) fn lose_unsynced(&mut self, random: &mut SimRandom, all: bool) {
         for node in self.nodes.values_mut() {
             match node {

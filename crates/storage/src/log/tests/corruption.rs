@@ -10,7 +10,7 @@ fn committed() -> (Fixture, Vec<Batch>) {
     (f, all)
 }
 
-/// Reads everything that can be read, and notes what is damaged.
+/// Reads everything that can be read, and notes what is corrupt.
 fn scrub(f: &mut Fixture) -> Vec<Batch> {
     let mut at = f.log.start_offset();
     let mut all = Vec::new();
@@ -118,10 +118,10 @@ fn missing_and_shortened_files_below_the_recovery_point_are_healed() {
     }
 }
 
-/// Recovery looks only at the end of a segment below the recovery point. So it may not see all of the damage.
+/// Recovery looks only at the end of a segment below the recovery point. So it may not see all of the corruption.
 #[test]
 fn any_corruption_within_a_segment_is_healed() {
-    // Each bit of `turned` stands for damage in the header or in the records of one of the segment's three batches.
+    // Each bit of `turned` stands for corruption in the header or in the records of one of the segment's three batches.
     for turned in 1_u32..1 << 6 {
         for start in [0, 6, 7, 9] {
             let (mut f, all) = committed();

@@ -1,5 +1,5 @@
-//! What recovery cuts off may have been synced (T43). If sound batches follow the cut, the log says that it is in
-//! doubt.
+//! Recovery may truncate records that were synced (T43). If intact batches follow the truncation point, the log reports
+//! that it is in doubt.
 
 use super::*;
 
@@ -14,10 +14,10 @@ fn acknowledged(seed: u64) -> Fixture {
     f
 }
 
-/// Damages the first segment that `seed` selects, but never the last one. Returns its base offset.
+/// Corrupts the first segment that `seed` selects, but never the last one. Returns its base offset.
 fn corrupt_one(f: &Fixture, seed: u64) -> Offset {
     let bases = f.segments();
-    // The last segment has the last two batches, and nothing sound would follow damage there.
+    // The last segment has the last two batches, and nothing sound would follow corruption there.
     let base = bases[seed as usize % (bases.len() - 1)];
     f.hardware.flip_random_bit(&f.path(base, "log")).unwrap();
     offset(base)
@@ -32,7 +32,7 @@ fn a_log_that_lost_synced_records_is_in_doubt_until_the_controller_knows() {
         let end = f.log.end_offset();
         assert!(segment <= end && end < offset(40), "seed {seed}: {end}");
         assert_eq!((f.log.doubt(), f.log.corruption()), (Some(end), None), "seed {seed}");
-        // The append is refused if the damage has changed the leader epoch of what is left.
+        // The append is rejected if the corruption has changed the leader epoch of what is left.
         let _ = f.try_append(batch(1, 1, 0));
         let keeps_cut = seed % 2 == 0;
         f.reopen(if keeps_cut { Crash::Process } else { Crash::PowerLosingAll });

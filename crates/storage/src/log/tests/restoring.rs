@@ -64,7 +64,7 @@ fn a_crash_during_a_restoration_leaves_corruption_and_no_shorter_log() {
         f.hardware.end_run_after(calls);
         let is_restored = f.log.restore_files().is_ok();
         f.reopen(Crash::PowerLosingAll);
-        // If the folder is still empty, nothing tells it from that of a new log.
+        // If the directory is still empty, nothing tells it from that of a new log.
         let has_checkpoint = f.log.end_offset() > offset(0);
         assert!(has_checkpoint || !is_restored);
         if has_checkpoint {

@@ -12,7 +12,7 @@ fn noting_positions_needs_no_sync_before_a_checkpoint_is_due() {
     assert_eq!(f.hardware.sync_count(), syncs, "nothing waits for the device");
     f.reopen(Crash::Process);
     assert_eq!((f.log.checkpointed_hw(), f.report.recovery_point), (offset(1), offset(1)));
-    // This bounds how much recovery has to read after a power loss.
+    // This limits how much recovery has to read after a power loss.
     while !f.log.needs_checkpoint() {
         f.append(batch(1, 900_000, 0));
         f.sync();

@@ -117,7 +117,7 @@ fn a_commit_of_a_producer_that_was_fenced_before_it_asked_is_found() {
         asked_after(ReportedResult::Unknown).read_at(READER, partition(), id(1, 1), 1).anomalies(),
         [Anomaly::CommitOfFenced]
     );
-    // The producer asked before its successor was accepted, and was answered after.
+    // The producer asked before its successor was accepted, and got its response afterwards.
     let asked = Duration::ZERO;
     let ended = Event::Ended { transaction: number(1), reported: ReportedResult::Committed, asked, why: String::new() };
     assert_eq!(fence(open()).event(ended).anomalies(), []);

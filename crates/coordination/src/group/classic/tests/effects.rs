@@ -178,7 +178,7 @@ fn an_unchanged_rejoin_keeps_the_generation_unless_the_leader_rejoins() {
     let leader = world.join(rejoining("a"));
     let response = world.joined(leader);
     assert_eq!(response.members[1].metadata, "other");
-    // The leader repeats its join in `CompletingRebalance`, because the answer was lost.
+    // The leader repeats its join in `CompletingRebalance`, because the response was lost.
     let leader = world.join(rejoining("a"));
     let follower = changed;
     assert_eq!(world.joined(leader), response);

@@ -1,4 +1,4 @@
-//! Tests of the bound on the number of groups.
+//! Tests of the limit on the number of groups.
 
 use super::*;
 use crate::{EndMarker, ProducerIdentity};
@@ -27,7 +27,7 @@ fn creating_requests(name: &str) -> [Request; 5] {
     ]
 }
 
-/// Sends the request. Returns its error, unless it succeeds or waits for its answer.
+/// Sends the request. Returns its error, unless it succeeds or waits for its response.
 fn error_of(world: &mut World, request: Request) -> Option<Error> {
     let request_id = world.send(request);
     world.reply(request_id)?.err()

@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// Returns the partitions that the answer to a sync assigns.
+    /// Returns the partitions that the response to a sync assigns.
     fn assigned_partitions(&mut self, sync: RequestId) -> Vec<u32> {
         match self.reply(sync) {
             Some(Ok(Response::Synced(response))) => partitions_of(&response.assignment, false).into_iter().collect(),
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Sends a join and a sync, which must be answered at once. Returns the generation and the assigned partitions.
+    /// Sends a join and a sync, which must get a response at once. Returns the generation and the assigned partitions.
     fn rejoin(&mut self, id: &str, owned: &[u32]) -> (i32, Vec<u32>) {
         let join = self.join(again(id, owned));
         let joined = self.joined(join);

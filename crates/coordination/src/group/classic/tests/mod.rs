@@ -18,7 +18,7 @@ use crate::{CoordinatorRecord, Now, RequestId, Shard, TopicInfo, Topics};
 
 type Reply = Result<Response, Error>;
 
-/// A shard with its log, and the requests that wait for an answer.
+/// A shard with its log, and the requests that wait for a response.
 struct World {
     shard: GroupShard,
     config: GroupConfig,
@@ -189,7 +189,7 @@ impl World {
         request_id
     }
 
-    /// Sends a request that must be answered at once.
+    /// Sends a request that must get a response at once.
     fn ask(&mut self, request: Request) -> Reply {
         let request_id = self.send(request);
         self.replies.remove(&request_id).unwrap()
@@ -299,7 +299,7 @@ impl World {
         }
     }
 
-    /// Sends the syncs of all members after their joins were answered.
+    /// Sends the syncs of all members after their joins got a response.
     fn complete(&mut self, joins: &[RequestId]) -> Vec<MemberId> {
         let responses: Vec<_> = joins.iter().map(|join| self.joined(*join)).collect();
         let ids: Vec<_> = responses.iter().map(|response| response.member.clone()).collect();

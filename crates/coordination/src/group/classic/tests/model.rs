@@ -1,4 +1,4 @@
-//! Random sequences of events in a classic group: members join, sync, send heartbeats, miss answers, stop and return,
+//! Random sequences of events in a classic group: members join, sync, send heartbeats, miss responses, stop and return,
 //! while the coordinator moves and loses records that were not committed.
 
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ enum Step {
     Act(usize),
     /// The client joins again without being told to. If the flag is set, its metadata has changed.
     Rejoin(usize, bool),
-    /// The answer to the client's request is lost.
+    /// The response to the client's request is lost.
     Lose(usize),
     Commit(usize, i32),
     Leave(usize),
@@ -185,7 +185,7 @@ impl Model {
         Ok(())
     }
 
-    /// Lets the clients process the answers that they have got.
+    /// Lets the clients process the responses that they have got.
     fn hear(&mut self) -> Result<(), TestCaseError> {
         for (slot, (request_id, waits)) in self.waits.clone() {
             let Some(reply) = self.world.reply(request_id) else { continue };
@@ -294,8 +294,8 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// `World::take` compares the live state with the replayed state after each step, and checks that each request is
-    /// answered once.
+    /// `World::take` compares the live state with the replayed state after each step, and checks that each request gets
+    /// exactly one response.
     #[test]
     fn a_generation_has_one_leader_one_protocol_and_one_assignment_and_the_group_settles(
         steps in proptest::collection::vec(step(), 1..200),
