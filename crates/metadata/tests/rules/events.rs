@@ -466,7 +466,8 @@ fn events_and_causes_of_later_versions_do_not_make_a_snapshot_unreadable() {
         EventKind::LeftIsr { broker, partitions, .. } => {
             EventKind::LeftIsr { broker, cause: IsrCause::Unknown, partitions }
         }
-        _ => EventKind::Other,
+        EventKind::BrokerFenced { .. } => EventKind::Other,
+        known => known,
     };
     let expected: Vec<EventKind> = cluster.image.events.iter().map(|event| expected(&event.kind)).collect();
     assert_eq!(kinds, expected.iter().collect::<Vec<_>>());
