@@ -31,7 +31,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// Memory that a request takes in addition to its records, as an estimate. It counts against the same limits.
 const OVERHEAD_BYTES: usize = 512;
 
-/// What the response to a request depends on.
+/// The parts of a request on which its response depends.
 struct ResponseContext {
     request_id: u64,
     /// False with `acks=none`.

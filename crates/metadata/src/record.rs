@@ -28,7 +28,6 @@ const DELETED_TOPICS_MAX: usize = 10_000;
 /// Records have the time of their decision, by the clock of the active controller ([`crate::Decision::decided_at`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-#[expect(clippy::large_enum_variant, reason = "most records are of the largest variant")]
 pub enum Record {
     ClusterCreated {
         cluster_id: String,

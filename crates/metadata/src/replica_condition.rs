@@ -16,7 +16,7 @@ pub enum Availability {
     Unopened,
 }
 
-/// What is known of one replica, apart from its membership in ISR and ELR. The default is a healthy replica.
+/// The condition of one replica, apart from its membership in ISR and ELR. The default is a healthy replica.
 ///
 /// The fields are independent of each other: each has its own cause, and ends by its own rule.
 ///

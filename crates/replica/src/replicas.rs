@@ -38,7 +38,7 @@ pub struct Replicas {
     pub tasks: Tasks,
 }
 
-/// What the replicas tell the rest of the cluster, or need from it.
+/// The reports and requests of the replicas to the rest of the cluster.
 pub struct ReplicaEvents {
     /// The ISR proposals of the partitions that this broker leads.
     pub proposals: mpsc::UnboundedReceiver<IsrProposal>,

@@ -76,7 +76,7 @@ pub struct TestReplicas {
     pub disk: SimDisk,
     /// The metadata. The broker has it after [`TestReplicas::apply`].
     pub image: ClusterImage,
-    /// What the data dirs say about the previous run.
+    /// The previous run, as the data dirs have recorded it.
     pub last_run: LastRun,
     pub proposals: mpsc::UnboundedReceiver<IsrProposal>,
     pub following: mpsc::UnboundedReceiver<FollowChange>,

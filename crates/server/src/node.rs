@@ -25,7 +25,7 @@ const BROKER_RESTART_MAX: Duration = Duration::from_secs(10);
 /// Time between two attempts to start such a broker.
 const BROKER_RESTART_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a node runs, and on what.
+/// The roles of a node, and the environment in which it runs.
 pub struct NodeSetup {
     pub env: Env,
     pub controller: Option<ControllerSetup>,

@@ -1,4 +1,4 @@
-//! What a node reports about its TLS: its certificates, its last reload, and the certificates of others.
+//! A node's report on its TLS: its certificates, its last reload, and the certificates of others.
 
 use serde::{Deserialize, Serialize};
 

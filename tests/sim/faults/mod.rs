@@ -64,7 +64,7 @@ pub enum Kind {
     Absent,
     /// Bits flip in the log of one broker. All brokers die, that one last, and it is back first.
     BitRot,
-    /// As `BitRot`, but whole segments are corrupt.
+    /// Corrupts whole segments, and is otherwise the same as `BitRot`.
     CorruptSegments,
     /// All brokers die. The last one loses the files of its partitions, and is back first.
     Emptied,

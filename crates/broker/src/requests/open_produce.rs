@@ -20,7 +20,7 @@ pub struct OpenProduceRequest<Context> {
     /// The time at which the request gets a response in any case. Records that are not acknowledged by then have an
     /// unknown outcome.
     pub deadline: Instant,
-    /// What the protocol needs to encode the response.
+    /// The context that the protocol needs to encode the response.
     pub context: Context,
 }
 
@@ -39,7 +39,8 @@ pub struct CompletedProduceRequest<Context> {
 /// To add a request:
 /// 1. Take a [`next_token`](Self::next_token). Tokens grow, so their order is that of the requests.
 /// 2. Call [`RecordRequests::produce`](crate::RecordRequests::produce) with that token and
-/// [`responses`](Self::answers). 3. [`add`](Self::add) the request. Its response may have arrived already.
+///    [`responses`](Self::responses).
+/// 3. [`add`](Self::add) the request. Its response may have arrived already.
 ///
 /// Whenever [`wait_for_response`](Self::wait_for_response) returns, one more request gets a response. A protocol can
 /// then send the responses in either order:

@@ -69,7 +69,7 @@ struct RequestedTopic {
     partitions: Vec<(i32, PartitionOutcome)>,
 }
 
-/// What is kept of a request until it gets a response.
+/// The state that is kept for a request until it gets a response.
 struct PendingRequest {
     call: Call,
     acks: Acks,

@@ -115,7 +115,8 @@ pub(super) fn register_broker(image: &ClusterImage, registration: &Registration)
                 let served_epoch = if is_gone { BrokerEpoch::NONE } else { state.served_epoch };
                 condition.lost = Some(LostStorage { served_epoch, found_in: state.broker_epoch });
             }
-            // That report is from the run before. The new process reports corrupt data again before it is unfenced.
+            // The stored report is from the previous run. The new process reports corrupt data again before it is
+            // unfenced.
             condition.availability = Availability::Online;
         });
         Some(if kept { CopyChanges::NONE } else { CopyChanges::lost(broker) })

@@ -32,7 +32,7 @@ pub(super) struct KeptLog {
     was_moved: bool,
 }
 
-/// What the leader of a partition has said about its in-sync replicas.
+/// A leader's report on the in-sync replicas of its partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderConfirmation {
     pub leader_epoch: LeaderEpoch,

@@ -12,7 +12,7 @@ use crate::metrics::ReplicaMetrics;
 use crate::partitions::Partitions;
 use crate::throttles::Throttles;
 
-/// What the sessions of a leader use.
+/// The dependencies of a leader's replication sessions.
 pub(crate) struct LeaderContext {
     pub partitions: Arc<Partitions>,
     pub throttles: Arc<Throttles>,
@@ -22,7 +22,7 @@ pub(crate) struct LeaderContext {
     pub stopping: CancellationToken,
 }
 
-/// What the fetchers of a follower use: its partitions, other brokers and the controllers.
+/// The dependencies of a follower's fetchers: its partitions, other brokers and the controllers.
 pub struct FollowerContext {
     pub partitions: Arc<Partitions>,
     pub peers: Peers,

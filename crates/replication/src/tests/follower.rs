@@ -1,4 +1,4 @@
-//! What a follower fetches, and what it does with responses. Broker 2 follows broker 1 in leader epoch 5.
+//! Tests what a follower fetches, and how it handles responses. Broker 2 follows broker 1 in leader epoch 5.
 
 use highwater_record::EpochHistory;
 use highwater_types::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset};

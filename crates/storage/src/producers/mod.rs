@@ -62,7 +62,7 @@ struct ProducerState {
     coordinator_epoch: i32,
     /// The timestamp of its last batch or marker.
     last_timestamp: TimestampMs,
-    /// Its last batches in the current epoch, the oldest first.
+    /// The producer's last batches in the current epoch, the oldest first.
     batches: VecDeque<StoredBatch>,
     /// The first offset of its open transaction.
     transaction_start: Option<Offset>,
