@@ -24,7 +24,7 @@ use super::caller::caller_of;
 use super::metadata::topic_info;
 use super::reassignment_wire;
 
-/// The Admin service. The [module](self) describes it.
+/// The Admin service. The module describes it.
 #[derive(Clone)]
 pub struct AdminService {
     pub(super) requests: Arc<AdminRequests>,

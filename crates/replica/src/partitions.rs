@@ -64,7 +64,7 @@ const PARTITIONS_PER_TURN: usize = 32;
 
 type PartitionMap = BTreeMap<TopicPartition, Arc<Partition>>;
 
-/// All partitions of this broker. See the [module](self).
+/// All partitions of this broker. See the module.
 pub struct Partitions {
     context: Arc<PartitionContext>,
     dirs: Vec<DirWithFlusher>,

@@ -35,12 +35,12 @@ pub fn broker(id: u32) -> BrokerId {
     BrokerId::new(id)
 }
 
-/// Waits for `what`. Fails the test after [`DEADLINE`].
+/// Waits for `what`. Fails the test after `DEADLINE`.
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, what).await.expect("within the deadline")
 }
 
-/// Waits until `condition` holds. Fails the test after [`DEADLINE`].
+/// Waits until `condition` holds. Fails the test after `DEADLINE`.
 pub async fn eventually(mut condition: impl FnMut() -> bool) {
     soon(async {
         while !condition() {

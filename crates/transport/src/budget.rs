@@ -13,7 +13,7 @@ const ORDINARY_BYTES: usize = 1 << 20;
 /// Limits the bytes that requests take in memory. Clones share one budget.
 ///
 /// A request that arrives in pieces takes its share piece by piece ([`grow`](Self::grow)). Beyond their first
-/// [`ORDINARY_BYTES`], all requests that have not fully arrived can take three quarters of the budget at most. So a
+/// `ORDINARY_BYTES`, all requests that have not fully arrived can take three quarters of the budget at most. So a
 /// few large requests that arrive slowly leave room for ordinary ones (T57).
 ///
 /// Example: the budget is 256 MiB, and ten clients each send a request of 60 MiB over slow connections. Together

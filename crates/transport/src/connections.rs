@@ -261,7 +261,7 @@ pub(crate) fn guard_connections(
     })
 }
 
-/// A connection whose peer must begin to send before a timeout. Its [`Watchdog`] can close it later.
+/// A connection whose peer must begin to send before a timeout. Its `Watchdog` can close it later.
 pub struct GuardedIo {
     io: BoxedIo,
     /// The timeout, and the number of bytes that must still arrive. `None` once they have arrived.

@@ -67,7 +67,7 @@ impl Blocks {
 /// Asks the active controller for a block.
 type AllocateBlock = Box<dyn Fn() -> BoxFuture<'static, Result<CommandResponse, RequestError>> + Send + Sync>;
 
-/// The producer ids of this broker. The [module](self) describes it.
+/// The producer ids of this broker. The module describes it.
 pub struct ProducerIds {
     allocate: AllocateBlock,
     blocks: Mutex<Blocks>,

@@ -49,7 +49,7 @@ fn records_in(mut piece: &[u8]) -> u64 {
     records
 }
 
-/// The counters of all topics. See the [module](self).
+/// The counters of all topics. See the module.
 #[derive(Default)]
 pub struct Topics {
     own: Mutex<BTreeMap<TopicId, Arc<TopicCounters>>>,

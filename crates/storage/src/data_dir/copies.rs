@@ -81,7 +81,7 @@ impl DataDir {
         self.disk.rename(&copied, &self.partition_path(partition)).map_err(|error| undecided(self, error))
     }
 
-    /// Removes the files of a partition whose directory was renamed for that (step 6 of the [module](self)).
+    /// Removes the files of a partition whose directory was renamed for that (step 6 of the module).
     pub async fn remove_deleted(&self, partition: TopicPartition) -> Result<(), DataDirError> {
         let deleted = self.marked_path(partition, DELETED_SUFFIX);
         let disk = Arc::clone(&self.disk);
@@ -99,7 +99,7 @@ pub(crate) fn remove_directory(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Finishes the moves of partitions between the data dirs of a broker that a crash has interrupted. The [module](self) has
+/// Finishes the moves of partitions between the data dirs of a broker that a crash has interrupted. The module has
 /// the rules. Call it with all data dirs at the start of the broker, before a log is opened. Blocks.
 pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> Result<(), DataDirError> {
     for index in 0..dirs.len() {
