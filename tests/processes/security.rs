@@ -341,7 +341,8 @@ async fn ask_for_vote(net: &Arc<dyn Net>, port: u16, from: u64, candidate: u64) 
     let vote = serde_json::json!({ "leader_id": { "term": 0, "node_id": candidate }, "committed": false });
     let message =
         serde_json::json!({ "from": from, "to": 1, "cluster": "", "body": { "vote": vote, "last_log_id": null } });
-    let message = RaftMessage { payload: message.to_string().into(), ..RaftMessage::default() };
+    let feature_level = highwater_types::FeatureLevel::SUPPORTED.get();
+    let message = RaftMessage { payload: message.to_string().into(), feature_level };
     let response = RaftClient::new(channel(net, "127.0.0.1", port)).vote(message).await;
     response.map(drop).map_err(|status| error_from_status(&status).error_code())
 }

@@ -88,7 +88,7 @@ async fn one_broker_loses_its_data(scene: &mut Scene, at: &str) {
     let last = found["commands"].as_array().expect("a list").len() - 1;
     follow(at, &found, last);
     until_over(at, "replicas_lost").await;
-    until_found(at, "unclean_election", &["`alone`: acknowledged records may be lost"]).await;
+    until_found(at, "unclean_election", &["`alone`: acknowledged records may be permanently lost"]).await;
     until_healthy(at);
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use highwater_client::{Admin, BrokerId, ErrorCode, MovingPartition, ReplicaMove, TopicPartition};
+use highwater_client::{Admin, BrokerId, ErrorCode, MovingPartition, ReplicaMove, TopicMetadata, TopicPartition};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ use super::begun::BegunMoves;
 use super::copied::CopyMeter;
 use super::removal_plan::{find_drained_broker, replan_removal};
 use super::space::check_space;
-use super::stalls::{StallDetector, explain_stalls, has_obstacle};
+use super::stalls::{StallDetector, explain_stalls};
 use crate::failure::{Failure, Outcome};
 use crate::output::{join_or_dash, print_message};
 
@@ -136,19 +136,17 @@ impl PlanExecutor<'_> {
     }
 
     /// Begins the moves of one plan, a few at a time. Returns once each move has ended, was rejected, or is stalled.
-    async fn execute(&mut self, moves: Vec<ReplicaMove>, bar: &ProgressBar) -> Outcome {
+    async fn execute(&mut self, mut moves: Vec<ReplicaMove>, bar: &ProgressBar) -> Outcome {
+        let topics = self.admin.list_topics().await?;
+        put_leaderless_last(&mut moves, &topics);
         // The progress is shown only at a terminal.
         let mut meter = if bar.is_hidden() { None } else { Some(CopyMeter::start(self.admin, &moves).await) };
         let mut waiting = moves.into_iter();
-        // Moves that can't copy anything do not count, so that they hold up no others.
-        let mut idle = 0;
         while waiting.len() + self.begun.partitions().len() > 0 {
-            let free = (self.at_once + idle).saturating_sub(self.begun.partitions().len());
+            let free = self.at_once.saturating_sub(self.begun.partitions().len());
             self.begin(&waiting.by_ref().take(free).collect::<Vec<_>>()).await?;
             let moving = self.begun.update(self.admin).await?;
             self.give_up_stalled(&moving).await;
-            let begun: BTreeSet<TopicPartition> = self.begun.partitions().collect();
-            idle = moving.iter().filter(|moving| begun.contains(&moving.partition) && has_obstacle(moving)).count();
             let left = waiting.len() + self.begun.partitions().len();
             bar.set_position(bar.length().unwrap_or(0).saturating_sub(left as u64));
             let catching_up: BTreeSet<BrokerId> = moving.iter().flat_map(MovingPartition::catching_up).collect();
@@ -203,6 +201,16 @@ impl PlanExecutor<'_> {
             self.begun.give_up(partition);
         }
     }
+}
+
+/// Reorders `moves` so that partitions without a leader hold up no others: their moves can only time out.
+fn put_leaderless_last(moves: &mut [ReplicaMove], topics: &[TopicMetadata]) {
+    let mut leaderless = BTreeSet::new();
+    for topic in topics {
+        let offline = topic.partitions.iter().filter(|partition| partition.leader.is_none());
+        leaderless.extend(offline.map(|partition| TopicPartition::new(topic.id, partition.id)));
+    }
+    moves.sort_by_key(|planned| leaderless.contains(&planned.partition));
 }
 
 /// Returns a progress bar, which is shown only on a terminal.

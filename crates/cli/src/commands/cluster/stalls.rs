@@ -54,11 +54,6 @@ impl StallCause {
     }
 }
 
-/// Returns whether the move can't end until a broker returns.
-pub fn has_obstacle(moving: &MovingPartition) -> bool {
-    matches!(StallCause::of(moving), StallCause::NoLeader | StallCause::Blocked)
-}
-
 /// A move as it was last seen. The timeouts start again if either field changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct MoveState {
