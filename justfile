@@ -57,11 +57,10 @@ test *arguments:
 cargo-test:
     cargo test --workspace
 
-# Simulate every seed that has ever failed, and four new ones; shares its build with the tests
+# Simulate four new seeds; shares its build with the tests
 [group("debug build")]
 simulation:
     cargo test --workspace --locked --test simulation --no-run
-    "{{ target }}/debug/highwater-sim" --regressions tests/sim/seeds.txt
     "{{ target }}/debug/highwater-sim" --seeds 4 --seed {{ first_seed }}
 
 # Build the production binary
@@ -153,9 +152,10 @@ deliberate-bugs: release
       exit 1
     fi
 
-# Simulate random seeds
+# Simulate every seed that has ever failed, and then random ones
 [group("before a release")]
 simulation-long time="30m":
+    cargo run --locked --profile sim -p highwater-tests --bin highwater-sim -- --regressions tests/sim/seeds.txt
     cargo run --locked --profile sim -p highwater-tests --bin highwater-sim -- --for {{ time }}
 
 # Run a cluster of real processes under load and faults

@@ -15,8 +15,8 @@ from confluent_kafka.admin import AclOperation, NewTopic, ResourceType
 from cluster import SOON_S, until
 from test_security import Secured
 
-# The controller stores its address, so it is the same for every release.
-PORT = 23092
+# The controller stores its address, so it is the same for every release. It lies below the ports of all other tests.
+PORT = 21092
 DIRECTORIES = ["controller", "broker"]
 CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
 

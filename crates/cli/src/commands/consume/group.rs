@@ -13,8 +13,8 @@ use super::Consume;
 use crate::failure::{Failure, Outcome};
 use crate::output::print_message;
 
-/// Time without a record after which the buffered output is written.
-const FLUSH_AFTER: Duration = Duration::from_millis(20);
+/// The longest wait of one poll. The next poll follows at once.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Follows a rejection. The broker names only the first permission that is missing, and a member needs several.
 const PERMISSIONS_OF_MEMBERS: &str = "all that a member of a group needs: highwater acl create --allow User:NAME \
@@ -84,21 +84,25 @@ pub async fn consume(args: &Consume, client: &Client, group: &str) -> Outcome {
     let mut out = std::io::BufWriter::with_capacity(256 << 10, std::io::stdout());
     let mut left = args.max.unwrap_or(u64::MAX);
     while left > 0 {
-        let next = tokio::select! {
+        // A poll may return more records than `--max` allows, and they would all be committed.
+        let next = async {
+            match args.max {
+                Some(_) => consumer.next().await.map(|record| vec![record]),
+                None => consumer.poll(POLL_TIMEOUT).await,
+            }
+        };
+        let records = tokio::select! {
             biased;
             () = end.wait() => break,
-            next = tokio::time::timeout(FLUSH_AFTER, consumer.next()) => next,
+            records = next => records?,
         };
-        match next {
-            Ok(record) => {
-                left -= 1;
-                args.format.write(&mut out, &record?)?;
-            }
-            // There is no record at the moment. The reader of the output gets those that are buffered.
-            Err(_) => out.flush()?,
+        for record in &records {
+            left -= 1;
+            args.format.write(&mut out, record)?;
         }
+        // The next poll may commit these records. If they were still in the buffer then, `kill -9` would lose them.
+        out.flush()?;
     }
-    out.flush()?;
     // All records up to the consumer's position were printed, so they can be committed.
     consumer.commit().await?;
     Ok(consumer.close().await?)

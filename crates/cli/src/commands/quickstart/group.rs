@@ -167,7 +167,7 @@ async fn count_consumed(
             continue;
         }
         if offset != 0 && !of_partition.contains(&(offset - 1)) {
-            return Err(Failure::verification(format!("the group passed over records before {partition}@{offset}")));
+            return Err(Failure::verification(format!("the group skipped records before {partition}@{offset}")));
         }
         records += 1;
         owner.insert(partition, member);
