@@ -76,6 +76,8 @@ class Image(Case):
     def test_both_ways_to_build_the_image_run_as_nobody(self):
         text = (ROOT / "deploy/Dockerfile").read_text()
         stages = [stage for stage in re.split(r"^FROM ", text, flags=re.M)[1:] if stage.startswith("scratch")]
+        # That stage only exports a file.
+        stages = [stage for stage in stages if not stage.startswith("scratch AS symbols")]
         self.assertEqual(len(stages), 2)
         for stage in stages:
             self.assertIn(f"USER {NOBODY}:{NOBODY}\n", stage)
