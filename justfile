@@ -129,7 +129,9 @@ upgrade commit="": release
     set -euo pipefail
     commit="{{ commit }}"
     # The first row of the table of releases is the newest.
-    [ -n "$commit" ] || commit=$(grep -m 1 -oE '`[0-9a-f]{40}`' docs/internals/releasing.md | tr -d '`')
+    [ -n "$commit" ] || commit=$(grep -m 1 -oE '`[0-9a-f]{40}`' docs/internals/releasing.md | tr -d '`' || true)
+    # Before the first release, a build is upgraded to itself.
+    commit=${commit:-HEAD}
     previous=$(realpath -m "{{ target }}/previous/$(git rev-parse "$commit")")
     if [ ! -x "$previous/target/release/highwater" ]; then
       mkdir -p "$previous"
