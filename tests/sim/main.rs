@@ -4,7 +4,7 @@
 //! The oracle checks the guarantees of `docs/concepts/guarantees.md` at the end of each run. The same seed always gives the
 //! same history, so a failure can be repeated.
 
-// Without this flag turmoil can't seed tokio's scheduler, and a seed would no longer determine its history.
+// turmoil needs this flag to seed tokio's scheduler. Otherwise a seed would not determine its history.
 // rustdoc does not get the flag, and does not need it.
 #[cfg(not(any(tokio_unstable, doc)))]
 compile_error!(

@@ -3,7 +3,7 @@
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch};
 use serde::{Deserialize, Serialize};
 
-/// Whether a broker can serve its log of a partition.
+/// The availability of a broker's log of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Availability {
@@ -103,7 +103,7 @@ pub struct ReplicaReport {
     pub doubtful: bool,
 }
 
-/// Whether a starting broker has found the log that the controllers expect.
+/// The result of a starting broker's search for a log that the controllers expect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogPresence {

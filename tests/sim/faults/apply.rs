@@ -349,7 +349,7 @@ fn first_segments(disk: &SimDisk, of: SegmentsToCorrupt) -> Vec<PathBuf> {
     first.collect()
 }
 
-/// Whether this is the directory of a partition. Its name is the topic's id, a dash, and the partition's number.
+/// Returns whether this is a partition's directory. Its name is the topic's id, a dash, and the partition's number.
 fn is_partition(directory: &Path) -> bool {
     directory.file_name().is_some_and(|name| name.to_string_lossy().contains('-'))
 }

@@ -197,7 +197,7 @@ impl Coordinators {
             };
             let mut responses = client.fetch(stream::iter([request])).await.ok()?.into_inner();
             let found = responses.message().await.ok()??.partitions.pop();
-            // Without a response for the partition, there is nothing more to read.
+            // The response lacks the partition, so there is nothing more to read.
             let Some(found) = found else { break };
             if found.error.is_some() {
                 return None;

@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(ask_until_response(&[wait, moved, broken, Ok(())]).await, (4, Ok(())));
         let fenced = Err(ErrorCode::InvalidProducerEpoch);
         assert_eq!(ask_until_response(&[wait, fenced, Ok(())]).await, (2, fenced));
-        // Without a response nothing is appended, so the outcome is not unknown.
+        // The leader appends nothing until the coordinator responds, so the outcome is known.
         assert_eq!(ask_until_response(&[broken]).await.1, Err(ErrorCode::CoordinatorNotAvailable));
         assert_eq!(ask_until_response(&[wait]).await.1, wait);
     }

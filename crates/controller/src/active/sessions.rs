@@ -20,7 +20,7 @@ pub(crate) struct ConnectionId(pub u64);
 pub(crate) struct LivenessTracker {
     timeout: Duration,
     grace: Duration,
-    /// Until this time a closed stream is not a sign that its broker has died. This controller was paused, so live
+    /// A stream that closes before this time does not show that its broker died. This controller was paused, so live
     /// brokers have closed their streams too.
     reconnecting_until: Instant,
     brokers: BTreeMap<BrokerId, BrokerLiveness>,

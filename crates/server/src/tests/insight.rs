@@ -69,7 +69,7 @@ async fn a_report_is_rebuilt_once_something_has_happened() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
     let insight = Arc::clone(&node.handle.api().insight);
-    // Without events, the same report would do forever.
+    // The cached report never expires here, so only an event can replace it.
     let newest = || async { insight.report_not_older_than(Duration::MAX).await.unwrap() };
     soon(newest()).await;
     let tp = fake.create_topic("orders", &[1], &[]);

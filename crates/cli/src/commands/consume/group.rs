@@ -41,8 +41,8 @@ fn join_names(partitions: &[(TopicName, PartitionId)]) -> String {
     partitions.iter().map(|(topic, id)| format!("{topic}/{id}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns whether the group has committed an offset in one of the topics. If the broker does not tell, the answer is
-/// no: only a note depends on it.
+/// Returns whether the group has committed an offset in one of the topics. Returns false if the request fails, because
+/// only a note depends on the result.
 async fn has_committed(args: &Consume, client: &Client, group: &str) -> bool {
     let committed = client.admin().group_offsets(group).await.unwrap_or_default();
     committed.iter().any(|offset| args.topics.iter().any(|topic| topic == offset.topic.as_str()))
