@@ -1,7 +1,7 @@
 //! The replicas of one broker on a simulated disk, for the tests of this crate and of those above it. There is no
 //! network: the test hands out metadata images, and plays the followers.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, reason = "only tests call this module")]
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
