@@ -5,6 +5,7 @@
 //! The oracle shares only ids and offsets with the product's code. It reports only what is certainly wrong. If the
 //! outcome of a request is unknown, every possible outcome is allowed.
 
+mod deletions;
 mod facts;
 #[cfg(test)]
 mod history_builder;

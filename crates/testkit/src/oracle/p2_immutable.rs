@@ -8,10 +8,10 @@
 //! record that others have seen.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use highwater_types::Offset;
 
+use super::deletions::{BindingStart, Deletions};
 use super::facts::{Facts, PartitionFacts, SeenRecord, WholeRead};
 use super::{Anomaly, Violation};
 use crate::history::{Event, PartitionName, Removal, Timed};
@@ -34,7 +34,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 #[derive(Default)]
 struct Readers<'a> {
     positions: BTreeMap<(u32, &'a PartitionName), Position>,
-    deleted: BTreeMap<&'a PartitionName, Offset>,
+    deletions: Deletions,
 }
 
 struct Position {
@@ -47,15 +47,12 @@ struct Position {
 
 impl<'a> Readers<'a> {
     fn on_event(&mut self, facts: &Facts<'_>, timed: &'a Timed, violations: &mut Vec<Violation>) {
+        self.deletions.on_event(timed);
         match &timed.event {
             Event::Sought { reader, partition, to } => {
-                let deleted = self.deleted.get(partition).copied().unwrap_or(Offset::ZERO);
+                let deleted = self.deletions.binding(partition).map_or(Offset::ZERO, |binding| binding.start);
                 let position = Position { last: None, sought: Some((to.unwrap_or(Offset::ZERO), deleted)) };
                 self.positions.insert((*reader, partition), position);
-            }
-            Event::Deleted { partition, start } => {
-                let deleted = self.deleted.entry(partition).or_insert(*start);
-                *deleted = (*deleted).max(*start);
             }
             Event::Read { reader, partition, offset, id, checksum, .. } => {
                 let reader = *reader;
@@ -246,31 +243,24 @@ fn check_gaps(
 /// Checks that deleted records stay deleted. Only a finished delete-records promises that. A log start offset that a
 /// leader reports promises nothing: a replica that has not deleted the records yet may lead next.
 fn check_log_starts(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
-    let mut deleted: BTreeMap<&PartitionName, (Offset, Duration)> = BTreeMap::new();
+    let mut deletions = Deletions::default();
     for timed in facts.events {
-        match &timed.event {
-            Event::Starts { partition, offset: at, asked } => {
-                if let Some((was, reported)) =
-                    deleted.get(partition).filter(|(was, reported)| was > at && reported < asked)
-                {
-                    let what =
-                        format!("{partition} began at {was} for good, as was told at {reported:?}, and at {at} later");
-                    violations.push(Violation::new(Anomaly::StartWentBack, timed.at, what));
-                }
-            }
-            Event::Deleted { partition, start } => {
-                let known = deleted.entry(partition).or_insert((*start, timed.at));
-                if *start > known.0 {
-                    *known = (*start, timed.at);
-                }
-            }
-            _ => {}
+        deletions.on_event(timed);
+        if let Event::Starts { partition, offset, asked } = &timed.event
+            && let Some(BindingStart { start, since }) = deletions.binding(partition)
+            && start > *offset
+            && since < *asked
+        {
+            let what = format!("{partition} began at {start} for good from {since:?} on, and at {offset} later");
+            violations.push(Violation::new(Anomaly::StartWentBack, timed.at, what));
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
 
