@@ -90,18 +90,20 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "metadata",
             "coordination",
             "env",
+            "kafka-client",
             "transport",
             "replica",
             "broker",
         ],
     ),
+    ("kafka-client", &["types", "security", "env"]),
     ("client", &["types", "security", "record", "protocol", "env"]),
     ("gateway", &["types", "security", "settings", "protocol", "env", "client"]),
     ("browse", &["types", "client"]),
     ("load", &["client"]),
     ("console", &["types", "security", "settings", "metadata", "findings", "env", "broker", "client", "browse"]),
     ("local-cluster", &["types", "protocol", "env"]),
-    ("testkit", &["types", "record", "storage", "protocol", "env", "client", "local-cluster"]),
+    ("testkit", &["types", "record", "storage", "protocol", "env", "client", "kafka-client", "local-cluster"]),
     ("chaos", &["env", "testkit"]),
     (
         "server",
@@ -229,9 +231,19 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
 
 #[test]
 fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
-    for krate in
-        ["transport", "controller", "replica", "broker", "grpc", "client", "browse", "console", "gateway", "kafka"]
-    {
+    for krate in [
+        "transport",
+        "controller",
+        "replica",
+        "broker",
+        "grpc",
+        "client",
+        "browse",
+        "console",
+        "gateway",
+        "kafka",
+        "kafka-client",
+    ] {
         let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
         for_each_source(&src, &mut |path, text| {
             let code = without_test_items(text);

@@ -4,7 +4,7 @@
 //! responses. It decides nothing about partitions, groups or transactions.
 //!
 //! - `apis` has one file for each API or group of APIs, and one table of the versions that are served.
-//! - `layout` checks the lengths in a request before the request is decoded.
+//! - `layout`, of the crate `kafka-client`, checks the lengths in a request before the request is decoded.
 //! - `connection` keeps the requests and responses of one connection in order.
 //! - `error` maps the broker's error codes to those of the protocol. `known_errors` then replaces the errors that the
 //!   clients of an API can't handle.
@@ -15,14 +15,14 @@ mod connection;
 mod error;
 mod frame;
 mod known_errors;
-#[allow(missing_docs, dead_code, reason = "it has a constructor for each type of field, used or not")]
-mod layout;
 mod listener;
 mod login;
 mod metrics;
 mod reply;
 mod request_gate;
 mod response_writer;
+
+use highwater_kafka_client::layout;
 
 pub use apis::{SUPPORTED, Supported, can_be_read};
 pub use frame::read_frames;

@@ -3,6 +3,7 @@
 
 pub mod chaos;
 pub mod history;
+pub mod kafka;
 pub mod oracle;
 pub mod shrink;
 #[cfg(feature = "simulation")]

@@ -1,12 +1,12 @@
-//! Checks the lengths and counts in a request before the request is decoded.
+//! Checks the lengths and counts in a request or a response before the message is decoded.
 //!
-//! The decoder of the `kafka-protocol` crate allocates memory for as many array elements as a request states, before it
+//! The decoder of the `kafka-protocol` crate allocates memory for as many array elements as a message states, before it
 //! reads the first one. A Metadata request with the four bytes `7f ff ff ff` as its number of topics would allocate 154
-//! GB (T47). So each API describes the fields of its request in a [`Layout`]. A request is only decoded if its bytes
-//! match.
+//! GB (T47). So the broker describes the fields of each request in a [`Layout`], and the client those of each response.
+//! A message is only decoded if its bytes match.
 //!
-//! **Invariant**: a request that passed the check has all array elements and tagged fields that it states, and at most
-//! [`ELEMENTS_MAX`] of them.
+//! **Invariant**: a message that passed the check has all array elements and tagged fields that it states. A request has
+//! at most [`ELEMENTS_MAX`] of them.
 
 /// The largest number of array elements and tagged fields in one request. A decoded element takes far more memory than
 /// its bytes in the request.
@@ -25,19 +25,20 @@ pub enum FieldType {
     List(&'static FieldType),
     /// An array of structures, nullable or not.
     Array(&'static [Field]),
+    /// A structure.
     Struct(&'static [Field]),
     /// A structure that can be null. A byte in front of it says whether it is there.
     Optional(&'static [Field]),
 }
 
-/// A field of a request, and the versions of the API that have it.
+/// A field of a message, and the versions of the API that have it.
 #[derive(Debug, Clone, Copy)]
 pub struct Field {
-    field_type: FieldType,
+    pub(crate) field_type: FieldType,
     first_version: i16,
     last_version: i16,
     /// `Some` for a tagged field.
-    tag: Option<u32>,
+    pub(crate) tag: Option<u32>,
 }
 
 impl Field {
@@ -56,7 +57,7 @@ impl Field {
     pub const fn tagged(self, tag: u32) -> Self {
         Self { tag: Some(tag), ..self }
     }
-    const fn is_in(&self, version: i16) -> bool {
+    pub(crate) const fn is_in(&self, version: i16) -> bool {
         self.first_version <= version && version <= self.last_version
     }
 }
@@ -122,23 +123,29 @@ pub const fn optional(fields: &'static [Field]) -> Field {
     Field::new(FieldType::Optional(fields))
 }
 
-/// The fields of a request, in their order on the wire.
+/// The fields of a message, in their order on the wire.
 #[derive(Debug, Clone, Copy)]
 pub struct Layout {
     /// The first flexible version: one with compact lengths and tagged fields (KIP-482), in the header and in the body.
     pub flexible: i16,
+    /// The fields of the body.
     pub fields: &'static [Field],
 }
 
-/// Why a request is not decoded. The messages follow after the name of the API.
+/// Why a message is not decoded. The texts follow after the name of the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    #[error("the request ends within a field")]
+    /// The message has fewer bytes than its fields need.
+    #[error("the message ends within a field")]
     Truncated,
+    /// A length is negative, and does not mean null.
     #[error("a field states the length {0}")]
     Length(i64),
-    #[error("the request has more than {ELEMENTS_MAX} array elements")]
-    TooManyElements,
+    /// The message has more array elements and tagged fields than this limit.
+    #[error("the message has more than {0} array elements")]
+    TooManyElements(usize),
+    /// The type of a tagged field and its stated length disagree.
+    #[allow(missing_docs, reason = "the text explains the fields")]
     #[error("tagged field {tag} has {found} bytes, but states a length of {stated}")]
     Tagged { tag: u32, stated: usize, found: usize },
 }
@@ -155,16 +162,22 @@ impl Layout {
     /// Checks the body of a request. Returns the number of bytes that its fields take. Bytes behind them are ignored,
     /// as the decoder does.
     pub fn check(&self, version: i16, body: &[u8]) -> Result<usize, LayoutError> {
+        self.check_with_limit(version, body, ELEMENTS_MAX)
+    }
+
+    /// Like [`Self::check`], for a message that may have `elements_max` array elements and tagged fields.
+    pub fn check_with_limit(&self, version: i16, body: &[u8], elements_max: usize) -> Result<usize, LayoutError> {
         let is_flexible = self.is_flexible(version);
-        let mut checker = LayoutChecker { bytes: body, position: 0, version, is_flexible, elements: 0 };
+        let mut checker = LayoutChecker { bytes: body, position: 0, version, is_flexible, elements: 0, elements_max };
         checker.check_fields(self.fields)?;
         Ok(checker.position)
     }
 }
 
 /// Returns the number of bytes that the tagged fields at the beginning of `bytes` take.
-pub(crate) fn tagged_fields_len(bytes: &[u8]) -> Result<usize, LayoutError> {
-    let mut checker = LayoutChecker { bytes, position: 0, version: 0, is_flexible: true, elements: 0 };
+pub fn tagged_fields_len(bytes: &[u8]) -> Result<usize, LayoutError> {
+    let mut checker =
+        LayoutChecker { bytes, position: 0, version: 0, is_flexible: true, elements: 0, elements_max: ELEMENTS_MAX };
     checker.check_tagged_fields(&[])?;
     Ok(checker.position)
 }
@@ -177,6 +190,7 @@ struct LayoutChecker<'a> {
     is_flexible: bool,
     /// Number of array elements and tagged fields so far.
     elements: usize,
+    elements_max: usize,
 }
 
 impl LayoutChecker<'_> {
@@ -229,7 +243,7 @@ impl LayoutChecker<'_> {
             return Err(LayoutError::Truncated);
         }
         self.elements += count;
-        if self.elements > ELEMENTS_MAX { Err(LayoutError::TooManyElements) } else { Ok(()) }
+        if self.elements > self.elements_max { Err(LayoutError::TooManyElements(self.elements_max)) } else { Ok(()) }
     }
 
     fn check_fields(&mut self, fields: &[Field]) -> Result<(), LayoutError> {
@@ -306,7 +320,7 @@ mod tests {
         assert_eq!(LAYOUT.check(2, &[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f]), Err(LayoutError::Truncated));
         let mut many = vec![0, 1, 0, 0];
         many.resize(4 + (1 << 16) * 6, 0);
-        assert_eq!(LAYOUT.check(0, &many), Err(LayoutError::TooManyElements));
+        assert_eq!(LAYOUT.check(0, &many), Err(LayoutError::TooManyElements(ELEMENTS_MAX)));
     }
 
     #[test]
