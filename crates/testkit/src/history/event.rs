@@ -185,6 +185,14 @@ pub enum Event {
     },
     /// The producer reported that the record is written, on as many replicas as the writer's `acks` ask for.
     Acknowledged { id: RecordId, partition: PartitionName, offset: Offset },
+    /// Like [`Self::Acknowledged`], but the producer does not know the offset. A stock client reports that after
+    /// DUPLICATE_SEQUENCE_NUMBER, and librdkafka also when a later batch is acknowledged.
+    AcknowledgedWithoutOffset { id: RecordId, partition: PartitionName },
+    /// A stock client gave up another record, and therefore sent this one with a second sequence number. No broker can
+    /// recognize such a duplicate.
+    Renumbered { id: RecordId },
+    /// A stock client that writes to `topic` has ended with an error that its application did not cause.
+    Fatal { client: String, topic: Arc<str>, transactional: bool, why: String },
     /// The producer reported a failure, and that nothing was written.
     Rejected { id: RecordId, why: String },
     /// The producer reported a failure, and does not know whether the record was written.

@@ -4,6 +4,8 @@
 //! response as those clients do with their default settings, and record what the application would have seen. They
 //! assume nothing of the broker but Kafka's protocol. docs/internals/stock-clients.md lists their rules.
 
+pub mod producer;
+
 use highwater_env::{Entropy, Env};
 use highwater_kafka_client::{Cluster, Config, Sasl};
 use highwater_types::HostPort;

@@ -18,6 +18,10 @@ pub struct RecordOutcome<'a> {
     pub tombstone: bool,
     pub transaction: Option<TransactionId>,
     pub acknowledged: Option<Ack<'a>>,
+    /// The partition and the time of an acknowledgement that had no offset.
+    pub acknowledged_without_offset: Option<(&'a PartitionName, Duration)>,
+    /// See [`Event::Renumbered`].
+    pub is_renumbered: bool,
     pub rejected: Option<&'a str>,
     pub unknown: Option<&'a str>,
 }
@@ -192,6 +196,8 @@ impl<'a> Facts<'a> {
                         tombstone: *tombstone,
                         transaction: *transaction,
                         acknowledged: None,
+                        acknowledged_without_offset: None,
+                        is_renumbered: false,
                         rejected: None,
                         unknown: None,
                     },
@@ -202,6 +208,10 @@ impl<'a> Facts<'a> {
                     outcome.acknowledged = Some(Ack { partition, offset: *offset, at });
                 }
             }
+            Event::AcknowledgedWithoutOffset { id, partition } => {
+                self.outcomes.entry(*id).and_modify(|sent| sent.acknowledged_without_offset = Some((partition, at)));
+            }
+            Event::Renumbered { id } => _ = self.outcomes.entry(*id).and_modify(|sent| sent.is_renumbered = true),
             Event::Rejected { id, why } => {
                 if let Some(outcome) = self.outcomes.get_mut(id) {
                     outcome.rejected = Some(why);

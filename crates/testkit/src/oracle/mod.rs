@@ -20,6 +20,7 @@ mod p5_one_owner;
 mod p6_honest;
 mod p7_authorized;
 mod report;
+mod stock_producers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,6 +97,7 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
         p5_one_owner::check,
         p6_honest::check,
         p7_authorized::check,
+        stock_producers::check,
         liveness::check,
         metadata::check,
     ] {

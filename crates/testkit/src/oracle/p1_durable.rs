@@ -91,7 +91,9 @@ fn check_compacted(
                 let entry = newest.entry(key).or_insert((ack.offset, *id));
                 *entry = (*entry).max((ack.offset, *id));
             }
-            None if outcome.unknown.is_some() => unknown.entry(key).or_default().push(outcome),
+            None if outcome.unknown.is_some() || outcome.acknowledged_without_offset.is_some() => {
+                unknown.entry(key).or_default().push(outcome);
+            }
             _ => {}
         }
     }

@@ -60,7 +60,7 @@ fn seen_at(facts: &Facts<'_>, partitions: &[(&PartitionName, Offset)]) -> Durati
 /// Returns whether the settings of the record's writer allow a duplicate of it.
 fn is_duplicate_allowed(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) -> bool {
     if facts.is_idempotent(id.writer) || facts.acks(id.writer) == AckedBy::Nobody {
-        return false;
+        return outcome.is_renumbered;
     }
     let after_fault = |at: Duration| {
         let last = facts.faults.iter().rev().find(|fault| **fault <= at);

@@ -47,7 +47,8 @@ fn check_responded(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>,
     // The response to a transaction's end also stands for the records of the transaction.
     let by_its_end =
         outcome.transaction.and_then(|id| facts.transactions.get(&id)).is_some_and(|it| it.ended.is_some());
-    if outcome.acknowledged.is_none() && outcome.rejected.is_none() && outcome.unknown.is_none() && !by_its_end {
+    let is_acknowledged = outcome.acknowledged.is_some() || outcome.acknowledged_without_offset.is_some();
+    if !is_acknowledged && outcome.rejected.is_none() && outcome.unknown.is_none() && !by_its_end {
         let what =
             format!("{id}, sent to {} at {:?}, was neither acknowledged nor failed", outcome.topic, outcome.sent_at);
         violations.push(Violation::new(Anomaly::AwaitingResponse, outcome.sent_at, what));

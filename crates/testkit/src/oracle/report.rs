@@ -116,6 +116,8 @@ pub enum Anomaly {
     AcknowledgedElsewhere,
     /// A reader was told that an offset is out of range, and it is not.
     FalselyOutOfRange,
+    /// A stock producer has ended with a fatal error that its application did not cause.
+    FatalError,
     /// A lookup by time did not return the first record from that time on.
     WrongByTime,
 
@@ -178,6 +180,7 @@ impl Anomaly {
             | Self::ErrorWithoutText
             | Self::AcknowledgedElsewhere
             | Self::FalselyOutOfRange
+            | Self::FatalError
             | Self::WrongByTime => Promise::P6Honest,
             Self::GrantedWithoutPermission | Self::DeniedDespitePermission => Promise::P7Authorized,
             Self::NotRecovered | Self::RecoveredLate => Promise::Liveness,

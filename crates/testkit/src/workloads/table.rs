@@ -39,7 +39,7 @@ pub fn topic_event(name: &str) -> Event {
 }
 
 /// The key of the writer's `number`-th write, and whether the write is a tombstone.
-fn key_of_write(number: u64) -> (String, bool) {
+pub(crate) fn key_of_write(number: u64) -> (String, bool) {
     let once = |number| format!("once-{number}");
     match number.checked_sub(DELETED_AFTER).filter(|before| before % ROUND == ONCE[0]) {
         Some(before) => (once(before), true),
