@@ -42,7 +42,9 @@ pub struct Args {
     pub faults: FaultsArg,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,
     /// none, or a list of transactions, zombies, pipeline, table, trims, lives, growth, thin, seeks, acks, retention,
-    /// subscribers, permissions. These run only when they are named: held, keyed, hasty, leavers.
+    /// subscribers, permissions, and in Kafka's protocol kafka-appends, kafka-transactions, kafka-trims,
+    /// kafka-retention, kafka-table, kafka-lives, kafka-classic-group, kafka-consumer-group, kafka-classic-pipeline,
+    /// kafka-consumer-pipeline, kafka-offsets. These run only when they are named: held, keyed, hasty, leavers.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
     /// Injects only these faults of the seed, by the numbers that its story gives them.

@@ -132,7 +132,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         // Shorter than the longest fault, so that other members take over the partitions of a dead one.
         group_session_timeout_ms: 3_000,
         compaction_interval_ms: 1_000,
-        retention_interval_ms: if mix.contains(&Workload::Retention) {
+        retention_interval_ms: if mix.contains(&Workload::Retention) || mix.contains(&Workload::KafkaRetention) {
             RETENTION_INTERVAL_MS
         } else {
             plain.settings.retention_interval_ms

@@ -34,6 +34,18 @@ pub enum Workload {
     Subscribers,
     /// A user whose permission to write changes, on brokers with access control; and a program that speaks for nodes.
     Permissions,
+    // The workloads of stock clients, which `highwater_testkit::kafka::suite::Workload` describes.
+    KafkaAppends,
+    KafkaTransactions,
+    KafkaTrims,
+    KafkaRetention,
+    KafkaTable,
+    KafkaLives,
+    KafkaClassicGroup,
+    KafkaConsumerGroup,
+    KafkaClassicPipeline,
+    KafkaConsumerPipeline,
+    KafkaOffsets,
     /// Producers whose transactions stay open for a while with their records in the log. Runs only when it is named.
     Held,
     /// Transactions on a compacted topic, where compaction removes only aborted records and markers. Runs only when
@@ -48,12 +60,10 @@ pub enum Workload {
 /// The workloads that run.
 pub type Mix = BTreeSet<Workload>;
 
-/// Draws the workloads from the seed. One seed in five has all of them. In the others, each runs with a probability
-/// of two fifths.
+/// Draws the workloads from the seed. Each of Kafka's protocol runs with a probability of a third, and each other one
+/// with a fifth. With the clients that always run, about half of all clients then speak each protocol.
 pub fn draw(seed: u64) -> Mix {
     let random = SeededEntropy::new(seed.rotate_left(29) ^ 0x6d69_7865);
-    let all = random.below(5) == 0;
-    let drawn = |_: &Workload| random.below(5) < 2;
     let mix = Workload::value_variants().iter().copied().take_while(|work| *work < Workload::Held);
-    mix.filter(|work| drawn(work) || all).collect()
+    mix.filter(|work| random.below(if work.of_suite().is_some() { 3 } else { 5 }) == 0).collect()
 }

@@ -1,6 +1,7 @@
 //! The clients of a simulated cluster. They run the testkit's workloads on simulated hosts. The seed decides which
 //! ones run, and with which settings.
 
+mod kafka;
 mod load;
 pub mod members;
 pub mod mix;
@@ -193,7 +194,16 @@ impl Workloads {
     async fn run(self) -> Fallible<()> {
         let client = connect(&self.world, CLIENT, PATIENCE).await?;
         self.create_topics(&client).await?;
+        let suite = self.kafka_suite();
+        suite.create().await?;
         self.is_ready.set(true);
+        tokio::try_join!(self.run_over_grpc(client.clone()), suite.run(self.stop.subscribe()))?;
+        self.signals.borrow_mut().extend(suite.signals());
+        self.operator.wait_until_done(PATIENCE).await?;
+        operator::wait_until_whole(&client, PATIENCE).await
+    }
+
+    async fn run_over_grpc(&self, client: Client) -> Fallible<()> {
         let load = self.load(&client);
         // This can't fail, because `self` has the sender.
         let _ = self.stop.subscribe().wait_for(|stop| *stop).await;
@@ -227,8 +237,7 @@ impl Workloads {
         for follower in followers {
             follower.stop().await?;
         }
-        self.operator.wait_until_done(PATIENCE).await?;
-        operator::wait_until_whole(&client, PATIENCE).await
+        Ok(())
     }
 
     async fn create_topics(&self, client: &Client) -> Fallible<()> {

@@ -57,6 +57,34 @@ impl std::fmt::Display for TransactionId {
     }
 }
 
+/// Identifies a commit of offsets within a history: commit `number` of the member or producer `client`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CommitId {
+    pub client: u32,
+    pub number: u64,
+}
+
+/// Why a stock consumer has moved its position by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ResetCause {
+    OutOfRange,
+    UnknownEpoch,
+    Truncation,
+    EpochOfDeletedTopic,
+}
+
+impl std::fmt::Display for ResetCause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::OutOfRange => "Fetch failed with OFFSET_OUT_OF_RANGE",
+            Self::UnknownEpoch => "OffsetForLeaderEpoch did not know the position's epoch",
+            Self::Truncation => "OffsetForLeaderEpoch said that the position's epoch ends earlier",
+            Self::EpochOfDeletedTopic => "OffsetForLeaderEpoch confirmed a position in a deleted topic of that name",
+        })
+    }
+}
+
 /// The end of a transaction, as far as its producer was told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -101,6 +129,8 @@ pub enum ProgressSignal {
     Transacted { topic: Arc<str> },
     /// The group has committed offsets past records that were written after the last fault.
     Consumed { group: Arc<str> },
+    /// A reader that ran during the faults has reached the end of every partition of this topic.
+    CaughtUp { reader: u32, topic: Arc<str> },
 }
 
 impl std::fmt::Display for ProgressSignal {
@@ -110,6 +140,7 @@ impl std::fmt::Display for ProgressSignal {
             Self::InSync { partition } => write!(f, "all replicas of {partition} in sync"),
             Self::Transacted { topic } => write!(f, "a committed transaction over {topic}"),
             Self::Consumed { group } => write!(f, "progress of group {group}"),
+            Self::CaughtUp { reader, topic } => write!(f, "reader {reader} at the end of {topic}"),
         }
     }
 }
@@ -246,6 +277,18 @@ pub enum Event {
     Committed { group: Arc<str>, member: u32, partition: PartitionName, offset: Offset, began: Duration },
     /// The group's committed offset, as its coordinator reported it while no transaction could change it.
     GroupIsAt { group: Arc<str>, partition: PartitionName, offset: Offset },
+    /// A stock consumer has moved its position by itself. `to_latest`: it has `auto.offset.reset=latest`.
+    Reset { reader: u32, partition: PartitionName, from: Offset, to: Offset, to_latest: bool, cause: ResetCause },
+    /// A stock member was assigned the partition in this generation, or in this member epoch (KIP-848).
+    AssignedIn { group: Arc<str>, member: u32, partition: PartitionName, generation: i32 },
+    /// A stock client begins to commit offsets, directly or in a transaction. `as_member`: it is a member of the group.
+    /// Without a [`Self::CommitEnded`] the outcome is unknown.
+    CommitSent { commit: CommitId, group: Arc<str>, as_member: bool, offsets: Vec<(PartitionName, Offset)> },
+    /// The client has learned the outcome of its commit. `written`: when the coordinator had accepted the offsets;
+    /// `None` if an earlier attempt may still arrive.
+    CommitEnded { commit: CommitId, result: ReportedResult, written: Option<Duration> },
+    /// OffsetFetch returned this committed offset, while no transaction could change it. `asked`: when it was sent.
+    OffsetFetched { group: Arc<str>, partition: PartitionName, offset: Option<Offset>, asked: Duration },
     /// ACLs forbade this record: its user had no permission to write to the topic when it was sent, and all unfenced
     /// brokers knew that.
     Forbidden { id: RecordId },

@@ -4,7 +4,10 @@
 //! response as those clients do with their default settings, and record what the application would have seen. They
 //! assume nothing of the broker but Kafka's protocol. docs/internals/stock-clients.md lists their rules.
 
+pub mod consumer;
+pub mod group;
 pub mod producer;
+pub mod suite;
 
 use highwater_env::{Entropy, Env};
 use highwater_kafka_client::{Cluster, Config, Sasl};

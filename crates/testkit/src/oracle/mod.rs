@@ -13,9 +13,11 @@ mod liveness;
 mod metadata;
 mod p1_durable;
 mod p2_immutable;
+mod p2_resets;
 mod p2_retention;
 mod p3_ordered_once;
 mod p4_atomic;
+mod p5_generations;
 mod p5_one_owner;
 mod p6_honest;
 mod p7_authorized;
@@ -91,9 +93,11 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
     for checker in [
         p1_durable::check,
         p2_immutable::check,
+        p2_resets::check,
         p2_retention::check,
         p3_ordered_once::check,
         p4_atomic::check,
+        p5_generations::check,
         p5_one_owner::check,
         p6_honest::check,
         p7_authorized::check,

@@ -66,6 +66,10 @@ pub enum Anomaly {
     NeverSent,
     /// A reader was given a record that was sent to another topic.
     Foreign,
+    /// A stock consumer has reset its position, and so skips or repeats records that are in the log.
+    NeedlessReset,
+    /// A topic that is only compacted has deleted records on request.
+    CompactedRecordsDeleted,
 
     /// A record is stored more than once.
     Duplicated,
@@ -105,6 +109,10 @@ pub enum Anomaly {
     CommitWentBack,
     /// A new owner of a partition started before the offset that the last owner had committed.
     CommitForgotten,
+    /// A group has a committed offset that nobody committed, or whose commit was rejected or aborted.
+    OffsetNeverCommitted,
+    /// A committed offset has changed although nobody committed one.
+    OffsetChangedByItself,
 
     /// A record is stored although its producer was told that it is not.
     RejectedButStored,
@@ -157,6 +165,8 @@ impl Anomaly {
             | Self::StartWentBack
             | Self::DeletedButServed
             | Self::NeverSent
+            | Self::NeedlessReset
+            | Self::CompactedRecordsDeleted
             | Self::Foreign => Promise::P2Immutable,
             Self::Duplicated | Self::Reordered => Promise::P3OrderedOnce,
             Self::Torn
@@ -174,6 +184,8 @@ impl Anomaly {
             | Self::CommitByNonOwner
             | Self::PositionSkipped
             | Self::CommitWentBack
+            | Self::OffsetNeverCommitted
+            | Self::OffsetChangedByItself
             | Self::CommitForgotten => Promise::P5OneOwner,
             Self::RejectedButStored
             | Self::AwaitingResponse

@@ -79,13 +79,19 @@ impl Load {
     }
 
     /// A record whose value has `bytes` bytes and carries `id`.
-    fn record(&self, id: RecordId, partition: u32, bytes: usize) -> Record {
+    pub(in crate::kafka) fn record(&self, id: RecordId, partition: u32, bytes: usize) -> Record {
         let key = self.has_keys.then(|| Bytes::from(id.to_string()));
         Record { key, ..Record::new(PartitionName::new(&self.topic, partition), payload(id, bytes)) }
     }
 
     /// Sends a record, and records that and its outcome. The outcome of a transaction stands for those of its records.
-    fn send(&self, producer: &Producer, id: RecordId, mut record: Record, transaction: Option<TransactionId>) {
+    pub(in crate::kafka) fn send(
+        &self,
+        producer: &Producer,
+        id: RecordId,
+        mut record: Record,
+        transaction: Option<TransactionId>,
+    ) {
         let history = self.context.history.clone();
         let key = record.key.as_deref().filter(|_| transaction.is_none());
         history.record(Event::Sent {

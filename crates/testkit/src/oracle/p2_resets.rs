@@ -1,0 +1,118 @@
+//! P2 for stock consumers, which move their position by themselves when a broker says that it is not valid. Their
+//! applications are not told, so a needless reset skips or repeats records silently.
+//!
+//! Example: a consumer has read up to offset 20, and a new leader claims not to know the epoch of that position. With
+//! `auto.offset.reset=latest` the consumer continues at offset 70. It skips 50 records that are in the log.
+//!
+//! This checker also finds a delete-records that a compacted topic has carried out.
+
+use std::collections::BTreeMap;
+
+use highwater_types::Offset;
+
+use super::facts::Facts;
+use super::{Anomaly, Violation};
+use crate::history::{Event, PartitionName, Removal, ResetCause};
+
+pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
+    // The offsets before which clients have asked to delete records so far.
+    let mut deletable: BTreeMap<&PartitionName, Offset> = BTreeMap::new();
+    for timed in facts.events {
+        match &timed.event {
+            Event::DeleteRecords { partition, before } => {
+                let known = deletable.entry(partition).or_insert(*before);
+                *known = (*known).max(*before);
+            }
+            Event::Deleted { partition, start }
+                if facts.removal(&partition.topic) == Removal::Compaction && !deletable.contains_key(partition) =>
+            {
+                let what = format!("{partition} is only compacted, and deleted its records before {start} on request");
+                violations.push(Violation::new(Anomaly::CompactedRecordsDeleted, timed.at, what));
+            }
+            Event::Reset { reader, partition, from, to, to_latest, cause } => {
+                let moves_to_start = !to_latest && to > from && *cause != ResetCause::EpochOfDeletedTopic;
+                let may_be_deleted = match facts.removal(&partition.topic) {
+                    Removal::Retention if *cause == ResetCause::OutOfRange => true,
+                    Removal::Retention | Removal::Compaction if moves_to_start => true,
+                    Removal::Retention | Removal::Compaction | Removal::OnRequest => {
+                        let is_deletable = |before: &Offset| from < before && (*to_latest || to <= before);
+                        deletable.get(partition).is_some_and(is_deletable)
+                    }
+                };
+                if from != to && !may_be_deleted && !may_be_lost(facts, partition, *from) {
+                    let harm = if to > from { "skips" } else { "repeats" };
+                    let what = format!(
+                        "reader {reader} moved from {partition}@{from} to {to} because {cause}; it {harm} records that \
+                         are in the log"
+                    );
+                    violations.push(Violation::new(Anomaly::NeedlessReset, timed.at, what));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns whether the topic's settings allow that the last record that was read before `position` is lost.
+fn may_be_lost(facts: &Facts<'_>, partition: &PartitionName, position: Offset) -> bool {
+    let last = facts.partitions.get(partition).and_then(|known| known.seen.range(..position).next_back());
+    !facts.is_safe_from_power_loss(&partition.topic, last.map(|(_, seen)| seen.at).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::history_builder::{HistoryBuilder, id, partition};
+    use super::*;
+
+    fn reset(from: i64, to: i64, to_latest: bool, cause: ResetCause) -> Event {
+        Event::Reset {
+            reader: 0,
+            partition: partition(),
+            from: Offset::new(from),
+            to: Offset::new(to),
+            to_latest,
+            cause,
+        }
+    }
+
+    fn after_delete_records(before: i64) -> HistoryBuilder {
+        HistoryBuilder::default().event(Event::DeleteRecords { partition: partition(), before: Offset::new(before) })
+    }
+
+    #[test]
+    fn a_reset_is_needless_unless_the_position_was_deleted() {
+        let anomalies = |reset| after_delete_records(20).event(reset).anomalies();
+        assert_eq!(anomalies(reset(19, 70, true, ResetCause::OutOfRange)), []);
+        assert_eq!(anomalies(reset(19, 20, false, ResetCause::OutOfRange)), []);
+        assert_eq!(anomalies(reset(20, 20, true, ResetCause::UnknownEpoch)), [], "nothing is skipped");
+        assert_eq!(anomalies(reset(20, 70, true, ResetCause::UnknownEpoch)), [Anomaly::NeedlessReset]);
+        assert_eq!(anomalies(reset(19, 21, false, ResetCause::OutOfRange)), [Anomaly::NeedlessReset]);
+        assert_eq!(anomalies(reset(30, 25, false, ResetCause::Truncation)), [Anomaly::NeedlessReset]);
+    }
+
+    #[test]
+    fn retention_excuses_only_resets_that_it_can_cause() {
+        let anomalies = |reset| HistoryBuilder::default().topic(true, Removal::Retention).event(reset).anomalies();
+        assert_eq!(anomalies(reset(5, 70, true, ResetCause::OutOfRange)), []);
+        assert_eq!(anomalies(reset(5, 20, false, ResetCause::UnknownEpoch)), []);
+        assert_eq!(anomalies(reset(5, 70, true, ResetCause::UnknownEpoch)), [Anomaly::NeedlessReset]);
+    }
+
+    #[test]
+    fn a_power_loss_excuses_a_truncation_only_without_fsync() {
+        let anomalies = |synced| {
+            let history = HistoryBuilder::default().topic(synced, Removal::OnRequest).stored(id(1, 1), 0).power_loss();
+            history.event(reset(1, 0, false, ResetCause::Truncation)).anomalies()
+        };
+        assert_eq!(anomalies(false), []);
+        assert_eq!(anomalies(true), [Anomaly::NeedlessReset]);
+    }
+
+    #[test]
+    fn a_compacted_topic_must_reject_delete_records() {
+        let deleted = || Event::Deleted { partition: partition(), start: Offset::new(5) };
+        let compacted = HistoryBuilder::default().topic(true, Removal::Compaction);
+        assert_eq!(compacted.event(deleted()).anomalies(), [Anomaly::CompactedRecordsDeleted]);
+        assert_eq!(after_delete_records(5).event(deleted()).anomalies(), []);
+    }
+}

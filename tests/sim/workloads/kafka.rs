@@ -1,0 +1,41 @@
+//! The clients that speak Kafka's protocol: the testkit's suite of stock clients, on the host of the other clients.
+
+use clap::ValueEnum as _;
+use highwater_testkit::kafka::Context;
+use highwater_testkit::kafka::suite::{self, Suite, SuiteConfig};
+use highwater_types::HostPort;
+
+use super::mix::Workload;
+use super::{CLIENT, PATIENCE, REPLICAS, Workloads};
+use crate::cluster::{PORT, brokers};
+
+/// Above the numbers of all other writers, readers and members.
+const FIRST_NUMBER: u32 = 1_000_000_000;
+
+impl Workload {
+    /// The suite's workload of the same name; `None` for a workload that uses gRPC.
+    pub fn of_suite(self) -> Option<suite::Workload> {
+        self.to_possible_value()?.get_name().parse().ok()
+    }
+}
+
+impl Workloads {
+    /// Prepares the workloads of the mix that speak Kafka's protocol.
+    pub(super) fn kafka_suite(&self) -> Suite {
+        let context = Context {
+            env: self.world.env(CLIENT),
+            bootstrap: brokers().into_iter().map(|host| HostPort::new(host, PORT)).collect(),
+            sasl: None,
+            history: self.history.clone(),
+        };
+        let config = SuiteConfig {
+            workloads: self.mix.iter().filter_map(|workload| workload.of_suite()).collect(),
+            replicas: REPLICAS,
+            topic_configs: vec![("segment.bytes".to_owned(), "4096".to_owned())],
+            patience: PATIENCE,
+            first_number: FIRST_NUMBER,
+            ..SuiteConfig::new("kafka-", self.world.seed())
+        };
+        Suite::new(context, config)
+    }
+}
