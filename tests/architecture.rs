@@ -340,9 +340,9 @@ fn only_the_client_and_its_dependencies_can_be_published() {
     assert_eq!(public, needed);
 }
 
-/// No program has deliberate bugs, except for one of the tests, and that only with a feature that must be asked for.
+/// A program has deliberate bugs only with a feature of its own package, which must be asked for.
 #[test]
-fn only_a_feature_of_the_tests_package_turns_the_deliberate_bugs_on() {
+fn only_an_explicit_feature_turns_the_deliberate_bugs_on() {
     for package in packages() {
         let name = package["name"].as_str().expect("name");
         let features = package["features"].as_object().expect("features");
@@ -351,11 +351,9 @@ fn only_a_feature_of_the_tests_package_turns_the_deliberate_bugs_on() {
             .filter(|(_, on)| on.to_string().contains("mutations"))
             .map(|(feature, _)| feature)
             .collect();
-        assert!(turns_on.is_empty() || (name, turns_on.as_slice()) == ("highwater-tests", &[&"mutations".to_owned()]));
-        assert!(
-            !features.contains_key("mutations") || ["highwater-types", "highwater-tests"].contains(&name),
-            "{name}"
-        );
+        let is_program = ["highwater-tests", "highwater-cli"].contains(&name);
+        assert!(turns_on.is_empty() || is_program && turns_on == ["mutations"], "{name}");
+        assert!(!features.contains_key("mutations") || is_program || name == "highwater-types", "{name}");
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             assert!(!dependency["features"].to_string().contains("mutations"), "{name}: {dependency}");
         }

@@ -18,6 +18,7 @@ mod isr;
 mod kafka;
 mod kafka_admin;
 mod kafka_both_protocols;
+mod kafka_client;
 mod kafka_quotas;
 mod kafka_versions;
 mod local_cluster;

@@ -23,6 +23,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     completion::respond_to_shell(commands::Cli::command);
     let cli = commands::Cli::parse();
+    #[cfg(feature = "mutations")]
+    if let Ok(name) = std::env::var("HIGHWATER_MUTATION") {
+        use highwater_types::mutation::{Mutation, turn_on};
+        let Some(mutation) = Mutation::ALL.iter().find(|mutation| mutation.name() == name) else {
+            eprintln!("error: HIGHWATER_MUTATION: there is no bug {name:?}; `highwater-sim --mutations` lists them");
+            return ExitCode::from(2);
+        };
+        eprintln!("warning: this process has the deliberate bug {name}: {}", mutation.what());
+        turn_on(*mutation);
+    }
     match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
