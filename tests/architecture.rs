@@ -104,7 +104,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("console", &["types", "security", "settings", "metadata", "findings", "env", "broker", "client", "browse"]),
     ("local-cluster", &["types", "protocol", "env"]),
     ("testkit", &["types", "record", "storage", "protocol", "env", "client", "kafka-client", "local-cluster"]),
-    ("chaos", &["env", "testkit"]),
+    ("chaos", &["types", "env", "tls", "kafka-client", "testkit"]),
     (
         "server",
         &[

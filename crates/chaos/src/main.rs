@@ -1,5 +1,7 @@
 //! `highwater-chaos`: breaks a cluster under load, and reports what its clients noticed.
 
+mod bootstrap;
+
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -14,6 +16,9 @@ use highwater_testkit::chaos::{
 use highwater_testkit::{ClusterError, Directory, LocalCluster, LocalClusterConfig};
 use tokio::sync::watch;
 
+/// A round that would be shorter is left out.
+const ROUND_MIN: Duration = Duration::from_secs(5);
+
 /// Break a local cluster under load: kill, hang and restart its nodes, cut them off from each other, fill their disks,
 /// move replicas, drain and remove brokers; then hold what clients did and saw against the guarantees, and show how
 /// long they had to wait.
@@ -22,6 +27,8 @@ use tokio::sync::watch;
 /// network and of disks are for such a cluster only. It runs in rounds, each with a seed of its own: a round that fails
 /// can be played again by itself. Ctrl-C ends the faults, waits for the cluster to heal, and reports what there is so
 /// far.
+///
+/// With --bootstrap, it checks any Kafka-compatible cluster instead, and injects faults by your shell commands.
 #[derive(Debug, Parser)]
 #[command(
     name = "highwater-chaos",
@@ -32,8 +39,11 @@ Examples:
   highwater-chaos --seed 7 --minutes 1 --faults kill,hang,flap
   highwater-chaos --faults=-disk-full,-kill-all --output json
   highwater-chaos --running ./data            # a cluster of `highwater cluster up --data-dir ./data`
+  highwater-chaos --bootstrap kafka-1:9092 --nodes kafka-1,kafka-2,kafka-3 \\
+      --kill 'docker kill {node}' --start 'docker start {node}'
 
-Exit codes: 0 no anomaly; 1 anomalies, or it could not be finished; 2 wrong arguments; 3 no cluster."
+Exit codes: 0 no anomaly; 1 anomalies, or it could not be finished; 2 wrong arguments; 3 no cluster.
+With --bootstrap, 1 always means anomalies, and 4 that it could not be finished."
 )]
 struct Chaos {
     /// Time for which faults are injected, in minutes.
@@ -56,7 +66,7 @@ struct Chaos {
         value_name = "LIST"
     )]
     faults: FaultKinds,
-    /// Partitions of each of the two topics that are written to.
+    /// Partitions of each topic that is written to.
     #[arg(long, short = 'p', default_value = "6", value_parser = clap::value_parser!(u32).range(1..=1000))]
     partitions: u32,
     /// The longest time that the cluster may take to be whole again after the last fault of a round, in seconds.
@@ -84,6 +94,8 @@ struct Chaos {
     /// The format of the report: text for people, or JSON for scripts.
     #[arg(long, short = 'o', value_enum, default_value_t)]
     output: Output,
+    #[command(flatten)]
+    any_cluster: bootstrap::BootstrapArgs,
 }
 
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
@@ -91,6 +103,16 @@ enum Output {
     #[default]
     Text,
     Json,
+}
+
+impl Output {
+    fn print(self, report: &(impl Display + serde::Serialize)) -> Outcome {
+        match self {
+            Self::Text => println!("{report}"),
+            Self::Json => println!("{}", serde_json::to_string_pretty(report).map_err(failed)?),
+        }
+        Ok(())
+    }
 }
 
 /// The exit code of the program, and a message.
@@ -145,13 +167,16 @@ struct FaultKinds(BTreeSet<FaultKind>);
 fn parse_minutes(text: &str) -> Result<Duration, String> {
     let minutes = text.parse::<f64>().ok().and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
     minutes
-        .filter(|duration| *duration >= Duration::from_secs(5))
+        .filter(|duration| *duration >= ROUND_MIN)
         .ok_or_else(|| "must be a number of minutes, 0.1 at least".to_owned())
 }
 
 impl Chaos {
     async fn run(mut self) -> Outcome {
         let seed = self.seed.unwrap_or_else(|| Env::real().entropy.next_u64() >> 40);
+        if !self.any_cluster.bootstrap.is_empty() {
+            return bootstrap::run(&self, seed).await;
+        }
         let (mut subject, left_out) = tokio::select! {
             biased;
             () = wait_for_interrupt() => return Ok(()),
@@ -177,10 +202,7 @@ impl Chaos {
             eprintln!("the nodes' files and logs are left in {}", cluster.dir().display());
         }
         subject.end().await?;
-        match self.output {
-            Output::Text => println!("{report}"),
-            Output::Json => println!("{}", serde_json::to_string_pretty(&report).map_err(failed)?),
-        }
+        self.output.print(&report)?;
         outcome?;
         match report.rounds.iter().find(|round| !round.findings.is_empty()) {
             None => Ok(()),
@@ -243,7 +265,7 @@ impl Chaos {
         let mut rounds = Vec::new();
         let mut broken = Duration::ZERO;
         // The last round is shorter if the time is up before its end. It is left out if it would last less than 5 s.
-        while !*stopping.borrow() && broken + Duration::from_secs(5) <= self.minutes {
+        while !*stopping.borrow() && broken + ROUND_MIN <= self.minutes {
             let length = Duration::from_secs(self.round).min(self.minutes - broken);
             let config = RoundConfig {
                 seed: seed + rounds.len() as u64,

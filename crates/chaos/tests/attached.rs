@@ -1,7 +1,7 @@
 //! Tests `highwater-chaos` on a cluster that `highwater cluster up` runs, and its messages.
 
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -23,16 +23,18 @@ impl Drop for Runner {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let data = dir.path().join("data");
-    let up = ["cluster", "up", "--controllers", "1", "--brokers", "2", "--port", "23092", "--data-dir"];
-    let mut runner = Runner(
-        // `cargo test --workspace` has built this program.
-        Command::new(Path::new(BINARY).with_file_name("highwater"))
+/// `cargo test --workspace` has built this program.
+fn highwater() -> PathBuf {
+    Path::new(BINARY).with_file_name("highwater")
+}
+
+/// Starts a controller and two brokers in the directory `data`.
+async fn start_cluster(data: &Path, port: &str) -> Runner {
+    let up = ["cluster", "up", "--controllers", "1", "--brokers", "2", "--port", port, "--data-dir"];
+    let runner = Runner(
+        Command::new(highwater())
             .args(up)
-            .arg(&data)
+            .arg(data)
             .args(["--set", "broker.internal_topics_replication_factor=2"])
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -40,10 +42,58 @@ async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
             .expect("the binary starts"),
     );
     let deadline = Instant::now() + SOON;
-    while ClusterUnderTest::in_directory(&data).await.is_err() {
+    while ClusterUnderTest::in_directory(data).await.is_err() {
         assert!(Instant::now() < deadline, "no cluster came up in {}", data.display());
         sleep(Duration::from_millis(50)).await;
     }
+    runner
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bootstrap_checks_a_cluster_under_the_given_faults_and_leaves_nothing_behind() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let _runner = start_cluster(&data, "23492").await;
+    let bootstrap = ClusterUnderTest::in_directory(&data).await.expect("the cluster is up").bootstrap();
+    let [kill, start] = ["kill", "start"].map(|verb| format!("{:?} cluster {verb} {{node}} -d {data:?}", highwater()));
+    let chaos = Command::new(BINARY)
+        .args(["--bootstrap", &bootstrap, "--minutes", "0.15", "--seed", "3", "--partitions", "2", "--output", "json"])
+        .args(["--workloads", "kafka-appends,kafka-transactions"])
+        .args(["--nodes", "broker-2", "--kill", &kill, "--start", &start])
+        .output()
+        .expect("the binary starts");
+    let said = String::from_utf8_lossy(&chaos.stderr);
+    assert!(chaos.status.success(), "{}\n{said}", String::from_utf8_lossy(&chaos.stdout));
+    let report: serde_json::Value = serde_json::from_slice(&chaos.stdout).expect("JSON");
+    let round = &report["rounds"][0];
+    assert_eq!(round["faults"][0][1], "kill broker-2", "{report:#}");
+    assert!(round["acknowledged"].as_u64() > Some(0) && round["read"].as_u64() > Some(0), "{report:#}");
+    let list =
+        Command::new(highwater()).args(["topic", "list", "--bootstrap", &bootstrap]).output().expect("it starts");
+    assert!(list.status.success() && !String::from_utf8_lossy(&list.stdout).contains("highwater-chaos-"), "{list:?}");
+}
+
+#[test]
+fn bootstrap_says_what_is_wrong_with_its_arguments_or_the_connection() {
+    for (args, code, text) in [
+        ("--bootstrap 127.0.0.1:1", 3, "127.0.0.1:1: can't connect"),
+        ("--bootstrap 127.0.0.1:1 --nodes a --kill {node}", 2, "--start"),
+        ("--bootstrap 127.0.0.1:1 --nodes a --kill true --start true", 2, "must have {node}"),
+        ("--bootstrap 127.0.0.1:1 --nodes a", 2, "--nodes needs --kill"),
+        ("--bootstrap 127.0.0.1:1 --faults kill", 2, "cannot be used with"),
+        ("--tls", 2, "--bootstrap"),
+    ] {
+        let chaos = Command::new(BINARY).args(args.split(' ')).output().expect("the binary starts");
+        let said = String::from_utf8_lossy(&chaos.stderr);
+        assert!(chaos.status.code() == Some(code) && said.contains(text), "{args}: {}: {said}", chaos.status);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_cluster_does_not_take_the_faults_of_chaos_for_failures() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let mut runner = start_cluster(&data, "23092").await;
     let run = ["--minutes", "0.15", "--seed", "3", "--faults=all", "--partitions", "2", "--output", "json"];
     let chaos = Command::new(BINARY).args(run).arg("--running").arg(&data).output().expect("the binary starts");
     let said = String::from_utf8_lossy(&chaos.stderr);

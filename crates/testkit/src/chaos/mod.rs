@@ -179,7 +179,7 @@ pub async fn round(
 }
 
 /// Writes the history of a round with findings to a file, and returns its path.
-fn write_history(history: &History, seed: u64) -> Option<PathBuf> {
+pub fn write_history(history: &History, seed: u64) -> Option<PathBuf> {
     let path = std::env::temp_dir().join(format!("highwater-chaos-{seed}-{}.jsonl", std::process::id()));
     match std::fs::write(&path, history.to_json_lines()) {
         Ok(()) => Some(path),
