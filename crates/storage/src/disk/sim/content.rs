@@ -4,7 +4,7 @@ use std::io;
 
 use highwater_types::TimestampMs;
 
-use super::SimRandom;
+use super::{SimRandom, View};
 
 /// A change that is not on the device yet.
 #[derive(Clone)]
@@ -60,6 +60,20 @@ impl FileContent {
         let start = (offset as usize).min(self.current.len());
         let end = start.saturating_add(len).min(self.current.len());
         self.current[start..end].to_vec()
+    }
+
+    pub(super) fn bytes(&self, view: View) -> &[u8] {
+        match view {
+            View::Cached => &self.current,
+            View::Durable => &self.durable,
+        }
+    }
+
+    /// Writes every change to the device, also those that a sync has failed to write.
+    pub(super) fn persist_all(&mut self) {
+        if !std::mem::take(&mut self.unsynced).is_empty() {
+            self.durable.clone_from(&self.current);
+        }
     }
 
     fn change(&mut self, kind: ChangeKind) {

@@ -6,10 +6,12 @@
 //! sees it. A crash makes that unusable, so that the old process can't write to the files of the new one.
 
 mod content;
+mod inspect;
 mod mount;
 mod tree;
 
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use std::time::Duration;
 use highwater_types::TimestampMs;
 use tokio::sync::watch;
 
+pub use self::inspect::{Discard, DiscardFilter, Files, View};
 use self::tree::{FileTree, NodeId};
 use super::Disk;
 
@@ -106,6 +109,9 @@ struct SimState {
     /// The number of files that the current run has open, and the limit.
     open_files: usize,
     open_files_max: usize,
+    /// See [`SimDisk::watch_discards`].
+    discard_filter: Option<DiscardFilter>,
+    discarded: BTreeMap<PathBuf, Files>,
 }
 
 /// The simulated hardware. A clone is another handle to the same disk.
@@ -133,6 +139,8 @@ impl SimDisk {
             evictions: 0,
             open_files: 0,
             open_files_max: usize::MAX,
+            discard_filter: None,
+            discarded: BTreeMap::new(),
         };
         Self { state: Arc::new(Mutex::new(state)), stalled: Arc::new(watch::Sender::new(false)) }
     }

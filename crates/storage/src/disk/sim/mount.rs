@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use highwater_types::TimestampMs;
 
 use super::tree::NodeId;
-use super::{Faults, SimDisk, SimState};
+use super::{Discard, Faults, SimDisk, SimState};
 use crate::disk::{DirEntry, Disk, DiskFile, DiskJob, DiskLock, DiskSpace, FileId, OpenMode};
 
 pub(super) struct Mount {
@@ -47,15 +47,25 @@ impl Disk for Mount {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.with_state(|state| state.tree.file_at(path).and_then(|_| state.tree.remove(path)))
+        self.with_state(|state| {
+            state.tree.file_at(path)?;
+            state.note_discard(Discard::File(path), path.parent());
+            state.tree.remove(path)
+        })
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.with_state(|state| state.tree.remove(path))
+        self.with_state(|state| {
+            state.note_discard(Discard::Directory(path), Some(path));
+            state.tree.remove(path)
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.with_state(|state| state.tree.rename(from, to))
+        self.with_state(|state| {
+            state.note_discard(Discard::RenamedTo(to), Some(from));
+            state.tree.rename(from, to)
+        })
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
@@ -229,6 +239,9 @@ impl DiskFile for SimFile {
         self.check_writable()?;
         self.with_state(|state| {
             state.tree.content(self.node).modified = state.time;
+            if len < state.tree.content(self.node).len() {
+                state.note_discard(Discard::File(&self.path), self.path.parent());
+            }
             state.tree.content(self.node).set_len(len);
             Ok(())
         })

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use super::SimRandom;
 use super::content::FileContent;
+use super::{Files, SimRandom, View};
 use crate::disk::{DirEntry, FileId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +39,11 @@ impl TreeDirectory {
     fn change(&mut self, change: NameChange) {
         apply(&mut self.current, &change);
         self.unsynced.push(change);
+    }
+
+    fn sync(&mut self) {
+        self.durable = self.current.clone();
+        self.unsynced.clear();
     }
 }
 
@@ -183,9 +188,7 @@ impl FileTree {
     }
 
     pub(super) fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
-        let directory = self.directory_at(path)?;
-        directory.durable = directory.current.clone();
-        directory.unsynced.clear();
+        self.directory_at(path)?.sync();
         Ok(())
     }
 
@@ -203,6 +206,44 @@ impl FileTree {
                 }
             }
         }
+    }
+
+    /// Returns the names in the directory at `path`; `None` if there is no such directory.
+    fn entries(&self, path: &Path, view: View) -> Option<&Names> {
+        let entries_of = |id: &NodeId| match (self.nodes.get(id)?, view) {
+            (TreeNode::Directory(directory), View::Cached) => Some(&directory.current),
+            (TreeNode::Directory(directory), View::Durable) => Some(&directory.durable),
+            (TreeNode::File(_), _) => None,
+        };
+        names(path).iter().try_fold(entries_of(&ROOT)?, |entries, name| entries_of(entries.get(name)?))
+    }
+
+    pub(super) fn names_in(&self, path: &Path, view: View) -> Vec<String> {
+        self.entries(path, view).into_iter().flat_map(Names::keys).cloned().collect()
+    }
+
+    pub(super) fn files_in(&self, path: &Path, view: View) -> Files {
+        let file = |(name, id): (&String, &NodeId)| match self.nodes.get(id)? {
+            TreeNode::File(content) => Some((name.clone(), content.bytes(view).to_vec())),
+            TreeNode::Directory(_) => None,
+        };
+        self.entries(path, view).into_iter().flatten().filter_map(file).collect()
+    }
+
+    pub(super) fn sync_all(&mut self) {
+        for node in self.nodes.values_mut() {
+            match node {
+                TreeNode::File(content) => content.persist_all(),
+                TreeNode::Directory(directory) => directory.sync(),
+            }
+        }
+    }
+
+    pub(super) fn exchange_in_root(&mut self, one: &str, other: &str) {
+        let root = self.directory(ROOT).expect("the root is a directory");
+        let node_of = |name: &str| root.current.get(name).copied();
+        root.change(vec![(one.to_owned(), node_of(other)), (other.to_owned(), node_of(one))]);
+        root.sync();
     }
 
     fn visit(&self, id: NodeId, path: &Path, files: &mut Vec<(PathBuf, u64)>) {
