@@ -54,7 +54,8 @@ impl Cluster {
     pub async fn connection(&self, address: &HostPort) -> Result<Connection, Error> {
         let slot = Arc::clone(self.0.connections.lock().entry(address.clone()).or_default());
         let mut slot = slot.lock().await;
-        match slot.as_ref().filter(|connection| connection.is_usable()) {
+        slot.take_if(|connection| !connection.is_usable());
+        match &*slot {
             Some(connection) => Ok(connection.clone()),
             None => Ok(slot.insert(self.open(address).await?).clone()),
         }
@@ -78,6 +79,7 @@ impl Cluster {
 
     /// Returns a shared connection to any broker: a random idle one, or else the first that can be had. It tries the
     /// known brokers and the bootstrap addresses once each, from a random one on, and returns the last error.
+    /// Addresses to which a connection is being opened, or could not be opened, come last.
     pub async fn any(&self) -> Result<Connection, Error> {
         let slots: Vec<Slot> = self.0.connections.lock().values().cloned().collect();
         let open = slots.iter().filter_map(|slot| slot.try_lock().ok()?.clone());
@@ -88,13 +90,20 @@ impl Cluster {
         let addresses: BTreeSet<HostPort> = self.0.brokers.lock().values().chain(&self.0.bootstrap).cloned().collect();
         let kind = ErrorKind::Connect("there is no bootstrap address".to_owned());
         let mut last = Error { kind, address: None, may_have_been_sent: false };
-        for address in self.rotated(addresses.into_iter().collect()) {
+        let mut addresses = self.rotated(addresses.into_iter().collect());
+        addresses.sort_by_key(|address| self.is_in_doubt(address));
+        for address in addresses {
             match self.connection(&address).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => last = error,
             }
         }
         Err(last)
+    }
+
+    fn is_in_doubt(&self, address: &HostPort) -> bool {
+        let is_connected = |slot: &Slot| slot.try_lock().is_ok_and(|slot| slot.is_some());
+        self.0.connections.lock().get(address).is_some_and(|slot| !is_connected(slot))
     }
 
     fn rotated<T>(&self, mut items: Vec<T>) -> Vec<T> {

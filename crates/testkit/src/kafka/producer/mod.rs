@@ -250,7 +250,7 @@ impl Producer {
             Some(ProducerError::Fatal(_) | ProducerError::Fenced(_)) if state.transaction.has_expired(&self.shared) => {
                 false
             }
-            Some(ProducerError::Fatal(_)) => true,
+            Some(ProducerError::Fatal(why)) => !(why.starts_with("Abort") && state.transaction.may_be_unknown()),
             Some(ProducerError::Fenced(_)) => !state.transaction.has_unconfirmed_init,
             Some(ProducerError::Abortable(_) | ProducerError::Timeout(_)) | None => false,
         };

@@ -60,6 +60,8 @@ pub struct TransactionState {
     began_at: Option<Duration>,
     /// True if the coordinator may know the open transaction. Otherwise both clients end it without a request.
     pub is_started: bool,
+    /// True if the coordinator has accepted a partition or a group for the open transaction.
+    is_confirmed: bool,
     /// True while AddPartitionsToTxn is in flight or waits for a retry.
     pub is_adding_partitions: bool,
     pub uses_v2: bool,
@@ -70,6 +72,11 @@ pub struct TransactionState {
 impl TransactionState {
     pub fn is_open(&self) -> bool {
         self.began_at.is_some()
+    }
+
+    /// Returns whether the client ends a transaction that the coordinator may not know, which Kafka rejects too.
+    pub(super) fn may_be_unknown(&self) -> bool {
+        self.is_started && !self.is_confirmed && !self.uses_v2
     }
 
     /// Returns whether the coordinator may have aborted the open transaction because of its age.
@@ -218,7 +225,9 @@ impl Shared {
     /// Notes that the coordinator may know the transaction. librdkafka assumes so from the first attempt on, and Java
     /// after a success.
     fn mark_started(&self, has_succeeded: bool) {
-        self.state.lock().transaction.is_started |= has_succeeded || self.config.flavor == Flavor::Librdkafka;
+        let transaction = &mut self.state.lock().transaction;
+        transaction.is_confirmed |= has_succeeded;
+        transaction.is_started |= has_succeeded || self.config.flavor == Flavor::Librdkafka;
     }
 
     pub(super) async fn add_partitions(&self, names: Vec<PartitionName>) {
@@ -309,6 +318,7 @@ impl Shared {
             state.accumulator.end_transaction();
             state.transaction.began_at = None;
             state.transaction.is_started = false;
+            state.transaction.is_confirmed = false;
         });
     }
 }

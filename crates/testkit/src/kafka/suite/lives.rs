@@ -5,8 +5,6 @@
 //! The oracle gets what is promised: no client has a fatal error, no leader confirms a position in the deleted topic
 //! that it can tell from its own, and the readers go on in the new topic.
 
-use std::time::Duration;
-
 use super::readers::{POLL, Reader};
 use super::{App, Workload};
 use crate::history::{Event, History, ProgressSignal, ResetCause};
@@ -15,17 +13,13 @@ use crate::kafka::consumer::OffsetReset;
 use crate::kafka::producer::workloads::{Load, transact, write};
 use crate::workloads::Fallible;
 
-/// Short, because librdkafka may ignore the leaders of the new topic until its records time out.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(8);
-
 impl App {
     pub(super) async fn lives(&self) -> Fallible<()> {
         let clients = Self { context: Context { history: History::new(), ..self.context.clone() }, ..self.clone() };
-        let load = || Load { delivery_timeout: Some(DELIVERY_TIMEOUT), ..clients.load() };
-        let transactions = Load { pause: 2 * self.config().pace, ..load() };
+        let transactions = Load { pause: 2 * self.config().pace, ..clients.load() };
         let (.., shown) = tokio::join!(
             biased;
-            write(load(), self.stopping.clone()),
+            write(clients.load(), self.stopping.clone()),
             transact(transactions, format!("{}-steady", self.name).into(), self.stopping.clone()),
             clients.recreate_under_reader(),
         );

@@ -25,6 +25,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use highwater_env::{Entropy as _, SeededEntropy};
 use highwater_kafka_client::{Cluster, Config, text};
+use highwater_types::HostPort;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -94,6 +95,8 @@ struct Shared {
     context: Context,
     config: SuiteConfig,
     admin: Admin,
+    /// The addresses at which new clients begin. After the load they are those of the current brokers.
+    bootstrap: Mutex<Vec<HostPort>>,
     next_number: AtomicU32,
     signals: Mutex<Vec<ProgressSignal>>,
 }
@@ -103,7 +106,8 @@ impl Suite {
     pub fn new(context: Context, config: SuiteConfig) -> Self {
         let admin = Admin { cluster: connect(&context, &config, Flavor::Java, "admin"), patience: config.patience };
         let next_number = AtomicU32::new(config.first_number);
-        Self(Arc::new(Shared { context, config, admin, next_number, signals: Mutex::default() }))
+        let bootstrap = Mutex::new(context.bootstrap.clone());
+        Self(Arc::new(Shared { context, config, admin, bootstrap, next_number, signals: Mutex::default() }))
     }
 
     /// Creates the topics, describes them in the history, and waits until all partitions have a leader.
@@ -261,8 +265,12 @@ impl App {
         self.shared.next_number.fetch_add(count, Ordering::Relaxed)
     }
 
+    fn context_of_new_client(&self) -> Context {
+        Context { bootstrap: self.shared.bootstrap.lock().clone(), ..self.context.clone() }
+    }
+
     fn connect(&self, flavor: Flavor, number: u32) -> Cluster {
-        connect(&self.shared.context, self.config(), flavor, &format!("{}-{number}", self.name))
+        connect(&self.context_of_new_client(), self.config(), flavor, &format!("{}-{number}", self.name))
     }
 
     fn flavor(&self) -> Flavor {
@@ -296,10 +304,16 @@ impl App {
         sleep_unless_stopped(&mut self.stopping.clone(), time).await
     }
 
-    /// Waits until the load ends.
+    /// Waits until the load ends. New clients then begin at the current brokers, so that the time to recover does not
+    /// include their timeouts at a broker that was removed.
     async fn stopped(&self) {
         // An error means that the sender is gone, which ends the load too.
         let _ = self.stopping.clone().wait_for(|stop| *stop).await;
+        if let Ok(metadata) = self.admin().cluster.metadata(&[""; 0]).await
+            && !metadata.brokers.is_empty()
+        {
+            *self.shared.bootstrap.lock() = metadata.brokers.into_iter().map(|broker| broker.address).collect();
+        }
     }
 
     /// Expects `signal` in the history, and records it if `shown` succeeds within `patience`.

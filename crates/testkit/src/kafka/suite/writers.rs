@@ -39,7 +39,11 @@ impl App {
         let writer = self.number();
         self.history().record(Event::Writer { writer, acks: AckedBy::All, idempotent: true });
         (
-            Producer::start(&self.context, &format!("{}-{writer}", self.name), self.producer_config(self.flavor())),
+            Producer::start(
+                &self.context_of_new_client(),
+                &format!("{}-{writer}", self.name),
+                self.producer_config(self.flavor()),
+            ),
             writer,
         )
     }
@@ -47,7 +51,7 @@ impl App {
     /// Starts a transactional producer, which fences earlier ones with its id. `None`: it could not be initialized.
     pub(super) async fn transactional_producer(&self, flavor: Flavor, id: &str) -> Option<Producer> {
         let config = self.producer_config(flavor).transactional(id, self.config().transaction_timeout);
-        let producer = Producer::start(&self.context, id, config);
+        let producer = Producer::start(&self.context_of_new_client(), id, config);
         if producer.init_transactions().await.is_ok() {
             return Some(producer);
         }
