@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
+use highwater_types::reach::Mark;
 use serde_json::Value;
 
 /// Every crate of the workspace, with the workspace crates that it may depend on outside of tests.
@@ -357,6 +358,39 @@ fn only_an_explicit_feature_turns_the_deliberate_bugs_on() {
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             assert!(!dependency["features"].to_string().contains("mutations"), "{name}: {dependency}");
         }
+    }
+}
+
+#[test]
+fn every_mark_of_a_rare_branch_is_set_somewhere() {
+    let mut unused: BTreeSet<&str> = Mark::ALL.iter().map(|mark| mark.name()).collect();
+    for_each_source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates"), &mut |_, text| {
+        for rest in without_test_items(text).split("Mark::").skip(1) {
+            unused.remove(words(rest).next().unwrap_or(rest));
+        }
+    });
+    assert!(unused.is_empty(), "no branch has these marks: {unused:?}");
+}
+
+/// `checked` asserts the invariants of these types after a change. A partition and the coordinators need no such test,
+/// because all their changes pass one function.
+#[test]
+fn every_public_method_that_changes_a_log_a_leader_or_a_follower_checks_the_invariants() {
+    for (krate, name) in [("storage", "Log"), ("replication", "Leader"), ("replication", "Follower")] {
+        let mut methods = 0;
+        let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(krate).join("src");
+        for_each_source(&src, &mut |path, text| {
+            let header = format!("\nimpl {name} {{\n");
+            let blocks = text.split(&header).skip(1).filter_map(|rest| rest.split("\n}\n").next());
+            let public = blocks.flat_map(|block| block.split("    pub fn ").skip(1));
+            for (signature, body) in public.filter_map(|method| method.split_once(" {\n")) {
+                if signature.contains("&mut self") {
+                    methods += 1;
+                    assert!(body.trim_start().starts_with("self.checked("), "{}: {signature}", path.display());
+                }
+            }
+        });
+        assert!(methods > 0, "no method of {name} was found");
     }
 }
 

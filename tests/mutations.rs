@@ -63,6 +63,15 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
     use Mutation as M;
     Some(match mutation {
         M::EmptyReplicaIsCandidate => return None,
+        M::EmptyMemberIdUnfenced
+        | M::FollowerEpochsForConsumers
+        | M::LaterBatchOvertakes
+        | M::OldDiskContinuesItsLog
+        | M::RestoreAsksOnlyNamedReplicas
+        | M::MovedLogDeletedUnconfirmed
+        | M::MoveEndsBeforeFsync
+        | M::CompactedRecordsDeleted
+        | M::LastEndedOffsetWins => setup("all", "drawn", MANY),
         M::CancelledMoveKeepsLeader
         | M::CancelledMoveLosesCopies
         | M::MoveKeepsLeaderEpoch

@@ -62,6 +62,10 @@ pub struct Args {
     /// Prints one line for a seed that passed, and not its story.
     #[arg(long)]
     pub brief: bool,
+    /// Lists the marked branches of the product that few seeds or none have reached. For one seed, lists those that it
+    /// has reached.
+    #[arg(long)]
+    pub reach: bool,
     /// Writes what clients did and saw to this file, as one JSON object a line.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "for_time", "regressions"])]
     pub history: Option<PathBuf>,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::args::Args;
 use crate::one::simulated_of;
+use crate::reach::Reach;
 
 /// The arguments of one run, and why its seed is kept.
 struct SeedRun {
@@ -21,6 +22,7 @@ struct Totals {
     simulated: Duration,
     /// The arguments of the runs that failed.
     failed: Vec<String>,
+    reach: Reach,
 }
 
 /// Returns whether all seeds passed.
@@ -54,6 +56,7 @@ pub fn run(args: &Args) -> io::Result<bool> {
             .try_for_each(|worker| worker.join().unwrap_or_else(|_| Err(io::Error::other("a worker panicked"))))
     })?;
     let totals = totals.into_inner();
+    totals.reach.print(args.reach);
     let hours = totals.simulated.as_secs_f64() / 3_600.0;
     let took = began.elapsed().as_secs_f64() / 3_600.0;
     println!(
@@ -87,7 +90,7 @@ fn run_seeds(
         }
         let Some(run) = runs.lock().next() else { return Ok(()) };
         let mut command = Command::new(&this);
-        command.args(&run.flags).arg("--brief");
+        command.args(&run.flags).args(["--brief", "--reach"]);
         if args.no_shrink {
             command.arg("--no-shrink");
         }
@@ -98,6 +101,7 @@ fn run_seeds(
         let output = command.output()?;
         let printed = String::from_utf8_lossy(&output.stdout);
         let mut totals = totals.lock();
+        let printed = totals.reach.take_from(&printed, &run.flags);
         totals.runs += 1;
         totals.simulated += simulated_of(&printed);
         // The lock is still held, so that the output of different runs is not mixed.

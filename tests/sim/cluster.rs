@@ -140,7 +140,9 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         ..plain.settings
     };
     let security = if mix.contains(&Workload::Permissions) { permissions::security() } else { plain.security };
-    let config = BrokerConfig { settings, security, ..plain };
+    // With small segments, the coordinators' logs are compacted during a run.
+    let internal_segment_bytes = if world.seed().is_multiple_of(3) { plain.internal_segment_bytes } else { 4 << 10 };
+    let config = BrokerConfig { settings, security, internal_segment_bytes, ..plain };
     let world = world.clone();
     let switch = node.switch.clone();
     let name = host.clone();

@@ -21,6 +21,7 @@ mod mutation;
 mod node;
 mod one;
 mod operator;
+mod reach;
 mod real_clock;
 mod run;
 mod scaler;
@@ -45,6 +46,9 @@ fn main() -> ExitCode {
         }
     }
     let held = if args.is_one_run() { one::run(&args) } else { budget::run(&args) };
+    if args.reach && args.is_one_run() {
+        reach::print_own();
+    }
     match held {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(args::FAILED),

@@ -34,6 +34,9 @@ pub struct BrokerConfig {
     /// The port of the console. Browsers that connect to the broker's own port are told of it. `None`: there is no
     /// console.
     pub console_port: Option<u16>,
+    /// The `segment.bytes` of the internal topics that this broker creates. The default is small, because only sealed
+    /// segments are compacted, and a coordinator reads the whole log when it loads.
+    pub internal_segment_bytes: u64,
     /// Number of partitions for which this process has file descriptors. Topics that need more are rejected. `None`:
     /// not known.
     pub partitions_max: Option<u32>,
@@ -87,6 +90,7 @@ impl Default for BrokerConfig {
             listeners: Vec::new(),
             metrics_port: None,
             console_port: None,
+            internal_segment_bytes: 16 << 20,
             partitions_max: None,
             changed_settings: BTreeMap::new(),
         }

@@ -77,6 +77,9 @@ impl DataDirsFound {
                 CopyVerdict::AsKnown
             }
             (None, CopyFound::Nothing) => CopyVerdict::Lost,
+            (None, CopyFound::Log { .. }) if !counts && mutation::is_on(Mutation::OldDiskContinuesItsLog) => {
+                CopyVerdict::AsKnown
+            }
             // An older disk matters outside the ISR too: compaction has relied on what the replica once had.
             (None, CopyFound::Log { data_dir_served, .. }) => {
                 if data_dir_served < self.broker_served && !mutation::is_on(Mutation::OldDiskIsNewest) {

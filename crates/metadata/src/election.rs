@@ -24,6 +24,7 @@
 //! has completed the ISR: a proposal of the leader, or a broker that is back.
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, TopicConfig, UncleanElection};
 
 use crate::partition_state::{PartitionState, ReplicaLogEnd, UncleanReport};
@@ -79,6 +80,10 @@ pub(crate) fn decide_leadership(
     let mut clean = replicas.elect_copy(replicas.keep_in_sync(wished_isr));
     if clean.as_ref().is_some_and(|(_, isr)| replicas.may_end_move(isr)) {
         let target = next.target_replicas();
+        reach::mark_if(
+            clean.as_ref().is_some_and(|(_, isr)| isr.iter().filter(|b| target.contains(b)).count() < target.len()),
+            Mark::MoveEndsWithoutReplica,
+        );
         next.set_replicas(target.clone(), Vec::new(), Vec::new());
         let in_sync = match clean {
             Some((_, isr)) if mutation::is_on(Mutation::RemovedReplicaInIsr) => isr,
@@ -114,6 +119,8 @@ pub(crate) fn decide_leadership(
         next.unclean_asked = false;
     }
     if let Some(report) = unclean {
+        reach::mark_if(report.given_up().is_some(), Mark::UncleanElectionGivesUpRecords);
+        reach::mark_if(!report.not_heard.is_empty(), Mark::UncleanElectionWithoutAll);
         next.recovering = true;
         next.unclean = Some(UncleanReport { leader_epoch: next.leader_epoch, ..report });
     }
@@ -145,6 +152,7 @@ fn end_log_search(next: &mut PartitionState, config: &TopicConfig) {
     let leader_epoch = next.leader_epoch;
     next.last_known_elr.retain(|b| !outdated.contains(b));
     for broker in outdated {
+        reach::mark(Mark::OutdatedAfterRestore);
         next.update_condition(broker, |condition| condition.new_since = Some(leader_epoch));
     }
 }
@@ -155,6 +163,7 @@ pub(crate) fn with_new_partition_epoch(old: &PartitionState, mut next: Partition
     next.partition_epoch = old.partition_epoch;
     (next != *old).then(|| {
         next.partition_epoch = old.partition_epoch.next();
+        next.check_change(old);
         next
     })
 }
@@ -259,14 +268,17 @@ impl Replicas<'_> {
         }
         let eligible = replicas_where(self.next, |b| self.is_copy(b) && !isr.contains(&b) && !self.is_given_up(b));
         if let Some(leader) = eligible.iter().copied().find(|b| self.is_usable(*b)) {
+            reach::mark(Mark::ElectedFromElr);
             return Some((leader, vec![leader]));
         }
         if let Some(leader) = current {
+            reach::mark(Mark::UnusableLeaderStays);
             return Some((leader, isr));
         }
         if !eligible.iter().all(|b| self.next.is_unusable(*b)) {
             return None;
         }
+        reach::mark_if(!eligible.is_empty(), Mark::OnlyUnusableCopies);
         eligible.into_iter().find(|b| (self.rules.active)(*b)).map(|leader| (leader, vec![leader]))
     }
 
@@ -355,7 +367,8 @@ fn only_doubtful_copies_are_left(state: &PartitionState) -> bool {
 /// metadata: the replicas may have deleted their logs because the partition was moved to brokers that are not known.
 fn every_log_is_gone(state: &PartitionState) -> bool {
     let is_gone = |b: &BrokerId| state.lost_storage(*b).is_some_and(|lost| lost.served_epoch == BrokerEpoch::NONE);
-    state.log_search.is_none() && state.replicas.iter().all(|b| is_gone(b) || state.is_expendable(*b))
+    let may_have_moved = state.log_search.is_some() && !mutation::is_on(Mutation::RestoreAsksOnlyNamedReplicas);
+    !may_have_moved && state.replicas.iter().all(|b| is_gone(b) || state.is_expendable(*b))
 }
 
 /// Holds an unclean election (T19): chooses the replica whose log goes furthest, by the leader epoch of the last record
@@ -384,6 +397,7 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
     let policy = effective_policy(offline, rules.config.unclean_election);
     let may_have_more = |b: &BrokerId| offline.lost_storage(*b).is_none() && !(rules.active)(*b);
     if policy != UncleanElection::Proactive && offline.last_known_elr.iter().any(may_have_more) {
+        reach::mark(Mark::UncleanElectionWaits);
         return None;
     }
     let is_awaited = |b: &BrokerId| policy != UncleanElection::Proactive || (rules.active)(*b);
@@ -395,6 +409,7 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
     // Every candidate has to say where its log ends before one is chosen.
     let ends: Vec<ReplicaLogEnd> = candidates.into_iter().map(end_of).collect::<Option<_>>()?;
     let rank = |end| log_end_rank(end, offline.leader_epoch);
+    reach::mark_if(!ends.is_empty() && every_log_is_gone(offline), Mark::EveryLogGone);
     // If logs are equal, the first in the order of the replicas is chosen.
     let chosen = ends.into_iter().reduce(|best, end| if rank(end) > rank(best) { end } else { best })?;
     let others = offline.log_ends.iter().copied().filter(|end| end.broker != chosen.broker).collect();

@@ -1,5 +1,6 @@
 //! The state of one partition: its replicas, their leader, and what is known of their logs.
 
+use highwater_types::invariant;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
 use serde::{Deserialize, Serialize};
@@ -89,6 +90,25 @@ impl PartitionState {
             changed_at: None,
             moved_at: None,
         }
+    }
+
+    /// Asserts in debug builds that this state, which is about to be written, may follow the state `before` it.
+    pub(crate) fn check_change(&self, before: &Self) {
+        let Self { replicas, adding, removing, isr, elr, last_known_elr, leader, leader_epoch, .. } = self;
+        let is_set_of_replicas = |list: &Vec<BrokerId>| {
+            list.iter().enumerate().all(|(index, broker)| replicas.contains(broker) && !list[..index].contains(broker))
+        };
+        invariant!(
+            [replicas, adding, removing, isr, elr, last_known_elr].into_iter().all(is_set_of_replicas),
+            "{self:?}"
+        );
+        invariant!(leader.map_or(isr.is_empty(), |leader| isr.contains(&leader)), "{self:?}");
+        invariant!(elr.iter().all(|broker| !isr.contains(broker) && !last_known_elr.contains(broker)), "{self:?}");
+        let keeps_epoch = || *leader == before.leader && before.replicas.iter().all(|broker| replicas.contains(broker));
+        invariant!(
+            *leader_epoch > before.leader_epoch || (*leader_epoch == before.leader_epoch && keeps_epoch()),
+            "{before:?} becomes {self:?}"
+        );
     }
 
     /// Returns whether replicas are being moved to other brokers.

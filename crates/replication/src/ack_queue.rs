@@ -72,6 +72,11 @@ impl<W> AckQueue<W> {
         self.pending.insert(at, (offset, waiter));
     }
 
+    /// Returns the highest offset that a request waits for.
+    pub fn last_offset(&self) -> Option<Offset> {
+        self.pending.back().map(|(offset, _)| *offset)
+    }
+
     /// Returns the requests that wait for an offset above `after` and up to `up_to`.
     pub fn between(&self, after: Offset, up_to: Offset) -> impl Iterator<Item = &W> {
         let first = self.pending.partition_point(|(offset, _)| *offset <= after);

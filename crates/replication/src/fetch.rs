@@ -2,6 +2,7 @@
 
 use highwater_record::EpochHistory;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 
 use crate::error::FetchError;
@@ -92,10 +93,14 @@ pub(crate) fn find_divergence(
     }
     match epochs.end_of(fetch.last_fetched_epoch, log.end) {
         Some((epoch, end)) if epoch < fetch.last_fetched_epoch || end < fetch.fetch_offset => {
+            reach::mark_if(epoch < fetch.last_fetched_epoch, Mark::FollowerHasUnknownEpoch);
             Ok(Some(EpochEnd { epoch, end }))
         }
         Some(_) => Ok(None),
         // All records that the leader still has are of later epochs than the follower's last record.
-        None => out_of_range(),
+        None => {
+            reach::mark(Mark::FollowerEpochDeleted);
+            out_of_range()
+        }
     }
 }

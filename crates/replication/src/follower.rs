@@ -1,6 +1,8 @@
 //! The follower of one partition in one leader epoch: what it fetches, and what it does with the leader's responses.
 
 use highwater_record::EpochHistory;
+use highwater_types::invariant;
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
 use crate::fetch::{EpochEnd, FollowerFetch, last_epoch};
@@ -131,9 +133,11 @@ impl Follower {
 
     /// Takes over a newer decision of the controller in the same leader epoch. Older ones change nothing (T13).
     pub fn on_view(&mut self, view: &PartitionView) {
-        if view.leader_epoch == self.view.leader_epoch && view.partition_epoch > self.view.partition_epoch {
-            self.view = view.clone();
-        }
+        self.checked(|follower| {
+            if view.leader_epoch == follower.view.leader_epoch && view.partition_epoch > follower.view.partition_epoch {
+                follower.view = view.clone();
+            }
+        });
     }
 
     /// Returns the next fetch. It states where this log ends, and so acknowledges everything before (T7).
@@ -152,77 +156,97 @@ impl Follower {
 
     /// Returns the changes that a response asks for. There are none if the response is from another leader epoch.
     ///
-    /// When this returns, the high watermark has moved already. If an effect fails, call [`Follower::on_log_failure`].
+    /// When this returns, the high watermark has moved already. If an effect fails, call
+    /// [`Follower::clamp_high_watermark`].
     pub fn on_response(
         &mut self,
         response: &LeaderResponse,
         log: LogOffsets,
         epochs: &EpochHistory,
     ) -> Vec<FollowerEffect> {
-        if response.position.leader_epoch != self.view.leader_epoch {
-            return Vec::new();
-        }
-        self.leader_high_watermark = response.high_watermark;
-        if let Some(diverging) = response.diverging {
-            if !self.log_still_ends_at(&response.position, log, epochs) {
+        self.checked(|follower| {
+            if response.position.leader_epoch != follower.view.leader_epoch {
                 return Vec::new();
             }
-            let effect = self.choose_truncation(diverging, response.log_start_offset, log, epochs);
-            self.move_high_watermark_with_log(effect, log);
-            // T4: the follower adopts nothing else of this response, above all not its high watermark. After this
-            // truncation the log may still diverge (T2), also below the leader's high watermark.
-            return vec![effect];
-        }
-        let mut effects = Vec::with_capacity(3);
-        let mut log = log;
-        if let Some((base, next)) = response.records
-            && (base == log.end || base < log.end && self.log_still_ends_at(&response.position, log, epochs))
-            && next > log.end
-        {
-            // Usually the records begin at the end of this log. They may begin before it: compaction at the leader has
-            // merged several batches into one, and the log appends the part that it lacks. All other records are the
-            // response to a fetch from before a truncation, and are ignored.
-            log.end = next;
-            effects.push(FollowerEffect::Append);
-        }
-        let start = response.log_start_offset.min(log.end);
-        if start > log.start {
-            effects.push(FollowerEffect::AdvanceStart(start));
-            log.start = start;
-        }
-        let high_watermark = response.high_watermark.min(log.end).max(log.start);
-        if high_watermark > self.high_watermark {
-            self.high_watermark = high_watermark;
-            effects.push(FollowerEffect::AdoptHighWatermark(high_watermark));
-        }
-        effects
+            follower.leader_high_watermark = response.high_watermark;
+            if let Some(diverging) = response.diverging {
+                if !follower.log_still_ends_at(&response.position, log, epochs) {
+                    reach::mark(Mark::LateTruncationIgnored);
+                    return Vec::new();
+                }
+                let effect = follower.choose_truncation(diverging, response.log_start_offset, log, epochs);
+                follower.move_high_watermark_with_log(effect, log);
+                // T4: the follower adopts nothing else of this response, above all not its high watermark. After this
+                // truncation the log may still diverge (T2), also below the leader's high watermark.
+                return vec![effect];
+            }
+            let mut effects = Vec::with_capacity(3);
+            let mut log = log;
+            if let Some((base, next)) = response.records
+                && (base == log.end || base < log.end && follower.log_still_ends_at(&response.position, log, epochs))
+                && next > log.end
+            {
+                // Usually the records begin at the end of this log. They may begin before it: compaction at the leader
+                // has merged several batches into one, and the log appends the part that it lacks. All other records
+                // are the response to a fetch from before a truncation, and are ignored.
+                log.end = next;
+                effects.push(FollowerEffect::Append);
+            }
+            let start = response.log_start_offset.min(log.end);
+            if start > log.start {
+                effects.push(FollowerEffect::AdvanceStart(start));
+                log.start = start;
+            }
+            let high_watermark = response.high_watermark.min(log.end).max(log.start);
+            if high_watermark > follower.high_watermark {
+                follower.high_watermark = high_watermark;
+                effects.push(FollowerEffect::AdoptHighWatermark(high_watermark));
+            }
+            effects
+        })
     }
 
     /// Returns what to do after an error. An error from another leader epoch changes nothing: the next fetch states the
     /// current one.
     pub fn on_error(&mut self, error: &LeaderError, log: LogOffsets, epochs: &EpochHistory) -> FollowerReaction {
-        if error.position.leader_epoch != self.view.leader_epoch {
-            return FollowerReaction::RetryLater;
-        }
-        match error.code {
-            ErrorCode::NotLeader
-            | ErrorCode::FencedLeaderEpoch
-            | ErrorCode::LeaderNotAvailable
-            | ErrorCode::UnknownTopicId
-            | ErrorCode::UnknownPartition => FollowerReaction::WaitForMetadata,
-            ErrorCode::OffsetOutOfRange => match error.valid_offsets {
-                Some((start, _)) if self.log_still_ends_at(&error.position, log, epochs) => {
-                    self.move_high_watermark_with_log(FollowerEffect::RestartAt(start), log);
-                    FollowerReaction::RestartAt(start)
-                }
+        self.checked(|follower| {
+            if error.position.leader_epoch != follower.view.leader_epoch {
+                return FollowerReaction::RetryLater;
+            }
+            match error.code {
+                ErrorCode::NotLeader
+                | ErrorCode::FencedLeaderEpoch
+                | ErrorCode::LeaderNotAvailable
+                | ErrorCode::UnknownTopicId
+                | ErrorCode::UnknownPartition => FollowerReaction::WaitForMetadata,
+                ErrorCode::OffsetOutOfRange => match error.valid_offsets {
+                    Some((start, _)) if follower.log_still_ends_at(&error.position, log, epochs) => {
+                        reach::mark(Mark::FollowerOutOfRange);
+                        follower.move_high_watermark_with_log(FollowerEffect::RestartAt(start), log);
+                        FollowerReaction::RestartAt(start)
+                    }
+                    _ => FollowerReaction::RetryLater,
+                },
+                ErrorCode::StaleBrokerEpoch | ErrorCode::FetchSessionStale => FollowerReaction::NewSession,
+                // All other errors pass without newer metadata or a new session. The leader has yet to receive the
+                // metadata of this epoch, lacks a resource, or is shutting down. If its disk is offline or corrupt, the
+                // controller elects another one.
                 _ => FollowerReaction::RetryLater,
-            },
-            ErrorCode::StaleBrokerEpoch | ErrorCode::FetchSessionStale => FollowerReaction::NewSession,
-            // All other errors pass without newer metadata or a new session. The leader has yet to receive the metadata
-            // of this epoch, lacks a resource, or is shutting down. If its disk is offline or corrupt, the controller
-            // elects another one.
-            _ => FollowerReaction::RetryLater,
-        }
+            }
+        })
+    }
+
+    /// Runs a change, and checks the invariants afterwards in debug builds. Every public method that changes the
+    /// follower does so through this one. The owner of the log checks that the high watermark lies within it.
+    fn checked<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
+        let PartitionView { leader_epoch, partition_epoch, .. } = self.view;
+        let result = change(self);
+        invariant!(
+            leader_epoch == self.view.leader_epoch && partition_epoch <= self.view.partition_epoch,
+            "the follower was in leader epoch {leader_epoch} and partition epoch {partition_epoch}, and is {self:?}"
+        );
+        invariant!(self.view.leader != Some(self.me), "{self:?}");
+        result
     }
 
     /// Returns whether the log has the same end and the same last epoch as when the fetch was sent.
@@ -230,10 +254,10 @@ impl Follower {
         position.fetch_offset == log.end && position.last_fetched_epoch == last_epoch(epochs, log)
     }
 
-    /// Corrects the high watermark after an effect could not be carried out. `log` has the positions that the log
-    /// really has.
-    pub fn on_log_failure(&mut self, log: LogOffsets) {
-        self.high_watermark = self.high_watermark.clamp(log.start, log.end);
+    /// Keeps the high watermark within `log`, which has the positions that the log really has. Call it after an effect
+    /// has failed, and after a truncation, which also removes the rest of a batch or of a corrupt range.
+    pub fn clamp_high_watermark(&mut self, log: LogOffsets) {
+        self.checked(|follower| follower.high_watermark = follower.high_watermark.clamp(log.start, log.end));
     }
 
     /// Chooses where to truncate a log that diverges from the leader's, by leader epoch (T1, T2, KIP-279).
@@ -265,9 +289,12 @@ impl Follower {
         // what it deleted before was committed, and its offsets must not be written again.
         let own_end = epochs.end_of(diverging.epoch, log.end).map_or(log.start, |(_, end)| end);
         let to = own_end.min(diverging.end);
+        reach::mark_if(to < self.high_watermark, Mark::CommittedRecordsDiverge);
+        invariant!(to <= log.end, "{diverging:?} truncates {log:?} with {epochs:?} to {to}");
         if to >= log.start.max(leader_start) {
             FollowerEffect::TruncateTo(to)
         } else {
+            reach::mark(Mark::DivergedBeforeStart);
             // The leader has deleted the offsets where both logs agree, or an unclean election gave up committed
             // records.
             FollowerEffect::RestartAt(leader_start)

@@ -1,5 +1,6 @@
 //! What a replica knows of its partition: the controller's decision, and the positions of its own log.
 
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, PartitionEpoch};
 
 /// The controller's decision about one partition, at one partition epoch.
@@ -28,7 +29,7 @@ impl PartitionView {
     /// `durability=replicated` puts only the newest records at risk in a power loss. Once a replica is in the ISR, others
     /// may delete their logs, as at the end of a move. So it must have the older records on its disk by then.
     pub fn must_sync_to_join(&self, broker: BrokerId) -> bool {
-        !self.isr.contains(&broker)
+        !self.isr.contains(&broker) && !mutation::is_on(Mutation::MoveEndsBeforeFsync)
     }
 
     /// Returns whether the other replicas can take `acks=all` writes without `broker`, as far as the controller knows.

@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use highwater_record::EpochHistory;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 use crate::checkpoint::{Checkpoint, CheckpointFile};
@@ -144,12 +145,14 @@ pub(crate) fn recover(
     recovery.report.recovery_point = checkpoint.recovery_point;
 
     let must_rebuild_epochs = replayed.corrupt || recovery.lacks_synced_epochs();
+    reach::mark_if(must_rebuild_epochs, Mark::EpochsRebuilt);
     let clean =
         if options.clean && !must_rebuild_epochs { recovery.open_clean(&bases).map_err(at(dir))? } else { None };
     let (sealed, active) = match clean {
         Some(opened) => opened,
         None => {
             let segments = recovery.scan(&bases).map_err(at(dir))?;
+            reach::mark_if(options.clean && !recovery.report.created, Mark::CleanShutdownContradicted);
             if must_rebuild_epochs {
                 recovery.epochs = recovery.epochs_from_batches(&segments).map_err(at(dir))?;
             }
@@ -256,6 +259,7 @@ impl Recovery<'_> {
             // that segment is lost.
             let expected = segments.last().map_or_else(|| base.min(start), |scanned: &ScannedSegment| scanned.end);
             if !cut && base != expected && base.max(expected) > recovery_point {
+                reach::mark(Mark::TruncatedAtMissingSegment);
                 self.report.cut_because = Some(Fault::Offset { expected, found: base });
                 self.prepare_cut(expected, self.any_has_sound_batch(&bases[index..])?)?;
                 cut = true;
@@ -266,6 +270,7 @@ impl Recovery<'_> {
                 continue;
             }
             if base != expected {
+                reach::mark(Mark::SyncedRangeMissing);
                 self.add_missing_range(&mut segments, expected, base)?;
             }
             let scanned = self.scan_segment(segment, &bases[index + 1..], &mut cut)?;
@@ -273,11 +278,13 @@ impl Recovery<'_> {
         }
         let end = segments.last().map_or(start, |scanned| scanned.end);
         if end < recovery_point && !mutation::is_on(Mutation::CorruptionTruncatedSilently) {
+            reach::mark(Mark::SyncedTailMissing);
             self.add_missing_range(&mut segments, end, recovery_point)?;
             segments.push(self.empty_segment(recovery_point)?);
         }
         // If the log was emptied and continued at another offset, a crash may have left old segments.
         while segments.len() > 1 && segments[0].end <= start {
+            reach::mark(Mark::InterruptedRestartFinished);
             remove_files(self.disk, &segments.remove(0).segment.paths())?;
         }
         if segments.is_empty() {
@@ -341,6 +348,7 @@ impl Recovery<'_> {
                 Scanned::Batch { header, .. }
                     if header.base_offset >= recovery_point && header.leader_epoch < self.latest_epoch =>
                 {
+                    reach::mark(Mark::TruncatedBatchReturned);
                     Scanned::Bad(Fault::Epoch { latest: self.latest_epoch, found: header.leader_epoch })
                 }
                 _ => scanner.next()?,
@@ -369,6 +377,7 @@ impl Recovery<'_> {
                                 to = %offset,
                                 "found corruption below the recovery point"
                             );
+                            reach::mark(Mark::CorruptionFoundByRecovery);
                             self.note_corruption(from, offset);
                             scanner.seek(position, offset);
                         }
@@ -419,6 +428,7 @@ impl Recovery<'_> {
         if !good_after || !is_news || mutation::is_on(Mutation::CorruptionTruncatedSilently) {
             return Ok(());
         }
+        reach::mark(Mark::LogInDoubt);
         self.checkpoint = Checkpoint { doubt: Some(end), closed_at: None, ..self.checkpoint };
         self.checkpoint_file.write_durably(self.disk, self.checkpoint)?;
         self.disk.sync_dir_blocking(self.dir)
@@ -493,7 +503,10 @@ impl Recovery<'_> {
     /// Notes that an index file has to be synced, or removes it if the disk was full.
     fn handle_saved_index(&mut self, saved: io::Result<()>, path: PathBuf) -> io::Result<()> {
         match saved {
-            Err(error) if is_disk_full(&error) => remove_files(self.disk, &[path]),
+            Err(error) if is_disk_full(&error) => {
+                reach::mark(Mark::RecoveryOnFullDisk);
+                remove_files(self.disk, &[path])
+            }
             saved => {
                 saved?;
                 self.unsynced_indexes.push(path);

@@ -175,6 +175,24 @@ mutations! {
         "brokers decide by the ACLs that they had when they decided first";
     NodeIdNotCompared = "node-id-not-compared", "T65", "P7",
         "a node may say that it is another node, whatever its certificate says";
+    EmptyMemberIdUnfenced = "empty-member-id-unfenced", "T40", "P4 P5",
+        "an offset commit with a generation and an empty member id is not fenced";
+    FollowerEpochsForConsumers = "follower-epochs-for-consumers", "T41", "P1 P2 P4 P5 L",
+        "consumers get no end for a leader epoch that is older than the log, and the log's end for a future one";
+    LaterBatchOvertakes = "later-batch-overtakes", "T29", "P1 P3 P6 L",
+        "a producer that a partition does not know may begin with any sequence number, unless the log ends at 0";
+    OldDiskContinuesItsLog = "old-disk-continues-its-log", "T53", "P1 P2 P4",
+        "a replica continues the log of an older disk, although compaction has removed tombstones and markers since";
+    RestoreAsksOnlyNamedReplicas = "restore-asks-only-named-replicas", "T52", "P1 P2",
+        "after a restore of the metadata only the replicas that it names are asked for logs, and an empty one may lead";
+    MovedLogDeletedUnconfirmed = "moved-log-deleted-unconfirmed", "T23", "P1 P2",
+        "a broker deletes a log as soon as the metadata names other replicas, also if the partition has no leader";
+    MoveEndsBeforeFsync = "move-ends-before-fsync", "T23", "P1 P2",
+        "a move ends, and the old logs are deleted, while the new replicas have the records only in the page cache";
+    CompactedRecordsDeleted = "compacted-records-deleted", "T43", "P1 P2",
+        "delete-records is carried out for a topic whose cleanup.policy is only compact";
+    LastEndedOffsetWins = "last-ended-offset-wins", "T55", "P4 P5",
+        "of two transactions that commit an offset the one that ends last wins, until the compacted log is loaded";
 }
 
 #[cfg(not(feature = "mutations"))]
@@ -184,6 +202,12 @@ mod switch {
     /// Returns false: this program has no deliberate bugs.
     #[inline(always)]
     pub const fn is_on(_: Mutation) -> bool {
+        false
+    }
+
+    /// Returns false: this program has no deliberate bugs.
+    #[inline(always)]
+    pub const fn is_any_on() -> bool {
         false
     }
 }
@@ -201,6 +225,11 @@ mod switch {
     /// Returns whether this process has the bug `mutation`.
     pub fn is_on(mutation: Mutation) -> bool {
         ON.load(Ordering::Relaxed) == mutation as u8
+    }
+
+    /// Returns whether this process has a bug.
+    pub fn is_any_on() -> bool {
+        ON.load(Ordering::Relaxed) != NONE
     }
 
     /// Gives this process a bug until it ends. Only the first call has an effect.

@@ -22,10 +22,6 @@ use crate::access::AccessControl;
 use crate::config::BrokerConfig;
 use crate::controller_link::ClusterLink;
 
-/// The segment size of the internal topics. It is small, because only sealed segments are compacted, and a
-/// coordinator reads the whole log when it loads.
-const INTERNAL_SEGMENT_BYTES: &str = "16777216";
-
 /// The time for which a request waits for this broker's metadata. New metadata usually reaches all brokers sooner.
 const METADATA_DELAY: Duration = Duration::from_millis(100);
 
@@ -52,6 +48,7 @@ pub struct Coordinators {
     pub(super) link: ClusterLink,
     pub(super) clock: Clock,
     replication_factor: u32,
+    segment_bytes: u64,
     /// Limits the warnings that an internal topic can't be created.
     warnings: LogLimiter,
     uncreated_topics: UncreatedTopics,
@@ -122,6 +119,7 @@ impl Coordinators {
             link: link.clone(),
             clock: clock.clone(),
             replication_factor: settings.internal_topics_replication_factor,
+            segment_bytes: broker.internal_segment_bytes,
             warnings: LogLimiter::every(Duration::from_secs(60)),
             uncreated_topics,
             transaction_partitions: settings.transaction_topic_partitions,
@@ -177,7 +175,7 @@ impl Coordinators {
             name: name.to_owned(),
             partitions,
             replication_factor: self.replication_factor,
-            configs: internal_configs(),
+            configs: internal_configs(self.segment_bytes),
             assignments: Vec::new(),
             validate_only: false,
         };
@@ -206,12 +204,13 @@ impl Coordinators {
 
 /// Returns the configs of the internal topics. Their records are the state of the coordinators. So retention never
 /// deletes them: only compaction does, once newer records replace them.
-fn internal_configs() -> BTreeMap<String, String> {
+fn internal_configs(segment_bytes: u64) -> BTreeMap<String, String> {
+    let segment_bytes = segment_bytes.to_string();
     let configs = BTreeMap::from([
         ("min.insync.replicas", "2"),
         ("retention.ms", "-1"),
         ("cleanup.policy", "compact"),
-        ("segment.bytes", INTERNAL_SEGMENT_BYTES),
+        ("segment.bytes", segment_bytes.as_str()),
     ]);
     configs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }

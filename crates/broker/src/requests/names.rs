@@ -1,6 +1,7 @@
 //! Checks the names and ids that clients send as text and numbers.
 
 use highwater_coordination::ProducerIdentity;
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::{
     ErrorCode, GroupId, InstanceId, MemberEpoch, MemberId, ProducerEpoch, ProducerId, RequestError, TransactionalId,
 };
@@ -50,7 +51,7 @@ pub fn reading_member(id: &str, epoch: i32) -> Result<Option<(MemberId, MemberEp
 /// nor an epoch. One that states only an epoch is a former member, and is rejected (KIP-447). librdkafka clears its
 /// member id when it loses its partitions, and keeps its generation.
 pub fn committing_member(id: &str, epoch: i32) -> Result<Option<(MemberId, MemberEpoch)>, RequestError> {
-    if id.is_empty() && epoch < 0 {
+    if id.is_empty() && (epoch < 0 || mutation::is_on(Mutation::EmptyMemberIdUnfenced)) {
         return Ok(None);
     }
     Ok(Some((joined_member_id(id)?, MemberEpoch::new(epoch))))

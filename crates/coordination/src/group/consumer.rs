@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_types::reach::{self, Mark};
 use highwater_types::{GroupId, MemberEpoch, MemberId};
 
 use super::shard::GroupShard;
@@ -35,6 +36,7 @@ impl GroupShard {
         let seen =
             self.heartbeat_numbers.get(&group).and_then(|numbers| numbers.get(&member)).copied().unwrap_or_default();
         if found != 0 && found <= seen {
+            reach::mark(Mark::HeartbeatOvertaken);
             return Err(Error::OutdatedHeartbeat { group, member, seen, found });
         }
         let taken = self.heartbeat_in_order(now, request)?;
@@ -119,6 +121,7 @@ impl GroupShard {
     /// assignment.
     fn join_member(&mut self, group: &mut Group, request: &Heartbeat) -> Result<bool, Error> {
         if group.members.contains_key(&request.member) {
+            reach::mark(Mark::MemberJoinsAgain);
             // The response to the first join was lost, or the member has restarted. It begins again with the first
             // epoch.
             if let Some(member) = group.members.get_mut(&request.member) {
@@ -171,6 +174,7 @@ impl GroupShard {
         // moves.
         let same = (&old.subscription, &old.assignor) == (&new.subscription, &new.assignor);
         let has_moved = old.rack != new.rack;
+        reach::mark(Mark::StaticMemberReturns);
         new.assigned = old.assigned.clone();
         group.members.remove(&old_id);
         group.members.insert(request.member.clone(), Arc::new(new));
@@ -274,6 +278,7 @@ fn check_epoch(group: &Group, request: &Heartbeat) -> Result<bool, Error> {
     let known = group.find_member(&request.group, &request.member, request.instance.as_ref())?;
     let owns_no_more = request.owned.as_ref().is_none_or(|owned| owned.iter().all(|tp| known.has(tp)));
     let repeats = request.epoch == known.previous_epoch && owns_no_more;
+    reach::mark_if(repeats && request.epoch != known.epoch, Mark::PreviousMemberEpoch);
     if request.epoch == known.epoch || repeats {
         return Ok(false);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{Generation, GroupId, InstanceId, MemberEpoch, MemberId, TimestampMs, TopicPartition};
 
 use super::admin::tombstones;
@@ -28,6 +29,7 @@ impl GroupShard {
         let Request::CommitOffsets { group: id, member, instance, offsets, transaction } = request else {
             return Ok((Response::Committed(Vec::new()), None));
         };
+        let instance = instance.filter(|_| member.is_some() || !mutation::is_on(Mutation::EmptyMemberIdUnfenced));
         let nothing = ReplayedGroup::default();
         let entry = self.groups.get(&id).unwrap_or(&nothing);
         match self.classic.get(&id).filter(|classic| classic.has_members()) {
@@ -140,6 +142,7 @@ impl ReplayedGroup {
                 && self.group.members.values().any(|other| !std::sync::Arc::ptr_eq(other, known) && other.has(tp))
         };
         if offsets.iter().any(|offset| is_others(&offset.partition)) {
+            reach::mark(Mark::CommitForOthersPartition);
             if known.classic.is_some() {
                 return Err(Error::RebalanceInProgress(id.clone()));
             }
@@ -211,6 +214,7 @@ impl ReplayedGroup {
             since.is_some_and(|since| *since <= found)
         };
         if found < current && !partitions.all(has_kept) {
+            reach::mark(Mark::StaleMemberEpoch);
             return Err(Error::StaleEpoch { group, member, current, found });
         }
         Ok(())

@@ -260,6 +260,7 @@ fn first_partitions(id: &GroupId, counts: &BTreeMap<TopicId, u32>) -> Coordinato
 
 /// Returns the records that change the group from `old` to `new`.
 pub(super) fn changes(id: &GroupId, old: &Group, new: &Group) -> Vec<CoordinatorRecord> {
+    new.check_change(id, old);
     let mut records = Vec::new();
     if (old.epoch, old.empty_since) != (new.epoch, new.empty_since) {
         let is_gone = *new == Group::default();

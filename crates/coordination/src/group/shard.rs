@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset};
 
 use super::classic::{ClassicEffects, ClassicGroup, ClassicOperation};
@@ -153,7 +154,7 @@ impl GroupShard {
         let mut out = ClassicEffects::default();
         let config = &self.config;
         let timers = &mut self.timers;
-        let result = act(&mut ClassicOperation { id, now, config, timers, group: &mut group, out: &mut out });
+        let result = ClassicOperation { id, now, config, timers, group: &mut group, out: &mut out }.checked(act);
         if !group.is_idle() {
             self.classic.insert(id.clone(), group);
         }
@@ -291,6 +292,7 @@ impl Shard for GroupShard {
                 let session = now.elapsed + known.session_timeout(&self.config);
                 self.timers.set(id, Timer::Session(member.clone()), Some(session));
                 if !known.revoking.is_empty() {
+                    reach::mark(Mark::LoadedWhileRevoking);
                     let rebalance = now.elapsed + known.rebalance_timeout;
                     self.timers.set(id, Timer::Rebalance(member.clone()), Some(rebalance));
                 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{
     GroupId, InstanceId, MemberEpoch, MemberId, Offset, ProducerId, TimestampMs, TopicId, TopicPartition,
 };
@@ -109,6 +111,7 @@ impl ReplayedGroup {
     pub(super) fn set_offset(&mut self, position: Offset, tp: TopicPartition, committed: Option<CommittedOffset>) {
         self.pending.retain(|_, offsets| {
             if offsets.get(&tp).is_some_and(|offset| offset.position < position) {
+                reach::mark(Mark::PendingOffsetReplaced);
                 offsets.remove(&tp);
             }
             !offsets.is_empty()
@@ -122,8 +125,12 @@ impl ReplayedGroup {
     /// Applies the offsets of a producer's transaction if it has committed, and drops them otherwise.
     pub(super) fn end_transaction(&mut self, producer: ProducerId, commit: bool) {
         let ended = self.pending.remove(&producer).unwrap_or_default();
-        for (tp, it) in ended.into_iter().filter(|_| commit) {
-            self.set_offset(it.position, tp, Some(it.committed));
+        for (tp, pending) in ended.into_iter().filter(|_| commit) {
+            if mutation::is_on(Mutation::LastEndedOffsetWins) {
+                self.offsets.insert(tp, pending.committed);
+            } else {
+                self.set_offset(pending.position, tp, Some(pending.committed));
+            }
         }
     }
 

@@ -24,6 +24,7 @@
 //!   have been reported) can be lost at any time. The coordinator then repeats some work.
 
 mod error;
+mod invariants;
 mod record;
 mod request;
 mod shard;

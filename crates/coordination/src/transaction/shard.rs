@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_record::TransactionResult;
+use highwater_types::invariant;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicPartition, TransactionalId};
 
 use super::state::{EPOCH_MAX, EndReason, Transaction};
@@ -113,6 +115,7 @@ impl TransactionShard {
         let additions = self.early_additions.remove(id)?;
         let mut next = completed.clone();
         for it in additions {
+            reach::mark(Mark::EarlyAdditionBegins);
             next = next.after_adding(&it.partitions, now.wall);
             effects.replies.push((it.request_id, Ok(Response::PartitionsAdded)));
         }
@@ -123,6 +126,7 @@ impl TransactionShard {
     fn reject_overdue_additions(&mut self, now: Now, effects: &mut Effects) {
         for (id, additions) in &mut self.early_additions {
             for it in additions.extract_if(.., |addition| addition.until <= now.elapsed) {
+                reach::mark(Mark::EarlyAdditionTimedOut);
                 effects.replies.push((it.request_id, Err(Error::StillCompleting { id: id.clone() })));
             }
         }
@@ -198,10 +202,12 @@ impl TransactionShard {
             // also holds for a late duplicate that arrives when the new epoch is already in use. The last epoch can't
             // be given to a producer.
             _ if is_repeated && transaction.producer.epoch != EPOCH_MAX => {
+                reach::mark(Mark::InitRepeated);
                 Ok(Decision::Reply(Response::Producer(transaction.producer)))
             }
             TransactionState::Ongoing if !mutation::is_on(Mutation::OpenTransactionInherited) => {
                 let end = if current.is_some() { EndReason::ProducerRestarted } else { EndReason::TakenOver };
+                reach::mark_if(current.is_some(), Mark::ProducerRestartsTransaction);
                 let ended = transaction.after_end(end, now.wall);
                 Ok(Decision::Write(id.clone(), ended, Err(Error::StillCompleting { id })))
             }
@@ -261,6 +267,7 @@ impl TransactionShard {
         if let TransactionState::Prepare(ended) | TransactionState::Complete(ended) = transaction.state
             && is_repeated
         {
+            reach::mark_if(ended != result, Mark::EndWithOtherResult);
             return if ended == result {
                 Ok(Decision::Reply(Response::Ended { next: transaction.producer }))
             } else if transaction.timed_out {
@@ -331,6 +338,13 @@ impl TransactionShard {
                 self.unmarked_partitions.remove(id);
             }
         }
+        next.check_transition(id, self.transactions.get(id));
+        let waits = || (self.timeouts.is_set(id), self.unmarked_partitions.contains_key(id));
+        invariant!(
+            waits() == (next.state == TransactionState::Ongoing, next.marker_producer.is_some()),
+            "transactional id {id} is {next:?}, and waits for (its timeout, markers): {:?}",
+            waits()
+        );
         record::transaction(id, next)
     }
 
@@ -443,6 +457,7 @@ impl Shard for TransactionShard {
                     self.timeouts.set(id, now.elapsed + remaining_timeout(transaction, now.wall))
                 }
                 TransactionState::Prepare(result) => {
+                    reach::mark(Mark::LoadedWhilePrepared);
                     effects.actions.extend(self.write_markers_action(id, transaction, result));
                     self.unmarked_partitions.insert(id.clone(), transaction.partitions.clone());
                 }
@@ -499,6 +514,7 @@ impl Shard for TransactionShard {
                 self.timeouts.clear(&id);
                 continue;
             };
+            reach::mark(Mark::TransactionTimedOut);
             let aborted = transaction.after_end(EndReason::TimedOut, now.wall);
             records.push(self.transition_to(now, &id, &aborted, &mut effects.actions));
         }

@@ -25,6 +25,10 @@ impl TransactionTimeouts {
         }
     }
 
+    pub(super) fn is_set(&self, id: &TransactionalId) -> bool {
+        self.by_id.contains_key(id)
+    }
+
     pub(super) fn next(&self) -> Option<Duration> {
         self.by_time.first().map(|(at, _)| *at)
     }

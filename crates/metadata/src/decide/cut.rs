@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, TopicPartition};
 
 use super::{Brokers, Decision};
@@ -49,6 +50,7 @@ pub(super) fn leave_cut_leaders(
         // The other replicas are in the ELR until they join the new leader's ISR.
         let config = topic.config();
         let state = brokers.decide_leadership(old, old.clone(), &[next], &CopyChanges::NONE, &config)?;
+        reach::mark(Mark::CutOffLeaderReplaced);
         Some(Record::PartitionChanged { partition: *partition, state })
     });
     Decision::new(moved.collect(), CommandResponse::Done)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, TopicPartition};
 
 use super::{Brokers, Decision, check_broker_epoch, restored};
@@ -36,6 +37,7 @@ pub(super) fn alter_partitions(
                     records.push(Record::PartitionChanged { partition, state: state.clone() });
                 }
                 if state.leader_epoch != proposal.leader_epoch {
+                    reach::mark(Mark::ProposalEndsLeaderEpoch);
                     let asked = proposal.leader_epoch;
                     let current = state.leader_epoch;
                     return Err(CommandError::FencedLeaderEpoch { partition, asked, current });
@@ -80,6 +82,7 @@ fn decide_proposal(
     let asked = proposal.partition_epoch;
     let current = old.partition_epoch;
     if asked != current && compares {
+        reach::mark(Mark::StaleIsrProposal);
         return Err(CommandError::StalePartitionEpoch { partition, asked, current });
     }
     let mut isr = Vec::with_capacity(proposal.new_isr.len());
@@ -127,6 +130,7 @@ fn check_isr_member(
     let Some(state) = image.broker(broker).filter(|b| !b.fenced) else { return reject(Ineligible::Fenced) };
     let stated = member.broker_epoch != BrokerEpoch::NONE;
     if stated && member.broker_epoch != state.broker_epoch && !mutation::is_on(Mutation::BrokerEpochNotChecked) {
+        reach::mark(Mark::ProposedMemberRestarted);
         return reject(Ineligible::Restarted);
     }
     if old.isr.contains(&broker) || broker == leader {
@@ -218,10 +222,12 @@ pub(super) fn report_replicas(
                 condition.lost = None;
             }
         });
+        reach::mark_if(is_newly_doubtful, Mark::DoubtfulCopyLeavesElr);
         let is_distrusted = is_lost || is_newly_doubtful;
         let has_all = next.last_known_elr.contains(&broker) && !next.condition(broker).doubtful;
         let is_synced = topic.config().durability == Durability::Sync && !next.condition(broker).unsynced;
         let returned = if returns && has_all && is_synced && !is_distrusted { vec![broker] } else { Vec::new() };
+        reach::mark_if(!returned.is_empty(), Mark::ReturnedCopyIsEligible);
         Some(CopyChanges { lost: if is_distrusted { vec![broker] } else { Vec::new() }, returned })
     });
     Ok(Decision::new(records, CommandResponse::Done))

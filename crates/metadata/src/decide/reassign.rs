@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, MoveReason, TopicPartition};
 
 use super::topics::REPLICATION_FACTOR_MAX;
@@ -153,6 +154,7 @@ fn check_plan(
 /// the replaced move has brought leaves at once if it is not in sync. Otherwise it stays until the end of the new move,
 /// because it may have committed records that few others have.
 fn begin_move(image: &ClusterImage, old: &PartitionState, target: &[BrokerId], reason: MoveReason) -> PartitionState {
+    reach::mark_if(old.is_moving(), Mark::MoveReplaced);
     let original = old.original_replicas();
     let stays = |b: &BrokerId| !target.contains(b) && !old.is_expendable(*b);
     let removing: Vec<BrokerId> = old.replicas.iter().copied().filter(stays).collect();
@@ -187,6 +189,7 @@ fn cancel_move(image: &ClusterImage, topic: &TopicState, old: &PartitionState) -
     let needed = topic.config().min_insync_effective(old.replication_factor());
     let has_copies = in_sync >= needed || mutation::is_on(Mutation::CancelledMoveLosesCopies);
     if !has_copies && !old.adding.iter().all(|b| old.is_expendable(*b)) {
+        reach::mark(Mark::CancelRejected);
         return Err(format!(
             "{in_sync} of the replicas from before the move are in sync, and {needed} have to be, because the new \
              replicas have committed records; try again once more of them are in sync, or let the move end"

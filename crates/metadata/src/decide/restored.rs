@@ -22,6 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MetadataVersion, MoveReason, ProducerId, TopicPartition};
 
 use super::{Brokers, Decision, check_broker_epoch};
@@ -80,6 +81,7 @@ pub(super) fn find_new_restores(
     Ok(found.values().max().map(|count| {
         let restorations = (*count).max(image.restorations.saturating_add(1));
         let uncounted = restorations.saturating_sub(image.restorations);
+        reach::mark_if(uncounted > 1, Mark::RestoredTwice);
         NewRestores { at: found.keys().copied().collect(), restorations, uncounted }
     }))
 }
@@ -107,6 +109,7 @@ impl NewRestores {
     /// Distrusts all copies of a partition: each replica has to report its log end before one of them leads, and so do
     /// the brokers in `to_search`.
     pub(super) fn distrust_copies(&self, state: &mut PartitionState, to_search: &BTreeSet<BrokerId>) -> CopyChanges {
+        reach::mark(Mark::MetadataRestored);
         state.log_search.get_or_insert_default();
         extend_search(state, to_search);
         distrust_copies(state, self.uncounted)
@@ -120,6 +123,9 @@ pub(super) fn brokers_to_search(
     registration: &Registration,
     proves_restore: bool,
 ) -> BTreeSet<BrokerId> {
+    if mutation::is_on(Mutation::RestoreAsksOnlyNamedReplicas) {
+        return BTreeSet::new();
+    }
     let KnownMetadata::Remembered(remembered) = &registration.known_metadata else { return BTreeSet::new() };
     let lost_histories = remembered.iter().filter(|known| image.fork(known).is_some());
     let named = lost_histories.flat_map(|known| known.brokers.iter().copied().chain([registration.broker]));
@@ -148,6 +154,7 @@ pub(super) fn note_search_result(state: &mut PartitionState, broker: BrokerId, h
         return;
     }
     if !state.replicas.contains(&broker) {
+        reach::mark(Mark::LogFoundOutsideReplicas);
         for list in [&mut state.replicas, &mut state.adding, &mut state.removing] {
             list.push(broker);
         }
@@ -199,6 +206,7 @@ pub(super) fn report_later_epochs(
         let known =
             epochs.get(&partition).filter(|known| next.leader == Some(broker) && **known > next.leader_epoch)?;
         if known.get().saturating_sub(next.leader_epoch.get()) < LEADER_EPOCHS_SKIPPED {
+            reach::mark(Mark::LeaderKnowsLaterEpoch);
             return Some(distrust_copies(next, 1));
         }
         let has_other = next.isr.iter().chain(&next.elr).any(|other| *other != broker);

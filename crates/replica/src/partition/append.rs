@@ -15,6 +15,7 @@ use highwater_coordination::ProducerIdentity;
 use highwater_record::{Batch, BatchHeader};
 use highwater_storage::{Log, ProducerStateError, SequenceCheck};
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, ProducerId, RequestError, Sequence, TimestampMs};
 use tokio::time::Instant;
 
@@ -120,6 +121,7 @@ impl Partition {
         tokio::spawn(async move {
             let response = response.await;
             if this.on_coordinator_response(&writer, response) == Err(OutdatedResponse) {
+                reach::mark(Mark::VerificationOutdated);
                 this.ask_coordinator(question);
             }
         });
@@ -257,6 +259,7 @@ impl LockedState {
                 check_min_isr(leader)?;
             }
             if is_behind_rejected {
+                reach::mark(Mark::BatchBehindRejected);
                 return Err(PartitionError::SequenceUnconfirmed { found });
             }
         }
@@ -332,7 +335,14 @@ fn producer_kind(batches: &[Batch]) -> Result<ProducerKind, PartitionError> {
 /// batch may have any number provided that it `is_oldest` of those that the producer has in flight.
 fn plan_append(log: &Log, batches: &[Batch], is_oldest: bool) -> Result<AppendPlan, PartitionError> {
     plan_append_with(batches.iter().map(Batch::header), |header| match log.check_producer(header)? {
-        SequenceCheck::Unconfirmed if is_oldest => Ok(SequenceCheck::Append),
+        SequenceCheck::Unconfirmed if mutation::is_on(Mutation::LaterBatchOvertakes) => {
+            let gap = ProducerStateError::OutOfOrder { expected: Sequence::FIRST, found: header.base_sequence };
+            if log.end_offset() == Offset::ZERO { Err(gap.into()) } else { Ok(SequenceCheck::Append) }
+        }
+        SequenceCheck::Unconfirmed if is_oldest => {
+            reach::mark(Mark::UnknownProducerContinues);
+            Ok(SequenceCheck::Append)
+        }
         check => Ok(check),
     })
 }
@@ -367,6 +377,7 @@ fn plan_append_with<'a>(
         match check(header)? {
             SequenceCheck::Append => new = Some((n, header)),
             SequenceCheck::Unconfirmed => {
+                reach::mark(Mark::UnknownProducerRejected);
                 return Err(PartitionError::SequenceUnconfirmed { found: header.base_sequence });
             }
             SequenceCheck::Duplicate(of) => {

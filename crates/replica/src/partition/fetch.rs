@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use highwater_storage::{AbortedTransaction, CorruptRange, Log, PageCacheUse, ReadError, ReadPlan};
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartition};
 
 use super::{FetchWaiter, LockedState, Partition, PartitionError, divergence_of_reader};
@@ -125,6 +126,7 @@ impl LockedState {
             && asked <= comparable_below
             && let Some(diverging) = divergence_of_reader(log.epochs(), end, from.last_fetched_epoch, asked)
         {
+            reach::mark(Mark::ConsumerDiverged);
             let asked_epoch = from.last_fetched_epoch;
             return Err(PartitionError::LogTruncated { asked, asked_epoch, diverging, start, end: high_watermark });
         }

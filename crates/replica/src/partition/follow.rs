@@ -6,6 +6,7 @@ use std::time::Duration;
 use highwater_record::Batch;
 use highwater_replication::{EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse};
 use highwater_storage::{ReadError, ReadPlan};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
 use super::times::FollowerEnds;
@@ -218,9 +219,10 @@ impl LockedState {
                 }
             };
             if let Err(error) = done {
+                reach::mark(Mark::FollowerChangeFailed);
                 let ends = log_offsets(log);
                 if let Some(follower) = self.role.follower_mut() {
-                    follower.on_log_failure(ends);
+                    follower.clamp_high_watermark(ends);
                 }
                 if !matches!(error.code(), ErrorCode::DiskFull) {
                     wakeups.report_unusable();
@@ -233,9 +235,13 @@ impl LockedState {
         }
         applied.log_end = log.end_offset();
         if applied.truncated {
+            if let Some(follower) = self.role.follower_mut() {
+                follower.clamp_high_watermark(log_offsets(log));
+            }
             self.waiting.fail_all(wakeups);
         }
         if let Some(high_watermark) = adopted {
+            reach::mark_if(self.waiting.has_uncommitted(), Mark::FormerLeaderLearnsOutcome);
             self.waiting.on_committed(high_watermark, true, wakeups);
         }
         if applied.truncated || start_moved || (applied.appended && must_sync) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use highwater_record::Batch;
 use highwater_storage::{CorruptRange, HealJob, Healed};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, UncleanElection};
 
 use super::{Partition, PartitionError};
@@ -43,6 +44,7 @@ impl Partition {
             .role
             .leader()
             .filter(|leader| leader.leader_epoch() == epoch && leader.is_only_copy_from(range.start, noted))?;
+        reach::mark(Mark::CorruptRecordsGivenUp);
         Some(state.log.open()?.fillers_for(range)).filter(|fillers| !fillers.is_empty())
     }
 

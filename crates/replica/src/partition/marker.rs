@@ -19,6 +19,7 @@ use std::sync::Arc;
 use highwater_coordination::ProducerIdentity;
 use highwater_record::{Batch, EndTransactionMarker, control_batch};
 use highwater_storage::{Log, ProducerDescription};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset};
 use tokio::sync::mpsc;
 
@@ -131,6 +132,7 @@ impl LockedState {
         self.awaiting_verification.on_transaction_end(end.producer.id);
         let (leader, log) = self.as_leader(partition.context.me, epoch)?;
         if !must_be_written(log, end)? {
+            reach::mark(Mark::MarkerRepeated);
             return Ok(None);
         }
         let leader_epoch = leader.leader_epoch();

@@ -30,6 +30,7 @@ mod follow;
 mod gauges;
 mod heal;
 mod idle;
+mod invariants;
 mod leader_append;
 mod local_log;
 mod marker;
@@ -45,7 +46,7 @@ mod times;
 mod verifications;
 mod waiting;
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -55,6 +56,7 @@ use highwater_metrics::Counter;
 use highwater_record::EpochHistory;
 use highwater_replication::{Effects, Leader, LogOffsets, Proposal, ProposalOutcome};
 use highwater_storage::{DataDir, FlushHandle, Flusher, Log};
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TimestampMs, TopicConfig, TopicPartition};
 use tokio::sync::{Notify, mpsc};
 
@@ -82,6 +84,7 @@ use crate::clock::Clock;
 use crate::metrics::{ReplicaMetrics, TopicCounters};
 use deferred_wakeups::DeferredWakeups;
 use idle::IdleProducers;
+use invariants::StateGuard;
 use local_log::LocalLog;
 use rejected_batches::RejectedBatches;
 use role_state::RoleState;
@@ -241,8 +244,8 @@ impl Partition {
         self.batch_bytes_max.load(Ordering::Relaxed) as usize
     }
 
-    fn lock(&self) -> MutexGuard<'_, LockedState> {
-        self.state.lock()
+    fn lock(&self) -> StateGuard<'_> {
+        StateGuard::lock(self)
     }
 
     /// Runs `work` under the lock. Wakes the tasks that `work` has collected after the lock is released.
@@ -394,6 +397,10 @@ fn divergence_of_reader(
     asked: LeaderEpoch,
     offset: Offset,
 ) -> Option<highwater_replication::EpochEnd> {
-    let (epoch, end) = epochs.end_for_consumer(asked, log_end)?;
+    let (epoch, end) = if mutation::is_on(Mutation::FollowerEpochsForConsumers) {
+        epochs.end_of(asked, log_end)?
+    } else {
+        epochs.end_for_consumer(asked, log_end)?
+    };
     (epoch < asked || end < offset).then_some(highwater_replication::EpochEnd { epoch, end })
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use highwater_replication::EpochEnd;
 use highwater_storage::{NewestSearch, ReadError, TimestampFound, TimestampSearch};
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, OffsetAt, TimestampMs};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -89,6 +90,9 @@ impl Partition {
     pub fn epoch_end(&self, asked: LeaderEpoch, epoch: LeaderEpoch) -> Result<Option<EpochEnd>, PartitionError> {
         let mut state = self.lock();
         let (leader, log) = state.as_leader(self.context.me, asked)?;
+        if mutation::is_on(Mutation::FollowerEpochsForConsumers) {
+            return Ok(log.epochs().end_of(epoch, log.end_offset()).map(|(epoch, end)| EpochEnd { epoch, end }));
+        }
         if epoch <= LeaderEpoch::NONE || epoch > leader.leader_epoch() {
             return Ok(None);
         }
@@ -118,7 +122,7 @@ impl Partition {
         self.with_state(|state, wakeups| {
             let policy = state.config.cleanup_policy;
             let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
-            if !policy.deletes() {
+            if !policy.deletes() && !mutation::is_on(Mutation::CompactedRecordsDeleted) {
                 return Err(PartitionError::OnlyCompacted);
             }
             let start = log.start_offset();

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use highwater_types::LeaderEpoch;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 
 use super::{DeferredWakeups, LockedState, Partition};
 
@@ -52,6 +53,7 @@ impl LockedState {
             // This broker leads again, and will commit the records itself.
             self.waiting.set_outcome_deadline(None);
         } else if self.waiting.outcome_deadline().is_some_and(|deadline| now >= deadline) {
+            reach::mark(Mark::OutcomeNeverLearned);
             self.waiting.fail_all(wakeups);
         }
     }

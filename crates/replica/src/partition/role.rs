@@ -97,7 +97,7 @@ impl LockedState {
             partition.context.metrics.isr_changed(&before.isr, &view.isr);
         }
         // A replica that has left keeps its log until the others have fsynced the same records.
-        let has_left = |broker| !view.replicas.contains(broker);
+        let has_left = |broker| !view.replicas.contains(broker) && !mutation::is_on(Mutation::MoveEndsBeforeFsync);
         let has_one_left = self.role.view().is_some_and(|before| before.replicas.iter().any(has_left));
         self.role.set_view(Some(view.clone()));
         self.note_whether_needed(partition);

@@ -63,6 +63,16 @@ impl WaitingRequests {
         !self.for_commit.is_empty()
     }
 
+    /// Returns whether a request waits that only a leader can complete.
+    pub fn needs_leader(&self) -> bool {
+        !self.for_sync.is_empty() || self.has_deletions()
+    }
+
+    /// Returns the highest offset that a producer waits for.
+    pub fn last_awaited(&self) -> Option<Offset> {
+        self.for_commit.last_offset().max(self.for_sync.last_offset())
+    }
+
     pub fn has_deletions(&self) -> bool {
         !self.deletions.is_empty()
     }

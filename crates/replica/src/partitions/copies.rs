@@ -12,6 +12,8 @@ use highwater_metadata::{
     ReplicaReport,
 };
 use highwater_storage::{DataDir, DataDirError, RecoveryReport, ServiceRun, run_on};
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
 
 use super::closing::close_in_order;
@@ -91,6 +93,7 @@ impl Partitions {
             }
         }
         if !report.lost.is_empty() {
+            reach::mark(Mark::CopyLostAtStart);
             tracing::error!(
                 partitions = report.lost.len(), first = ?report.lost.first(), data_dir_missing = report.may_return,
                 "the data dirs lack records that this broker had when it was last online. It does not lead these \
@@ -99,6 +102,7 @@ impl Partitions {
             );
         }
         if !report.returned.is_empty() {
+            reach::mark(Mark::CopyReturnedAtStart);
             tracing::info!(
                 partitions = report.returned.len(),
                 "a data dir that was missing is back, with the records of these partitions"
@@ -156,6 +160,7 @@ impl Partitions {
                 set_aside(&dir.data_dir, tp).await;
                 continue;
             }
+            reach::mark(Mark::SecondDirectoryWins);
             open.retire(false);
             close_in_order(&open).await;
             set_aside(&open.dir(), tp).await;
@@ -174,6 +179,9 @@ impl Partitions {
     /// Until the controllers have this broker's report, only the report says so. The log must not be continued in that
     /// time either, because its fetches would let it join the ISR.
     pub(super) fn is_from_older_disk(&self, tp: TopicPartition, created_in: BrokerEpoch, image: &ClusterImage) -> bool {
+        if mutation::is_on(Mutation::OldDiskContinuesItsLog) {
+            return false;
+        }
         let (Some(me), Some(state)) = (image.broker(self.context.me), image.partition(tp)) else { return false };
         let report = self.copies.lock();
         let is_being_reported = me.fenced && report.lost.contains(&tp) && created_in < me.broker_epoch;

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use highwater_storage::{CopyEnd, CopyProgress, DataDir, Log, LogCopy, OpenError, is_shortage, run_on};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{ErrorCode, MetadataVersion, Offset, RequestError, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -215,6 +216,7 @@ impl Partitions {
         let (log, has_moved) = match ended {
             Ok(CopyEnd::Moved(log)) => (log, true),
             Ok(CopyEnd::Stayed(log, error)) => {
+                reach::mark(Mark::LogMoveFailed);
                 tracing::error!(partition = %tp, to = %path, %error, "a log could not be moved, and stays where it is");
                 (Ok(log), false)
             }
@@ -234,6 +236,7 @@ impl Partitions {
     }
 
     fn leave_undecided(&self, partition: &Partition, error: &dyn std::fmt::Display) {
+        reach::mark(Mark::LogMoveUndecided);
         self.log_moves.undecided.lock().insert(partition.tp());
         let why = format!("{UNDECIDED}: {error}");
         tracing::error!(partition = %partition.tp(), why, "this replica is offline");

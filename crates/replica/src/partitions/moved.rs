@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, LogExtent, PartitionState};
 use highwater_storage::{DataDir, DataDirError};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, TopicPartition};
 
 use super::closing::close_in_order;
@@ -83,6 +84,7 @@ impl Partitions {
         } else {
             Disposal::SetAside
         };
+        reach::mark(Mark::LeftoverLogReplaced);
         self.remove_logs(vec![(partition, disposal)]);
         open().await
     }
@@ -131,6 +133,7 @@ impl Partitions {
             self.to_reopen.lock().remove(&tp);
             self.origins.lock().remove(&tp);
             if !self.being_deleted.lock().insert(tp) {
+                reach::mark(Mark::MovedAwayTwice);
                 // The partition came back and was moved away again, before its first directory was gone. It has no
                 // other.
                 continue;
@@ -182,9 +185,11 @@ async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Resu
             partition = %tp, path = %path.display(),
             "an outdated log was set aside until the leader responds; this replica begins with an empty log"
         );
+        reach::mark(Mark::OutdatedLogReplaced);
         return Ok(Some(ReplacedLog { tp, extent, dir, path }));
     }
     if disposal == Disposal::SetAside && dir.has_partition(tp) {
+        reach::mark(Mark::LogSetAside);
         let path = dir.set_aside(tp).await?;
         tracing::warn!(
             partition = %tp, path = %path.display(),

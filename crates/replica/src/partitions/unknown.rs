@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use highwater_metadata::{ClusterImage, LogExtent, PartitionLogEnd, PartitionState};
 use highwater_storage::DataDir;
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 
 use super::Partitions;
@@ -60,11 +62,15 @@ impl KeptLog {
         if image.topic(topic).is_none() && image.was_deleted(topic) {
             return Some(Disposal::Delete);
         }
+        if mutation::is_on(Mutation::MovedLogDeletedUnconfirmed) {
+            return self.state_after_move(image).map(|_| Disposal::Delete);
+        }
         let state = self.state_after_move(image).filter(|state| state.leader.is_some())?;
         if state.may_have_given_up(self.extent) {
             Some(Disposal::SetAside)
         } else {
-            (self.extent.end == Some(Offset::ZERO)).then_some(Disposal::Delete)
+            (self.extent.end == Some(Offset::ZERO) || mutation::is_on(Mutation::MoveEndsBeforeFsync))
+                .then_some(Disposal::Delete)
         }
     }
 }
@@ -122,6 +128,7 @@ impl Partitions {
                 && image.partition(tp).is_some_and(|state| state.leader_epoch == leader.leader_epoch)
                 && leader.durable >= log.durable.min(leader.high_watermark)
         });
+        reach::mark_if(!is_confirmed, Mark::MoveNotConfirmed);
         if is_confirmed && let Some(log) = kept.remove(&tp) {
             self.remove_logs(vec![(log.partition, Disposal::Delete)]);
         }
@@ -150,9 +157,13 @@ impl Partitions {
             let partition = Arc::clone(&log.partition);
             match image.partition(*tp).filter(|state| state.replicas.contains(&me)) {
                 Some(state) if state.condition(me).new_since.is_some() && log.is_superseded(image) => {
+                    reach::mark(Mark::MovedBackBeforeDeletion);
                     unneeded.push((partition, Disposal::Replace(log.extent)));
                 }
-                Some(_) => assigned.push(partition),
+                Some(_) => {
+                    reach::mark(Mark::KeptLogUsedAgain);
+                    assigned.push(partition);
+                }
                 None => match log.disposal(image) {
                     Some(disposal) => unneeded.push((partition, disposal)),
                     None => return true,

@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch};
 
 use super::{Leader, LeaderConfig};
@@ -167,10 +168,12 @@ impl IsrProposals {
             // a change is accepted, the pause keeps the leader from repeating it in a busy loop.)
             ProposalOutcome::Accepted { .. } | ProposalOutcome::Rejected => {
                 if sent >= self.pending_until {
+                    reach::mark_if(!self.pending.is_empty(), Mark::UnknownProposalSettled);
                     self.pending.clear();
                 }
             }
             ProposalOutcome::Unknown => {
+                reach::mark(Mark::ProposalOutcomeUnknown);
                 self.pending.extend(members);
                 self.pending_until = now + config.proposal_lifetime;
             }
@@ -236,7 +239,7 @@ impl Leader {
             && acknowledged >= self.high_watermark
             && acknowledged >= self.epoch_start
             && progress.log_start() >= self.log.start
-            && progress.has_synced_backlog()
+            && (progress.has_synced_backlog() || mutation::is_on(Mutation::MoveEndsBeforeFsync))
             && self.is_eligible(broker, progress)
             && (!self.is_behind(progress) || progress.has_whole_log(self.log.end, self.config.durability))
     }

@@ -6,6 +6,7 @@
 //! ends.
 
 mod config;
+mod invariants;
 mod isr;
 mod progress;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use highwater_record::EpochHistory;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, PartitionEpoch};
 
 pub use config::LeaderConfig;
@@ -90,36 +92,45 @@ impl Leader {
             now,
         };
         leader.track_replicas();
-        let effects = leader.reevaluate();
+        let effects = leader.checked(Self::reevaluate);
         (leader, effects)
     }
 
     /// Call this after records were appended: the log ends at `end` now.
     pub fn on_append(&mut self, end: Offset, now: Duration) -> Effects {
-        self.advance_clock(now);
-        let before = self.log.end;
-        self.log.end = end;
-        for progress in self.followers.values_mut() {
-            progress.on_leader_append(before, end, self.config.durability, self.now);
-        }
-        self.advance_high_watermark()
+        self.checked(|leader| {
+            leader.advance_clock(now);
+            let before = leader.log.end;
+            leader.log.end = end;
+            for progress in leader.followers.values_mut() {
+                progress.on_leader_append(before, end, leader.config.durability, leader.now);
+            }
+            leader.advance_high_watermark()
+        })
     }
 
     /// Call this after the leader's own log was synced: it is on disk below `durable`.
     pub fn on_local_durable(&mut self, durable: Offset, now: Duration) -> Effects {
-        self.advance_clock(now);
-        self.log.durable = self.log.durable.max(durable.min(self.log.end));
-        self.advance_high_watermark()
+        self.checked(|leader| {
+            leader.advance_clock(now);
+            leader.log.durable = leader.log.durable.max(durable.min(leader.log.end));
+            leader.advance_high_watermark()
+        })
     }
 
     /// Call this after retention or a delete-records request has moved the start of the leader's own log.
     pub fn on_log_start(&mut self, start: Offset) -> Effects {
-        self.log.start = self.log.start.max(start);
-        // Only committed records are deleted. So this moves the high watermark only if it was stale, as in a new leader
-        // (T5, T6).
-        let before = self.high_watermark;
-        self.high_watermark = before.max(self.log.start.min(self.log.end));
-        Effects { high_watermark: (self.high_watermark > before).then_some(self.high_watermark), propose_isr: None }
+        self.checked(|leader| {
+            leader.log.start = leader.log.start.max(start);
+            // Only committed records are deleted. So this moves the high watermark only if it was stale, as in a new
+            // leader (T5, T6).
+            let before = leader.high_watermark;
+            leader.high_watermark = before.max(leader.log.start.min(leader.log.end));
+            Effects {
+                high_watermark: (leader.high_watermark > before).then_some(leader.high_watermark),
+                propose_isr: None,
+            }
+        })
     }
 
     /// Handles a fetch of one follower. Returns whether the follower's log diverges, and what its acknowledgement
@@ -132,41 +143,46 @@ impl Leader {
         now: Duration,
         epochs: &EpochHistory,
     ) -> Result<FetchOutcome, FetchError> {
-        self.advance_clock(now);
-        let follower = fetch.follower;
-        let asked = fetch.leader_epoch;
-        let current = self.view.leader_epoch;
-        if asked < current {
-            return Err(FetchError::FencedLeaderEpoch { follower, asked, current });
-        }
-        if asked > current {
-            return Err(FetchError::UnknownLeaderEpoch { follower, asked, current });
-        }
-        let Some(progress) = self.followers.get_mut(&follower) else {
-            return Err(FetchError::NotReplica { follower });
-        };
-        // T8: a fetch from an earlier run of the follower's broker counts for nothing, because the broker may have lost
-        // data since.
-        let newest = progress.broker_epoch().max(self.alive.get(&follower).copied().unwrap_or(BrokerEpoch::NONE));
-        if fetch.broker_epoch < newest && !mutation::is_on(Mutation::BrokerEpochNotChecked) {
-            return Err(FetchError::StaleBrokerEpoch { follower, asked: fetch.broker_epoch, current: newest });
-        }
-        if let Some(diverging) = find_divergence(fetch, epochs, self.log)? {
-            return Ok(FetchOutcome { diverging: Some(diverging), effects: Effects::default() });
-        }
-        progress.acknowledge(fetch, self.log.end, self.config.durability, self.now);
-        progress.compare_with_high_watermark(self.high_watermark);
-        // A member of the ISR that lacks committed records has lost what it acknowledged. It must leave the ISR at
-        // once, so that it can't be elected.
-        let has_lost_records = fetch.fetch_offset < self.high_watermark && self.view.isr.contains(&follower);
-        // T46: a follower with a full disk can't catch up. If it kept its place in the ISR for `lag_time_max`, every
-        // write would wait for it.
-        let is_out_of_space = fetch.disk_full && !progress.has_whole_log(self.log.end, self.config.durability);
-        let must_leave = has_lost_records || is_out_of_space;
-        if must_leave {
-            progress.treat_as_behind();
-        }
-        Ok(FetchOutcome { diverging: None, effects: self.reevaluate_with(must_leave) })
+        self.checked(|leader| {
+            leader.advance_clock(now);
+            let follower = fetch.follower;
+            let asked = fetch.leader_epoch;
+            let current = leader.view.leader_epoch;
+            if asked < current {
+                return Err(FetchError::FencedLeaderEpoch { follower, asked, current });
+            }
+            if asked > current {
+                return Err(FetchError::UnknownLeaderEpoch { follower, asked, current });
+            }
+            let Some(progress) = leader.followers.get_mut(&follower) else {
+                return Err(FetchError::NotReplica { follower });
+            };
+            // T8: a fetch from an earlier run of the follower's broker counts for nothing, because the broker may have
+            // lost data since.
+            let newest = progress.broker_epoch().max(leader.alive.get(&follower).copied().unwrap_or(BrokerEpoch::NONE));
+            if fetch.broker_epoch < newest && !mutation::is_on(Mutation::BrokerEpochNotChecked) {
+                reach::mark(Mark::FetchFromEarlierRun);
+                return Err(FetchError::StaleBrokerEpoch { follower, asked: fetch.broker_epoch, current: newest });
+            }
+            if let Some(diverging) = find_divergence(fetch, epochs, leader.log)? {
+                return Ok(FetchOutcome { diverging: Some(diverging), effects: Effects::default() });
+            }
+            progress.acknowledge(fetch, leader.log.end, leader.config.durability, leader.now);
+            progress.compare_with_high_watermark(leader.high_watermark);
+            // A member of the ISR that lacks committed records has lost what it acknowledged. It must leave the ISR at
+            // once, so that it can't be elected.
+            let has_lost_records = fetch.fetch_offset < leader.high_watermark && leader.view.isr.contains(&follower);
+            // T46: a follower with a full disk can't catch up. If it kept its place in the ISR for `lag_time_max`,
+            // every write would wait for it.
+            let is_out_of_space = fetch.disk_full && !progress.has_whole_log(leader.log.end, leader.config.durability);
+            reach::mark_if(has_lost_records, Mark::IsrMemberLostRecords);
+            reach::mark_if(is_out_of_space, Mark::FollowerOutOfSpace);
+            let must_leave = has_lost_records || is_out_of_space;
+            if must_leave {
+                progress.treat_as_behind();
+            }
+            Ok(FetchOutcome { diverging: None, effects: leader.reevaluate_with(must_leave) })
+        })
     }
 
     /// Takes over the controller's newest decision in this leader epoch.
@@ -181,33 +197,35 @@ impl Leader {
         alive: &AliveBrokers,
         now: Duration,
     ) -> Effects {
-        self.advance_clock(now);
-        if view.leader_epoch == self.view.leader_epoch && view.partition_epoch > self.view.partition_epoch {
-            self.proposals.on_newer_partition_epoch();
-            // A replica that was taken out of the ISR (it was fenced or behind, or its disk is unusable) has to catch
-            // up again. Until then the high watermark does not wait for it to join again (T12).
-            for (_, left) in
-                self.followers.iter_mut().filter(|(b, _)| self.view.isr.contains(b) && !view.isr.contains(b))
-            {
-                left.treat_as_behind();
+        self.checked(|leader| {
+            leader.advance_clock(now);
+            if view.leader_epoch == leader.view.leader_epoch && view.partition_epoch > leader.view.partition_epoch {
+                leader.proposals.on_newer_partition_epoch();
+                // A replica that was taken out of the ISR (it was fenced or behind, or its disk is unusable) has to
+                // catch up again. Until then the high watermark does not wait for it to join again (T12).
+                for (_, left) in
+                    leader.followers.iter_mut().filter(|(b, _)| leader.view.isr.contains(b) && !view.isr.contains(b))
+                {
+                    left.treat_as_behind();
+                }
+                // A replica may have joined because it has the whole log, and be silent for long. It gets
+                // `lag_time_max` from now on.
+                for (_, joined) in
+                    leader.followers.iter_mut().filter(|(b, _)| !leader.view.isr.contains(b) && view.isr.contains(b))
+                {
+                    joined.start_as_caught_up(leader.now);
+                }
+                leader.view = view.clone();
+                leader.track_replicas();
             }
-            // A replica may have joined because it has the whole log, and be silent for long. It gets `lag_time_max`
-            // from now on.
-            for (_, joined) in
-                self.followers.iter_mut().filter(|(b, _)| !self.view.isr.contains(b) && view.isr.contains(b))
-            {
-                joined.start_as_caught_up(self.now);
+            if !Arc::ptr_eq(&leader.alive, alive) && leader.alive != *alive {
+                leader.alive = Arc::clone(alive);
+                // A replica that could not join before may be able to join now.
+                leader.proposals.end_pause();
             }
-            self.view = view.clone();
-            self.track_replicas();
-        }
-        if !Arc::ptr_eq(&self.alive, alive) && self.alive != *alive {
-            self.alive = Arc::clone(alive);
-            // A replica that could not join before may be able to join now.
-            self.proposals.end_pause();
-        }
-        self.config = config;
-        self.reevaluate()
+            leader.config = config;
+            leader.reevaluate()
+        })
     }
 
     /// Takes the controller's response to the proposal that was made at partition epoch `proposed_at`. If no response
@@ -218,16 +236,20 @@ impl Leader {
         outcome: ProposalOutcome,
         now: Duration,
     ) -> Effects {
-        self.advance_clock(now);
-        self.proposals.on_result(proposed_at, outcome, self.view.partition_epoch, &self.config, self.now);
-        self.reevaluate()
+        self.checked(|leader| {
+            leader.advance_clock(now);
+            leader.proposals.on_result(proposed_at, outcome, leader.view.partition_epoch, &leader.config, leader.now);
+            leader.reevaluate()
+        })
     }
 
     /// Proposes to remove followers that are behind for too long, and repeats proposals that are due again. Call this a
     /// few times per `lag_time_max`.
     pub fn tick(&mut self, now: Duration) -> Effects {
-        self.advance_clock(now);
-        self.reevaluate()
+        self.checked(|leader| {
+            leader.advance_clock(now);
+            leader.reevaluate()
+        })
     }
 
     /// Call this after the follower's stream broke. `at` is the last time at which the stream was known to be open.
@@ -235,14 +257,16 @@ impl Leader {
     /// The follower keeps its place in the ISR for `lag_time_max` from then on: it may come back, and the controller
     /// notices a dead broker by itself. The high watermark no longer waits for it to join, if it is outside the ISR.
     pub fn on_session_closed(&mut self, follower: BrokerId, at: Duration) -> Effects {
-        self.advance_clock(at);
-        if let Some(progress) = self.followers.get_mut(&follower) {
-            progress.on_session_closed(self.log.end, self.config.durability, at);
-            if !self.view.isr.contains(&follower) {
-                progress.treat_as_behind();
+        self.checked(|leader| {
+            leader.advance_clock(at);
+            if let Some(progress) = leader.followers.get_mut(&follower) {
+                progress.on_session_closed(leader.log.end, leader.config.durability, at);
+                if !leader.view.isr.contains(&follower) {
+                    progress.treat_as_behind();
+                }
             }
-        }
-        self.advance_high_watermark()
+            leader.advance_high_watermark()
+        })
     }
 
     pub const fn leader_epoch(&self) -> LeaderEpoch {
@@ -265,6 +289,10 @@ impl Leader {
     /// certain.
     pub fn high_watermark_is_certain(&self) -> bool {
         self.high_watermark >= self.epoch_start
+    }
+    /// Returns the log end offset that this leader was last told of.
+    pub const fn log_end(&self) -> Offset {
+        self.log.end
     }
     /// Returns the log's end when this leader began: its own records start here.
     pub const fn epoch_start(&self) -> Offset {

@@ -6,10 +6,12 @@ use std::io::IoSlice;
 use bytes::{Bytes, BytesMut};
 use highwater_record::{Batch, BatchHeader, EndTransactionMarker, HEADER_LEN, filler, set_append_time, stamp};
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TimestampMs, TimestampType};
 
 use super::Log;
 use crate::disk;
+use crate::epoch_file::EpochRecord;
 use crate::error::AppendError;
 use crate::producers::marker_of;
 
@@ -62,10 +64,12 @@ impl Log {
         timestamp_type: TimestampType,
         now: TimestampMs,
     ) -> Result<Appended, AppendError> {
-        self.check_leader_append(batches, epoch)?;
-        let mut bytes = BytesMut::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
-        batches.iter().for_each(|batch| bytes.extend_from_slice(batch.bytes()));
-        self.stamp_and_write(bytes, headers_and_markers(batches), epoch, timestamp_type, now)
+        self.checked(|log| {
+            log.check_leader_append(batches, epoch)?;
+            let mut bytes = BytesMut::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
+            batches.iter().for_each(|batch| bytes.extend_from_slice(batch.bytes()));
+            log.stamp_and_write(bytes, headers_and_markers(batches), epoch, timestamp_type, now)
+        })
     }
 
     /// Does the same as [`append_leader`](Self::append_leader). But a large batch to which nobody else refers is
@@ -78,15 +82,15 @@ impl Log {
         timestamp_type: TimestampType,
         now: TimestampMs,
     ) -> Result<Appended, AppendError> {
-        match <[Batch; 1]>::try_from(batches) {
+        self.checked(|log| match <[Batch; 1]>::try_from(batches) {
             Ok([batch]) if batch.bytes().len() >= IN_PLACE_BYTES_MIN => {
-                self.check_leader_append(std::slice::from_ref(&batch), epoch)?;
+                log.check_leader_append(std::slice::from_ref(&batch), epoch)?;
                 let headers_and_markers = headers_and_markers(std::slice::from_ref(&batch));
-                self.stamp_and_write(into_writable_bytes(batch), headers_and_markers, epoch, timestamp_type, now)
+                log.stamp_and_write(into_writable_bytes(batch), headers_and_markers, epoch, timestamp_type, now)
             }
-            Ok(small) => self.append_leader(&small, epoch, timestamp_type, now),
-            Err(several) => self.append_leader(&several, epoch, timestamp_type, now),
-        }
+            Ok(small) => log.append_leader(&small, epoch, timestamp_type, now),
+            Err(several) => log.append_leader(&several, epoch, timestamp_type, now),
+        })
     }
 
     fn check_leader_append(&self, batches: &[Batch], epoch: LeaderEpoch) -> Result<(), AppendError> {
@@ -138,37 +142,39 @@ impl Log {
     /// A follower can copy days of records in seconds, and retention deletes only whole segments. So it starts a new
     /// segment where the timestamps of the records have advanced by `segment.ms`.
     pub fn append_follower(&mut self, batches: &[Batch]) -> Result<Appended, AppendError> {
-        self.check_appendable()?;
-        let cut = self.clip_to_log_end(batches);
-        let batches = cut.as_deref().unwrap_or(batches);
-        let mut expected = self.end_offset();
-        let mut latest = self.epochs.latest().unwrap_or(LeaderEpoch::NONE);
-        for header in batches.iter().map(Batch::header) {
-            if header.base_offset != expected {
-                return Err(AppendError::OffsetGap { expected, found: header.base_offset });
+        self.checked(|log| {
+            log.check_appendable()?;
+            let cut = log.clip_to_log_end(batches);
+            let batches = cut.as_deref().unwrap_or(batches);
+            let mut expected = log.end_offset();
+            let mut latest = log.epochs.latest().unwrap_or(LeaderEpoch::NONE);
+            for header in batches.iter().map(Batch::header) {
+                if header.base_offset != expected {
+                    return Err(AppendError::OffsetGap { expected, found: header.base_offset });
+                }
+                if header.leader_epoch < latest {
+                    return Err(AppendError::EpochWentBack { latest, found: header.leader_epoch });
+                }
+                expected = header.next_offset();
+                latest = header.leader_epoch;
             }
-            if header.leader_epoch < latest {
-                return Err(AppendError::EpochWentBack { latest, found: header.leader_epoch });
+            let mut appended: Option<Appended> = None;
+            let mut rest = batches;
+            while let [first, later @ ..] = rest {
+                let own = Some(first.header().max_timestamp).filter(|timestamp| timestamp.get() >= 0);
+                let is_too_old = log.is_past_segment(log.active.first_timestamp, first);
+                let since = if is_too_old { own } else { log.active.first_timestamp.or(own) };
+                let count = 1 + later.iter().take_while(|batch| !log.is_past_segment(since, batch)).count();
+                let part = log.write_copied(&rest[..count], is_too_old)?;
+                appended = Some(appended.map_or(part, |before| Appended {
+                    end_offset: part.end_offset,
+                    bytes: before.bytes + part.bytes,
+                    ..before
+                }));
+                rest = &rest[count..];
             }
-            expected = header.next_offset();
-            latest = header.leader_epoch;
-        }
-        let mut appended: Option<Appended> = None;
-        let mut rest = batches;
-        while let [first, later @ ..] = rest {
-            let own = Some(first.header().max_timestamp).filter(|timestamp| timestamp.get() >= 0);
-            let is_too_old = self.is_past_segment(self.active.first_timestamp, first);
-            let since = if is_too_old { own } else { self.active.first_timestamp.or(own) };
-            let count = 1 + later.iter().take_while(|batch| !self.is_past_segment(since, batch)).count();
-            let part = self.write_copied(&rest[..count], is_too_old)?;
-            appended = Some(appended.map_or(part, |before| Appended {
-                end_offset: part.end_offset,
-                bytes: before.bytes + part.bytes,
-                ..before
-            }));
-            rest = &rest[count..];
-        }
-        appended.ok_or(AppendError::Empty)
+            appended.ok_or(AppendError::Empty)
+        })
     }
 
     /// Returns whether `batch` is too new for a segment whose records begin at the timestamp `since`.
@@ -217,6 +223,8 @@ impl Log {
             false if self.start == end => batches[0].unpack(DECOMPRESSED_BYTES_MAX).ok()?.from_offset(end).ok()?,
             false => return None,
         };
+        reach::mark_if(first.is_filler(), Mark::FillerClipped);
+        reach::mark_if(!first.is_filler(), Mark::StartBatchClipped);
         let mut cut = batches.to_vec();
         cut[0] = Batch::from_bytes(part).ok()?;
         Some(cut)
@@ -273,7 +281,9 @@ impl Log {
                 Err(error) if disk::is_disk_full(&error) => return Err(AppendError::DiskFull),
                 // No file descriptor is free for a new segment. Append to the active one, if its indexes can still
                 // address the batches.
-                Err(error) if disk::is_out_of_descriptors(&error) && !too_wide => {}
+                Err(error) if disk::is_out_of_descriptors(&error) && !too_wide => {
+                    reach::mark(Mark::RollWithoutDescriptors);
+                }
                 Err(error) => return Err(self.fail_append(error)),
                 Ok(()) => {}
             }
@@ -287,7 +297,14 @@ impl Log {
         if !disk::is_disk_full(&error) {
             return self.fail_append(error);
         }
-        // The leader epochs of this append stay noted. They start at the log's end, where the next append starts too.
+        reach::mark(Mark::WriteFailedOnFullDisk);
+        // A follower's batches may have several leader epochs. The first one stays noted, because the next append
+        // starts at the same offset. Later ones must go, or the log would reject the same batches when they come again.
+        let beyond = self.end_offset().next();
+        if let Err(error) = self.change_epochs(|epochs| epochs.truncate_from(beyond), EpochRecord::TruncateFrom(beyond))
+        {
+            return self.fail_append(error);
+        }
         match self.active.truncate_file(self.active.len) {
             Ok(()) => AppendError::DiskFull,
             Err(error) => self.fail_append(error),

@@ -27,25 +27,29 @@ impl Log {
     /// Writes the high watermark and the recovery point to the page cache, without a sync. They outlive the process,
     /// but not a power loss. Call this every few seconds.
     pub fn note_positions(&mut self, high_watermark: Offset) -> Result<(), LogError> {
-        self.check_open()?;
-        self.note_high_watermark(high_watermark);
-        let state = self.state_to_checkpoint();
-        if state == *self.checkpoint.latest() {
-            return Ok(());
-        }
-        let written = self.checkpoint.write(&*self.disk, state);
-        self.check_io(written)
+        self.checked(|log| {
+            log.check_open()?;
+            log.note_high_watermark(high_watermark);
+            let state = log.state_to_checkpoint();
+            if state == *log.checkpoint.latest() {
+                return Ok(());
+            }
+            let written = log.checkpoint.write(&*log.disk, state);
+            log.check_io(written)
+        })
     }
 
     /// Writes the high watermark, the recovery point and the indexes. The next sync makes the first two durable, so
     /// request a flush after this call. Call it every minute, and when [`Log::needs_checkpoint`] says so.
     pub fn checkpoint(&mut self, high_watermark: Offset) -> Result<(), LogError> {
-        self.check_open()?;
-        self.note_high_watermark(high_watermark);
-        self.bytes_since_checkpoint = 0;
-        let changed = self.state_to_checkpoint() != *self.checkpoint.latest();
-        self.save_indexes()?;
-        if changed || self.checkpoint.is_newer_unsynced() { self.write_checkpoint_to_sync() } else { Ok(()) }
+        self.checked(|log| {
+            log.check_open()?;
+            log.note_high_watermark(high_watermark);
+            log.bytes_since_checkpoint = 0;
+            let changed = log.state_to_checkpoint() != *log.checkpoint.latest();
+            log.save_indexes()?;
+            if changed || log.checkpoint.is_newer_unsynced() { log.write_checkpoint_to_sync() } else { Ok(()) }
+        })
     }
 
     /// Writes the indexes of the active segment. Without disk space or a free file descriptor they are left out, and

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use highwater_record::EpochHistory;
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset};
 
 use super::Log;
@@ -110,53 +111,62 @@ impl Log {
 
     /// Begins a pass. Returns `None` if there is nothing to clean, or if another pass is running.
     pub fn begin_compaction(&mut self, limits: CompactionLimits) -> Option<CompactionJob> {
-        self.compaction_need(&limits)?;
-        let segments = self.compactable_segments(&limits)?;
-        let end = segments.last()?.end;
-        let running = Arc::new(());
-        self.compaction.running = Arc::downgrade(&running);
-        self.compaction.changed_from = None;
-        self.compaction.unsettled.retain(|settlement| !settlement.is_done());
-        Some(CompactionJob::new(PassPlan {
-            disk: self.disk.clone(),
-            dir: self.dir.clone(),
-            dirty_from: self.compaction.cleaned_to.max(self.start),
-            segments,
-            epochs: self.epochs.clone(),
-            producers: self.producers.states.describe().iter().map(|known| known.producer_id).collect(),
-            batches_to_keep: self.producers.states.batches_to_keep(end),
-            aborted: self.producers.states.aborted_in(Offset::ZERO, end),
-            unsettled: self.compaction.unsettled.clone(),
-            segment_bytes: self.config.segment_bytes,
-            merge_window_ms: self.config.retention_ms.map(|_| self.config.segment_ms),
-            index_interval_bytes: self.config.index_interval_bytes,
-            delete_retention_ms: self.config.compaction?.delete_retention_ms,
-            limits,
-            _running: running,
-        }))
+        self.checked(|log| {
+            log.compaction_need(&limits)?;
+            let segments = log.compactable_segments(&limits)?;
+            let end = segments.last()?.end;
+            let running = Arc::new(());
+            log.compaction.running = Arc::downgrade(&running);
+            log.compaction.changed_from = None;
+            log.compaction.unsettled.retain(|settlement| !settlement.is_done());
+            Some(CompactionJob::new(PassPlan {
+                disk: log.disk.clone(),
+                dir: log.dir.clone(),
+                dirty_from: log.compaction.cleaned_to.max(log.start),
+                segments,
+                epochs: log.epochs.clone(),
+                producers: log.producers.states.describe().iter().map(|known| known.producer_id).collect(),
+                batches_to_keep: log.producers.states.batches_to_keep(end),
+                aborted: log.producers.states.aborted_in(Offset::ZERO, end),
+                unsettled: log.compaction.unsettled.clone(),
+                segment_bytes: log.config.segment_bytes,
+                merge_window_ms: log.config.retention_ms.map(|_| log.config.segment_ms),
+                index_interval_bytes: log.config.index_interval_bytes,
+                delete_retention_ms: log.config.compaction?.delete_retention_ms,
+                limits,
+                _running: running,
+            }))
+        })
     }
 
     /// Replaces the old segments by the rewritten one. This renames files, without an fsync. If the log has changed
     /// there since the pass read it, nothing is replaced, and the inner `Err` gives `rewritten` back.
     pub fn swap_compacted(&mut self, rewritten: Rewritten) -> Result<Result<Arc<Settlement>, Rewritten>, LogError> {
-        self.check_open()?;
-        let Some(place) = self.index_of_replaced(&rewritten) else { return Ok(Err(rewritten)) };
-        rewritten.old.iter().for_each(|old| old.segment.mark_replaced());
-        for (from, to) in &rewritten.renames {
-            if let Err(error) = self.disk.rename(from, to) {
-                self.fail_after("renaming a segment of", &error);
-                return Err(LogError::Io(error));
+        self.checked(|log| {
+            log.check_open()?;
+            let Some(place) = log.index_of_replaced(&rewritten) else {
+                reach::mark(Mark::CompactionOutdated);
+                return Ok(Err(rewritten));
+            };
+            rewritten.old.iter().for_each(|old| old.segment.mark_replaced());
+            for (from, to) in &rewritten.renames {
+                if let Err(error) = log.disk.rename(from, to) {
+                    log.fail_after("renaming a segment of", &error);
+                    return Err(LogError::Io(error));
+                }
             }
-        }
-        let settlement = Arc::new(rewritten.settlement());
-        let end = rewritten.new.end;
-        self.on_markers_removed(&rewritten.removed_markers);
-        drop(self.sealed.drain(place..place + rewritten.old.len()));
-        self.sealed.insert(place, rewritten.new);
-        self.compaction.rewritten_to = self.compaction.rewritten_to.max(end);
-        self.compaction.unsettled.retain(|settlement| !settlement.is_done());
-        self.compaction.unsettled.push(settlement.clone());
-        Ok(Ok(settlement))
+            let settlement = Arc::new(rewritten.settlement());
+            let end = rewritten.new.end;
+            reach::mark_if(!rewritten.removed_markers.is_empty(), Mark::MarkersCompacted);
+            log.on_markers_removed(&rewritten.removed_markers);
+            drop(log.sealed.drain(place..place + rewritten.old.len()));
+            log.sealed.insert(place, rewritten.new);
+            log.check_segments(place.saturating_sub(1)..place + 1);
+            log.compaction.rewritten_to = log.compaction.rewritten_to.max(end);
+            log.compaction.unsettled.retain(|settlement| !settlement.is_done());
+            log.compaction.unsettled.push(settlement.clone());
+            Ok(Ok(settlement))
+        })
     }
 
     /// Returns the index of the first segment to be replaced. `None` if these segments are corrupt, or are not the ones
@@ -181,19 +191,24 @@ impl Log {
     /// Takes the result of a pass. Corruption that the pass found is noted, so that it gets healed. If a swap failed
     /// half way, it is not known which files the disk has, so the data dir goes offline (T44).
     pub fn finish_compaction(&mut self, result: &Result<Compacted, CompactionError>) {
-        self.replace_outdated_snapshots();
-        match result {
-            Ok(done) if done.is_whole => {
-                self.compaction.has_run = true;
-                let cut = self.compaction.changed_from.unwrap_or(Offset::MAX);
-                self.compaction.cleaned_to = self.compaction.cleaned_to.max(done.cleaned_to.min(cut));
+        self.checked(|log| {
+            log.replace_outdated_snapshots();
+            match result {
+                Ok(done) if done.is_whole => {
+                    log.compaction.has_run = true;
+                    let cut = log.compaction.changed_from.unwrap_or(Offset::MAX);
+                    log.compaction.cleaned_to = log.compaction.cleaned_to.max(done.cleaned_to.min(cut));
+                }
+                Ok(_) | Err(CompactionError::Batch(_) | CompactionError::Io(_) | CompactionError::Log(_)) => {}
+                Err(CompactionError::Corrupt(range)) => {
+                    reach::mark(Mark::CorruptionFoundByCompaction);
+                    log.note_corruption(*range);
+                }
+                Err(error @ CompactionError::Unsettled(_)) => {
+                    log.fail(&format!("compacting {}: {error}", log.dir.display()));
+                }
             }
-            Ok(_) | Err(CompactionError::Batch(_) | CompactionError::Io(_) | CompactionError::Log(_)) => {}
-            Err(CompactionError::Corrupt(range)) => self.note_corruption(*range),
-            Err(error @ CompactionError::Unsettled(_)) => {
-                self.fail(&format!("compacting {}: {error}", self.dir.display()));
-            }
-        }
+        });
     }
 
     /// Returns whether compaction may have removed records or markers from the middle of the log.

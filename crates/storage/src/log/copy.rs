@@ -48,12 +48,14 @@ pub struct CopySource {
 impl Log {
     /// Returns the current segments, for the only copy of this log that is being made.
     pub fn copy_source(&mut self) -> CopySource {
-        let active = self.segment_at(Offset::MAX);
-        CopySource {
-            disk: self.disk.clone(),
-            segments: self.sealed.iter().cloned().chain([active]).collect(),
-            replaced_from: self.replaced_from.take().unwrap_or(Offset::MAX),
-        }
+        self.checked(|log| {
+            let active = log.segment_at(Offset::MAX);
+            CopySource {
+                disk: log.disk.clone(),
+                segments: log.sealed.iter().cloned().chain([active]).collect(),
+                replaced_from: log.replaced_from.take().unwrap_or(Offset::MAX),
+            }
+        })
     }
 
     /// Notes that records from `offset` on were truncated or replaced, so that they have to be copied again.

@@ -17,6 +17,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use highwater_record::{Batch, EndTransactionMarker, EpochHistory, TransactionResult, control_batch, filler, stamp};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 use super::Log;
@@ -101,6 +102,7 @@ impl HealJob {
         // corruption they are the same as the leader's.
         let fits = if whole { size == room } else { size < room };
 
+        reach::mark_if(!whole, Mark::HealedInPart);
         let mut changed = None;
         if place.is_tail || fits {
             let written_to = place.start + size;
@@ -119,6 +121,7 @@ impl HealJob {
                 changed = Some(self.rebuild_indexes(segment.clone(), &*file, new_len).map_err(io)?);
             }
         } else {
+            reach::mark(Mark::HealRewritesSegment);
             changed = Some(self.rewrite_segment(&*file, &place, batches).map_err(io)?);
         }
         Ok(Healed { range: CorruptRange { start: self.range.start, end }, base: segment.base, changed })
@@ -160,6 +163,7 @@ impl HealJob {
             return Ok(batches);
         }
         if first.base_offset > self.log_start {
+            reach::mark(Mark::CorruptionBeginsEarlier);
             return Err(HealError::BeginsEarlier { range: self.range, at: place.first.max(self.log_start) });
         }
         let epoch = self.epochs.epoch_at(place.first).unwrap_or(first.leader_epoch);
@@ -316,28 +320,30 @@ impl Log {
     /// Begins to heal a corrupt range, or a part of it. One job runs at a time, so an earlier one is given up. Pass the
     /// job's result to [`Log::finish_heal`]. If it fails, call [`Log::abandon_heal`].
     pub fn begin_heal(&mut self, range: CorruptRange) -> Result<HealJob, LogError> {
-        self.check_open()?;
-        let known = self.corruption.iter().find(|known| known.contains(range.start)).copied();
-        let range = match known {
-            Some(known) if !range.is_empty() => CorruptRange { end: range.end.min(known.end), ..range },
-            _ => return Err(LogError::NotCorrupt(range)),
-        };
-        if self.segment_at(range.start).base() == self.active.base() {
-            let rolled = self.roll();
-            self.check_io(rolled)?;
-        }
-        let sealed = self.segment_at(range.start);
-        let may_write = Arc::new(Mutex::new(true));
-        self.abandon_heal();
-        self.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
-        Ok(HealJob {
-            disk: self.disk.clone(),
-            sealed,
-            range,
-            log_start: self.start,
-            epochs: self.epochs.clone(),
-            index_interval_bytes: self.config.index_interval_bytes,
-            may_write,
+        self.checked(|log| {
+            log.check_open()?;
+            let known = log.corruption.iter().find(|known| known.contains(range.start)).copied();
+            let range = match known {
+                Some(known) if !range.is_empty() => CorruptRange { end: range.end.min(known.end), ..range },
+                _ => return Err(LogError::NotCorrupt(range)),
+            };
+            if log.segment_at(range.start).base() == log.active.base() {
+                let rolled = log.roll();
+                log.check_io(rolled)?;
+            }
+            let sealed = log.segment_at(range.start);
+            let may_write = Arc::new(Mutex::new(true));
+            log.abandon_heal();
+            log.running_heal = Some(RunningHeal { base: sealed.base(), may_write: may_write.clone() });
+            Ok(HealJob {
+                disk: log.disk.clone(),
+                sealed,
+                range,
+                log_start: log.start,
+                epochs: log.epochs.clone(),
+                index_interval_bytes: log.config.index_interval_bytes,
+                may_write,
+            })
         })
     }
 
@@ -353,6 +359,7 @@ impl Log {
         while base < range.end {
             let Some(epoch) = self.epochs.epoch_at(base) else { return Vec::new() };
             if let Some((producer, offset)) = markers.next_if(|(_, offset)| *offset == base) {
+                reach::mark(Mark::AbortMarkerRebuilt);
                 all.push(rebuild_abort_marker(producer, offset, epoch));
                 base = offset.next();
                 continue;
@@ -368,49 +375,54 @@ impl Log {
     /// Takes the result of a heal job. Returns `false` if the log was truncated there meanwhile: then the result means
     /// nothing.
     pub fn finish_heal(&mut self, healed: Healed) -> bool {
-        let Some(running_heal) = self.running_heal.take().filter(|running_heal| running_heal.base == healed.base)
-        else {
-            return false;
-        };
-        if !*running_heal.may_write.lock() {
-            return false;
-        }
-        let Some(sealed) = self.sealed.iter_mut().find(|sealed| sealed.base() == healed.base) else { return false };
-        if let Some(changed) = healed.changed {
-            *sealed = changed;
-        }
-        let start = healed.range.start;
-        let end = healed.range.end;
-        self.note_healed_from(start);
-        self.corruption = std::mem::take(&mut self.corruption)
-            .into_iter()
-            .flat_map(|range| {
-                let before = CorruptRange { start: range.start, end: range.end.min(start) };
-                let after = CorruptRange { start: range.start.max(end), end: range.end };
-                [before, after]
-            })
-            .filter(|range| !range.is_empty())
-            .collect();
-        if let Err(error) = self.update_healed_producers(start, end) {
-            tracing::warn!(
-                partition = %self.partition,
-                %error,
-                "can't update the producer states after a corrupt range was healed"
-            );
-        }
-        true
+        self.checked(|log| {
+            let Some(running_heal) = log.running_heal.take().filter(|running_heal| running_heal.base == healed.base)
+            else {
+                return false;
+            };
+            if !*running_heal.may_write.lock() {
+                return false;
+            }
+            let Some(sealed) = log.sealed.iter_mut().find(|sealed| sealed.base() == healed.base) else { return false };
+            if let Some(changed) = healed.changed {
+                *sealed = changed;
+            }
+            let start = healed.range.start;
+            let end = healed.range.end;
+            log.note_healed_from(start);
+            log.corruption = std::mem::take(&mut log.corruption)
+                .into_iter()
+                .flat_map(|range| {
+                    let before = CorruptRange { start: range.start, end: range.end.min(start) };
+                    let after = CorruptRange { start: range.start.max(end), end: range.end };
+                    [before, after]
+                })
+                .filter(|range| !range.is_empty())
+                .collect();
+            if let Err(error) = log.update_healed_producers(start, end) {
+                tracing::warn!(
+                    partition = %log.partition,
+                    %error,
+                    "can't update the producer states after a corrupt range was healed"
+                );
+            }
+            true
+        })
     }
 
     /// Gives up the heal job that is running, if there is one. It writes nothing more.
     pub fn abandon_heal(&mut self) {
-        self.cancel_heal_from(Offset::ZERO);
-        self.running_heal = None;
+        self.checked(|log| {
+            log.cancel_heal_from(Offset::ZERO);
+            log.running_heal = None;
+        });
     }
 
     /// Keeps a running heal job from writing to the segment with base offset `from` or a later one, because a
     /// truncation is about to change them.
     pub(super) fn cancel_heal_from(&mut self, from: Offset) {
         if let Some(running_heal) = self.running_heal.as_ref().filter(|running_heal| running_heal.base >= from) {
+            reach::mark(Mark::HealCancelled);
             *running_heal.may_write.lock() = false;
         }
     }

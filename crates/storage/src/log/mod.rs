@@ -4,7 +4,7 @@
 //! fsync runs under the lock (T24): [`Log::begin_sync`] returns a job, the job syncs outside the lock, and
 //! [`Log::finish_sync`] takes its result.
 //!
-//! **Invariants**
+//! **Invariants** (the module `invariants` asserts them and more)
 //! - start offset <= high watermark <= end offset, and durable offset <= end offset.
 //! - Each record below the durable offset was synced by a job that began after the record was written, and no
 //!   truncation removed the record while that job ran.
@@ -16,6 +16,7 @@ mod checkpoint;
 mod compact;
 mod copy;
 mod heal;
+mod invariants;
 mod newest;
 mod producers;
 mod read;
@@ -191,6 +192,8 @@ impl Log {
         if !mutation::is_on(Mutation::ForgetProducersOnRestart) {
             log.rebuild_producers().map_err(|source| OpenError::Io { path: log.dir.to_path_buf(), source })?;
         }
+        log.check_segments(0..log.sealed.len());
+        log.check_invariants();
         Ok((log, report))
     }
 
@@ -256,7 +259,7 @@ impl Log {
 
     /// Forgets the doubt. Call this once the controller knows that the log may lack committed records.
     pub fn doubt_is_known(&mut self) {
-        self.doubt = None;
+        self.checked(|log| log.doubt = None);
     }
 
     /// Returns whether the log takes no more writes, because a write or a sync failed or because files were lost.
@@ -267,36 +270,48 @@ impl Log {
     /// Notes a corrupt range that a read from the disk has found ([`crate::ReadError::Corrupt`]), so that it gets
     /// healed.
     pub fn note_corruption(&mut self, range: CorruptRange) {
-        let range = CorruptRange { start: range.start.max(self.start), end: range.end.min(self.end_offset()) };
-        if range.is_empty() {
-            return;
-        }
-        // Ranges that touch become one, but only within a segment: a heal job works on one segment.
-        let segment_of = |offset: Offset| self.sealed.partition_point(|sealed| sealed.end <= offset);
-        let segment = segment_of(range.start);
-        let mut joined = range;
-        self.corruption.retain(|known| {
-            let joins = known.start <= joined.end && joined.start <= known.end && segment_of(known.start) == segment;
-            if joins {
-                joined = CorruptRange { start: joined.start.min(known.start), end: joined.end.max(known.end) };
+        self.checked(|log| {
+            let range = CorruptRange { start: range.start.max(log.start), end: range.end.min(log.end_offset()) };
+            if range.is_empty() {
+                return;
             }
-            !joins
+            // Ranges that touch become one, but only within a segment: a heal job works on one segment.
+            let segment_of = |offset: Offset| log.sealed.partition_point(|sealed| sealed.end <= offset);
+            let segment = segment_of(range.start);
+            let mut joined = range;
+            log.corruption.retain(|known| {
+                let joins =
+                    known.start <= joined.end && joined.start <= known.end && segment_of(known.start) == segment;
+                if joins {
+                    joined = CorruptRange { start: joined.start.min(known.start), end: joined.end.max(known.end) };
+                }
+                !joins
+            });
+            log.corruption.push(joined);
+            log.corruption.sort_unstable();
         });
-        self.corruption.push(joined);
-        self.corruption.sort_unstable();
     }
 
     /// Notes the new high watermark. The next checkpoint stores it, and the recovery point follows it, so that recovery
     /// never truncates what is committed and synced. This is cheap: call it whenever the high watermark moves.
     pub fn note_high_watermark(&mut self, high_watermark: Offset) {
-        self.high_watermark = high_watermark.clamp(self.start, self.end_offset());
-        self.producers.states.on_high_watermark(self.high_watermark);
+        self.checked(|log| {
+            log.high_watermark = high_watermark.clamp(log.start, log.end_offset());
+            log.producers.states.on_high_watermark(log.high_watermark);
+        });
     }
 
     /// Notes that a leader epoch starts at the end of the log. A new leader calls this before its first append.
     pub fn begin_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), AppendError> {
-        self.check_appendable()?;
-        self.assign_epoch(epoch, self.end_offset())
+        self.checked(|log| {
+            // This comes first, because a leader goes on after `DiskFull`, and must not do so with a later epoch in its
+            // log.
+            if let Some(latest) = log.epochs.latest().filter(|latest| *latest > epoch) {
+                return Err(AppendError::EpochWentBack { latest, found: epoch });
+            }
+            log.check_appendable()?;
+            log.assign_epoch(epoch, log.end_offset())
+        })
     }
 
     /// Notes that `epoch` starts at offset `start`, unless that epoch is known already. Fails if the log has a newer

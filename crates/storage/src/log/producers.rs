@@ -4,6 +4,7 @@
 use std::io;
 
 use highwater_record::{Batch, BatchHeader, EndTransactionMarker, EpochHistory};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TimestampType};
 
 use super::{Appended, Log, ReadPlan};
@@ -92,7 +93,7 @@ impl Log {
     /// Forgets the producers for which `has_gone` returns `true`, except those with an open transaction. Returns how
     /// many it has forgotten.
     pub fn expire_producers(&mut self, has_gone: impl Fn(ProducerId) -> bool) -> usize {
-        self.producers.states.expire(has_gone)
+        self.checked(|log| log.producers.states.expire(has_gone))
     }
 
     /// Appends a transaction marker, as the leader. Fails if the log knows a newer epoch of the producer, or of the
@@ -103,9 +104,11 @@ impl Log {
         epoch: LeaderEpoch,
         now: TimestampMs,
     ) -> Result<Appended, AppendError> {
-        let marker = marker_of(batch).ok_or(AppendError::Empty)?;
-        self.producers.states.check_marker(batch.header(), marker).map_err(AppendError::Producer)?;
-        self.append_leader(std::slice::from_ref(batch), epoch, TimestampType::CreateTime, now)
+        self.checked(|log| {
+            let marker = marker_of(batch).ok_or(AppendError::Empty)?;
+            log.producers.states.check_marker(batch.header(), marker).map_err(AppendError::Producer)?;
+            log.append_leader(std::slice::from_ref(batch), epoch, TimestampType::CreateTime, now)
+        })
     }
 
     /// Applies appended batches to the producer states. `markers` has one entry for each header: the transaction marker
@@ -169,8 +172,10 @@ impl Log {
         }
         states.on_start_moved(self.start);
         states.on_high_watermark(self.high_watermark);
+        states.check_all_producers();
         let snapshots = Some(snapshots);
         let has_gaps = !gaps.is_empty();
+        reach::mark_if(has_gaps, Mark::ProducersRebuiltWithGaps);
         let last_removed_marker = self.producers.last_removed_marker;
         self.producers = LogProducers { states, snapshots, has_gaps, last_removed_marker };
         gaps.into_iter().for_each(|gap| self.note_corruption(gap));
@@ -212,6 +217,7 @@ impl Log {
                 transactions,
                 "forgot aborted transactions whose markers compaction has removed"
             );
+            reach::mark(Mark::SnapshotOlderThanCompaction);
             states.on_markers_removed(&removed);
         }
         Ok(())

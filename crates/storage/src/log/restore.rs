@@ -14,6 +14,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use highwater_types::reach::{self, Mark};
+
 use super::heal::copy_range;
 use super::{Log, LogState};
 use crate::checkpoint::{self, CheckpointFile};
@@ -88,10 +90,12 @@ impl Log {
     /// Checks all files under the log's lock. If some are missing, the log takes no more writes, and nothing more
     /// becomes durable, before [`Log::restore_files`] has succeeded.
     pub fn has_lost_files(&mut self) -> bool {
-        if self.state == LogState::Open && self.files(true).are_in_place().is_ok_and(|are_in_place| !are_in_place) {
-            self.note_lost_files("its files were removed from the disk");
-        }
-        matches!(self.state, LogState::FilesLost(_))
+        self.checked(|log| {
+            if log.state == LogState::Open && log.files(true).are_in_place().is_ok_and(|are_in_place| !are_in_place) {
+                log.note_lost_files("its files were removed from the disk");
+            }
+            matches!(log.state, LogState::FilesLost(_))
+        })
     }
 
     /// Returns why the log takes no writes before [`Log::restore_files`], if files are missing.
@@ -117,22 +121,24 @@ impl Log {
     /// Creates the missing files again, durably, from open files and from memory. Blocks while it copies a segment or
     /// more. Fails while a sync is running. After an error it can be called again.
     pub fn restore_files(&mut self) -> Result<RestoredFiles, LogError> {
-        if self.is_syncing() {
-            return Err(LogError::Io(io::Error::other("a sync is still running")));
-        }
-        self.abandon_heal();
-        let restored = self.make_missing_files().map_err(LogError::Io)?;
-        if matches!(self.state, LogState::FilesLost(_)) {
-            self.state = LogState::Open;
-        }
-        // A sync may have failed after it had cleared these flags. So everything counts as unsynced.
-        let unsynced = &mut self.unsynced;
-        unsynced.active = true;
-        unsynced.epochs = true;
-        unsynced.checkpoint = true;
-        unsynced.file_names = true;
-        unsynced.directory_name = true;
-        Ok(restored)
+        self.checked(|log| {
+            if log.is_syncing() {
+                return Err(LogError::Io(io::Error::other("a sync is still running")));
+            }
+            log.abandon_heal();
+            let restored = log.make_missing_files().map_err(LogError::Io)?;
+            if matches!(log.state, LogState::FilesLost(_)) {
+                log.state = LogState::Open;
+            }
+            // A sync may have failed after it had cleared these flags. So everything counts as unsynced.
+            let unsynced = &mut log.unsynced;
+            unsynced.active = true;
+            unsynced.epochs = true;
+            unsynced.checkpoint = true;
+            unsynced.file_names = true;
+            unsynced.directory_name = true;
+            Ok(restored)
+        })
     }
 
     /// Writes the checkpoint first. If the process crashes after that, the missing records show as corruption, and not
@@ -154,6 +160,7 @@ impl Log {
         let active = &self.active;
         if disk.file_id(&active.segment.log_path())? != Some(active.file.file_id()?) {
             let file = copy_to_segment_file(&*disk, &self.config.status, &active.segment, &*active.file, active.len)?;
+            reach::mark(Mark::ActiveSegmentRestored);
             self.active.switch_file(file);
             restored.copied += 1;
         }
@@ -169,10 +176,12 @@ impl Log {
             return if sealed.end > self.durable { sync_file(&*disk, &sealed.segment.log_path()) } else { Ok(()) };
         }
         if let Some(open) = sealed.segment.open_file() {
+            reach::mark(Mark::SealedSegmentRestored);
             copy_to_segment_file(&*disk, &self.config.status, &sealed.segment, &*open, sealed.len)?;
             restored.copied += 1;
             return Ok(());
         }
+        reach::mark(Mark::SealedSegmentLost);
         // An empty segment takes the place of the lost one, as after recovery.
         remove_files(&*disk, &sealed.segment.paths())?;
         let segment = Segment::new(self.dir.clone(), sealed.base());

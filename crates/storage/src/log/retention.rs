@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use highwater_record::EpochHistory;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
@@ -66,22 +67,25 @@ impl Log {
     /// Starts a new segment if the active one is older than `segment.ms`. Call this regularly, so that the records of
     /// an idle partition expire too. Returns whether a new segment was started.
     pub fn roll_if_due(&mut self, now: TimestampMs) -> Result<bool, LogError> {
-        self.check_open()?;
-        if self.active.len > 0 && self.active.first_append_at.is_none() {
-            // The records were copied from a leader. Their `max.compaction.lag.ms` began when they were written there.
-            let has_lag_limit = self.config.compaction.is_some_and(|compaction| compaction.lag_max_ms.is_some());
-            let written = self.active.first_timestamp.filter(|_| has_lag_limit);
-            self.active.first_append_at = Some(written.map_or(now, |written| written.min(now)));
-        }
-        if !self.is_roll_due(now) {
-            return Ok(false);
-        }
-        match self.roll() {
-            // Disk space or file descriptors ran out, which will pass: the segment stays the active one until the next
-            // call.
-            Err(error) if disk::is_shortage(&error) => Ok(false),
-            rolled => self.check_io(rolled).map(|()| true),
-        }
+        self.checked(|log| {
+            log.check_open()?;
+            if log.active.len > 0 && log.active.first_append_at.is_none() {
+                // The records were copied from a leader. Their `max.compaction.lag.ms` began when they were written
+                // there.
+                let has_lag_limit = log.config.compaction.is_some_and(|compaction| compaction.lag_max_ms.is_some());
+                let written = log.active.first_timestamp.filter(|_| has_lag_limit);
+                log.active.first_append_at = Some(written.map_or(now, |written| written.min(now)));
+            }
+            if !log.is_roll_due(now) {
+                return Ok(false);
+            }
+            match log.roll() {
+                // Disk space or file descriptors ran out, which will pass: the segment stays the active one until the
+                // next call.
+                Err(error) if disk::is_shortage(&error) => Ok(false),
+                rolled => log.check_io(rolled).map(|()| true),
+            }
+        })
     }
 
     /// Removes the oldest segments by age and size. Only whole segments below the high watermark are removed. If all
@@ -92,72 +96,80 @@ impl Log {
         now: TimestampMs,
         high_watermark: Offset,
     ) -> Result<Vec<DeletedSegment>, LogError> {
-        self.check_open()?;
-        let retention_ms = self.config.retention_ms;
-        let is_old = |written: Option<TimestampMs>| {
-            let age = written.and_then(|written| u64::try_from(now.get().saturating_sub(written.get())).ok());
-            age.zip(retention_ms).is_some_and(|(age, limit)| age > limit)
-        };
-        let newest = self.active.index.max_timestamp.unwrap_or(TimestampMs::NONE);
-        if self.active.len > 0
-            && self.active.end <= high_watermark
-            && retention_ms.is_some()
-            && is_old(newest_record_time(newest, now, || Ok(self.active.file.clone())))
-        {
-            match self.roll() {
-                // Disk space or file descriptors ran out: keep the segment, and seal it once that has passed.
-                Err(error) if disk::is_shortage(&error) => {}
-                rolled => self.check_io(rolled)?,
-            }
-        }
-        let mut size = self.size_bytes();
-        let mut deleted = Vec::new();
-        let mut start = self.start;
-        for sealed in self.sealed.iter().take_while(|sealed| sealed.end <= high_watermark) {
-            let too_large = self.config.retention_bytes.is_some_and(|limit| size - sealed.len >= limit);
-            let reason = if retention_ms.is_some() && is_old(self.sealed_record_time(sealed, now)) {
-                DeletionReason::Age
-            } else if too_large {
-                DeletionReason::Size
-            } else {
-                break;
+        self.checked(|log| {
+            log.check_open()?;
+            let retention_ms = log.config.retention_ms;
+            let is_old = |written: Option<TimestampMs>| {
+                let age = written.and_then(|written| u64::try_from(now.get().saturating_sub(written.get())).ok());
+                age.zip(retention_ms).is_some_and(|(age, limit)| age > limit)
             };
-            size -= sealed.len;
-            start = sealed.end;
-            let base_offset = sealed.base();
-            let end_offset = sealed.end;
-            let bytes = sealed.len;
-            deleted.push(DeletedSegment { base_offset, end_offset, bytes, reason });
-        }
-        if start > self.start {
-            self.set_start(start)?;
-        }
-        Ok(deleted)
+            let newest = log.active.index.max_timestamp.unwrap_or(TimestampMs::NONE);
+            if log.active.len > 0
+                && log.active.end <= high_watermark
+                && retention_ms.is_some()
+                && is_old(newest_record_time(newest, now, || Ok(log.active.file.clone())))
+            {
+                match log.roll() {
+                    // Disk space or file descriptors ran out: keep the segment, and seal it once that has passed.
+                    Err(error) if disk::is_shortage(&error) => {}
+                    rolled => log.check_io(rolled)?,
+                }
+            }
+            let mut size = log.size_bytes();
+            let mut deleted = Vec::new();
+            let mut start = log.start;
+            for sealed in log.sealed.iter().take_while(|sealed| sealed.end <= high_watermark) {
+                let too_large = log.config.retention_bytes.is_some_and(|limit| size - sealed.len >= limit);
+                let reason = if retention_ms.is_some() && is_old(log.sealed_record_time(sealed, now)) {
+                    DeletionReason::Age
+                } else if too_large {
+                    DeletionReason::Size
+                } else {
+                    break;
+                };
+                size -= sealed.len;
+                start = sealed.end;
+                let base_offset = sealed.base();
+                let end_offset = sealed.end;
+                let bytes = sealed.len;
+                deleted.push(DeletedSegment { base_offset, end_offset, bytes, reason });
+            }
+            if start > log.start {
+                log.set_start(start)?;
+            }
+            Ok(deleted)
+        })
     }
 
     /// Moves the log start offset up, because of delete-records or because the leader's has moved. Readers no longer
     /// get the records before it, and their files are deleted with the next sync. An offset below the current start
     /// changes nothing.
     pub fn advance_start(&mut self, offset: Offset) -> Result<(), LogError> {
-        self.check_open()?;
-        if offset > self.end_offset() {
-            return Err(LogError::OffsetOutOfRange { asked: offset, start: self.start, end: self.end_offset() });
-        }
-        if offset <= self.start {
-            return Ok(());
-        }
-        if offset == self.end_offset() {
-            match self.roll() {
-                // Disk space or file descriptors ran out: the records before the start stay in their file until the
-                // segment can be sealed.
-                Err(error) if disk::is_shortage(&error) => {}
-                rolled => self.check_io(rolled)?,
+        self.checked(|log| {
+            log.check_open()?;
+            if offset > log.end_offset() {
+                return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
             }
-        }
-        self.set_start(offset)
+            if offset <= log.start {
+                return Ok(());
+            }
+            if offset == log.end_offset() {
+                match log.roll() {
+                    // Disk space or file descriptors ran out: the records before the start stay in their file until the
+                    // segment can be sealed.
+                    Err(error) if disk::is_shortage(&error) => {}
+                    rolled => log.check_io(rolled)?,
+                }
+            }
+            log.set_start(offset)
+        })
     }
 
     fn set_start(&mut self, start: Offset) -> Result<(), LogError> {
+        reach::mark_if(
+            self.producers.states.oldest_open().is_some_and(|first| first < start),
+            Mark::OpenTransactionDeleted,
+        );
         self.start = start;
         self.high_watermark = self.high_watermark.max(start);
         self.producers.states.on_start_moved(start);

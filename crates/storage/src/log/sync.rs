@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use highwater_types::Offset;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use tokio::time::{Instant, sleep};
 
 use super::{Log, LogState, remove_files};
@@ -198,7 +199,7 @@ impl SyncJob {
 impl Log {
     /// Sets what becomes of this log's records in the page cache. Holds for syncs that begin later.
     pub fn set_page_cache_use(&mut self, page_cache: PageCacheUse) {
-        self.page_cache = page_cache;
+        self.checked(|log| log.page_cache = page_cache);
     }
 
     /// Returns whether a sync can begin and has something to do.
@@ -219,56 +220,61 @@ impl Log {
     /// running, or if a failure has ended all writing. Also returns `None` if the leader epochs, which belong to it,
     /// can't be written for want of disk space or a file descriptor.
     pub fn begin_sync(&mut self) -> Option<SyncJob> {
-        if !self.needs_sync() {
-            return None;
-        }
-        self.unsynced.epochs |= self.epoch_file.is_waiting();
-        match self.epoch_file.write_waiting(&*self.disk) {
-            Ok(true) => {}
-            Ok(false) => return None,
-            Err(error) => {
-                self.fail_after("writing the leader epochs of", &error);
+        self.checked(|log| {
+            if !log.needs_sync() {
                 return None;
             }
-        }
-        let covers_checkpoint = match self.checkpoint.write_waiting(&*self.disk) {
-            Ok(written) => written && self.unsynced.checkpoint,
-            Err(error) => {
-                self.fail_after("writing the checkpoint of", &error);
-                return None;
+            log.unsynced.epochs |= log.epoch_file.is_waiting();
+            match log.epoch_file.write_waiting(&*log.disk) {
+                Ok(true) => {}
+                Ok(false) => {
+                    reach::mark(Mark::SyncWaitsForEpochs);
+                    return None;
+                }
+                Err(error) => {
+                    log.fail_after("writing the leader epochs of", &error);
+                    return None;
+                }
             }
-        };
-        let unsynced = std::mem::take(&mut self.unsynced);
-        // If the checkpoint could not be written for want of a file descriptor, a later job syncs it.
-        self.unsynced.checkpoint = unsynced.checkpoint && !covers_checkpoint;
-        let mut files = unsynced.files;
-        files.extend(unsynced.active.then(|| self.active.file.clone()));
-        let flagged = [(unsynced.epochs, self.epoch_file.path()), (covers_checkpoint, self.checkpoint.path())];
-        let mut paths: Vec<(PathBuf, bool)> =
-            flagged.into_iter().filter(|(flag, _)| *flag).map(|(_, path)| (path.to_owned(), true)).collect();
-        paths.extend(unsynced.closed_files.into_iter().map(|path| (path, false)));
-        let mut dirs = Vec::new();
-        if unsynced.file_names && !mutation::is_on(Mutation::DirectoryNotSynced) {
-            dirs.push(self.dir.to_path_buf());
-        }
-        if let (true, Some(parent)) = (unsynced.directory_name, self.dir.parent()) {
-            dirs.push(parent.to_owned());
-        }
-        if covers_checkpoint {
-            self.checkpoint.on_sync_begun();
-        }
-        self.sync_valid_to = Some(self.end_offset());
-        Some(SyncJob {
-            began: Instant::now(),
-            disk: self.disk.clone(),
-            files,
-            paths,
-            dirs,
-            end: self.end_offset(),
-            start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
-            covers_names: unsynced.directory_name,
-            removals: covers_checkpoint.then(|| (self.removals.clone(), self.removals.next)),
-            page_cache: self.page_cache,
+            let covers_checkpoint = match log.checkpoint.write_waiting(&*log.disk) {
+                Ok(written) => written && log.unsynced.checkpoint,
+                Err(error) => {
+                    log.fail_after("writing the checkpoint of", &error);
+                    return None;
+                }
+            };
+            let unsynced = std::mem::take(&mut log.unsynced);
+            // If the checkpoint could not be written for want of a file descriptor, a later job syncs it.
+            log.unsynced.checkpoint = unsynced.checkpoint && !covers_checkpoint;
+            let mut files = unsynced.files;
+            files.extend(unsynced.active.then(|| log.active.file.clone()));
+            let flagged = [(unsynced.epochs, log.epoch_file.path()), (covers_checkpoint, log.checkpoint.path())];
+            let mut paths: Vec<(PathBuf, bool)> =
+                flagged.into_iter().filter(|(flag, _)| *flag).map(|(_, path)| (path.to_owned(), true)).collect();
+            paths.extend(unsynced.closed_files.into_iter().map(|path| (path, false)));
+            let mut dirs = Vec::new();
+            if unsynced.file_names && !mutation::is_on(Mutation::DirectoryNotSynced) {
+                dirs.push(log.dir.to_path_buf());
+            }
+            if let (true, Some(parent)) = (unsynced.directory_name, log.dir.parent()) {
+                dirs.push(parent.to_owned());
+            }
+            if covers_checkpoint {
+                log.checkpoint.on_sync_begun();
+            }
+            log.sync_valid_to = Some(log.end_offset());
+            Some(SyncJob {
+                began: Instant::now(),
+                disk: log.disk.clone(),
+                files,
+                paths,
+                dirs,
+                end: log.end_offset(),
+                start: covers_checkpoint.then(|| log.checkpoint.latest().start_offset),
+                covers_names: unsynced.directory_name,
+                removals: covers_checkpoint.then(|| (log.removals.clone(), log.removals.next)),
+                page_cache: log.page_cache,
+            })
         })
     }
 
@@ -278,35 +284,40 @@ impl Log {
     /// new records are appended at offsets 4 to 11. The job has not synced those. So the durable offset becomes 4, and
     /// not 10.
     pub fn finish_sync(&mut self, job: SyncJob) -> Offset {
-        // Records that were truncated and written again since the job began are not covered by it.
-        let cut_to = self.sync_valid_to.take().unwrap_or(Offset::ZERO);
-        self.durable = self.durable.max(job.end.min(cut_to));
-        self.names_are_durable |= job.covers_names;
-        let mut written = match job.start {
-            Some(start) => {
-                self.durable_start = self.durable_start.max(start).min(self.start);
-                self.checkpoint.on_sync_succeeded(&*self.disk)
+        self.checked(|log| {
+            // Records that were truncated and written again since the job began are not covered by it.
+            let cut_to = log.sync_valid_to.take().unwrap_or(Offset::ZERO);
+            log.durable = log.durable.max(job.end.min(cut_to));
+            log.names_are_durable |= job.covers_names;
+            let mut written = match job.start {
+                Some(start) => {
+                    log.durable_start = log.durable_start.max(start).min(log.start);
+                    log.checkpoint.on_sync_succeeded(&*log.disk)
+                }
+                None => Ok(()),
+            };
+            let state = log.state_to_checkpoint();
+            if written.is_ok() && state != *log.checkpoint.latest() {
+                written = log.checkpoint.write(&*log.disk, state);
             }
-            None => Ok(()),
-        };
-        let state = self.state_to_checkpoint();
-        if written.is_ok() && state != *self.checkpoint.latest() {
-            written = self.checkpoint.write(&*self.disk, state);
-        }
-        // The checkpoint has its space on the disk already. So this error means that the device has failed, or that
-        // somebody removed the file.
-        if let Err(error) = written {
-            self.fail_after("writing the checkpoint of", &error);
-        }
-        self.durable
+            // The checkpoint has its space on the disk already. So this error means that the device has failed, or that
+            // somebody removed the file.
+            if let Err(error) = written {
+                log.fail_after("writing the checkpoint of", &error);
+            }
+            log.durable
+        })
     }
 
     /// Takes back a job that has failed. Nothing more is written to this log and to its whole data dir (T44). If the
     /// reason is that files were removed, only this log stops, until [`Log::restore_files`] has succeeded.
     pub fn fail_sync(&mut self, job: SyncJob, error: &io::Error) {
-        drop(job);
-        self.sync_valid_to = None;
-        self.fail_after("syncing", error);
+        self.checked(|log| {
+            reach::mark(Mark::SyncFailed);
+            drop(job);
+            log.sync_valid_to = None;
+            log.fail_after("syncing", error);
+        });
     }
 
     /// Marks everything above the durable offset as unsynced. After an unclean stop it is not known how much of it the
@@ -331,30 +342,32 @@ impl Log {
     /// Syncs everything, and marks the log as closed cleanly. It takes no more writes after that. Blocks, so call it at
     /// shutdown or inside [`Disk::execute`]. No sync job may be running.
     pub fn flush_and_close(&mut self, high_watermark: Offset) -> Result<(), LogError> {
-        self.check_open()?;
-        self.note_high_watermark(high_watermark);
-        self.save_indexes()?;
-        self.sync_now()?;
-        let settled = self.settle_compaction();
-        self.check_io(settled)?;
-        if self.durable < self.end_offset() {
-            if !self.is_syncing() {
-                // The disk has not failed, so the data dir stays in use.
-                let why = "its leader epochs can't be written for want of disk space or a file descriptor";
-                return Err(LogError::Io(io::Error::other(why)));
+        self.checked(|log| {
+            log.check_open()?;
+            log.note_high_watermark(high_watermark);
+            log.save_indexes()?;
+            log.sync_now()?;
+            let settled = log.settle_compaction();
+            log.check_io(settled)?;
+            if log.durable < log.end_offset() {
+                if !log.is_syncing() {
+                    // The disk has not failed, so the data dir stays in use.
+                    let why = "its leader epochs can't be written for want of disk space or a file descriptor";
+                    return Err(LogError::Io(io::Error::other(why)));
+                }
+                log.fail("a sync was still running when the log was closed");
+                return Err(LogError::Closed);
             }
-            self.fail("a sync was still running when the log was closed");
-            return Err(LogError::Closed);
-        }
-        let trimmed = disk::trim(&*self.active.file, self.active.len);
-        self.check_io(trimmed)?;
-        self.write_producer_snapshot();
-        self.state = LogState::Closed;
-        let [_, offsets, times] = self.active.segment.paths();
-        self.unsynced.closed_files.extend([offsets, times]);
-        self.write_checkpoint_to_sync()?;
-        self.unsynced.active = true;
-        self.sync_now()
+            let trimmed = disk::trim(&*log.active.file, log.active.len);
+            log.check_io(trimmed)?;
+            log.write_producer_snapshot();
+            log.state = LogState::Closed;
+            let [_, offsets, times] = log.active.segment.paths();
+            log.unsynced.closed_files.extend([offsets, times]);
+            log.write_checkpoint_to_sync()?;
+            log.unsynced.active = true;
+            log.sync_now()
+        })
     }
 
     /// Lets the log take writes again after [`flush_and_close`](Self::flush_and_close). Until the next sync, its

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use highwater_types::Offset;
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 
 use super::Log;
 use crate::checkpoint::Checkpoint;
@@ -26,136 +27,150 @@ impl Log {
     /// This reads the batches around `offset` from the page cache. It blocks on a small fsync only if it truncates
     /// below the recovery point, and so below the high watermark. That happens after an unclean election only.
     pub fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
-        self.check_open()?;
-        let end = self.end_offset();
-        if offset >= end {
-            // No record is to be removed. But the latest leader epoch may have no record yet, and the next append may
-            // be of an older epoch. So that epoch is removed.
-            let trimmed = self.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
-            return self.check_io(trimmed);
-        }
-        if offset < self.start {
-            return Err(LogError::OffsetOutOfRange { asked: offset, start: self.start, end: self.end_offset() });
-        }
-        let settled = self.settle_compaction();
-        self.check_io(settled)?;
-        let target = self.segment_at(offset);
-        self.cancel_heal_from(target.base());
-        let file = if target.base() == self.active.base() {
-            Ok(self.active.file.clone())
-        } else {
-            self.disk.open(&target.segment.log_path(), OpenMode::ReadWrite)
-        };
-        let file = match file {
-            // Nothing has changed yet, so the follower can try again.
-            Err(error) if disk::is_out_of_descriptors(&error) => return Err(LogError::Io(error)),
-            file => self.check_io(file)?,
-        };
-        let loaded = if target.base() == self.active.base() {
-            Ok(None)
-        } else {
-            Indexer::load(&*self.disk, &target.segment, target.len).map(Some)
-        };
-        let mut loaded = self.check_io(loaded)?;
-        let offsets = loaded.as_ref().map_or(&self.active.index.offsets, |index| &index.offsets);
-        let candidate = offsets.floor(target.base(), offset);
-        let found = locate_batch(&*file, (target.base(), target.end), target.len, &[candidate], offset);
-        // If `offset` lies in a corrupt range, the log is truncated where the corruption starts.
-        let (end, position) = self.check_io(found)?.unwrap_or_else(|stop| stop);
-        if end < self.start {
-            // The log's start lies inside that batch, so nothing is left of the log.
-            return self.restart_at(self.start);
-        }
+        self.checked(|log| {
+            log.check_open()?;
+            let end = log.end_offset();
+            if offset >= end {
+                // No record is to be removed. But the latest leader epoch may have no record yet, and the next append
+                // may be of an older epoch. So that epoch is removed.
+                let trimmed = log.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
+                return log.check_io(trimmed);
+            }
+            if offset < log.start {
+                return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
+            }
+            let settled = log.settle_compaction();
+            log.check_io(settled)?;
+            let target = log.segment_at(offset);
+            log.cancel_heal_from(target.base());
+            let file = if target.base() == log.active.base() {
+                Ok(log.active.file.clone())
+            } else {
+                log.disk.open(&target.segment.log_path(), OpenMode::ReadWrite)
+            };
+            let file = match file {
+                // Nothing has changed yet, so the follower can try again.
+                Err(error) if disk::is_out_of_descriptors(&error) => return Err(LogError::Io(error)),
+                file => log.check_io(file)?,
+            };
+            let loaded = if target.base() == log.active.base() {
+                Ok(None)
+            } else {
+                Indexer::load(&*log.disk, &target.segment, target.len).map(Some)
+            };
+            let mut loaded = log.check_io(loaded)?;
+            let offsets = loaded.as_ref().map_or(&log.active.index.offsets, |index| &index.offsets);
+            let candidate = offsets.floor(target.base(), offset);
+            let found = locate_batch(&*file, (target.base(), target.end), target.len, &[candidate], offset);
+            // If `offset` lies in a corrupt range, the log is truncated where the corruption starts.
+            let (end, position) = log.check_io(found)?.unwrap_or_else(|stop| stop);
+            if end < log.start {
+                // The log's start lies inside that batch, so nothing is left of the log.
+                reach::mark(Mark::TruncatedIntoStartBatch);
+                return log.restart_at(log.start);
+            }
 
-        let settled = self.prepare_truncation(end);
-        self.check_io(settled)?;
-        if end < self.checkpoint.greatest_recovery_point() {
-            let forgotten = self.forget_snapshots_after(end);
-            self.check_io(forgotten)?;
-            let latest = *self.checkpoint.latest();
-            let lowered = Checkpoint { recovery_point: end, high_watermark: latest.high_watermark.min(end), ..latest };
-            let written = self.checkpoint.write_durably(&*self.disk, lowered);
-            self.check_io(written)?;
-        }
-        while let Some(last) = self.sealed.back().filter(|last| last.base() > target.base()).cloned() {
-            let removed = self.remove_segment(&last);
-            self.check_io(removed)?;
-            self.sealed.pop_back();
-        }
-        if target.base() != self.active.base() {
-            let active = self.segment_at(self.end_offset());
-            let removed = self.remove_segment(&active);
-            self.check_io(removed)?;
-            self.sealed.pop_back();
-            let index = loaded.take().unwrap_or_default();
-            self.active = ActiveSegment::resume(target.segment.clone(), file, target.end, target.len, index);
-            self.unsynced.file_names = true;
-        }
-        let cut = self.active.truncate(&*self.disk, end, position);
-        self.check_io(cut)?;
-        self.unsynced.active = true;
-        self.durable = self.durable.min(end);
-        self.high_watermark = self.high_watermark.min(end);
-        self.sync_valid_to = self.sync_valid_to.map(|cut| cut.min(end));
-        self.cache.truncate_to(end);
-        self.corruption.retain_mut(|range| {
-            range.end = range.end.min(end);
-            !range.is_empty()
-        });
-        if !mutation::is_on(Mutation::EpochsNotTruncated) {
-            let trimmed = self.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
-            self.check_io(trimmed)?;
-        }
-        if mutation::is_on(Mutation::ForgetProducersOnTruncation) {
-            return Ok(());
-        }
-        let learned = self.rebuild_producers();
-        self.check_io(learned)
+            let settled = log.prepare_truncation(end);
+            log.check_io(settled)?;
+            if end < log.checkpoint.greatest_recovery_point() {
+                reach::mark(Mark::TruncatedBelowRecoveryPoint);
+                let forgotten = log.forget_snapshots_after(end);
+                log.check_io(forgotten)?;
+                let latest = *log.checkpoint.latest();
+                let lowered =
+                    Checkpoint { recovery_point: end, high_watermark: latest.high_watermark.min(end), ..latest };
+                let written = log.checkpoint.write_durably(&*log.disk, lowered);
+                log.check_io(written)?;
+            }
+            while let Some(last) = log.sealed.back().filter(|last| last.base() > target.base()).cloned() {
+                let removed = log.remove_segment(&last);
+                log.check_io(removed)?;
+                log.sealed.pop_back();
+            }
+            if target.base() != log.active.base() {
+                reach::mark(Mark::TruncatedIntoSealedSegment);
+                let active = log.segment_at(log.end_offset());
+                let removed = log.remove_segment(&active);
+                log.check_io(removed)?;
+                log.sealed.pop_back();
+                let index = loaded.take().unwrap_or_default();
+                log.active = ActiveSegment::resume(target.segment.clone(), file, target.end, target.len, index);
+                log.unsynced.file_names = true;
+            }
+            let cut = log.active.truncate(&*log.disk, end, position);
+            log.check_io(cut)?;
+            log.unsynced.active = true;
+            reach::mark_if(log.sync_valid_to.is_some(), Mark::TruncatedDuringSync);
+            log.durable = log.durable.min(end);
+            log.high_watermark = log.high_watermark.min(end);
+            log.sync_valid_to = log.sync_valid_to.map(|cut| cut.min(end));
+            log.cache.truncate_to(end);
+            log.corruption.retain_mut(|range| {
+                range.end = range.end.min(end);
+                !range.is_empty()
+            });
+            if !mutation::is_on(Mutation::EpochsNotTruncated) {
+                let trimmed = log.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
+                log.check_io(trimmed)?;
+            }
+            if mutation::is_on(Mutation::ForgetProducersOnTruncation) {
+                return Ok(());
+            }
+            let learned = log.rebuild_producers();
+            log.check_io(learned)
+        })
     }
 
     /// Removes all records, and continues with an empty log at `offset`. Log start offset, high watermark and end
     /// offset move there together (T5). The move is durable, so that no crash brings the old records back. Blocks on
     /// small fsyncs; rare.
     pub fn restart_at(&mut self, offset: Offset) -> Result<(), LogError> {
-        self.check_open()?;
-        self.cancel_heal_from(Offset::ZERO);
-        let settled = self.prepare_truncation(Offset::ZERO);
-        self.check_io(settled)?;
-        let doubt = self.doubt;
-        let state =
-            Checkpoint { start_offset: offset, recovery_point: offset, high_watermark: offset, closed_at: None, doubt };
-        let written = self.checkpoint.write_durably(&*self.disk, state).and_then(|()| self.sync_names_if_needed());
-        self.check_io(written)?;
-        let active = self.segment_at(self.end_offset());
-        for sealed in self.sealed.iter().chain(std::iter::once(&active)) {
-            if let Err(error) = self.remove_segment(sealed) {
-                return self.check_io(Err(error));
+        self.checked(|log| {
+            log.check_open()?;
+            log.cancel_heal_from(Offset::ZERO);
+            let settled = log.prepare_truncation(Offset::ZERO);
+            log.check_io(settled)?;
+            let doubt = log.doubt;
+            let state = Checkpoint {
+                start_offset: offset,
+                recovery_point: offset,
+                high_watermark: offset,
+                closed_at: None,
+                doubt,
+            };
+            let written = log.checkpoint.write_durably(&*log.disk, state).and_then(|()| log.sync_names_if_needed());
+            log.check_io(written)?;
+            let active = log.segment_at(log.end_offset());
+            for sealed in log.sealed.iter().chain(std::iter::once(&active)) {
+                if let Err(error) = log.remove_segment(sealed) {
+                    return log.check_io(Err(error));
+                }
             }
-        }
-        let removed = self.removals.remove_all(&*self.disk);
-        self.check_io(removed)?;
-        self.sealed.clear();
-        self.cache.clear();
-        self.corruption.clear();
-        let dir: Arc<_> = self.dir.clone();
-        let created = ActiveSegment::create(&*self.disk, &dir, offset);
-        self.active = self.check_io(created)?;
-        let forgotten = self.clear_producers();
-        self.check_io(forgotten)?;
-        self.start = offset;
-        self.durable = offset;
-        self.high_watermark = offset;
-        self.durable_start = offset;
-        self.sync_valid_to = self.sync_valid_to.map(|_| Offset::ZERO);
-        self.unsynced.file_names = true;
-        let cleared = self.change_epochs(
-            |epochs| {
-                epochs.clear();
-                true
-            },
-            EpochRecord::Clear { following: 0 },
-        );
-        self.check_io(cleared)
+            let removed = log.removals.remove_all(&*log.disk);
+            log.check_io(removed)?;
+            log.sealed.clear();
+            log.cache.clear();
+            log.corruption.clear();
+            let dir: Arc<_> = log.dir.clone();
+            let created = ActiveSegment::create(&*log.disk, &dir, offset);
+            log.active = log.check_io(created)?;
+            let forgotten = log.clear_producers();
+            log.check_io(forgotten)?;
+            log.start = offset;
+            log.durable = offset;
+            log.high_watermark = offset;
+            log.durable_start = offset;
+            log.sync_valid_to = log.sync_valid_to.map(|_| Offset::ZERO);
+            log.unsynced.file_names = true;
+            let cleared = log.change_epochs(
+                |epochs| {
+                    epochs.clear();
+                    true
+                },
+                EpochRecord::Clear { following: 0 },
+            );
+            log.check_io(cleared)
+        })
     }
 
     /// Makes the names of the log's files durable, unless they are. Without its name the checkpoint would be lost in a

@@ -21,6 +21,7 @@
 //! - An aborted transaction is listed no longer than its marker is in the log. Readers skip a producer's records from
 //!   the start of a listed transaction to the next abort marker.
 
+mod invariants;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use highwater_record::{Batch, BatchHeader, EndTransactionMarker, TransactionResult};
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{ErrorCode, Offset, ProducerEpoch, ProducerId, Sequence, TimestampMs, TimestampType};
 
 /// The number of batches that are remembered of each producer. So it may have as many in flight.
@@ -227,6 +229,7 @@ impl ProducerStates {
         };
         let Some(producer) = self.state_for(header) else { return Ok(without_history) };
         if epoch < producer.epoch && !mutation::is_on(Mutation::OldProducerTaken) {
+            reach::mark(Mark::BatchOfFencedProducer);
             return Err(ProducerStateError::Fenced { current: producer.epoch, found: epoch });
         }
         // Batches of coordinators have no sequence number.
@@ -269,6 +272,7 @@ impl ProducerStates {
         let oldest = producer.batches.front().map_or(expected, |oldest| oldest.first_sequence);
         let behind = (i64::from(oldest) - i64::from(last)).rem_euclid(i64::from(i32::MAX) + 1);
         if producer.batches.len() == BATCHES_KEPT && behind > 0 && behind < i64::from(i32::MAX) / 2 {
+            reach::mark(Mark::DuplicateTooOld);
             return Err(ProducerStateError::DuplicateTooOld { found });
         }
         Err(ProducerStateError::OutOfOrder { expected: Sequence::new(expected), found })
@@ -291,6 +295,7 @@ impl ProducerStates {
         if marker.coordinator_epoch < producer.coordinator_epoch {
             let current = producer.coordinator_epoch;
             let found = marker.coordinator_epoch;
+            reach::mark(Mark::MarkerOfOldCoordinator);
             return Err(ProducerStateError::CoordinatorFenced { current, found });
         }
         Ok(())
@@ -299,6 +304,10 @@ impl ProducerStates {
     /// Updates the states by a batch that was appended. `marker` is the transaction marker in it, if it is a control
     /// batch of a known kind.
     pub fn apply(&mut self, header: &BatchHeader, marker: Option<EndTransactionMarker>) {
+        self.checked(header, |states| states.apply_batch(header, marker));
+    }
+
+    fn apply_batch(&mut self, header: &BatchHeader, marker: Option<EndTransactionMarker>) {
         let id = header.producer_id;
         if id == ProducerId::NONE {
             return;
@@ -451,6 +460,7 @@ impl ProducerStates {
     pub fn expire(&mut self, has_gone: impl Fn(ProducerId) -> bool) -> usize {
         let count = self.producers.len();
         self.producers.retain(|id, producer| producer.transaction_start.is_some() || !has_gone(*id));
+        self.check_all_producers();
         count - self.producers.len()
     }
 

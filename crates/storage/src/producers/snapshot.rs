@@ -15,6 +15,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 use super::{AbortedTransaction, BATCHES_KEPT, ListedAborted, ProducerState, ProducerStates, StoredBatch};
@@ -68,6 +69,7 @@ impl Snapshots {
             {
                 return Ok(Some((last, states)));
             }
+            reach::mark_if(last <= at, Mark::ProducerSnapshotUnusable);
             self.remove(disk, dir, self.offsets.len() - 1)?;
         }
         Ok(None)

@@ -3,6 +3,7 @@
 use std::io;
 
 use highwater_record::{BatchHeader, EpochHistory};
+use highwater_types::reach::{self, Mark};
 
 use super::{Recovery, ScannedSegment};
 use crate::disk::OpenMode;
@@ -43,6 +44,7 @@ impl Recovery<'_> {
 pub(super) fn correct_epochs(epochs: &mut EpochHistory, header: &BatchHeader) {
     let epoch = Some(header.leader_epoch);
     if epochs.epoch_at(header.base_offset) != epoch {
+        reach::mark(Mark::EpochCorrectedByBatch);
         epochs.truncate_from(header.base_offset);
         if let Err(error) = epochs.assign(header.leader_epoch, header.base_offset) {
             tracing::warn!(%error, "leader epochs in the log are out of order");

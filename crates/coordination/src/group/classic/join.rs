@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use highwater_types::reach::{self, Mark};
 use highwater_types::{InstanceId, MemberId};
 
 use super::super::{Error, Response};
@@ -106,6 +107,7 @@ impl ClassicOperation<'_> {
             RebalancePhase::Empty | RebalancePhase::Preparing { .. } => false,
         };
         if is_completed {
+            reach::mark(Mark::JoinRepeated);
             self.restart_session(&member);
             let response = self.group.join_response(&member, false);
             self.reply(request_id, Ok(Response::Joined(response)));
@@ -142,6 +144,7 @@ impl ClassicOperation<'_> {
     /// There is no rebalance if the group is stable and the member's subscription is the same as before.
     fn replace_static_member(&mut self, request_id: RequestId, old: &MemberId, request: JoinRequest) {
         let Some(before) = self.group.members.remove(old) else { return };
+        reach::mark(Mark::ClassicStaticMemberReturns);
         let member = request.fresh.clone();
         let instance = before.instance.clone();
         if let Some(wait) = self.group.waiting_requests.remove(old) {

@@ -29,6 +29,7 @@
 
 pub(super) mod consumer_protocol;
 mod describe;
+mod invariants;
 mod join;
 mod leave;
 mod rebalance;
@@ -39,6 +40,7 @@ mod sync;
 #[cfg(test)]
 mod tests;
 
+use highwater_types::reach::{self, Mark};
 use highwater_types::{GroupId, InstanceId, MemberId};
 
 pub(super) use self::record::{ProtocolValue, encode_group, parse_group};
@@ -98,6 +100,7 @@ impl ClassicOperation<'_> {
     fn keep_waiting(&mut self, member: &MemberId, wait: WaitingRequest) {
         if let Some(before) = self.group.waiting_requests.insert(member.clone(), wait) {
             let error = self.rebalance_in_progress();
+            reach::mark(Mark::WaitingRequestReplaced);
             self.reply(before.request_id(), Err(error));
         }
         // A member sends no heartbeats while its request waits, so its session is suspended. A new member keeps its
@@ -131,6 +134,7 @@ impl ClassicOperation<'_> {
         let members: Vec<MemberId> = self.group.members.keys().cloned().collect();
         members.iter().for_each(|member| self.restart_session(member));
         self.group.assignment_known_since = self.now.elapsed;
+        reach::mark_if(self.group.phase == state::RebalancePhase::Completing, Mark::LoadedBeforeAssignment);
         if self.group.must_rejoin { self.rebalance() } else { self.expect_syncs() }
     }
 

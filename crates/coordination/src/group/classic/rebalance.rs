@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_types::MemberId;
+use highwater_types::reach::{self, Mark};
 
 use super::super::Response;
 use super::state::{InitialDelay, RebalancePhase, WaitingRequest};
@@ -82,12 +83,14 @@ impl ClassicOperation<'_> {
         let late =
             self.group.members.iter().filter(|(id, member)| member.instance.is_none() && !self.group.is_joining(id));
         let late: Vec<MemberId> = late.map(|(id, _)| id.clone()).collect();
+        reach::mark_if(!late.is_empty(), Mark::MemberMissesRebalance);
         late.iter().for_each(|member| self.remove_member(member));
         if !self.group.members.is_empty() {
             let joined = |member: &&MemberId| self.group.is_joining(member);
             let leader = self.group.leader.as_ref().filter(joined);
             let leader = leader.or_else(|| self.group.members.keys().find(joined)).cloned();
             if leader.is_none() {
+                reach::mark(Mark::OnlyAbsentStaticMembers);
                 // All members left are static and absent, so none of them can lead. The group waits for another
                 // rebalance timeout.
                 self.group.phase = RebalancePhase::Preparing { initial_delay: None };
@@ -132,6 +135,7 @@ impl ClassicOperation<'_> {
         let silent: Vec<MemberId> = std::mem::take(&mut self.group.unsynced).into_iter().collect();
         silent.iter().for_each(|member| self.remove_member(member));
         if !silent.is_empty() {
+            reach::mark(Mark::SyncTimedOut);
             self.rebalance();
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use highwater_types::reach::{self, Mark};
 use highwater_types::{GroupId, MemberEpoch, MemberId};
 
 use super::super::classic::{self, ClassicGroup, StoredClassicGroup};
@@ -53,6 +54,7 @@ impl GroupShard {
         if !group.is_all_classic() {
             return None;
         }
+        reach::mark(Mark::GroupDowngraded);
         group.target.clear();
         let members = std::mem::take(&mut group.members);
         members.keys().for_each(|member| self.timers.clear_member(id, member));

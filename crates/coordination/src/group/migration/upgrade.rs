@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_types::reach::{self, Mark};
 use highwater_types::{GroupId, MemberEpoch, MemberId, TopicPartition};
 
 use super::super::classic::{self, ClassicGroup, consumer_protocol};
@@ -38,6 +39,7 @@ impl GroupShard {
         if !classic.is_stable() || self.may_have_new_topics(now, classic) {
             return Err(Error::RebalanceInProgress(id.clone()));
         }
+        reach::mark(Mark::GroupUpgraded);
         let owners = self.partition_owners(&members);
         for (id, (member, subscription)) in members {
             let owned: BTreeSet<TopicPartition> =

@@ -98,6 +98,41 @@ fn a_follower_appends_the_leaders_bytes_and_rejects_gaps_and_older_epochs() {
 }
 
 #[test]
+fn a_follower_appends_batches_of_several_epochs_again_after_its_disk_was_full() {
+    let mut leader = Fixture::new();
+    for epoch in 1..=3 {
+        leader.append_at(batch(2, 1000, 0), LeaderEpoch::new(epoch)).unwrap();
+    }
+    let batches = leader.all();
+    let mut follower = Fixture::new();
+    follower.hardware.set_capacity(follower.hardware.used_bytes() + 500);
+    assert!(matches!(follower.log.append_follower(&batches), Err(AppendError::DiskFull)));
+    follower.hardware.set_capacity(u64::MAX);
+    follower.log.append_follower(&batches).unwrap();
+    follower.commit();
+    follower.reopen(Crash::PowerLosingAll);
+    assert_eq!(follower.log.epochs(), leader.log.epochs());
+}
+
+#[test]
+fn a_full_disk_does_not_hide_that_the_log_has_a_later_epoch_than_a_new_leader() {
+    let mut f = Fixture::new();
+    f.append_at(batch(1, 1, 0), LeaderEpoch::new(9)).unwrap();
+    f.log.config.status.set_headroom(0);
+    assert!(matches!(f.log.begin_epoch(LeaderEpoch::new(10)), Err(AppendError::DiskFull)));
+    assert!(matches!(f.log.begin_epoch(LeaderEpoch::new(7)), Err(AppendError::EpochWentBack { .. })));
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "invariant: ")]
+fn a_change_of_a_log_checks_its_invariants() {
+    let mut f = Fixture::new();
+    f.log.durable = offset(5);
+    f.fill(1);
+}
+
+#[test]
 fn a_full_disk_rejects_appends_and_serves_reads_until_there_is_space() {
     let mut f = Fixture::small();
     f.fill(2);

@@ -1,0 +1,89 @@
+//! Asserts the invariants of a [`Log`] in debug builds.
+
+use std::ops::Range;
+
+use highwater_types::invariant;
+
+use super::Log;
+use crate::segment::SealedSegment;
+
+impl Log {
+    /// Runs a change, and checks the invariants afterwards, also if it has failed. Every public method that changes the
+    /// log does so through this one.
+    pub(super) fn checked<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
+        let result = change(self);
+        self.check_invariants();
+        result
+    }
+
+    /// Checks the positions, and both ends of each list: the middle of a list changes only by compaction.
+    pub(super) fn check_invariants(&self) {
+        // A failed write may have interrupted a change. Such a log takes no more writes.
+        if !invariant::are_checked() || self.is_failed() {
+            return;
+        }
+        self.check_positions();
+        self.check_segments(0..1);
+        self.check_segments(self.sealed.len().saturating_sub(2)..self.sealed.len());
+
+        let (tp, start, end) = (self.partition, self.start, self.end_offset());
+        let epochs = self.epochs.entries();
+        invariant!(
+            epochs.first().is_none_or(|(_, first)| start <= *first)
+                && epochs.last().is_none_or(|(_, last)| *last <= end),
+            "{tp} has the offsets {start}..{end} and the leader epochs {epochs:?}"
+        );
+        let corrupt = &self.corruption;
+        invariant!(
+            corrupt.is_sorted_by_key(|range| range.start)
+                && corrupt.iter().all(|range| start <= range.start && range.start < range.end && range.end <= end),
+            "{tp} has the offsets {start}..{end} and the corrupt ranges {corrupt:?}"
+        );
+        self.producers.states.check_within(tp, start..end);
+    }
+
+    fn check_positions(&self) {
+        let Self { partition: tp, start, durable_start, durable, high_watermark, .. } = *self;
+        let end = self.end_offset();
+        invariant!(
+            start <= high_watermark && high_watermark <= end,
+            "{tp} has the offsets {start}..{end} and the high watermark {high_watermark}"
+        );
+        invariant!(
+            durable_start <= start && durable <= end,
+            "{tp} has the offsets {start}..{end}, and {durable_start}..{durable} on disk"
+        );
+        // Recovery takes a fault below the recovery point for corruption, so that point must be synced.
+        let checkpoint = self.checkpoint.latest();
+        invariant!(
+            checkpoint.start_offset <= start && checkpoint.recovery_point <= durable.max(start),
+            "{tp} starts at {start}, is on disk below {durable}, and has {checkpoint:?}"
+        );
+        let (base, bytes) = (self.active.base(), self.active.len);
+        invariant!(
+            base <= end && (base == end) == (bytes == 0),
+            "the active segment of {tp} has the offsets {base}..{end} in {bytes} bytes"
+        );
+        let first = self.sealed.front().map_or(base..end, |sealed| sealed.base()..sealed.end);
+        invariant!(
+            first.start <= start && start <= first.end,
+            "{tp} starts at {start}, and its first segment has {first:?}"
+        );
+    }
+
+    /// Checks that each of the sealed segments with these indexes ends where the next segment begins.
+    pub(super) fn check_segments(&self, indexes: Range<usize>) {
+        if !invariant::are_checked() {
+            return;
+        }
+        for index in indexes.start..indexes.end.min(self.sealed.len()) {
+            let (base, end) = (self.sealed[index].base(), self.sealed[index].end);
+            let next = self.sealed.get(index + 1).map_or(self.active.base(), SealedSegment::base);
+            invariant!(
+                base < end && end == next,
+                "{} has the segment {base}..{end} before one from {next}",
+                self.partition
+            );
+        }
+    }
+}

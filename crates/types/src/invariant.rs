@@ -1,0 +1,36 @@
+//! Assertions of invariants. Debug builds check them after each change, so that a test or a simulated seed fails at the
+//! cause, and not only if a client happens to see the effect. Release builds contain none of them.
+//!
+//! An invariant holds whatever clients send and whatever is on a disk: such input causes errors, never a failed
+//! assertion. A check looks at what has changed, so that its cost does not grow with the state.
+
+use crate::mutation;
+
+/// Returns whether this process checks invariants: it has debug assertions, and no [deliberate bug](crate::mutation).
+/// A deliberate bug has to be caught by what clients see.
+#[inline(always)]
+pub fn are_checked() -> bool {
+    cfg!(debug_assertions) && !mutation::is_any_on()
+}
+
+/// Panics if the condition is false and invariants [are checked](crate::invariant::are_checked). The message begins
+/// with `invariant: `, and has the condition and the formatted arguments, which should show the values.
+#[macro_export]
+macro_rules! invariant {
+    ($holds:expr, $($values:tt)+) => {
+        if $crate::invariant::are_checked() {
+            let holds: bool = $holds;
+            assert!(holds, "invariant: `{}` does not hold: {}", stringify!($holds), format_args!($($values)+));
+        }
+    };
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    #[test]
+    #[should_panic(expected = "invariant: `start <= end` does not hold: offsets 7..5")]
+    fn a_broken_invariant_panics_with_its_condition_and_values() {
+        let (start, end) = (7, 5);
+        invariant!(start <= end, "offsets {start}..{end}");
+    }
+}
