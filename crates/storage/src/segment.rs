@@ -322,6 +322,8 @@ impl ActiveSegment {
         match saved {
             Ok(()) => self.saved = (self.index.offsets.len(), self.index.times.len()),
             Err(error) if disk::is_shortage(&error) => remove_files(disk, &[offsets, times])?,
+            // The log's directory was removed. The truncation has to be completed in memory, from where it is restored.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
         Ok(())

@@ -26,6 +26,8 @@ pub(super) struct LogProducers {
     /// Some batches could not be read because they are corrupt. The states are then not written to snapshots, and are
     /// rebuilt once the corruption is healed.
     has_gaps: bool,
+    /// The log was truncated, and the states could not be rebuilt since, because files were removed.
+    pub(super) is_outdated: bool,
     /// The offset of the last transaction marker that the current compaction pass has removed.
     last_removed_marker: Option<Offset>,
 }
@@ -177,7 +179,7 @@ impl Log {
         let has_gaps = !gaps.is_empty();
         reach::mark_if(has_gaps, Mark::ProducersRebuiltWithGaps);
         let last_removed_marker = self.producers.last_removed_marker;
-        self.producers = LogProducers { states, snapshots, has_gaps, last_removed_marker };
+        self.producers = LogProducers { states, snapshots, has_gaps, is_outdated: false, last_removed_marker };
         gaps.into_iter().for_each(|gap| self.note_corruption(gap));
         Ok(())
     }

@@ -127,6 +127,9 @@ impl Log {
             }
             log.abandon_heal();
             let restored = log.make_missing_files().map_err(LogError::Io)?;
+            if log.producers.is_outdated {
+                log.rebuild_producers().map_err(LogError::Io)?;
+            }
             if matches!(log.state, LogState::FilesLost(_)) {
                 log.state = LogState::Open;
             }

@@ -99,26 +99,32 @@ impl Log {
             }
             let cut = log.active.truncate(&*log.disk, end, position);
             log.check_io(cut)?;
-            log.unsynced.active = true;
-            reach::mark_if(log.sync_valid_to.is_some(), Mark::TruncatedDuringSync);
-            log.durable = log.durable.min(end);
-            log.high_watermark = log.high_watermark.min(end);
-            log.sync_valid_to = log.sync_valid_to.map(|cut| cut.min(end));
-            log.cache.truncate_to(end);
-            log.corruption.retain_mut(|range| {
-                range.end = range.end.min(end);
-                !range.is_empty()
-            });
-            if !mutation::is_on(Mutation::EpochsNotTruncated) {
-                let trimmed = log.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
-                log.check_io(trimmed)?;
-            }
-            if mutation::is_on(Mutation::ForgetProducersOnTruncation) {
-                return Ok(());
-            }
-            let learned = log.rebuild_producers();
-            log.check_io(learned)
+            log.forget_from(end)
         })
+    }
+
+    /// Removes all that is kept beside the records from `end` on, which a truncation has just removed.
+    fn forget_from(&mut self, end: Offset) -> Result<(), LogError> {
+        self.unsynced.active = true;
+        reach::mark_if(self.sync_valid_to.is_some(), Mark::TruncatedDuringSync);
+        self.durable = self.durable.min(end);
+        self.high_watermark = self.high_watermark.min(end);
+        self.sync_valid_to = self.sync_valid_to.map(|cut| cut.min(end));
+        self.cache.truncate_to(end);
+        self.corruption.retain_mut(|range| {
+            range.end = range.end.min(end);
+            !range.is_empty()
+        });
+        self.producers.is_outdated = true;
+        if !mutation::is_on(Mutation::EpochsNotTruncated) {
+            let trimmed = self.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
+            self.check_io(trimmed)?;
+        }
+        if mutation::is_on(Mutation::ForgetProducersOnTruncation) {
+            return Ok(());
+        }
+        let learned = self.rebuild_producers();
+        self.check_io(learned)
     }
 
     /// Removes all records, and continues with an empty log at `offset`. Log start offset, high watermark and end

@@ -6,7 +6,7 @@ use super::*;
 use crate::producers::marker_of;
 use crate::{ProducerStates, SequenceCheck};
 
-fn numbered(id: i64, epoch: i16, sequence: i32, records: usize, transactional: bool) -> Batch {
+pub(super) fn numbered(id: i64, epoch: i16, sequence: i32, records: usize, transactional: bool) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.set_producer(ProducerId::new(id), ProducerEpoch::new(epoch), Sequence::new(sequence));
     builder.set_transactional(transactional);

@@ -30,6 +30,24 @@ fn records_appended_to_a_removed_file_survive_its_restoration_and_a_power_loss()
 }
 
 #[test]
+fn a_truncation_that_finds_the_files_removed_is_completed_by_their_restoration() {
+    for removes_directory in [false, true] {
+        let mut f = Fixture::new();
+        f.fill(1);
+        f.append(producers::numbered(7, 0, 0, 2, true));
+        f.sync();
+        f.remove_files(|_| true);
+        if removes_directory {
+            crate::data_dir::remove_directory(&*f.hardware.mount(), Path::new(DIR)).unwrap();
+        }
+        f.log.truncate_to(offset(2)).unwrap_err();
+        f.log.restore_files().unwrap();
+        assert_eq!((f.log.end_offset(), f.log.durable_offset()), (offset(2), offset(2)));
+        assert_eq!(f.log.oldest_open_transaction(), None);
+    }
+}
+
+#[test]
 fn removed_segments_without_an_open_file_count_as_corruption() {
     let mut f = Fixture::small();
     f.fill(8);
