@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use highwater_env::{Entropy as _, SeededEntropy};
 use highwater_kafka_client::{Cluster, Config, text};
 use highwater_types::HostPort;
@@ -223,19 +223,19 @@ struct App {
 }
 
 impl App {
-    async fn run(&self, workload: Workload) -> Fallible<()> {
+    fn run(&self, workload: Workload) -> BoxFuture<'_, Fallible<()>> {
         match workload {
-            Workload::Appends => self.appends().await,
-            Workload::Transactions => self.transactions().await,
-            Workload::Trims => self.trims().await,
-            Workload::Retention => self.retention().await,
-            Workload::Table => self.table().await,
-            Workload::Lives => self.lives().await,
-            Workload::ClassicGroup => self.group(Protocol::Classic).await,
-            Workload::ConsumerGroup => self.group(Protocol::Consumer).await,
-            Workload::ClassicPipeline => self.pipeline(Protocol::Classic).await,
-            Workload::ConsumerPipeline => self.pipeline(Protocol::Consumer).await,
-            Workload::Offsets => self.offsets().await,
+            Workload::Appends => Box::pin(self.appends()),
+            Workload::Transactions => Box::pin(self.transactions()),
+            Workload::Trims => Box::pin(self.trims()),
+            Workload::Retention => Box::pin(self.retention()),
+            Workload::Table => Box::pin(self.table()),
+            Workload::Lives => Box::pin(self.lives()),
+            Workload::ClassicGroup => Box::pin(self.group(Protocol::Classic)),
+            Workload::ConsumerGroup => Box::pin(self.group(Protocol::Consumer)),
+            Workload::ClassicPipeline => Box::pin(self.pipeline(Protocol::Classic)),
+            Workload::ConsumerPipeline => Box::pin(self.pipeline(Protocol::Consumer)),
+            Workload::Offsets => Box::pin(self.offsets()),
         }
     }
 
