@@ -8,6 +8,7 @@ use clap::{Parser, ValueEnum as _};
 
 use crate::faults::Kind;
 use crate::mutation::MutationArgs;
+use crate::swarm::Swarm;
 use crate::workloads::mix::{self, Mix, Workload};
 
 /// The exit code if a seed failed.
@@ -33,18 +34,18 @@ pub struct Args {
     /// How long the load lasts, in simulated minutes.
     #[arg(long, default_value_t = 0.5, value_parser = minutes)]
     pub minutes: f64,
-    /// Kinds of faults to draw from: all, none, or a list of crash, power, hang, disk, bits, network, clock, restart,
-    /// membership, members, scaling. Scenarios run only when they are named, one after the other: left-behind, rejoin,
-    /// stale, shrink, cascade, stale-epoch-cache, deposed, power-loss-during-fsync, controllers-restart, double-vote,
-    /// absent, bit-rot, corrupt-segments, emptied, unmounted, restored, rolled-back, wiped, quorum-rebuild, cleaned,
-    /// ahead, exhausted, moved, relocated, cancelled, returned.
+    /// Kinds of faults: all (the seed chooses some), none, or a list of crash, power, hang, disk, bits, network, clock,
+    /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
+    /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs. Scenarios run only when they
+    /// are named, one after the other: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache, deposed,
+    /// power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped, cancelled.
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,
     /// none, or a list of transactions, zombies, pipeline, table, trims, lives, growth, thin, seeks, acks, retention,
-    /// subscribers, permissions, and in Kafka's protocol kafka-appends, kafka-transactions, kafka-trims,
-    /// kafka-retention, kafka-table, kafka-lives, kafka-classic-group, kafka-consumer-group, kafka-classic-pipeline,
-    /// kafka-consumer-pipeline, kafka-offsets. These run only when they are named: held, keyed, hasty, leavers.
+    /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends, kafka-transactions,
+    /// kafka-trims, kafka-retention, kafka-table, kafka-lives, kafka-classic-group, kafka-consumer-group,
+    /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
     /// Injects only these faults of the seed, by the numbers that its story gives them.
@@ -59,6 +60,9 @@ pub struct Args {
     /// How long to look for the fewest faults that make a seed fail.
     #[arg(long, default_value = "2m", value_name = "TIME", value_parser = time)]
     pub shrink_for: Duration,
+    /// Prints what the seed, or each of --seeds, has chosen, and runs nothing.
+    #[arg(long, conflicts_with_all = ["for_time", "regressions"])]
+    pub plan: bool,
     /// Prints one line for a seed that passed, and not its story.
     #[arg(long)]
     pub brief: bool,
@@ -96,7 +100,9 @@ impl Args {
 
     /// The workloads that run.
     pub fn mix(&self) -> Mix {
-        self.workloads.set.clone().unwrap_or_else(|| mix::draw(self.seed.unwrap_or(1)))
+        let swarm = Swarm::draw(self.seed.unwrap_or(1), &self.faults.set);
+        let drawn = || mix::draw(swarm.seed).into_iter().filter(|workload| swarm.admits(*workload)).collect();
+        self.workloads.set.clone().unwrap_or_else(drawn)
     }
 
     pub fn load(&self) -> Duration {
@@ -115,7 +121,7 @@ pub struct FaultsArg {
 impl FaultsArg {
     fn parse(text: &str) -> Result<Self, String> {
         let set = match text {
-            "all" => Kind::value_variants().iter().copied().filter(|kind| !kind.is_directed()).collect(),
+            "all" => Kind::swarm(),
             "none" => BTreeSet::new(),
             list => list.split(',').map(|name| Kind::from_str(name.trim(), true)).collect::<Result<_, _>>()?,
         };

@@ -1,7 +1,7 @@
 //! A whole cluster in one process: the real controllers and brokers on a simulated network, disks, clocks and
 //! entropy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,6 @@ use highwater_settings::{BrokerSettings, ControllerSettings, Voters};
 use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_types::{BrokerId, ControllerId, HostPort};
 
-use crate::faults::Kind;
 use crate::node::{Node, Storage, Switch};
 use crate::workloads::mix::{Mix, Workload};
 use crate::workloads::permissions;
@@ -21,7 +20,7 @@ use crate::world::World;
 
 /// The controllers that a new cluster starts with. One more runs, and waits to be added.
 pub const CONTROLLERS: u64 = 3;
-/// The brokers that a new cluster starts with.
+/// The fewest brokers that a cluster has.
 pub const BROKERS: u32 = 3;
 /// The number of brokers including the spare ones. Only runs that add and remove brokers have spare ones.
 pub const ALL_BROKERS: u32 = 5;
@@ -35,6 +34,16 @@ pub fn controller_host(id: u64) -> String {
 
 pub fn broker_host(id: u32) -> String {
     format!("broker-{id}")
+}
+
+/// The broker that runs on the host, if any.
+pub fn broker_of(host: &str) -> Option<BrokerId> {
+    host.strip_prefix("broker-")?.parse().ok().map(BrokerId::new)
+}
+
+/// The hosts of the controllers that a new cluster starts with.
+pub fn voters() -> Vec<String> {
+    (1..=CONTROLLERS).map(controller_host).collect()
 }
 
 pub fn bootstrap() -> Vec<String> {
@@ -63,12 +72,11 @@ pub type Nodes = BTreeMap<String, Node>;
 const RETENTION_INTERVAL_MS: u64 = 500;
 
 /// Registers all nodes with the simulation. Some workloads and faults need brokers with other settings.
-pub fn build(sim: &mut turmoil::Sim<'_>, world: &World, mix: &Mix, kinds: &BTreeSet<Kind>, has_spares: bool) -> Nodes {
+pub fn build(sim: &mut turmoil::Sim<'_>, world: &World, mix: &Mix, has_spares: bool) -> Nodes {
     let controllers = (1..=CONTROLLERS + 1).map(|id| (controller_host(id), add_controller(sim, world, id)));
     let mut nodes: Nodes = controllers.collect();
-    let used = if kinds.contains(&Kind::Relocated) { DATA_DIRS.len() } else { 1 };
-    let data_dirs: Vec<PathBuf> = DATA_DIRS[..used].iter().map(PathBuf::from).collect();
-    let brokers = if has_spares { ALL_BROKERS } else { BROKERS };
+    let data_dirs: Vec<PathBuf> = DATA_DIRS[..world.swarm.data_dirs].iter().map(PathBuf::from).collect();
+    let brokers = if has_spares { ALL_BROKERS } else { world.swarm.brokers };
     nodes.extend((1..=brokers).map(|id| (broker_host(id), add_broker(sim, world, id, mix, &data_dirs))));
     nodes
 }
@@ -93,7 +101,7 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
             listen: HostPort::new(name.clone(), PORT),
             voters: Voters(if switch.joins() { BTreeMap::new() } else { initial_voters() }),
             join: switch.joins(),
-            rebuild_from_survivors: switch.take_rebuilds(),
+            rebuild_from_survivors: switch.rebuilds(),
             // A low value, so that logs are purged and snapshots are sent during a run.
             snapshot_interval_entries: 200,
             auto_balance: balances_itself(world.seed()),
@@ -120,10 +128,10 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
     let disk = SimDisk::new(world.seed().wrapping_add(u64::from(id)));
     disk.set_latency(SimLatency::ssd());
     let node = Node::new(Storage::Disk(disk.clone()), world.seed());
-    if id > BROKERS {
+    if id > world.swarm.brokers {
         node.switch.end_use();
     }
-    let plain = BrokerConfig::default();
+    let (plain, swarm) = (BrokerConfig::default(), &world.swarm);
     let settings = BrokerSettings {
         id: BrokerId::new(id),
         listen: HostPort::new(host.clone(), PORT),
@@ -132,6 +140,9 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         // Shorter than the longest fault, so that other members take over the partitions of a dead one.
         group_session_timeout_ms: 3_000,
         compaction_interval_ms: 1_000,
+        checkpoint_interval_ms: swarm.checkpoint_interval_ms.unwrap_or(plain.settings.checkpoint_interval_ms),
+        offsets_topic_partitions: swarm.internal_partitions.unwrap_or(plain.settings.offsets_topic_partitions),
+        transaction_topic_partitions: swarm.internal_partitions.unwrap_or(plain.settings.transaction_topic_partitions),
         retention_interval_ms: if mix.contains(&Workload::Retention) || mix.contains(&Workload::KafkaRetention) {
             RETENTION_INTERVAL_MS
         } else {
@@ -174,12 +185,24 @@ async fn run_node(setup: NodeSetup, world: &World, host: &str, switch: &Switch) 
     let why = tokio::select! {
         biased;
         () = switch.stopped() => "was told to stop".to_owned(),
+        never = publish_role(&node, switch), if node.controller().is_some() => never,
         failure = node.wait_for_failure() => match failure {
             NodeFailure::EndProcess(why) | NodeFailure::RestartBroker(why) => why,
         },
     };
     node.shutdown().await;
     why
+}
+
+/// Tells the run the state of the node's controller, for as long as the process lives.
+async fn publish_role(node: &highwater_server::Node, switch: &Switch) -> String {
+    loop {
+        if let Some(controller) = node.controller() {
+            switch.set_active(controller.is_active());
+            switch.set_incomplete(controller.is_incomplete());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Runs a broker's process. Returns why it ended.

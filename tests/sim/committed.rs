@@ -26,6 +26,21 @@ struct Inner {
     recorded: BTreeMap<TopicPartition, ReplicaRoles>,
 }
 
+/// Two images of the committed metadata that were seen one after the other.
+pub struct MetadataChange {
+    pub before: Arc<ClusterImage>,
+    pub after: Arc<ClusterImage>,
+}
+
+impl MetadataChange {
+    /// The partitions that have changed, each with its state before (`None` if it is new) and after.
+    pub fn partitions(&self) -> impl Iterator<Item = (TopicPartition, Option<&PartitionState>, &PartitionState)> {
+        let both =
+            self.after.partitions().map(|(partition, after)| (partition, self.before.partition(partition), after));
+        both.filter(|(_, before, after)| *before != Some(after))
+    }
+}
+
 impl CommittedMetadata {
     /// Follows the image of a controller that has started.
     pub fn follow(&self, host: &str, image: watch::Receiver<Arc<ClusterImage>>) {
@@ -37,17 +52,28 @@ impl CommittedMetadata {
         Arc::clone(&self.0.borrow().newest)
     }
 
+    /// Returns whether the latest process of the controller has applied the newest image.
+    pub fn has_newest(&self, host: &str) -> bool {
+        let inner = self.0.borrow();
+        inner.controllers.get(host).is_some_and(|image| image.borrow().version == inner.newest.version)
+    }
+
+    /// Forgets everything after `backup`. No controller may run.
+    pub fn go_back_to(&self, backup: Arc<ClusterImage>) {
+        self.0.replace(Inner { newest: backup, ..Inner::default() });
+    }
+
     /// Looks for a newer image, and adds the partitions that have changed to the history.
-    pub fn record_changes(&self, history: &History, at: Duration) {
+    pub fn record_changes(&self, history: &History, at: Duration) -> Option<MetadataChange> {
         let Inner { controllers, newest, recorded } = &mut *self.0.borrow_mut();
-        let before = newest.version;
+        let before = Arc::clone(newest);
         for image in controllers.values().map(watch::Receiver::borrow) {
             if image.version > newest.version {
                 *newest = Arc::clone(&image);
             }
         }
-        if newest.version == before {
-            return;
+        if newest.version == before.version {
+            return None;
         }
         for topic in newest.topics.values() {
             for (partition, state) in topic.iter() {
@@ -59,6 +85,7 @@ impl CommittedMetadata {
                 }
             }
         }
+        Some(MetadataChange { before, after: Arc::clone(newest) })
     }
 }
 

@@ -16,16 +16,21 @@ mod args;
 mod budget;
 mod cluster;
 mod committed;
+mod dice;
+mod disks;
 mod faults;
 mod mutation;
 mod node;
 mod one;
 mod operator;
+mod plan;
 mod reach;
 mod real_clock;
+mod rescuer;
 mod run;
 mod scaler;
 mod story;
+mod swarm;
 mod workloads;
 mod world;
 
@@ -44,6 +49,10 @@ fn main() -> ExitCode {
             eprintln!("error: {error}");
             return ExitCode::from(2);
         }
+    }
+    if args.plan {
+        plan::print(&args);
+        return ExitCode::SUCCESS;
     }
     let held = if args.is_one_run() { one::run(&args) } else { budget::run(&args) };
     if args.reach && args.is_one_run() {

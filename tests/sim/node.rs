@@ -10,6 +10,7 @@ use highwater_storage::sim::{Crash, SimDisk};
 use tokio::sync::watch;
 
 /// What a node keeps its data on.
+#[derive(Clone)]
 pub enum Storage {
     /// The disk of a broker.
     Disk(SimDisk),
@@ -17,15 +18,17 @@ pub enum Storage {
     Store(Arc<MemStore>),
 }
 
+/// Clones are the same node.
+#[derive(Clone)]
 pub struct Node {
     pub storage: Storage,
     pub switch: Switch,
-    random: SeededEntropy,
+    random: Rc<SeededEntropy>,
 }
 
 impl Node {
     pub fn new(storage: Storage, seed: u64) -> Self {
-        Self { storage, switch: Switch::default(), random: SeededEntropy::new(seed) }
+        Self { storage, switch: Switch::default(), random: Rc::new(SeededEntropy::new(seed)) }
     }
 
     /// The disk, if the node is a broker.
@@ -83,8 +86,12 @@ struct Inner {
     ended: RefCell<Option<String>>,
     /// Whether the controller waits to be added to an existing cluster.
     joins: Cell<bool>,
-    /// Whether the controller is told at its next start that most disks are lost (`rebuild_from_survivors`).
+    /// Whether the controller is told at each start that most disks are lost (`rebuild_from_survivors`).
     rebuilds: Cell<bool>,
+    /// Whether the controller has lost its disk, and does not vote yet.
+    is_incomplete: Cell<bool>,
+    /// Whether the controller was the active one when it was last looked at.
+    is_active: Cell<bool>,
     /// True if no broker runs on the host, because it was not added yet, or was removed.
     is_unused: watch::Sender<bool>,
 }
@@ -149,12 +156,33 @@ impl Switch {
         self.0.joins.set(joins);
     }
 
-    /// Whether this start rebuilds the cluster from the survivors. Returns true only once.
-    pub fn take_rebuilds(&self) -> bool {
-        self.0.rebuilds.take()
+    pub fn is_used(&self) -> bool {
+        !*self.0.is_unused.borrow()
     }
 
-    pub fn set_rebuilds(&self) {
-        self.0.rebuilds.set(true);
+    pub fn rebuilds(&self) -> bool {
+        self.0.rebuilds.get()
+    }
+
+    /// Lets a controller that has lost its disk start with `rebuild_from_survivors`, until it has the metadata.
+    pub fn rebuild_if_incomplete(&self) {
+        self.0.rebuilds.set(self.is_incomplete());
+    }
+
+    pub fn is_incomplete(&self) -> bool {
+        self.0.is_incomplete.get()
+    }
+
+    pub fn set_incomplete(&self, is_incomplete: bool) {
+        self.0.is_incomplete.set(is_incomplete);
+        self.0.rebuilds.set(self.rebuilds() && is_incomplete);
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.0.is_active.get()
+    }
+
+    pub fn set_active(&self, is_active: bool) {
+        self.0.is_active.set(is_active);
     }
 }

@@ -1,5 +1,6 @@
 //! The administrator of the simulated cluster, on a host of its own. Changes the quorum of controllers and moves
-//! replicas during other faults, and reports who leads. Its [`Scaler`] changes the brokers.
+//! replicas during other faults, and reports who leads. Its [`Scaler`] changes the brokers, and its [`Rescuer`]
+//! gives up what the faults have destroyed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -9,26 +10,32 @@ use std::time::Duration;
 use highwater_client::{
     AdminError, BrokerId, Client, ControllerId, ErrorCode, HostPort, PartitionMetadata, ReplicaMove, TopicMetadata,
 };
-use highwater_env::{Entropy, SeededEntropy};
 use highwater_types::TopicPartition;
 use tokio::time::Instant;
 
-use crate::cluster::{BROKERS, DATA_DIRS, PORT, controller_host};
+use crate::cluster::{DATA_DIRS, PORT, controller_host};
+use crate::dice::Dice;
+use crate::disks::SharedDiskWatch;
 use crate::faults::Fault;
+use crate::rescuer::Rescuer;
 use crate::scaler::Scaler;
 use crate::story::Story;
-use crate::workloads::{Fallible, PATIENCE, REPLICAS, boxed, connect};
+use crate::workloads::{Fallible, PATIENCE, boxed, connect};
 use crate::world::World;
 
 pub const HOST: &str = "operator";
 /// How often the administrator looks at leaders and controllers.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long the administrator tries to ask a broker to move a log.
+const LOG_MOVE_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The simulated administrator. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Operator {
     changes: Rc<RefCell<VecDeque<Fault>>>,
     is_busy: Rc<Cell<bool>>,
+    are_faults_over: Rc<Cell<bool>>,
     /// Controllers that were removed from the quorum, and whose processes are still to be ended.
     removed: Rc<RefCell<Vec<u64>>>,
     /// `None` in runs whose brokers do not change.
@@ -37,18 +44,32 @@ pub struct Operator {
 
 impl Operator {
     /// Registers the administrator's host with the simulation.
-    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, story: &Story, scaler: Option<Scaler>) -> Self {
+    pub fn start(
+        sim: &mut turmoil::Sim<'_>,
+        world: &World,
+        story: &Story,
+        scaler: Option<Scaler>,
+        watch: &SharedDiskWatch,
+    ) -> Self {
         let operator = Self { scaler, ..Self::default() };
+        let rescuer = Rescuer {
+            watch: watch.clone(),
+            metadata: world.metadata.clone(),
+            story: story.clone(),
+            are_faults_over: Rc::clone(&operator.are_faults_over),
+        };
         let it = operator.clone();
         let world = world.clone();
         let story = story.clone();
         sim.host(HOST, move || {
             let it = it.clone();
+            let rescuer = rescuer.clone();
             let world = world.clone();
             let story = story.clone();
             async move {
                 let client = connect(&world, HOST, PATIENCE).await.map_err(boxed)?;
                 tokio::task::spawn_local(report_leaders(client.clone(), story.clone()));
+                tokio::task::spawn_local(rescuer.run(client.admin()));
                 if let Some(scaler) = it.scaler.clone() {
                     tokio::task::spawn_local(scaler.run(client.admin()));
                 }
@@ -68,7 +89,7 @@ impl Operator {
             fault,
             Fault::AddController { .. }
                 | Fault::RemoveController { .. }
-                | Fault::MoveReplicas { .. }
+                | Fault::Move { .. }
                 | Fault::CancelMoves
                 | Fault::MoveLogs { .. }
                 | Fault::MoveAmong { .. }
@@ -80,7 +101,7 @@ impl Operator {
 
     /// Notes that no further fault comes.
     pub fn end_faults(&self) {
-        self.scaler.iter().for_each(Scaler::end_faults);
+        self.are_faults_over.set(true);
     }
 
     /// A controller that was removed, and was not returned by this method before.
@@ -144,11 +165,16 @@ impl Operator {
                 }
                 Ok(())
             }
-            Fault::MoveReplicas { draw, to_all } => {
-                let brokers: Vec<u32> = (1..=BROKERS).collect();
-                move_replicas(client, &brokers, *draw, *to_all).await
+            Fault::Move { targets } => {
+                move_replicas(client, |partition| {
+                    targets.iter().find(|(moving, _)| *moving == partition).map(|(_, to)| to.clone())
+                })
+                .await
             }
-            Fault::MoveAmong { brokers, draw } => move_replicas(client, brokers, *draw, true).await,
+            Fault::MoveAmong { brokers, draw } => {
+                let dice = Dice::new(*draw, "targets");
+                move_replicas(client, |_| Some(dice.shuffled(brokers.iter().copied().map(BrokerId::new)))).await
+            }
             Fault::CancelMoves => {
                 let moving = admin.moving_partitions().await?;
                 // A move may have ended since, or may have to go on because the old replicas are behind.
@@ -160,24 +186,15 @@ impl Operator {
     }
 }
 
-/// Draws other replicas for the partitions of all topics, the internal ones included. With `is_full`, each partition
-/// gets up to three of the `brokers`. Otherwise it gets two, or stays as it is.
-async fn move_replicas(client: &Client, brokers: &[u32], draw: u64, is_full: bool) -> Result<(), AdminError> {
-    let random = SeededEntropy::new(draw);
+/// Moves each partition for which `target` returns replicas, those of the internal topics included.
+async fn move_replicas(
+    client: &Client,
+    target: impl Fn(TopicPartition) -> Option<Vec<BrokerId>>,
+) -> Result<(), AdminError> {
     let mut moves = Vec::new();
     for topic in client.admin().list_topics().await? {
         for partition in topic.partitions {
-            let mut left: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
-            let mut to = Vec::new();
-            while !left.is_empty() && to.len() < REPLICAS as usize {
-                to.push(left.remove(random.below(left.len() as u64) as usize));
-            }
-            if !is_full {
-                to.truncate(2);
-                if random.below(3) == 0 {
-                    continue;
-                }
-            }
+            let Some(to) = target(TopicPartition::new(topic.id, partition.id)) else { continue };
             moves.push(ReplicaMove {
                 topic: topic.name.as_str().to_owned(),
                 partition: TopicPartition::new(topic.id, partition.id),
@@ -191,17 +208,18 @@ async fn move_replicas(client: &Client, brokers: &[u32], draw: u64, is_full: boo
     client.admin().move_replicas(&moves).await.map(drop)
 }
 
-/// Draws a data dir for each replica of the topics that clients use.
+/// Draws a data dir for each replica. All logs begin to move at once.
 async fn move_logs(client: &Client, draw: u64) -> Result<(), AdminError> {
-    let random = SeededEntropy::new(draw);
-    let topics = client.admin().list_topics().await?;
-    for topic in topics.iter().filter(|topic| !topic.name.as_str().starts_with("__")) {
+    let dice = Dice::new(draw, "data dirs");
+    for topic in client.admin().list_topics().await? {
         for partition in &topic.partitions {
-            for broker in &partition.replicas {
-                let data_dir = DATA_DIRS[random.below(2) as usize];
+            for broker in partition.replicas.iter().copied() {
+                let (admin, data_dir) = (client.admin(), dice.pick(&DATA_DIRS));
                 let replica = TopicPartition::new(topic.id, partition.id);
                 // The broker may be down, or may not have the replica any more. Others move all the same.
-                let _ = client.admin().move_log(*broker, replica, data_dir).await;
+                tokio::task::spawn_local(async move {
+                    let _ = tokio::time::timeout(LOG_MOVE_PATIENCE, admin.move_log(broker, replica, data_dir)).await;
+                });
             }
         }
     }

@@ -11,10 +11,12 @@ use highwater_testkit::history::Event;
 use highwater_testkit::oracle::{self, Anomaly, Expectations, Report};
 
 use crate::cluster;
+use crate::disks::DiskWatch;
 use crate::faults::{Fault, FaultInjector, Kind, MESSAGE_MAX, Plan, Schedule};
 use crate::operator::Operator;
 use crate::scaler::Scaler;
 use crate::story::Story;
+use crate::swarm::Swarm;
 use crate::workloads::mix::Mix;
 use crate::workloads::{self, Workloads};
 use crate::world::World;
@@ -41,9 +43,7 @@ pub struct RunConfig {
 impl RunConfig {
     /// The faults of the run.
     pub fn schedule(&self) -> Schedule {
-        let clients = workloads::hosts();
-        let members = workloads::killable_hosts();
-        Plan { seed: self.seed, kinds: self.kinds.clone(), lasts: self.load, clients, members }.draw()
+        Plan { swarm: Swarm::draw(self.seed, &self.kinds), lasts: self.load, clients: workloads::hosts() }.draw()
     }
 }
 
@@ -81,57 +81,51 @@ impl Progress {
 pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let story = progress.story.clone();
     let mut sim = new_simulation(task);
-    let world = World::new(task.seed);
+    let world = World::new(Swarm::draw(task.seed, &task.kinds));
     let schedule = task.schedule();
-    let nodes = cluster::build(&mut sim, &world, &task.mix, &task.kinds, schedule.changes_brokers());
+    let nodes = cluster::build(&mut sim, &world, &task.mix, schedule.changes_brokers());
     let history = History::timed_by(|| turmoil::sim_elapsed().unwrap_or_default());
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &story));
-    let operator = Operator::start(&mut sim, &world, &story, scaler);
+    let watch = DiskWatch::start(&nodes, &history);
+    let operator = Operator::start(&mut sim, &world, &story, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &task.mix, &history, &operator);
     while !work.is_ready() {
         step(&mut sim, progress, &history);
     }
     let start = sim.elapsed();
-    story.tell_at(start, "the load begins");
-    let mut injector = FaultInjector::new(world.clone(), nodes, workloads::hosts());
-    let mut coming = schedule.events(task.only.as_ref()).into_iter().peekable();
-    let is_calm = coming.peek().is_none();
+    story.tell_at(start, format!("the load begins, with {}", world.swarm));
+    let mut injector = FaultInjector::new(world.clone(), nodes, workloads::hosts(), watch.clone());
+    let mut agenda = schedule.agenda(task.only.as_ref());
+    let is_calm = agenda.is_empty();
     let mut is_over = false;
     let mut wrong_clocks = BTreeSet::new();
     loop {
-        while let Some((_, number, fault)) = coming.next_if(|(at, ..)| start + *at <= sim.elapsed()) {
-            story.tell_at(sim.elapsed(), format!("[{number}] {fault}"));
-            history.record_at(sim.elapsed(), Event::Fault { what: fault.to_string() });
-            if let Fault::Crash { host, .. } = &fault {
-                work.on_crash(host, sim.elapsed());
+        let now = sim.elapsed();
+        let change = world.metadata.record_changes(&history, now);
+        if !watch.borrow_mut().advance(now, change.as_ref()) {
+            give_up(&history, &format!("at {now:?}: a check of the disks has failed"), "");
+        }
+        change.iter().for_each(|change| agenda.on_change(now - start, change));
+        while let Some((number, fault)) = agenda.next_due(now - start, || injector.stage(&world.swarm)) {
+            if let Err(why) = injector.apply(&mut sim, &fault) {
+                story.tell_at(now, format!("[{number}] left out, because {why}: {fault}"));
+                continue;
             }
-            if let Fault::Clock { host, ms } = &fault {
-                if *ms == 0 {
-                    wrong_clocks.remove(host)
-                } else {
-                    wrong_clocks.insert(host.clone())
-                };
-                // Brokers use the median of all clocks for retention, so one wrong clock must not matter. Two may.
-                // Timestamps come from clients, so the wrong clock of a client matters too.
-                if wrong_clocks.len() > 1 || workloads::hosts().contains(host) {
-                    history.record_at(sim.elapsed(), Event::ClockWrong { node: host.clone() });
-                }
+            story.tell_at(now, format!("[{number}] {fault}"));
+            record_fault(&history, now, &fault, &mut wrong_clocks);
+            if let Fault::Crash { host, .. } = &fault {
+                work.on_crash(host, now);
             }
             operator.enqueue(&fault);
-            injector.apply(&mut sim, &fault);
         }
-        world.metadata.record_changes(&history, sim.elapsed());
         if let Some(removed) = operator.take_removed() {
             injector.remove_controller(&mut sim, removed);
         }
         for reported in injector.advance(&mut sim) {
             story.tell_at(sim.elapsed(), reported);
         }
-        for node in injector.take_power_losses() {
-            history.record_at(sim.elapsed(), Event::PowerLost { node });
-        }
-        // Some scenarios end a little after the load should. The checks of recovery begin only after the last fault.
-        if !is_over && sim.elapsed() >= start + task.load && coming.peek().is_none() {
+        // Some faults end after the load should. The checks of recovery begin only after the last fault.
+        if !is_over && sim.elapsed() >= start + task.load && agenda.is_empty() {
             story.tell_at(sim.elapsed(), "the load ends");
             work.stop();
             operator.end_faults();
@@ -146,8 +140,29 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         }
     }
     story.tell_at(sim.elapsed(), "everything works again, and all records were read back");
+    watch.borrow_mut().check_replicas();
     let report = history.assert_keeps(&Expectations::default().recovers(RECOVERY, work.signals()));
     Outcome { history: history.to_json_lines(), report }
+}
+
+/// Adds a fault to the history. `wrong_clocks`: the hosts whose clocks are wrong.
+fn record_fault(history: &History, at: Duration, fault: &Fault, wrong_clocks: &mut BTreeSet<String>) {
+    history.record_at(at, Event::Fault { what: fault.to_string() });
+    if *fault == Fault::RestoreMetadata {
+        history.record_at(at, Event::MetadataRestored);
+    }
+    if let Fault::Clock { host, ms } = fault {
+        if *ms == 0 {
+            wrong_clocks.remove(host)
+        } else {
+            wrong_clocks.insert(host.clone())
+        };
+        // Brokers use the median of all clocks for retention, so one wrong clock must not matter. Two may.
+        // Timestamps come from clients, so the wrong clock of a client matters too.
+        if wrong_clocks.len() > 1 || workloads::hosts().contains(host) {
+            history.record_at(at, Event::ClockWrong { node: host.clone() });
+        }
+    }
 }
 
 fn new_simulation<'a>(task: &RunConfig) -> turmoil::Sim<'a> {

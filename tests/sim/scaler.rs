@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use highwater_client::{Admin, AdminError, BrokerId, ReplicaMove};
-use highwater_metadata::{ClusterImage, PartitionState};
+use highwater_metadata::ClusterImage;
 
 use crate::cluster::{ALL_BROKERS, BROKERS, Nodes, balances_itself, broker_host};
 use crate::committed::CommittedMetadata;
@@ -33,14 +33,11 @@ struct DesiredState {
     staying: BTreeSet<BrokerId>,
     /// The brokers that are drained for maintenance.
     drained: BTreeSet<BrokerId>,
-    /// The brokers that have died for good.
-    lost: BTreeSet<BrokerId>,
     /// True if all brokers are to have about the same number of replicas.
     is_balanced: bool,
     /// True if balancing is left to the cluster. That ends once a move may have gone back to its old replicas, because
     /// the cluster then pauses for an hour.
     trusts_auto_balance: bool,
-    are_faults_over: bool,
 }
 
 impl DesiredState {
@@ -71,14 +68,6 @@ impl DesiredState {
         let most = counts().max().unwrap_or(0);
         self.is_balanced && counts().any(|count| most - count >= 2 && (most - count) * 10 > most)
     }
-
-    /// Returns whether the partition has no leader, and waits for a broker that never returns.
-    fn waits_in_vain(&self, state: &PartitionState) -> bool {
-        let is_lost = |id: &BrokerId| self.lost.contains(id);
-        state.is_offline()
-            && state.elr.iter().all(is_lost)
-            && state.elr.iter().chain(&state.last_known_elr).any(is_lost)
-    }
 }
 
 /// Adds, drains and removes brokers. Clones share their state.
@@ -92,7 +81,7 @@ pub struct Scaler {
 
 impl Scaler {
     pub fn new(world: &World, nodes: &Nodes, story: &Story) -> Self {
-        let staying = (1..=BROKERS).map(BrokerId::new).collect();
+        let staying = (1..=world.swarm.brokers).map(BrokerId::new).collect();
         let wishes =
             DesiredState { staying, trusts_auto_balance: balances_itself(world.seed()), ..DesiredState::default() };
         let switches =
@@ -113,21 +102,19 @@ impl Scaler {
                     }
                     BrokerChange::Drain => _ = wishes.drained.insert(id),
                     BrokerChange::Undrain => _ = wishes.drained.remove(&id),
+                    // Scenarios that overlap may ask for more removals than the topics allow.
+                    BrokerChange::Remove if wishes.staying.len() <= BROKERS as usize => {}
                     BrokerChange::Remove => _ = wishes.staying.remove(&id),
-                    BrokerChange::Lose => _ = wishes.lost.insert(id),
+                    // Its removal follows.
+                    BrokerChange::Lose => {}
                 }
             }
             Fault::Balance => wishes.is_balanced = true,
-            Fault::CancelMoves | Fault::MoveAmong { .. } | Fault::MoveReplicas { .. } => {
+            Fault::CancelMoves | Fault::MoveAmong { .. } | Fault::Move { .. } => {
                 wishes.trusts_auto_balance = false;
             }
             _ => {}
         }
-    }
-
-    /// Notes that no further fault comes.
-    pub fn end_faults(&self) {
-        self.wishes.borrow_mut().are_faults_over = true;
     }
 
     /// Describes what is still to be done. Returns `None` if the cluster is as the administrator wants it.
@@ -167,9 +154,6 @@ impl Scaler {
         if !drains.is_empty() {
             return Ok(());
         }
-        if wishes.are_faults_over && wishes.absent(&image).is_empty() {
-            self.elect_without_lost_brokers(admin, &wishes, &image).await?;
-        }
         if !leaving.is_empty() {
             return self.remove(admin, &leaving, &image).await;
         }
@@ -204,23 +188,6 @@ impl Scaler {
         if !moves.is_empty() {
             let begun = admin.move_as_planned(&moves).await?.iter().flatten().count();
             self.story.tell(format!("{begun} of {} partitions begin to move {why}", moves.len()));
-        }
-        Ok(())
-    }
-
-    /// Asks for unclean elections where only a lost broker could lead. The oracle still checks that no guarantee is
-    /// broken by them: `min.insync.replicas` brokers have each committed record, and only one broker is lost.
-    async fn elect_without_lost_brokers(
-        &self,
-        admin: &Admin,
-        wishes: &DesiredState,
-        image: &ClusterImage,
-    ) -> Result<(), AdminError> {
-        for topic in
-            image.topics.values().filter(|topic| topic.partitions.iter().any(|state| wishes.waits_in_vain(state)))
-        {
-            let elected = admin.elect_unclean_leaders(&[topic.name.as_str()]).await?;
-            self.story.tell(format!("done: {elected} unclean elections in {}", topic.name));
         }
         Ok(())
     }

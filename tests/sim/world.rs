@@ -10,11 +10,12 @@ use highwater_env::{CertificateNames, Env, SeededEntropy, WallClock};
 use highwater_testkit::sim_net::Connections;
 
 use crate::committed::CommittedMetadata;
+use crate::swarm::Swarm;
 
 /// Clones are the same world.
 #[derive(Clone)]
 pub struct World {
-    seed: u64,
+    pub swarm: Rc<Swarm>,
     pub connections: Connections,
     pub metadata: CommittedMetadata,
     /// How far each host's wall clock is off, in milliseconds.
@@ -33,12 +34,17 @@ impl WallClock for SimClock {
 }
 
 impl World {
-    pub fn new(seed: u64) -> Self {
-        Self { seed, connections: Connections::default(), metadata: CommittedMetadata::default(), skews: Rc::default() }
+    pub fn new(swarm: Swarm) -> Self {
+        Self {
+            swarm: Rc::new(swarm),
+            connections: Connections::default(),
+            metadata: CommittedMetadata::default(),
+            skews: Rc::default(),
+        }
     }
 
     pub fn seed(&self) -> u64 {
-        self.seed
+        self.swarm.seed
     }
 
     /// The environment of a host from now on. After a restart the host gets other random numbers.
@@ -49,7 +55,7 @@ impl World {
         Env {
             net: Arc::new(self.connections.net_for(host)),
             clock: Arc::new(SimClock(self.skew(host))),
-            entropy: Arc::new(SeededEntropy::new(self.seed ^ name ^ life)),
+            entropy: Arc::new(SeededEntropy::new(self.seed() ^ name ^ life)),
         }
     }
 

@@ -2,15 +2,18 @@
 //! runs when no fault keeps it down.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use highwater_controller::MemStore;
 use highwater_storage::sim::{SimDisk, SimLatency};
+use highwater_testkit::oracle::disks::Harm;
 
-use super::{BrokerChange, Fault, Way};
-use crate::cluster::{Nodes, broker_host, controller_host};
+use super::expand::Stage;
+use super::mishaps::{Injected, Mishaps};
+use super::{BrokerChange, FAR_AHEAD_MS, Fault, Way};
+use crate::cluster::{Nodes, broker_host, broker_of, controller_host};
+use crate::disks::SharedDiskWatch;
 use crate::node::{Node, Storage};
+use crate::swarm::Swarm;
 use crate::world::World;
 
 /// How long it takes until a process that has ended by itself is started again, as systemd or Kubernetes do it.
@@ -44,14 +47,20 @@ pub struct FaultInjector {
     ended: BTreeMap<String, Duration>,
     /// Nodes that were told to stop, and when.
     stopping: BTreeMap<String, Duration>,
-    /// Hosts that have lost power and that [`Self::take_power_losses`] has not returned yet.
-    power_losses: Vec<String>,
+    /// For each host, how many faults let calls to its disk fail, and whether syncs are among these calls.
+    failing_disks: BTreeMap<String, (u32, bool)>,
+    /// The host whose clock is weeks ahead.
+    far_ahead: Option<String>,
+    watch: SharedDiskWatch,
+    mishaps: Mishaps,
 }
 
 impl FaultInjector {
-    pub fn new(world: World, nodes: Nodes, clients: Vec<String>) -> Self {
+    pub fn new(world: World, nodes: Nodes, clients: Vec<String>, watch: SharedDiskWatch) -> Self {
         let hosts = nodes.keys().cloned().chain(clients).collect();
         Self {
+            mishaps: Mishaps::new(world.clone(), nodes.clone(), watch.clone()),
+            watch,
             world,
             nodes,
             hosts,
@@ -60,11 +69,25 @@ impl FaultInjector {
             dying: BTreeMap::new(),
             ended: BTreeMap::new(),
             stopping: BTreeMap::new(),
-            power_losses: Vec::new(),
+            failing_disks: BTreeMap::new(),
+            far_ahead: None,
         }
     }
 
-    pub fn apply(&mut self, sim: &mut turmoil::Sim<'_>, fault: &Fault) {
+    /// The state by which actions choose their targets.
+    pub fn stage<'a>(&self, swarm: &'a Swarm) -> Stage<'a> {
+        let is_active = |(host, node): &(&String, &Node)| node.switch.is_active() && !self.down.contains_key(*host);
+        Stage {
+            swarm,
+            image: self.world.metadata.newest(),
+            brokers: self.watch.borrow().brokers_in_use(),
+            down: self.down.keys().filter_map(|host| broker_of(host)).collect(),
+            active_controller: self.nodes.iter().find(is_active).map(|(host, _)| host.clone()),
+        }
+    }
+
+    /// Injects a fault, or says why it is left out.
+    pub fn apply(&mut self, sim: &mut turmoil::Sim<'_>, fault: &Fault) -> Injected {
         match fault {
             Fault::Crash { host, power_loss } => self.keep_down(sim, host, *power_loss),
             Fault::CrashAtCall { host, calls, power_loss } => {
@@ -75,38 +98,51 @@ impl FaultInjector {
                 }
             }
             Fault::Restart { host } => self.restart(sim, host),
-            Fault::Stop { host } => {
-                if !self.down.contains_key(host) && !self.ended.contains_key(host) {
-                    self.node(host).switch.stop();
-                    self.stopping.insert(host.clone(), sim.elapsed());
-                }
+            Fault::Stop { host } => self.stop(sim, host),
+            Fault::ShutDown { host } => {
+                self.stop(sim, host);
+                self.ended.remove(host);
+                *self.down.entry(host.clone()).or_default() += 1;
             }
             Fault::Hang { host } => self.hang(sim, host, true),
             Fault::Resume { host } => self.hang(sim, host, false),
             Fault::FullDisk { host } => self.with_disk(host, |disk| disk.set_capacity(disk.used_bytes())),
             Fault::Space { host } => self.with_disk(host, |disk| disk.set_capacity(u64::MAX)),
-            Fault::FailSyncs { host } => self.with_disk(host, |disk| disk.fail_syncs(Some(""))),
-            Fault::FailWrites { host } => self.with_disk(host, |disk| disk.fail_writes(Some(""))),
-            Fault::FailReads { host } => self.with_disk(host, |disk| disk.fail_reads(Some(""))),
-            Fault::DiskWorks { host } => self.with_disk(host, |disk| {
-                disk.fail_syncs(None);
-                disk.fail_writes(None);
-                disk.fail_reads(None);
-            }),
-            Fault::FlipBit { host } => self.with_disk(host, |disk| flip_bit(disk, NOT_THE_LAST_TWO)),
-            Fault::FlipOldBit { host } => self.with_disk(host, |disk| flip_bit(disk, FIRST_HALF)),
-            Fault::Spoil { host } => self.with_disk(host, spoil),
-            Fault::NewDisk { host } => self.with_storage(host, SimDisk::replace, MemStore::wipe),
-            Fault::RemoveFiles { host } => self.with_disk(host, |disk| disk.empty_directories(is_partition)),
-            Fault::TakeDiskAway { host } => self.with_disk(host, SimDisk::take_away),
-            Fault::CopyDisk { host } => self.with_storage(host, SimDisk::keep_copy, MemStore::keep_copy),
-            Fault::PutDiskBack { host } => self.with_storage(host, SimDisk::put_back, MemStore::put_back),
+            Fault::FailSyncs { host } => self.fail_disk(host, true, |disk| disk.fail_syncs(Some(""))),
+            Fault::FailWrites { host } => self.fail_disk(host, false, |disk| disk.fail_writes(Some(""))),
+            Fault::FailReads { host } => self.fail_disk(host, false, |disk| disk.fail_reads(Some(""))),
+            Fault::DiskWorks { host } => self.repair_disk(sim, host),
+            Fault::NewDisk { host }
+            | Fault::RemoveFiles { host }
+            | Fault::CopyDisk { host }
+            | Fault::PutDiskBack { host }
+            | Fault::Unmount { host, .. } => {
+                self.cut_shutdown_short(sim, host);
+                return self.mishaps.apply(fault, self.down.contains_key(host));
+            }
+            Fault::SwapDisks { a, b } => {
+                [a, b].iter().for_each(|host| self.cut_shutdown_short(sim, host));
+                return self.mishaps.apply(fault, true);
+            }
+            Fault::Remount { host } => {
+                // Another action may have displaced the disk, so that not all of these hosts are down.
+                let hosts = self.mishaps.remounted_with(host);
+                hosts.iter().for_each(|host| self.keep_down(sim, host, false));
+                self.mishaps.remount(host)?;
+                hosts.iter().for_each(|host| self.restart(sim, host));
+            }
+            Fault::FlipBit { .. }
+            | Fault::FlipOldBit { .. }
+            | Fault::Spoil { .. }
+            | Fault::LoseQuorum { .. }
+            | Fault::BackUpMetadata { .. }
+            | Fault::RestoreMetadata
+            | Fault::RebuildFromSurvivors { .. } => return self.mishaps.apply(fault, false),
             Fault::FewFiles { host } => self.with_disk(host, |disk| disk.set_open_files_max(disk.open_files() + 1)),
             Fault::ManyFiles { host } => self.with_disk(host, |disk| disk.set_open_files_max(usize::MAX)),
-            Fault::RebuildFromSurvivors { host } => self.node(host).switch.set_rebuilds(),
             Fault::SlowDisk { host } => self.with_disk(host, |disk| disk.set_latency(slow())),
             Fault::FastDisk { host } => self.with_disk(host, |disk| disk.set_latency(SimLatency::ssd())),
-            Fault::Clock { host, ms } => self.world.set_skew(host, *ms),
+            Fault::Clock { host, ms } => return self.set_clock(host, *ms),
             Fault::Cut { from, to, way } => self.cut(sim, from, to, *way, true),
             Fault::Heal { from, to, way } => self.cut(sim, from, to, *way, false),
             Fault::Hold { a, b } => self.hold(sim, a, b, true),
@@ -119,6 +155,7 @@ impl FaultInjector {
                 self.world.connections.reset(|a, b| a == host && peer.as_ref().is_none_or(|peer| b == peer));
             }
             Fault::Broker { id, change: BrokerChange::Lose } => {
+                self.mishaps.apply(fault, true)?;
                 // If the end of another fault starts the host again, no broker runs on it.
                 let host = broker_host(*id);
                 self.node(&host).switch.end_use();
@@ -127,13 +164,15 @@ impl FaultInjector {
             // The administrator does this; see `operator` and `scaler`.
             Fault::AddController { .. }
             | Fault::RemoveController { .. }
-            | Fault::MoveReplicas { .. }
+            | Fault::Move { .. }
             | Fault::CancelMoves
             | Fault::MoveLogs { .. }
             | Fault::MoveAmong { .. }
             | Fault::Broker { .. }
             | Fault::Balance => {}
+            Fault::Action(_) => unreachable!("the agenda replaces actions by their steps"),
         }
+        Ok(())
     }
 
     /// Does what is due without a new fault. Starts processes again that have ended by themselves, and kills those
@@ -160,22 +199,22 @@ impl FaultInjector {
         for (host, why) in ends {
             reported.push(format!("{host} has ended: {why}"));
             self.stopping.remove(&host);
-            self.ended.insert(host, sim.elapsed() + RESTART_DELAY);
+            if self.down.contains_key(&host) {
+                self.kill(sim, &host, false);
+            } else {
+                self.watch.borrow_mut().on_process_end(&host);
+                self.ended.insert(host, sim.elapsed() + RESTART_DELAY);
+            }
         }
         while let Some(host) = self.ended.iter().find(|(_, at)| **at <= sim.elapsed()).map(|(host, _)| host.clone()) {
             self.ended.remove(&host);
             reported.push(format!("{host} starts again"));
             self.node(&host).crash(false);
-            sim.bounce(host.as_str());
+            self.start(sim, &host);
         }
         let late = self.stopping.iter().find(|(_, since)| sim.elapsed() > **since + SHUTDOWN_MAX);
         assert!(late.is_none(), "{late:?} was told to stop, and has not within {SHUTDOWN_MAX:?}");
         reported
-    }
-
-    /// The hosts that have lost power since the last call, by whichever fault.
-    pub fn take_power_losses(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.power_losses)
     }
 
     /// Ends the process of a controller that was removed from the quorum, and wipes its disk. It then waits to be
@@ -189,7 +228,7 @@ impl FaultInjector {
         }
         node.switch.set_joins(true);
         if !self.down.contains_key(&host) {
-            sim.bounce(host.as_str());
+            self.start(sim, &host);
         }
     }
 
@@ -207,11 +246,54 @@ impl FaultInjector {
         }
     }
 
-    fn with_storage(&self, host: &str, disk_work: impl FnOnce(&SimDisk), store_work: impl FnOnce(&MemStore)) {
-        match self.nodes.get(host).map(|node| &node.storage) {
-            Some(Storage::Disk(disk)) => disk_work(disk),
-            Some(Storage::Store(store)) => store_work(store),
-            None => {}
+    fn fail_disk(&mut self, host: &str, are_syncs_hit: bool, fail: impl FnOnce(&SimDisk)) {
+        let (faults, have_syncs_failed) = self.failing_disks.entry(host.to_owned()).or_default();
+        *faults += 1;
+        *have_syncs_failed |= are_syncs_hit;
+        self.with_disk(host, fail);
+    }
+
+    /// Ends one failure of a disk, whose host is down. What failed syncs have left in the page cache is lost.
+    fn repair_disk(&mut self, sim: &mut turmoil::Sim<'_>, host: &str) {
+        let Some((faults, have_syncs_failed)) = self.failing_disks.remove(host) else { return };
+        if faults > 1 {
+            self.failing_disks.insert(host.to_owned(), (faults - 1, have_syncs_failed));
+            return;
+        }
+        self.kill(sim, host, have_syncs_failed);
+        self.with_disk(host, |disk| {
+            disk.fail_syncs(None);
+            disk.fail_writes(None);
+            disk.fail_reads(None);
+        });
+    }
+
+    /// Retention goes by the median of all clocks, which only one clock that is far ahead can't move.
+    fn set_clock(&mut self, host: &str, ms: i64) -> Injected {
+        self.far_ahead.take_if(|ahead| ahead == host);
+        if ms >= FAR_AHEAD_MS && self.far_ahead.get_or_insert_with(|| host.to_owned()) != host {
+            return Err("another clock is far ahead");
+        }
+        self.world.set_skew(host, ms);
+        Ok(())
+    }
+
+    fn start(&self, sim: &mut turmoil::Sim<'_>, host: &str) {
+        self.watch.borrow_mut().on_process_start(host);
+        sim.bounce(host);
+    }
+
+    fn stop(&mut self, sim: &turmoil::Sim<'_>, host: &str) {
+        if !self.down.contains_key(host) && !self.ended.contains_key(host) {
+            self.node(host).switch.stop();
+            self.stopping.insert(host.to_owned(), sim.elapsed());
+        }
+    }
+
+    /// Kills a process that is to stay down and is still shutting down.
+    fn cut_shutdown_short(&mut self, sim: &mut turmoil::Sim<'_>, host: &str) {
+        if self.down.contains_key(host) && self.nodes.contains_key(host) {
+            self.kill(sim, host, false);
         }
     }
 
@@ -225,7 +307,6 @@ impl FaultInjector {
         self.stopping.remove(host);
         let others: BTreeSet<String> = self.hosts.iter().filter(|other| *other != host).cloned().collect();
         if power_loss {
-            self.power_losses.push(host.to_owned());
             // After a power loss nobody closes the host's connections. The links are cut during the crash, so that no
             // peer is told.
             others.iter().for_each(|other| sim.partition(host, other.as_str()));
@@ -235,27 +316,29 @@ impl FaultInjector {
             others.iter().for_each(|other| self.update_link(sim, host, other));
         }
         if let Some(node) = self.nodes.get(host) {
-            node.crash(power_loss);
+            let mut watch = self.watch.borrow_mut();
+            watch.on_process_end(host);
+            match broker_of(host).filter(|_| power_loss) {
+                Some(id) => watch.harm(id, Harm::PowerLoss, |_| true, || node.crash(true)),
+                None => node.crash(power_loss),
+            }
             node.switch.take_end();
         }
     }
 
+    /// Ends one of the faults that keep the host down or let it die.
     fn restart(&mut self, sim: &mut turmoil::Sim<'_>, host: &str) {
+        // The host has not reached the disk call at which it was to die. It is killed now.
+        if let Some((faults, power_loss)) = self.dying.remove(host) {
+            (0..faults).for_each(|_| self.keep_down(sim, host, power_loss));
+        }
+        self.cut_shutdown_short(sim, host);
         if let Some(faults) = self.down.get_mut(host) {
             *faults -= 1;
             if *faults == 0 {
                 self.down.remove(host);
-                sim.bounce(host);
+                self.start(sim, host);
             }
-            return;
-        }
-        // The host has not reached the disk call at which it was to die. It is killed now.
-        if let Some((faults, power_loss)) = self.dying.remove(host) {
-            if faults > 1 {
-                self.dying.insert(host.to_owned(), (faults - 1, power_loss));
-            }
-            self.kill(sim, host, power_loss);
-            sim.bounce(host);
         }
     }
 
@@ -308,50 +391,6 @@ impl FaultInjector {
             sim.partition_oneway(second, first);
         }
     }
-}
-
-/// Given the number of segments of a log, returns how many of the first ones may be corrupt.
-///
-/// The last segments are spared, because recovery can't tell a flipped bit there from a torn write: the last one is
-/// being written, and the one before it may not be synced yet. Corruption in earlier segments above the recovery point
-/// is followed by intact batches, so recovery finds that the log is in doubt.
-type SegmentsToCorrupt = fn(usize) -> usize;
-const NOT_THE_LAST_TWO: SegmentsToCorrupt = |segments| segments.saturating_sub(2);
-/// For logs that have been written to for a long time.
-const FIRST_HALF: SegmentsToCorrupt = |segments| segments / 2;
-
-fn flip_bit(disk: &SimDisk, of: SegmentsToCorrupt) {
-    if let Some(file) = disk.one_of(&first_segments(disk, of)) {
-        // An empty file has no bit to flip.
-        let _ = disk.flip_random_bit(file);
-    }
-}
-
-/// Flips a bit in every batch of an old segment.
-fn spoil(disk: &SimDisk) {
-    if let Some(file) = disk.one_of(&first_segments(disk, FIRST_HALF)) {
-        // `flip_bit` fails at the end of the file.
-        let _ = (0..).step_by(16).try_for_each(|byte| disk.flip_bit(file, byte, 0));
-    }
-}
-
-/// The first segments of each log, as many as `of` says.
-fn first_segments(disk: &SimDisk, of: SegmentsToCorrupt) -> Vec<PathBuf> {
-    let mut logs: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
-    // Files are sorted by name, and so by base offset.
-    for file in disk.files().into_iter().filter(|path| path.extension().is_some_and(|end| end == "log")) {
-        logs.entry(file.parent().map(Path::to_owned).unwrap_or_default()).or_default().push(file);
-    }
-    let first = logs.into_values().flat_map(|segments| {
-        let count = of(segments.len());
-        segments.into_iter().take(count)
-    });
-    first.collect()
-}
-
-/// Returns whether this is a partition's directory. Its name is the topic's id, a dash, and the partition's number.
-fn is_partition(directory: &Path) -> bool {
-    directory.file_name().is_some_and(|name| name.to_string_lossy().contains('-'))
 }
 
 fn slow() -> SimLatency {

@@ -20,7 +20,7 @@ const LASTS_MAX: Duration = Duration::from_secs(11);
 
 /// Draws scenarios of these kinds one after the other, for as long as there is time. At least one is drawn.
 pub fn draw(plan: &Plan, kinds: &[Kind]) -> Vec<Episode> {
-    let random = SeededEntropy::new(plan.seed.rotate_left(23) ^ 0x6469_7265_6374);
+    let random = SeededEntropy::new(plan.swarm.seed.rotate_left(23) ^ 0x6469_7265_6374);
     let mut episodes = Vec::new();
     let mut at = Duration::ZERO;
     while !kinds.is_empty() && (episodes.is_empty() || at + LASTS_MAX < plan.lasts) {
@@ -58,19 +58,8 @@ impl Scenario<'_> {
             Kind::Absent => self.absent(),
             Kind::BitRot => self.bit_rot(48, |host| Fault::FlipOldBit { host }),
             Kind::CorruptSegments => self.bit_rot(3, |host| Fault::Spoil { host }),
-            Kind::Emptied => self.emptied(),
-            Kind::Unmounted => self.unmounted(),
-            Kind::Restored => self.restored(),
-            Kind::RolledBack => self.rolled_back(),
             Kind::Wiped => self.wiped(),
-            Kind::QuorumRebuild => self.quorum_rebuild(),
-            Kind::Cleaned => self.cleaned(),
-            Kind::Ahead => self.ahead(),
-            Kind::Exhausted => self.exhausted(),
-            Kind::Moved => self.moved(),
-            Kind::Relocated => self.relocated(),
             Kind::Cancelled => self.cancelled(),
-            Kind::Returned => self.returned(),
             // `draw` handles the kinds that are not scenarios.
             _ => {}
         }
@@ -358,56 +347,6 @@ impl Scenario<'_> {
         self.wait((800, 800));
     }
 
-    /// The broker that dies last has every committed record. It comes back first, without the files of its
-    /// partitions. It must not take the empty directories for complete logs (T52).
-    fn emptied(&mut self) {
-        let [last, ..] = self.last_to_die();
-        self.inject(Fault::RemoveFiles { host: last[0].clone() });
-        self.first_back(&last);
-    }
-
-    /// The broker that dies last comes back first with an older copy of its disk. It must not count as the one that
-    /// has every committed record (T53).
-    fn restored(&mut self) {
-        let copied = brokers();
-        self.kill(&copied);
-        copied.iter().for_each(|host| self.inject(Fault::CopyDisk { host: host.clone() }));
-        self.start(&copied);
-        self.wait((3_000, 1_000));
-        let [last, ..] = self.last_to_die();
-        self.inject(Fault::PutDiskBack { host: last[0].clone() });
-        self.first_back(&last);
-    }
-
-    /// All controllers get an older copy of their metadata, in which a certain broker is in sync. After the copy was
-    /// made the others went on without that broker. It is back first, and must not lead.
-    ///
-    /// The broker was unfenced for a while after the copy was made. So it can tell that the metadata is older than
-    /// what it knows.
-    fn rolled_back(&mut self) {
-        let [behind, one, other] = self.shuffled_brokers().map(|host| [host]);
-        self.kill(&controllers());
-        controllers().into_iter().for_each(|host| self.inject(Fault::CopyDisk { host }));
-        self.start(&controllers());
-        self.wait((800, 300));
-        self.kill(&behind);
-        self.start(&behind);
-        self.wait((6_000, 500));
-        self.kill(&behind);
-        self.wait((1_000, 800));
-        self.kill(&one);
-        self.kill(&other);
-        self.kill(&controllers());
-        controllers().into_iter().for_each(|host| self.inject(Fault::PutDiskBack { host }));
-        self.start(&controllers());
-        self.start(&behind);
-        // The old metadata has a session of an earlier process of this broker. That session has to end first.
-        self.wait((4_500, 500));
-        self.start(&one);
-        self.start(&other);
-        self.wait((1_500, 500));
-    }
-
     /// Of three controllers, one does not hear what the other two commit, such as the death of a leader. Then one of
     /// those two loses its disk, and the other is off. So only the controller that is off knows what was committed.
     /// The two that run must not elect a leader.
@@ -430,130 +369,6 @@ impl Scenario<'_> {
         self.wait((800, 400));
         self.start(&off);
         self.wait((1_500, 500));
-    }
-
-    /// Two of three controllers lose their disks, and come up before the third. They must not bootstrap a new cluster
-    /// (T52). They also can't vote for the third, so an operator restarts them with the permission to rebuild the
-    /// cluster from the survivor.
-    fn quorum_rebuild(&mut self) {
-        let mut initial_voters: Vec<String> = (1..=CONTROLLERS).map(controller_host).collect();
-        let survivor = [initial_voters.remove(self.random.below(initial_voters.len() as u64) as usize)];
-        self.kill(&controllers());
-        initial_voters.iter().for_each(|host| self.inject(Fault::NewDisk { host: host.clone() }));
-        self.start(&initial_voters);
-        self.wait((3_000, 500));
-        self.start(&survivor);
-        self.start(&[controller_host(CONTROLLERS + 1)]);
-        self.wait((1_000, 500));
-        self.kill(&initial_voters);
-        initial_voters.iter().for_each(|host| self.inject(Fault::RebuildFromSurvivors { host: host.clone() }));
-        self.start(&initial_voters);
-        self.wait((2_000, 500));
-    }
-
-    /// Removes the files of all partitions under each running broker in turn. Each broker has time to write its files
-    /// again, and to fetch what it can't restore. A broker that does not notice lacks records whose other copies are
-    /// removed next.
-    fn cleaned(&mut self) {
-        for host in self.shuffled_brokers() {
-            self.inject(Fault::RemoveFiles { host });
-            self.wait((5_000, 500));
-        }
-        let all = brokers();
-        self.kill(&all);
-        self.start(&all);
-        self.wait((1_500, 1_000));
-    }
-
-    /// Sets one broker's clock so far ahead that by it every record is too old to keep. Retention must not go by the
-    /// clock of one broker alone.
-    fn ahead(&mut self) {
-        const MONTH_MS: i64 = 30 * 24 * 3_600_000;
-        let [host, ..] = self.shuffled_brokers();
-        self.wait((4_000, 1_000));
-        self.inject(Fault::Clock { host: host.clone(), ms: MONTH_MS });
-        self.wait((3_000, 3_000));
-        self.inject(Fault::Clock { host, ms: 0 });
-        self.wait((500, 500));
-    }
-
-    /// Leaves no broker a free file descriptor for some seconds. Brokers must not take that for broken disks (T56).
-    fn exhausted(&mut self) {
-        brokers().into_iter().for_each(|host| self.inject(Fault::FewFiles { host }));
-        self.wait((4_000, 2_000));
-        brokers().into_iter().for_each(|host| self.inject(Fault::ManyFiles { host }));
-        self.wait((500, 500));
-    }
-
-    /// Moves replicas again and again, so that brokers lose replicas and get them back, perhaps while one of the
-    /// brokers is down. The old replicas must stay until the new ones have all records (T23). In the end every broker
-    /// has a replica of each partition.
-    fn moved(&mut self) {
-        for _ in 0..4 {
-            let draw = self.random.next_u64();
-            self.inject(Fault::MoveReplicas { draw, to_all: false });
-            self.wait((100, 1_500));
-            if self.chance(25) {
-                self.inject(Fault::CancelMoves);
-            }
-            if self.chance(50) {
-                let [dies, ..] = self.shuffled_brokers().map(|host| [host]);
-                self.kill(&dies);
-                self.wait((200, 800));
-                self.start(&dies);
-            }
-        }
-        let draw = self.random.next_u64();
-        self.inject(Fault::MoveReplicas { draw, to_all: true });
-        self.wait((1_000, 500));
-    }
-
-    /// Moves replicas between the data dirs of their brokers again and again. Some brokers die while they copy a log, or
-    /// while they put the copy in its place. In either data dir the log must have all records.
-    fn relocated(&mut self) {
-        for _ in 0..4 {
-            let draw = self.random.next_u64();
-            self.inject(Fault::MoveLogs { draw });
-            let [host, ..] = self.shuffled_brokers();
-            let (calls, power_loss) = (1 + self.random.below(3_000), self.chance(50));
-            self.inject(Fault::CrashAtCall { host: host.clone(), calls, power_loss });
-            self.wait((400, 1_200));
-            self.start(&[host]);
-            self.wait((200, 600));
-        }
-        self.wait((1_000, 500));
-    }
-
-    /// All brokers start on empty disks and become unfenced. Then they get their own disks back, with all records.
-    fn unmounted(&mut self) {
-        let all = brokers();
-        self.kill(&all);
-        all.iter().for_each(|host| self.inject(Fault::TakeDiskAway { host: host.clone() }));
-        self.start(&all);
-        self.wait((2_000, 1_500));
-        self.kill(&all);
-        all.iter().for_each(|host| self.inject(Fault::PutDiskBack { host: host.clone() }));
-        self.start(&all);
-        self.wait((1_500, 1_000));
-    }
-
-    /// Kills the brokers one after the other. Returns them, the last one first.
-    fn last_to_die(&mut self) -> [[String; 1]; 3] {
-        let [last, second, first] = self.shuffled_brokers().map(|host| [host]);
-        for dies in [&first, &second, &last] {
-            self.kill(dies);
-            self.wait((200, 300));
-        }
-        [last, second, first]
-    }
-
-    /// Starts one broker, and the others once it has had time to lead.
-    fn first_back(&mut self, first: &[String; 1]) {
-        self.start(first);
-        self.wait((1_500, 1_000));
-        let others: Vec<String> = brokers().into_iter().filter(|host| *host != first[0]).collect();
-        self.start(&others);
-        self.wait((1_500, 1_000));
     }
 
     /// All brokers lose power while their disks are slow or fail to sync, perhaps with the controllers. Nothing that

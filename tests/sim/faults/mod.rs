@@ -1,110 +1,32 @@
 //! The faults of the simulation, and the schedule that is drawn from a seed.
 
+mod action;
 mod apply;
 mod directed;
 mod draw;
+mod expand;
+mod kind;
+mod mishaps;
 mod scaling;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use clap::ValueEnum;
+use highwater_types::{BrokerId, TopicPartition};
 
+pub use action::{Action, Agenda, Trigger};
 pub use apply::{FaultInjector, MESSAGE_MAX};
 pub use draw::Plan;
+pub use kind::Kind;
 
-/// The kinds of faults to draw from. Those from `LeftBehind` on are scenarios, which [`directed`] describes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Kind {
-    /// A process dies, perhaps in the middle of a disk operation, and perhaps again while it starts.
-    Crash,
-    /// One machine or all of them lose power. What was not synced is lost, or partly written.
-    Power,
-    /// A node hangs: for a while nothing leaves it, reaches it or gets to its disk. Then everything does at once.
-    Hang,
-    /// A broker's disk is full, slow, or fails to sync, write or read.
-    Disk,
-    /// Bits flip in the log of one broker.
-    Bits,
-    /// Links are cut, one or both ways, once or repeatedly. Nodes are isolated, messages are late, connections are
-    /// reset.
-    Network,
-    /// Wall clocks are wrong, and jump.
-    Clock,
-    /// Nodes are shut down cleanly and started again, one after the other.
-    Restart,
-    /// Controllers are added to the quorum and removed from it.
-    Membership,
-    /// Members of groups and pipelines die, or lose their brokers.
-    Members,
-    /// Brokers are added, drained and removed, one may die for good, and replicas move. Other faults go on meanwhile.
-    Scaling,
-    /// All replicas die but one, which was cut off while the others went on.
-    LeftBehind,
-    /// All replicas die but one, which has just joined the ISR or is about to.
-    Rejoin,
-    /// A leader's ISR proposal reaches the controllers when it is no longer true.
-    Stale,
-    /// The ISR shrinks to the leader alone, which then dies.
-    Shrink,
-    /// Leaders die one after the other, while they are cut off from each other.
-    Cascade,
-    /// Two leaders die with records that the next one lacks. Then the second leads again, and after it the first.
-    StaleEpochCache,
-    /// A leader with uncommitted records is replaced, comes back, and leads again.
-    Deposed,
-    /// All brokers lose power while their disks are slow or fail to sync.
-    PowerLossDuringFsync,
-    /// All controllers die just after a leader was replaced.
-    ControllersRestart,
-    /// A controller dies after it has voted for one candidate, and takes part in the election of another.
-    DoubleVote,
-    /// A replica is away for a long time, and then leads.
-    Absent,
-    /// Bits flip in the log of one broker. All brokers die, that one last, and it is back first.
-    BitRot,
-    /// Corrupts whole segments, and is otherwise the same as `BitRot`.
-    CorruptSegments,
-    /// All brokers die. The last one loses the files of its partitions, and is back first.
-    Emptied,
-    /// All brokers run on empty disks for a while, and then on their own again.
-    Unmounted,
-    /// All brokers die. The last one gets an older copy of its disk, and is back first.
-    Restored,
-    /// All controllers get an older copy of their disks, and a broker that the others went on without is back first.
-    RolledBack,
-    /// Of three controllers, one lags behind, one loses its disk, and one is off.
-    Wiped,
-    /// Two of three controllers lose their disks while the third is off. An operator has the cluster rebuilt from the
-    /// third.
-    QuorumRebuild,
-    /// The files of all partitions are removed under each running broker in turn. Then all brokers die.
-    Cleaned,
-    /// The clock of one broker is weeks ahead for some seconds.
-    Ahead,
-    /// No broker can open one more file for some seconds.
-    Exhausted,
-    /// Replicas move from broker to broker, and back to brokers that had them before.
-    Moved,
-    /// Replicas move between the data dirs of their brokers, which die meanwhile. Only with this kind, brokers have two
-    /// data dirs.
-    Relocated,
-    /// Moves to new brokers are cancelled while a new replica leads, and while old replicas are dead.
-    Cancelled,
-    /// A broker is down while its replicas move away and back. Then it leads.
-    Returned,
-}
-
-impl Kind {
-    /// Whether this is a scenario. Scenarios are drawn only when they are named.
-    pub fn is_directed(self) -> bool {
-        self >= Self::LeftBehind
-    }
-}
+/// The error of a clock by which every record is too old to keep: 30 days.
+const FAR_AHEAD_MS: i64 = 30 * 24 * 3_600_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
+    /// Stands for the faults that are chosen when it begins.
+    Action(Action),
     /// The process dies. With power loss, what was not synced is lost too.
     Crash {
         host: String,
@@ -121,6 +43,10 @@ pub enum Fault {
     },
     /// The process is told to shut down, and is started again after that.
     Stop {
+        host: String,
+    },
+    /// The process is told to shut down, and stays down until [`Self::Restart`].
+    ShutDown {
         host: String,
     },
     /// Nothing leaves the host, reaches it, or gets to its disk.
@@ -174,15 +100,25 @@ pub enum Fault {
     RemoveFiles {
         host: String,
     },
-    /// An empty disk takes the place of the disk, which is put aside. The host must be down.
-    TakeDiskAway {
+    /// Empty directories take the place of these data dirs. The host must be down.
+    Unmount {
+        host: String,
+        data_dirs: Vec<&'static str>,
+    },
+    /// Two brokers get each other's disks. Both must be down.
+    SwapDisks {
+        a: String,
+        b: String,
+    },
+    /// Undoes [`Self::Unmount`] or [`Self::SwapDisks`]. The hosts must be down.
+    Remount {
         host: String,
     },
     /// The disk is copied. The host must be down.
     CopyDisk {
         host: String,
     },
-    /// Puts back the content that was put aside or copied. The host must be down.
+    /// Puts back the content that was copied. The host must be down.
     PutDiskBack {
         host: String,
     },
@@ -193,7 +129,17 @@ pub enum Fault {
     ManyFiles {
         host: String,
     },
-    /// At its next start, the controller is told by its operator that most disks are lost.
+    /// All voters but one lose their disks. All must be down.
+    LoseQuorum {
+        survivor: String,
+    },
+    /// The store of this controller is copied. All voters must be down.
+    BackUpMetadata {
+        host: String,
+    },
+    /// All voters lose their disks, and the backup is put back. All must be down.
+    RestoreMetadata,
+    /// Until it has the metadata again, the controller starts with `rebuild_from_survivors`.
     RebuildFromSurvivors {
         host: String,
     },
@@ -253,11 +199,9 @@ pub enum Fault {
     RemoveController {
         id: u64,
     },
-    /// The administrator gives each partition other replicas, which are drawn from the number `draw`.
-    MoveReplicas {
-        draw: u64,
-        /// Every broker gets a replica. Otherwise some partitions stay as they are, and others get two replicas.
-        to_all: bool,
+    /// The administrator moves partitions to these replicas.
+    Move {
+        targets: Vec<(TopicPartition, Vec<BrokerId>)>,
     },
     /// The administrator cancels all moves of replicas.
     CancelMoves,
@@ -265,7 +209,7 @@ pub enum Fault {
     MoveLogs {
         draw: u64,
     },
-    /// The administrator gives each partition up to three replicas on these brokers. `draw` determines the choice.
+    /// The administrator moves all partitions to these brokers. `draw` determines their order.
     MoveAmong {
         brokers: Vec<u32>,
         draw: u64,
@@ -302,12 +246,14 @@ impl fmt::Display for Fault {
         let ways = |way: &Way| if *way == Way::Both { "<->" } else { "->" };
         let with = |power_loss: &bool| if *power_loss { "loses power" } else { "is killed" };
         match self {
+            Self::Action(action) => action.fmt(f),
             Self::Crash { host, power_loss } => write!(f, "{host} {}", with(power_loss)),
             Self::CrashAtCall { host, calls, power_loss } => {
                 write!(f, "{host} {} at the {calls}th disk call from now", with(power_loss))
             }
             Self::Restart { host } => write!(f, "{host} is started"),
             Self::Stop { host } => write!(f, "{host} is told to stop cleanly"),
+            Self::ShutDown { host } => write!(f, "{host} is told to stop cleanly, and stays down"),
             Self::Hang { host } => write!(f, "{host} hangs"),
             Self::Resume { host } => write!(f, "{host} goes on"),
             Self::FullDisk { host } => write!(f, "the disk of {host} is full"),
@@ -321,9 +267,14 @@ impl fmt::Display for Fault {
             Self::Spoil { host } => write!(f, "an old segment is spoiled on the disk of {host}"),
             Self::NewDisk { host } => write!(f, "{host} has got a new disk"),
             Self::RemoveFiles { host } => write!(f, "the files of partitions are removed from the disk of {host}"),
-            Self::TakeDiskAway { host } => write!(f, "{host} has an empty disk instead of its own"),
+            Self::Unmount { host, data_dirs } => write!(f, "{host} has not mounted {}", data_dirs.join(" and ")),
+            Self::SwapDisks { a, b } => write!(f, "{a} and {b} have each other's disks"),
+            Self::Remount { host } => write!(f, "{host} has its own disks again"),
+            Self::LoseQuorum { survivor } => write!(f, "all controllers but {survivor} have got new disks"),
+            Self::BackUpMetadata { host } => write!(f, "the metadata of {host} is backed up"),
+            Self::RestoreMetadata => write!(f, "the backup of the metadata is restored"),
             Self::CopyDisk { host } => write!(f, "the disk of {host} is copied"),
-            Self::PutDiskBack { host } => write!(f, "{host} has the disk again that was put aside"),
+            Self::PutDiskBack { host } => write!(f, "{host} has the older copy of its disk"),
             Self::FewFiles { host } => write!(f, "{host} has no file descriptors left"),
             Self::ManyFiles { host } => write!(f, "{host} has file descriptors again"),
             Self::RebuildFromSurvivors { host } => write!(f, "{host} is to be rebuilt from the survivors"),
@@ -341,8 +292,7 @@ impl fmt::Display for Fault {
             Self::Reset { host, peer: None } => write!(f, "connections reset: all of {host}"),
             Self::AddController { id } => write!(f, "controller {id} is to be added"),
             Self::RemoveController { id } => write!(f, "controller {id} is to be removed"),
-            Self::MoveReplicas { to_all: true, .. } => write!(f, "every broker is to have every replica"),
-            Self::MoveReplicas { draw, .. } => write!(f, "replicas are to move, as {draw:x} says"),
+            Self::Move { targets } => write!(f, "{} partitions are to move", targets.len()),
             Self::CancelMoves => write!(f, "moves of replicas are to be cancelled"),
             Self::MoveLogs { draw } => write!(f, "replicas are to change their data dirs, as {draw:x} says"),
             Self::MoveAmong { brokers, draw } => write!(f, "replicas are to move to {brokers:?}, as {draw:x} says"),
@@ -364,7 +314,7 @@ impl fmt::Display for BrokerChange {
     }
 }
 
-/// A fault with its end, or a whole scenario. Times count from the beginning of the load.
+/// An action, or a whole scenario. Times count from the beginning of the load.
 pub type Episode = Vec<(Duration, Fault)>;
 
 /// The episodes of a run, in the order in which they begin.
@@ -382,13 +332,12 @@ impl Schedule {
         self.0.iter().enumerate().filter(move |(number, _)| only.is_none_or(|only| only.contains(number)))
     }
 
-    /// The faults of these episodes in the order of their times, each with its episode's number.
-    pub fn events(&self, only: Option<&BTreeSet<usize>>) -> Vec<(Duration, usize, Fault)> {
-        let chosen = self.chosen(only);
-        let mut events: Vec<_> = chosen
-            .flat_map(|(number, episode)| episode.iter().map(move |(at, fault)| (*at, number, fault.clone())))
-            .collect();
-        events.sort_by_key(|(at, ..)| *at);
-        events
+    /// The faults of these episodes.
+    pub fn agenda(&self, only: Option<&BTreeSet<usize>>) -> Agenda {
+        let mut agenda = Agenda::default();
+        for (number, episode) in self.chosen(only) {
+            episode.iter().for_each(|(at, fault)| agenda.add(*at, number, fault.clone()));
+        }
+        agenda
     }
 }

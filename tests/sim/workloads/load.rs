@@ -16,7 +16,7 @@ use super::mix::Workload;
 use super::{
     ACCOUNTS, AUDIENCE, CLIENT, DELIVERY, FAST, Fallible, GROWTH, HASTY, HASTY_DELIVERY, HELD, LEDGER, LIVES,
     PARTITIONS, PARTITIONS_MAX, PATIENCE, RETAINED, SHORT_DELIVERY, TABLE, THIN, TOPIC, TRIMS, Workloads, numbers,
-    patient_producer, pipelines, topic,
+    patient_producer, pipelines,
 };
 use crate::cluster::{self, PORT};
 
@@ -115,7 +115,7 @@ impl Workloads {
             config.producer.delivery_timeout = SHORT_DELIVERY;
             load.lives = Some(BackgroundTask::start(|stopping| {
                 let client = client.clone();
-                let topic = topic(LIVES);
+                let topic = self.topic(LIVES);
                 lives::recreate_repeatedly(client, history(), topic, config, numbers::LIVES, PATIENCE, stopping)
             }));
         }

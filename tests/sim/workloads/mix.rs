@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::ValueEnum;
-use highwater_env::{Entropy as _, SeededEntropy};
+
+use crate::dice::Dice;
 
 /// What may run besides the writers, the reader and the group of one topic, which always run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -46,24 +47,24 @@ pub enum Workload {
     KafkaClassicPipeline,
     KafkaConsumerPipeline,
     KafkaOffsets,
-    /// Producers whose transactions stay open for a while with their records in the log. Runs only when it is named.
+    /// Producers whose transactions stay open for a while with their records in the log.
     Held,
-    /// Transactions on a compacted topic, where compaction removes only aborted records and markers. Runs only when
-    /// it is named.
+    /// Transactions on a compacted topic, where compaction removes only aborted records and markers.
     Keyed,
-    /// Writers that give up soon. Runs only when it is named.
+    /// Writers that give up soon.
     Hasty,
-    /// Members that leave their group and commit all the same. Runs only when it is named.
+    /// Members that leave their group and commit all the same.
     Leavers,
 }
 
 /// The workloads that run.
 pub type Mix = BTreeSet<Workload>;
 
-/// Draws the workloads from the seed. Each of Kafka's protocol runs with a probability of a third, and each other one
-/// with a fifth. With the clients that always run, about half of all clients then speak each protocol.
+/// Draws the workloads from the seed, which also decides whether there are few or many. Those of Kafka's protocol are
+/// half again as likely as the others. With the clients that always run, about half of all clients then speak each protocol.
 pub fn draw(seed: u64) -> Mix {
-    let random = SeededEntropy::new(seed.rotate_left(29) ^ 0x6d69_7865);
-    let mix = Workload::value_variants().iter().copied().take_while(|work| *work < Workload::Held);
-    mix.filter(|work| random.below(if work.of_suite().is_some() { 3 } else { 5 }) == 0).collect()
+    let dice = Dice::new(seed, "workloads");
+    let percent = dice.pick(&[10, 20, 20, 40]);
+    let is_drawn = |work: &Workload| dice.chance(if work.of_suite().is_some() { percent * 3 / 2 } else { percent });
+    Workload::value_variants().iter().copied().filter(is_drawn).collect()
 }

@@ -58,6 +58,8 @@ const VAULT: &str = "vault";
 const FAST: &str = "fast";
 /// A topic whose writers give up soon.
 const HASTY: &str = "hasty";
+/// The topics that neither groups nor transactions use.
+pub const TOPICS_WITHOUT_COORDINATORS: [&str; 7] = [TABLE, TRIMS, LIVES, GROWTH, VAULT, FAST, HASTY];
 pub const PARTITIONS: u32 = 3;
 const PARTITIONS_MAX: u32 = 6;
 pub const REPLICAS: u32 = 3;
@@ -241,47 +243,49 @@ impl Workloads {
     }
 
     async fn create_topics(&self, client: &Client) -> Fallible<()> {
-        self.create_topic(client, topic(TOPIC), TOPIC, true, Removal::OnRequest, true).await?;
+        self.create_topic(client, self.topic(TOPIC), TOPIC, true, Removal::OnRequest, true).await?;
         if self.writes_ledger() {
-            self.create_topic(client, topic(LEDGER), LEDGER, true, Removal::OnRequest, false).await?;
+            self.create_topic(client, self.topic(LEDGER), LEDGER, true, Removal::OnRequest, false).await?;
         }
         if self.has(Workload::Pipeline) {
-            self.create_topic(client, topic(pipelines::OUT), pipelines::OUT, true, Removal::OnRequest, false).await?;
+            self.create_topic(client, self.topic(pipelines::OUT), pipelines::OUT, true, Removal::OnRequest, false)
+                .await?;
             self.history.record(pipelines::copies_event());
         }
         if self.has(Workload::Table) {
-            let topic = table::topic(TABLE, PARTITIONS, REPLICAS);
+            let topic = table::topic(TABLE, PARTITIONS, self.replicas(TABLE));
             self.create_topic(client, topic, TABLE, true, Removal::Compaction, false).await?;
         }
         if self.has(Workload::Keyed) {
-            let topic = table::topic(ACCOUNTS, PARTITIONS, REPLICAS);
+            let topic = table::topic(ACCOUNTS, PARTITIONS, self.replicas(ACCOUNTS));
             self.create_topic(client, topic, ACCOUNTS, true, Removal::OnRequest, false).await?;
         }
         if self.has(Workload::Trims) {
-            self.create_topic(client, topic(TRIMS), TRIMS, true, Removal::OnRequest, true).await?;
+            self.create_topic(client, self.topic(TRIMS), TRIMS, true, Removal::OnRequest, true).await?;
         }
         if self.has(Workload::Retention) {
             let bound = self.bound();
-            let topic = retention::topic(RETAINED, PARTITIONS, REPLICAS, bound);
+            let topic = retention::topic(RETAINED, PARTITIONS, self.replicas(RETAINED), bound);
             self.create_topic(client, topic, RETAINED, true, Removal::Retention, false).await?;
             self.history.record(retention::keeps_event(RETAINED, bound));
         }
         if self.has(Workload::Growth) {
-            let small = NewTopic::new(GROWTH, 1, REPLICAS).config("min.insync.replicas", "2");
+            let small = NewTopic::new(GROWTH, 1, self.replicas(GROWTH)).config("min.insync.replicas", "2");
             self.create_topic(client, small, GROWTH, true, Removal::OnRequest, true).await?;
         }
         if self.has(Workload::Thin) {
-            self.create_topic(client, topic(THIN), THIN, true, Removal::OnRequest, false).await?;
+            self.create_topic(client, self.topic(THIN), THIN, true, Removal::OnRequest, false).await?;
         }
         if self.has(Workload::Permissions) {
-            self.create_topic(client, topic(VAULT), VAULT, true, Removal::OnRequest, true).await?;
+            self.create_topic(client, self.topic(VAULT), VAULT, true, Removal::OnRequest, true).await?;
         }
         if self.has(Workload::Acks) {
-            let fast = topic(FAST).config("durability", "replicated").config("unclean.leader.election", "balanced");
+            let fast =
+                self.topic(FAST).config("durability", "replicated").config("unclean.leader.election", "balanced");
             self.create_topic(client, fast, FAST, false, Removal::OnRequest, true).await?;
         }
         if self.has(Workload::Hasty) {
-            self.create_topic(client, topic(HASTY), HASTY, true, Removal::OnRequest, true).await?;
+            self.create_topic(client, self.topic(HASTY), HASTY, true, Removal::OnRequest, true).await?;
         }
         Ok(())
     }
@@ -292,6 +296,19 @@ impl Workloads {
         if random.below(2) == 0 { Bound::Size } else { Bound::Age }
     }
 
+    /// The replication factor that the seed has drawn for a topic.
+    fn replicas(&self, name: &str) -> u32 {
+        self.world.swarm.topic(name).replicas
+    }
+
+    /// Describes a topic without compaction or retention.
+    fn topic(&self, name: &str) -> NewTopic {
+        let shape = self.world.swarm.topic(name);
+        let topic = NewTopic::new(name, PARTITIONS, shape.replicas).config("min.insync.replicas", "2");
+        shape.configure(topic.config("segment.bytes", shape.segment_bytes.to_string()))
+    }
+
+    /// Creates the topic with the configs that the seed has drawn for it.
     async fn create_topic(
         &self,
         client: &Client,
@@ -301,7 +318,9 @@ impl Workloads {
         removal: Removal,
         dense: bool,
     ) -> Fallible<()> {
-        create(client, topic, PATIENCE).await?;
+        let shape = self.world.swarm.topic(name);
+        let synced = synced && !shape.is_replicated;
+        create(client, shape.configure(topic), PATIENCE).await?;
         self.history.record(Event::Topic { topic: name.into(), synced, removal, dense });
         Ok(())
     }
@@ -365,10 +384,6 @@ impl Workloads {
         }
         Ok(())
     }
-}
-
-fn topic(name: &str) -> NewTopic {
-    NewTopic::new(name, PARTITIONS, REPLICAS).config("min.insync.replicas", "2").config("segment.bytes", "32768")
 }
 
 fn patient_producer() -> ProducerConfig {

@@ -184,6 +184,15 @@ impl std::fmt::Display for ReplicaRoles {
     }
 }
 
+/// What a look at the brokers' disks can find. [`Anomaly`](crate::oracle::Anomaly) describes each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DiskFinding {
+    DeletedWithoutCopy,
+    IncompleteReplica,
+    ReplicasDiffer,
+}
+
 /// Something that happened to a client or to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
@@ -300,8 +309,13 @@ pub enum Event {
     Decided { partition: PartitionName, roles: Box<ReplicaRoles> },
     /// A fault was injected, or ended.
     Fault { what: String },
-    /// The node lost power, and with it everything that it had not fsynced.
-    PowerLost { node: String },
+    /// The metadata was restored from a backup. The next [`Self::Decided`] continue that one.
+    MetadataRestored,
+    /// Faults have destroyed the records from offset `from` on, on every replica that is eligible to lead. That excuses
+    /// their loss, if they were sent up to now. `by_power_loss`: they were only in page caches.
+    Destroyed { partition: PartitionName, from: Offset, by_power_loss: bool },
+    /// The brokers' disks show that a guarantee is broken, whether or not a client has noticed it.
+    WrongOnDisk { finding: DiskFinding, what: String },
     /// The node's wall clock is wrong from now on. By that clock, a young record may be old enough for retention.
     ClockWrong { node: String },
     /// All injected faults are over.

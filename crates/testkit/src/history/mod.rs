@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use event::{
-    AckedBy, CommitId, Event, FIRST_MEMBER_READER, PartitionName, ProgressSignal, RecordId, Removal, ReplicaRoles,
-    ReportedResult, ResetCause, Timed, TransactionId, life_of, member_of, reader_of,
+    AckedBy, CommitId, DiskFinding, Event, FIRST_MEMBER_READER, PartitionName, ProgressSignal, RecordId, Removal,
+    ReplicaRoles, ReportedResult, ResetCause, Timed, TransactionId, life_of, member_of, reader_of,
 };
 pub use payload::{checksum, payload, record_id};
 

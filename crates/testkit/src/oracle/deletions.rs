@@ -51,6 +51,12 @@ impl Deletions {
                 known.pending = Some((*start, absent.collect()));
                 known
             }
+            // The log start offset may be destroyed with the records.
+            Event::Destroyed { partition, .. } => {
+                let known = self.0.entry(partition.clone()).or_default();
+                (known.pending, known.binding) = (None, None);
+                known
+            }
             _ => return,
         };
         if let Some((start, _)) = partition.pending.take_if(|(_, absent)| absent.is_empty())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use highwater_types::Offset;
 
-use super::Expectations;
+use super::{Excuses, Expectations};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal, ReportedResult, Timed, TransactionId};
 
 /// A record that was sent, and its outcome.
@@ -76,7 +76,6 @@ pub struct PartitionFacts {
 /// The properties of a topic, from [`Event::Topic`].
 #[derive(Clone, Copy)]
 pub struct TopicFacts {
-    pub synced: bool,
     pub removal: Removal,
     pub dense: bool,
 }
@@ -129,7 +128,7 @@ pub struct Facts<'a> {
     pub transactions: BTreeMap<TransactionId, TransactionFacts<'a>>,
     pub copies: Vec<Copies<'a>>,
     pub faults: Vec<Duration>,
-    power_losses: Vec<Duration>,
+    pub excuses: Excuses<'a>,
     clock_wrong: Option<Duration>,
     healed: Option<Duration>,
 }
@@ -149,7 +148,7 @@ impl<'a> Facts<'a> {
             transactions: BTreeMap::new(),
             copies: Vec::new(),
             faults: Vec::new(),
-            power_losses: Vec::new(),
+            excuses: Excuses::gather(events),
             clock_wrong: None,
             healed: None,
         };
@@ -175,8 +174,8 @@ impl<'a> Facts<'a> {
         let at = timed.at;
         match &timed.event {
             Event::Writer { writer, acks, idempotent } => _ = self.writers.insert(*writer, (*acks, *idempotent)),
-            Event::Topic { topic, synced, removal, dense } => {
-                self.topics.insert(topic, TopicFacts { synced: *synced, removal: *removal, dense: *dense });
+            Event::Topic { topic, removal, dense, .. } => {
+                self.topics.insert(topic, TopicFacts { removal: *removal, dense: *dense });
             }
             Event::Keeps { topic, records, age } => {
                 self.kept.insert(topic, RetentionRule { records: *records, age: *age });
@@ -265,7 +264,6 @@ impl<'a> Facts<'a> {
                 known.start = known.start.max(*start);
             }
             Event::Fault { .. } => self.faults.push(at),
-            Event::PowerLost { .. } => self.power_losses.push(at),
             Event::ClockWrong { .. } => _ = self.clock_wrong.get_or_insert(at),
             Event::Healed => self.healed = Some(at),
             _ => {}
@@ -281,7 +279,7 @@ impl<'a> Facts<'a> {
     }
 
     fn topic(&self, topic: &Arc<str>) -> TopicFacts {
-        let plain = TopicFacts { synced: true, removal: Removal::OnRequest, dense: true };
+        let plain = TopicFacts { removal: Removal::OnRequest, dense: true };
         self.topics.get(topic).copied().unwrap_or(plain)
     }
 
@@ -289,19 +287,23 @@ impl<'a> Facts<'a> {
         self.topic(topic).removal
     }
 
-    /// Returns whether every offset of the topic must hold a record. A topic that does not fsync is an exception
-    /// after a power loss: the only copy of a record that is left may be corrupt, and then its offset stays without
-    /// one.
-    pub fn is_dense(&self, topic: &Arc<str>) -> bool {
-        let topic = self.topic(topic);
-        let keeps_copies = topic.synced || self.power_losses.is_empty();
-        topic.dense && keeps_copies && topic.removal != Removal::Compaction
+    /// Returns whether every offset of the partition must hold a record. After an excused loss, the only copy of a
+    /// record that is left may be corrupt, and then its offset stays without one.
+    pub fn is_dense(&self, partition: &PartitionName) -> bool {
+        let topic = self.topic(&partition.topic);
+        topic.dense && topic.removal != Removal::Compaction && !self.excuses.covers_any(partition)
     }
 
-    /// Returns whether a record that was in `topic` at time `at` must have survived all power losses. That holds if
-    /// the topic's replicas fsync, or if no power was lost since.
-    pub fn is_safe_from_power_loss(&self, topic: &Arc<str>, at: Duration) -> bool {
-        self.topic(topic).synced || self.power_losses.iter().all(|lost| *lost < at)
+    /// Returns whether the faults excuse the loss of a record that a reader was given at `offset`.
+    pub fn may_be_lost(&self, partition: &PartitionName, offset: Offset, seen: &SeenRecord) -> bool {
+        let outcome = || seen.id.and_then(|id| self.outcomes.get(&id));
+        self.excuses.covers_any(partition)
+            && self.excuses.covers(partition, offset, outcome().map_or(seen.at, |outcome| outcome.sent_at))
+    }
+
+    /// Returns whether the faults excuse the loss of an acknowledged record.
+    pub fn is_ack_void(&self, outcome: &RecordOutcome<'_>) -> bool {
+        outcome.acknowledged.as_ref().is_some_and(|ack| self.excuses.covers(ack.partition, ack.offset, outcome.sent_at))
     }
 
     /// Returns whether no wall clock was wrong up to `at`.

@@ -60,7 +60,7 @@ impl HistoryBuilder {
         self.event(Event::Fault { what: "kill".to_owned() })
     }
     pub fn power_loss(self) -> Self {
-        self.event(Event::PowerLost { node: "broker-1".to_owned() })
+        self.event(Event::Destroyed { partition: partition(), from: Offset::ZERO, by_power_loss: true })
     }
     pub fn read_by(self, reader: u32, id: RecordId, offset: i64) -> Self {
         self.read_at(reader, partition(), id, offset)

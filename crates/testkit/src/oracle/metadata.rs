@@ -17,6 +17,9 @@ use crate::history::{Event, ReplicaRoles};
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let mut newest = BTreeMap::new();
     for timed in facts.events {
+        if timed.event == Event::MetadataRestored {
+            newest.clear();
+        }
         let Event::Decided { partition, roles } = &timed.event else { continue };
         for anomaly in check_state(roles) {
             violations.push(Violation::new(anomaly, timed.at, format!("{partition} has {roles}")));

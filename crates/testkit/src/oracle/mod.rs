@@ -1,11 +1,14 @@
 //! Checks a history against the guarantees P1 to P7 of `docs/concepts/guarantees.md`. Each has a checker in a file that is
 //! named after it. One more checker, `liveness`, checks that everything works again once all faults are over. Another
 //! one, `metadata`, checks the decisions of the controllers, if the history has them.
+//! [`Excuses`] are the losses that the injected faults allow, and [`disks`] judges the disks of a simulation.
 //!
-//! The oracle shares only ids and offsets with the product's code. It reports only what is certainly wrong. If the
+//! The oracle shares only ids, offsets and the format of batches with the product's code. It reports only what is certainly wrong. If the
 //! outcome of a request is unknown, every possible outcome is allowed.
 
 mod deletions;
+pub mod disks;
+mod excuses;
 mod facts;
 #[cfg(test)]
 mod history_builder;
@@ -30,6 +33,7 @@ use std::time::Duration;
 use highwater_types::Offset;
 
 use crate::history::{AckedBy, PartitionName, ProgressSignal, Timed};
+pub use excuses::Excuses;
 use facts::Facts;
 pub use report::{Anomaly, Promise, Report, Stall, Violation};
 
@@ -104,6 +108,7 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
         stock_producers::check,
         liveness::check,
         metadata::check,
+        disks::check,
     ] {
         checker(&facts, &mut report.violations);
     }

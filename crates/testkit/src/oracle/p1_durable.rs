@@ -3,7 +3,7 @@
 //!
 //! Other settings promise less:
 //! - `acks=leader`: the record stays if no fault happened from shortly before its send on.
-//! - A topic whose replicas do not fsync: the record stays if no power was lost from its send on.
+//! - A topic whose replicas do not fsync: a power loss may destroy the record, which [`super::Excuses`] then says.
 //! - `acks=none`: nothing is promised.
 
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ fn must_survive(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) ->
     match facts.acks(id.writer) {
         AckedBy::Nobody => false,
         AckedBy::Leader => facts.faults.iter().all(|fault| *fault + facts.expectations.settle < outcome.sent_at),
-        AckedBy::All => facts.is_safe_from_power_loss(outcome.topic, outcome.sent_at),
+        AckedBy::All => !facts.is_ack_void(outcome),
     }
 }
 
@@ -82,7 +82,7 @@ fn check_compacted(
 ) {
     // The newest acknowledged record of each key.
     let mut newest: BTreeMap<&Arc<str>, (Offset, RecordId)> = BTreeMap::new();
-    // Records of each key whose outcome is unknown. They may be in the log at any offset.
+    // Records of each key whose outcome is unknown, or that may be lost. They may be in the log at any offset.
     let mut unknown: BTreeMap<&Arc<str>, Vec<&RecordOutcome<'_>>> = BTreeMap::new();
     for (id, outcome) in &facts.outcomes {
         let Some(key) = outcome.key.filter(|_| outcome.topic == &partition.topic) else { continue };
@@ -94,6 +94,7 @@ fn check_compacted(
             None if outcome.unknown.is_some() || outcome.acknowledged_without_offset.is_some() => {
                 unknown.entry(key).or_default().push(outcome);
             }
+            Some(_) if facts.is_ack_void(outcome) => unknown.entry(key).or_default().push(outcome),
             _ => {}
         }
     }

@@ -110,10 +110,10 @@ impl<'a> Readers<'a> {
         };
         entry.last = Some(offset);
         let Some(known) = facts.partitions.get(partition) else { return };
-        for (passed, was) in records_due_between(facts, known, reader, next, offset) {
+        for (passed, was) in records_due_between(facts, partition, known, reader, next, offset) {
             let may_be_gone = passed < known.start
                 || facts.removal(&partition.topic) == Removal::Compaction
-                || !facts.is_safe_from_power_loss(&partition.topic, was.at);
+                || facts.may_be_lost(partition, passed, &was);
             if !may_be_gone {
                 let what = format!(
                     "reader {reader} of {partition} was given offset {offset} without {was} at offset {passed}, which \
@@ -130,14 +130,19 @@ impl<'a> Readers<'a> {
 /// records must be given what other such readers were, and any other reader what anybody was.
 fn records_due_between(
     facts: &Facts<'_>,
+    partition: &PartitionName,
     known: &PartitionFacts,
     reader: u32,
     from: Offset,
     to: Offset,
 ) -> impl Iterator<Item = (Offset, SeenRecord)> {
     let committed = facts.reads_committed(reader);
+    // A transaction whose marker was destroyed may be aborted later.
+    let are_markers_kept = !facts.excuses.covers_any(partition);
     let range = known.seen.range(from.min(to)..to);
-    range.filter(move |(_, seen)| !committed || seen.committed_at.is_some()).map(|(offset, seen)| (*offset, *seen))
+    range
+        .filter(move |(_, seen)| !committed || (are_markers_kept && seen.committed_at.is_some()))
+        .map(|(offset, seen)| (*offset, *seen))
 }
 
 /// Checks one record alone: it was sent with this content and to this topic, and no reader found another record at
@@ -167,7 +172,7 @@ fn check_content(
     }
     if let Some(was) = facts.partitions.get(partition).and_then(|known| known.seen.get(&offset))
         && (was.id, was.checksum) != (is.id, is.checksum)
-        && facts.is_safe_from_power_loss(&partition.topic, was.at)
+        && !facts.may_be_lost(partition, offset, was)
     {
         let what = format!(
             "{partition}@{offset} was {was} for reader {} at {:?}, and is {is} for reader {reader}",
@@ -190,12 +195,12 @@ fn check_disappeared(
     }
     let from = whole.from.max(known.start);
     let given = known.by_reader.get(&whole.reader);
-    for (offset, seen) in records_due_between(facts, known, whole.reader, from, Offset::MAX) {
+    for (offset, seen) in records_due_between(facts, partition, known, whole.reader, from, Offset::MAX) {
         let seen_before =
             if facts.reads_committed(whole.reader) { seen.committed_at.unwrap_or(seen.at) } else { seen.at };
         if seen_before < whole.began
             && given.is_none_or(|given| !given.contains(&offset))
-            && facts.is_safe_from_power_loss(&partition.topic, seen_before)
+            && !facts.may_be_lost(partition, offset, &seen)
         {
             let what = format!(
                 "reader {} was given {seen} at {partition}@{offset} at {seen_before:?}; reader {}, which read {} up to \
@@ -215,7 +220,7 @@ fn check_gaps(
     whole: &WholeRead,
     violations: &mut Vec<Violation>,
 ) {
-    if !facts.is_dense(&partition.topic) || facts.reads_committed(whole.reader) {
+    if !facts.is_dense(partition) || facts.reads_committed(whole.reader) {
         return;
     }
     let start = whole.from.max(known.start).min(whole.to);

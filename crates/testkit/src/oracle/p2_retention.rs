@@ -28,6 +28,9 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             Event::OutOfRange { partition, start, end, .. } => (partition, *start, Some(*end)),
             _ => continue,
         };
+        if facts.excuses.covers_any(partition) {
+            continue;
+        }
         let Some(RetentionRule { records: least, age }) = facts.kept.get(&partition.topic) else { continue };
         if let (Some(least), Some(end)) = (least, end)
             && start > Offset::ZERO

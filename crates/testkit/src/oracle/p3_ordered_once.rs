@@ -20,6 +20,10 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let mut last: BTreeMap<(u32, &PartitionName), (RecordId, Offset)> = BTreeMap::new();
     for (id, partitions) in &facts.stored {
         let Some(outcome) = facts.outcomes.get(id) else { continue };
+        // A producer may send a destroyed record again, and later records may take the offsets before it.
+        let is_kept =
+            |(partition, offset): &(&PartitionName, Offset)| !facts.excuses.covers(partition, *offset, outcome.sent_at);
+        let partitions: &Vec<_> = &partitions.iter().copied().filter(is_kept).collect();
         if facts.copies_of(*id, partitions) > 1 && !is_duplicate_allowed(facts, *id, outcome) {
             let mut what = format!("{id} is at");
             partitions.iter().for_each(|(partition, offset)| what.push_str(&format!(" {partition}@{offset}")));

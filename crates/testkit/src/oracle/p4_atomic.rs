@@ -20,11 +20,15 @@ use crate::history::{Event, PartitionName, RecordId, Removal, ReportedResult, Tr
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let accepted = accepted_instances(facts);
     for (id, transaction) in &facts.transactions {
+        let mut outcomes = transaction.records.iter().filter_map(|id| facts.outcomes.get(id));
+        if outcomes.any(|outcome| facts.excuses.covers_transactions(outcome.topic)) {
+            continue;
+        }
         check_atomicity(facts, *id, transaction, violations);
         check_fencing(facts, &accepted, *id, transaction, violations);
     }
     check_order(facts, violations);
-    for copies in &facts.copies {
+    for copies in facts.copies.iter().filter(|copies| !facts.excuses.covers_pipeline(copies.from, copies.to)) {
         check_copies(facts, copies, violations);
     }
 }
@@ -163,6 +167,9 @@ fn check_fencing(
 /// before those of a newer one.
 fn check_order(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for (partition, known) in &facts.partitions {
+        if facts.excuses.covers_transactions(&partition.topic) {
+            continue;
+        }
         let mut newest: BTreeMap<u32, (TransactionId, Offset)> = BTreeMap::new();
         let mut instances: BTreeMap<&Arc<str>, (u32, TransactionId, Offset)> = BTreeMap::new();
         for (offset, seen) in &known.seen {

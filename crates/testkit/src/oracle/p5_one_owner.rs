@@ -15,6 +15,11 @@ use crate::history::{Event, PartitionName, Removal, Timed, member_of};
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let mut groups = Groups::default();
     for timed in facts.events {
+        if let Event::Assigned { partition, .. } | Event::Committed { partition, .. } = &timed.event
+            && facts.excuses.covers_groups(&partition.topic)
+        {
+            continue;
+        }
         groups.on_event(facts, timed, violations);
     }
 }

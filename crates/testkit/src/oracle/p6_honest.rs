@@ -19,9 +19,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         };
         let other = acknowledged.insert((ack.partition, ack.offset), *id).filter(|other| other != id);
         let found = facts.partitions.get(ack.partition).and_then(|known| known.seen.get(&ack.offset));
-        // If power was lost, a topic that does not fsync may have lost the record that was seen here and have another
-        // one at its offset.
-        let found = found.filter(|seen| facts.is_safe_from_power_loss(&ack.partition.topic, seen.at));
+        // A record that was seen here may have been destroyed, and this one may have taken its offset.
+        let found = found.filter(|seen| !facts.may_be_lost(ack.partition, ack.offset, seen));
         let instead = found.and_then(|seen| seen.id).filter(|found| found != id).or(other);
         if let Some(instead) = instead {
             let elsewhere = facts.stored.get(id).and_then(|partitions| partitions.first());
@@ -40,7 +39,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
 
 /// Returns whether the record keeps the offset at which it was acknowledged.
 fn is_offset_final(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) -> bool {
-    facts.acks(id.writer) == AckedBy::All && facts.is_safe_from_power_loss(outcome.topic, outcome.sent_at)
+    facts.acks(id.writer) == AckedBy::All && !facts.is_ack_void(outcome)
 }
 
 fn check_responded(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>, violations: &mut Vec<Violation>) {
@@ -129,7 +128,7 @@ fn why_in_range(
         .get(partition)?
         .seen
         .get(&offset)
-        .filter(|seen| seen.at < at && offset > end && facts.is_safe_from_power_loss(&partition.topic, seen.at))?;
+        .filter(|seen| seen.at < at && offset > end && !facts.may_be_lost(partition, offset, seen))?;
     Some(format!("reader {} was given {seen} there at {:?}", seen.reader, seen.at))
 }
 
@@ -143,7 +142,7 @@ fn why_not_first(
     asked: Duration,
 ) -> Option<String> {
     let known = facts.partitions.get(partition)?;
-    if facts.removal(&partition.topic) != Removal::OnRequest {
+    if facts.removal(&partition.topic) != Removal::OnRequest || facts.excuses.covers_any(partition) {
         return None;
     }
     let mut before = known.seen.range(known.start..found.unwrap_or(Offset::MAX).max(known.start));

@@ -47,6 +47,10 @@ pub enum Anomaly {
     ValueLost,
     /// A deleted key has its old value again.
     BackFromTheDead,
+    /// A broker deleted committed records that no other broker provably had.
+    DeletedWithoutCopy,
+    /// The disk of a leader, or of an in-sync replica after the faults, lacks committed records.
+    IncompleteReplica,
 
     /// Two readers were given different records at one offset.
     Changed,
@@ -70,6 +74,8 @@ pub enum Anomaly {
     NeedlessReset,
     /// A topic that is only compacted has deleted records on request.
     CompactedRecordsDeleted,
+    /// Two in-sync replicas would give consumers different records.
+    ReplicasDiffer,
 
     /// A record is stored more than once.
     Duplicated,
@@ -156,7 +162,11 @@ pub enum Anomaly {
 impl Anomaly {
     pub fn promise(self) -> Promise {
         match self {
-            Self::Lost | Self::ValueLost | Self::BackFromTheDead => Promise::P1Durable,
+            Self::Lost
+            | Self::ValueLost
+            | Self::BackFromTheDead
+            | Self::DeletedWithoutCopy
+            | Self::IncompleteReplica => Promise::P1Durable,
             Self::Changed
             | Self::Disappeared
             | Self::Skipped
@@ -167,6 +177,7 @@ impl Anomaly {
             | Self::NeverSent
             | Self::NeedlessReset
             | Self::CompactedRecordsDeleted
+            | Self::ReplicasDiffer
             | Self::Foreign => Promise::P2Immutable,
             Self::Duplicated | Self::Reordered => Promise::P3OrderedOnce,
             Self::Torn
@@ -255,6 +266,8 @@ pub struct Report {
     pub stalls: Vec<Stall>,
     /// The time from the last fault to the last sign that something works.
     pub recovered_after: Option<Duration>,
+    /// The topics in which the faults excuse a loss.
+    pub excused: Vec<String>,
     /// Sorted by guarantee, then by anomaly, then by time.
     pub violations: Vec<Violation>,
 }
@@ -286,6 +299,7 @@ impl Report {
             commits: count(facts.events.iter().filter(|timed| matches!(timed.event, Event::Committed { .. })).count()),
             stalls: stalls(facts),
             recovered_after,
+            excused: facts.excuses.topics().map(str::to_owned).collect(),
             violations: Vec::new(),
         }
     }
@@ -344,6 +358,9 @@ impl fmt::Display for Report {
         }
         if let Some(after) = self.recovered_after {
             write!(f, "; whole {:.3} s after the last fault", after.as_secs_f64())?;
+        }
+        if !self.excused.is_empty() {
+            write!(f, "; losses are excused in {}", self.excused.join(", "))?;
         }
         let mut promise = None;
         for violation in self.violations.iter().take(40) {

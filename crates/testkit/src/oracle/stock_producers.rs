@@ -19,7 +19,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let Event::Fatal { client, topic, transactional, why } = &timed.event else { continue };
         // A log that has lost a producer's batches must reject the next one. By a wrong clock, transactions and
         // transactional ids expire early.
-        let is_excused = !facts.is_safe_from_power_loss(topic, Duration::ZERO)
+        let is_excused = facts.excuses.covers_topic(topic)
+            || *transactional && facts.excuses.covers_transactions(topic)
             || *transactional && !facts.are_clocks_correct(timed.at);
         if !is_excused {
             violations.push(Violation::new(Anomaly::FatalError, timed.at, format!("{client} of {topic}: {why}")));
@@ -38,7 +39,7 @@ fn check_stored(
     // If anybody was given the record, P2 checks that it stays.
     let was_seen = facts.stored.get(&id).is_some_and(|found| found.iter().any(|(other, _)| *other == partition));
     let may_be_gone = facts.removal(&partition.topic) == Removal::Compaction
-        || !facts.is_safe_from_power_loss(&partition.topic, outcome.sent_at);
+        || facts.excuses.covers(partition, Offset::MAX, outcome.sent_at);
     if was_seen || may_be_gone {
         return None;
     }

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::{OwnRuntime, retry};
 use crate::history::{Event, History, PartitionName, RecordId, Timed};
+use crate::oracle::Excuses;
 
 /// Longer than a broker needs to fail over within a transaction. Short enough for a test that waits until the
 /// transaction of a dead pipeline times out.
@@ -191,9 +192,12 @@ pub fn copies_event(group: &str, from: &str, to: &str) -> Event {
 }
 
 /// The records that were acknowledged in topic `from`, and of which no reader of committed records has found a copy in
-/// topic `to`. Other readers also find the copies of aborted transactions.
+/// topic `to`. Other readers also find the copies of aborted transactions. Empty if the faults excuse that.
 pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> {
     let mut waiting = BTreeSet::new();
+    if Excuses::gather(events).covers_pipeline(from, to) {
+        return waiting;
+    }
     let mut copied = BTreeSet::new();
     let mut read_committed = BTreeSet::new();
     for timed in events {

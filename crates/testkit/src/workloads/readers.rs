@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::BackgroundTask;
 use crate::history::{Event, History, PartitionName, RecordId, checksum, record_id};
+use crate::oracle::Excuses;
 
 /// The header that carries the id of a tombstone, which has no value to carry it.
 pub const ID_HEADER: &str = "id";
@@ -283,11 +284,16 @@ pub async fn read_and_seek_back(
     }
 }
 
-/// The acknowledged records of `topic` that no reader was given for which `is_one` returns true.
+/// The acknowledged records of `topic` that no reader was given for which `is_one` returns true. Empty if
+/// the faults excuse that groups skip records of the topic.
 pub fn unread(history: &History, topic: &str, is_one: impl Fn(u32) -> bool) -> BTreeSet<RecordId> {
     let mut unread = BTreeSet::new();
     let mut read = BTreeSet::new();
-    for timed in history.events() {
+    let events = history.events();
+    if Excuses::gather(&events).covers_groups(topic) {
+        return unread;
+    }
+    for timed in events {
         match timed.event {
             Event::Acknowledged { id, partition, .. } if &*partition.topic == topic => _ = unread.insert(id),
             // A record may be read before its writer hears that it is acknowledged. So all reads are collected first.

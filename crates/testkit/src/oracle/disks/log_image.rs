@@ -1,0 +1,210 @@
+//! A log as the files of its directory have it. The layout is that of `docs/internals/formats-on-disk.md`. The product's
+//! recovery is not used, because it is under test.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use highwater_record::{Batch, BatchHeader, EndTransactionMarker, Record, TransactionResult};
+use highwater_storage::sim::Files;
+use highwater_types::{Offset, ProducerId};
+
+const CHECKPOINT_SLOTS: [usize; 2] = [0, 4096];
+const CHECKPOINT_SLOT_BYTES: usize = 64;
+
+/// The intact batches of a log. The default is a log that does not exist.
+#[derive(Debug, Clone, Default)]
+pub struct LogImage {
+    /// The log start offset in the checkpoint.
+    start: Offset,
+    /// The high watermark in the checkpoint. More may be committed.
+    high_watermark: Offset,
+    /// In the order of their offsets. Corrupt batches are left out.
+    batches: Vec<Batch>,
+}
+
+impl LogImage {
+    pub fn parse(files: Files) -> Self {
+        let (start, high_watermark) = files.get("checkpoint").and_then(|bytes| checkpoint(bytes)).unwrap_or_default();
+        let mut log = Self { start, high_watermark, batches: Vec::new() };
+        // The names of segments sort as their base offsets do.
+        for (_, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(".log")) {
+            let mut rest = Bytes::from(bytes);
+            while let Some(header) = BatchHeader::parse(&rest).ok().filter(|header| header.total_len() <= rest.len()) {
+                let batch = Batch::from_bytes(rest.split_to(header.total_len()));
+                // Segments overlap while compaction replaces them.
+                log.batches.extend(batch.ok().filter(|_| header.next_offset() > log.last_end()));
+            }
+        }
+        log
+    }
+
+    /// Returns this log with the checkpoint of `other`, which is a later state of it.
+    #[must_use]
+    pub fn with_positions_of(mut self, other: &Self) -> Self {
+        self.batches.retain(|batch| batch.header().next_offset() > other.start);
+        Self { start: other.start, high_watermark: other.high_watermark, batches: self.batches }
+    }
+
+    /// The end of the last intact batch.
+    pub fn last_end(&self) -> Offset {
+        self.batches.last().map_or(self.start, |batch| batch.header().next_offset())
+    }
+
+    /// The offset up to which no batch is missing or corrupt.
+    pub fn end(&self) -> Offset {
+        self.prefix().last().map_or(self.start, BatchHeader::next_offset)
+    }
+
+    /// An offset below which the log's records are certainly committed.
+    pub fn committed_end(&self) -> Offset {
+        self.high_watermark.min(self.end())
+    }
+
+    /// The offset up to which this log has nothing else than `other` has.
+    pub fn common_end(&self, other: &Self) -> Offset {
+        let agrees = |own: &&BatchHeader| {
+            other.batch_at(own.last_offset()).is_none_or(|theirs| theirs.leader_epoch == own.leader_epoch)
+        };
+        self.prefix().take_while(agrees).last().map_or(self.start, BatchHeader::next_offset)
+    }
+
+    /// Returns the first offset of the first committed batch below `before` that none of the `others` has. A log that
+    /// starts after a batch counts as having it, because retention or delete-records has removed the batch there. In a
+    /// compacted log any batch at the same offset counts.
+    pub fn first_missing_in(&self, others: &[Self], before: Offset, is_compacted: bool) -> Option<Offset> {
+        let has = |other: &Self, own: &BatchHeader| {
+            own.last_offset() < other.start
+                || other.batch_at(own.last_offset()).is_some_and(|theirs| is_compacted || theirs == own)
+        };
+        let mut committed = self.prefix().take_while(|own| own.next_offset() <= self.high_watermark.min(before));
+        committed.find(|own| !others.iter().any(|other| has(other, own))).map(|own| own.base_offset)
+    }
+
+    /// Describes a difference that consumers would see between two replicas. Compacted logs are compared by the newest
+    /// committed value of each key, and only if they end at the same offset.
+    pub fn difference_from(&self, other: &Self, is_compacted: bool) -> Option<String> {
+        if !is_compacted {
+            let differs = |own: &&BatchHeader| other.batch_at(own.last_offset()).is_some_and(|theirs| theirs != *own);
+            return self.prefix().find(differs).map(|own| format!("the batches at offset {}", own.base_offset));
+        }
+        if [self.end(), other.end(), other.last_end()] != [self.last_end(); 3] {
+            return None;
+        }
+        let (own, theirs) = (self.newest_values(), other.newest_values());
+        let key = own.keys().chain(theirs.keys()).find(|key| own.get(*key) != theirs.get(*key))?;
+        Some(format!("the offsets of the value of key {key:?}: {:?} and {:?}", own.get(key), theirs.get(key)))
+    }
+
+    /// The headers of the batches from the log start offset to the first gap.
+    fn prefix(&self) -> impl Iterator<Item = &BatchHeader> {
+        self.batches.iter().map(Batch::header).scan(self.start, |next, header| {
+            (header.base_offset <= std::mem::replace(next, header.next_offset())).then_some(header)
+        })
+    }
+
+    fn batch_at(&self, offset: Offset) -> Option<&BatchHeader> {
+        let index = self.batches.partition_point(|batch| batch.header().next_offset() <= offset);
+        self.batches.get(index).map(Batch::header).filter(|header| header.base_offset <= offset)
+    }
+
+    /// The offset of the newest committed value of each key that is not deleted.
+    fn newest_values(&self) -> BTreeMap<Bytes, Offset> {
+        let mut committed: Vec<Record> = Vec::new();
+        let mut open: BTreeMap<ProducerId, Vec<Record>> = BTreeMap::new();
+        for batch in &self.batches {
+            let BatchHeader { attributes, producer_id, .. } = *batch.header();
+            let records = batch.records(usize::MAX).into_iter().flatten().flatten();
+            if attributes.is_control() {
+                for marker in records.filter_map(|record| EndTransactionMarker::parse(&record).ok().flatten()) {
+                    let ended = open.remove(&producer_id).filter(|_| marker.result == TransactionResult::Commit);
+                    committed.extend(ended.into_iter().flatten());
+                }
+            } else if attributes.is_transactional() {
+                open.entry(producer_id).or_default().extend(records);
+            } else {
+                committed.extend(records);
+            }
+        }
+        committed.sort_by_key(|record| record.offset);
+        let newest: BTreeMap<Bytes, Option<Offset>> = committed
+            .into_iter()
+            .filter_map(|record| Some((record.key?, record.value.map(|_| record.offset))))
+            .collect();
+        newest.into_iter().filter_map(|(key, offset)| Some((key, offset?))).collect()
+    }
+}
+
+/// Returns the log start offset and the high watermark of the newest intact slot.
+fn checkpoint(file: &[u8]) -> Option<(Offset, Offset)> {
+    let slots = CHECKPOINT_SLOTS.into_iter().filter_map(|at| {
+        let (body, crc) = file.get(at..at + CHECKPOINT_SLOT_BYTES)?.split_last_chunk()?;
+        let field = |index: usize| body[4 + 8 * index..].first_chunk().copied().map(i64::from_be_bytes);
+        (body.starts_with(b"HWCP") && crc32c::crc32c(body) == u32::from_be_bytes(*crc)).then_some((
+            field(0)?,
+            field(1)?,
+            field(3)?,
+        ))
+    });
+    slots.max().map(|(_, start, high_watermark)| (Offset::new(start), Offset::new(high_watermark)))
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_record::{BatchBuilder, Compression, stamp};
+    use highwater_types::{LeaderEpoch, TimestampMs};
+
+    use super::*;
+
+    /// A log with one batch for each offset, leader epoch, key and value.
+    fn files(start: i64, high_watermark: i64, batches: &[(i64, i32, &str, Option<&str>)]) -> Files {
+        let mut segment = Vec::new();
+        for (offset, epoch, key, value) in batches {
+            let mut builder = BatchBuilder::with_capacity(Compression::None, None, 64);
+            builder.append(TimestampMs::new(1), Some(key.as_bytes()), value.map(str::as_bytes), &[]).unwrap();
+            let mut batch = builder.build().unwrap().to_vec();
+            stamp(&mut batch, Offset::new(*offset), LeaderEpoch::new(*epoch));
+            segment.extend(batch);
+        }
+        let mut slot = [b"HWCP".to_vec(), [1, start, 0, high_watermark].map(i64::to_be_bytes).concat()].concat();
+        slot.resize(CHECKPOINT_SLOT_BYTES - 4, 0);
+        slot.extend(crc32c::crc32c(&slot).to_be_bytes());
+        Files::from([("checkpoint".to_owned(), slot), ("0.log".to_owned(), segment)])
+    }
+
+    /// A log whose batches from `start` on have these leader epochs.
+    fn log(start: i64, high_watermark: i64, epochs: &[i32]) -> LogImage {
+        let batches: Vec<_> = (start..).zip(epochs).map(|(offset, epoch)| (offset, *epoch, "k", Some("v"))).collect();
+        LogImage::parse(files(start, high_watermark, &batches))
+    }
+
+    #[test]
+    fn a_log_ends_at_its_first_corrupt_batch() {
+        let mut files = files(0, 3, &[(0, 0, "k", None), (1, 0, "k", None), (2, 0, "k", None)]);
+        let segment = files.get_mut("0.log").unwrap();
+        let in_second = segment.len() / 3 * 2 - 1;
+        segment[in_second] ^= 1;
+        let log = LogImage::parse(files);
+        assert_eq!([log.end(), log.committed_end(), log.last_end()], [1, 1, 3].map(Offset::new));
+    }
+
+    #[test]
+    fn a_deletion_needs_a_copy_of_each_committed_batch() {
+        let deleted = log(0, 2, &[0, 0, 0]);
+        let missing = |others: &[LogImage]| deleted.first_missing_in(others, Offset::MAX, false).map(Offset::get);
+        assert_eq!(missing(&[]), Some(0));
+        assert_eq!(missing(&[log(0, 0, &[0])]), Some(1));
+        assert_eq!(missing(&[log(0, 0, &[0, 1])]), Some(1), "another record has the offset");
+        assert_eq!(missing(&[log(0, 0, &[0, 0])]), None, "the third batch is not committed");
+        assert_eq!(missing(&[log(1, 0, &[0])]), None, "retention has deleted the first batch");
+    }
+
+    #[test]
+    fn replicas_differ_by_a_batch_or_by_a_key_that_only_one_has() {
+        assert!(log(0, 0, &[0, 0]).difference_from(&log(0, 0, &[0, 1]), false).is_some());
+        assert_eq!(log(0, 0, &[0, 0]).difference_from(&log(1, 0, &[0, 1]), false), None);
+        assert_eq!(log(0, 0, &[0, 0, 0]).common_end(&log(0, 0, &[0, 1, 1])), Offset::new(1));
+        let table = |first, second| LogImage::parse(files(0, 2, &[(0, 0, first, Some("v")), (1, 0, second, None)]));
+        assert!(table("a", "b").difference_from(&table("a", "a"), true).is_some());
+        assert_eq!(table("a", "a").difference_from(&table("b", "b"), true), None);
+    }
+}

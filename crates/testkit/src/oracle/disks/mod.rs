@@ -1,0 +1,28 @@
+//! The part of the oracle that needs the brokers' disks, which only a simulation can look at.
+//!
+//! - [`LogImage`] is a log as a disk has it, and compares logs.
+//! - [`DamageLedger`] knows which copies of a partition the injected faults have damaged, and so which loss is excusable.
+//!
+//! The simulation adds their verdicts to the history, as [`Event::Destroyed`] and [`Event::WrongOnDisk`].
+
+mod ledger;
+mod log_image;
+
+pub use ledger::{Damage, DamageLedger, ExcusedLoss, Harm};
+pub use log_image::LogImage;
+
+use super::facts::Facts;
+use super::{Anomaly, Violation};
+use crate::history::{DiskFinding, Event};
+
+pub(super) fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
+    for timed in facts.events {
+        let Event::WrongOnDisk { finding, what } = &timed.event else { continue };
+        let anomaly = match finding {
+            DiskFinding::DeletedWithoutCopy => Anomaly::DeletedWithoutCopy,
+            DiskFinding::IncompleteReplica => Anomaly::IncompleteReplica,
+            DiskFinding::ReplicasDiffer => Anomaly::ReplicasDiffer,
+        };
+        violations.push(Violation::new(anomaly, timed.at, what.clone()));
+    }
+}

@@ -1,0 +1,335 @@
+//! The ground truth of a run: what is on the brokers' disks, and what faults have done to it.
+//!
+//! The watch keeps a [`DamageLedger`] for each partition. That tells the injector whether a fault would destroy a last
+//! copy, the operator whether a partition may need an unclean election, and the oracle which loss is excusable.
+//! [`checks`] compares the disks with each other.
+
+mod checks;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_metadata::{ClusterImage, PartitionState, TopicState};
+use highwater_storage::sim::{SimDisk, View};
+use highwater_testkit::History;
+use highwater_testkit::history::{Event, PartitionName};
+use highwater_testkit::oracle::disks::{Damage, DamageLedger, Harm, LogImage};
+use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, TopicPartition, UncleanElection};
+
+use crate::cluster::{DATA_DIRS, Nodes, broker_of};
+use crate::committed::MetadataChange;
+use crate::node::Switch;
+
+/// Once the controllers have noticed a restore, they skip more leader epochs than this.
+const EPOCHS_SKIPPED_MIN: i32 = 1_000;
+
+pub type SharedDiskWatch = Rc<RefCell<DiskWatch>>;
+
+pub struct DiskWatch {
+    brokers: BTreeMap<BrokerId, WatchedBroker>,
+    partitions: BTreeMap<TopicPartition, WatchedPartition>,
+    image: Arc<ClusterImage>,
+    history: History,
+    now: Duration,
+    has_found_violation: bool,
+}
+
+struct WatchedBroker {
+    disk: SimDisk,
+    switch: Switch,
+    /// When its latest process started, and when that ended.
+    started_at: Duration,
+    ended_at: Option<Duration>,
+    /// When a fault last took records from its disk.
+    harmed_at: Option<Duration>,
+}
+
+#[derive(Default)]
+struct WatchedPartition {
+    ledger: DamageLedger,
+    /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them.
+    committed: Offset,
+    /// The lowest offset from which an election has given up records that faults had destroyed.
+    given_up: Option<Offset>,
+    /// Set from a restore of the metadata until the partition has a leader in a later epoch than this one. Meanwhile the
+    /// metadata does not tell which replicas have the records.
+    restored_after: Option<LeaderEpoch>,
+    departures: BTreeMap<BrokerId, Departure>,
+}
+
+/// The moment at which a broker ceased to be a replica.
+struct Departure {
+    /// The broker had fsynced the records below this offset.
+    durable: Offset,
+    /// The replicas that have been in the ISR ever since.
+    successors: Vec<BrokerId>,
+}
+
+impl DiskWatch {
+    pub fn start(nodes: &Nodes, history: &History) -> SharedDiskWatch {
+        let brokers = nodes.iter().filter_map(|(host, node)| {
+            let (disk, switch) = (node.disk()?.clone(), node.switch.clone());
+            disk.watch_discards(checks::may_discard_records);
+            let broker = WatchedBroker { disk, switch, started_at: Duration::ZERO, ended_at: None, harmed_at: None };
+            Some((broker_of(host)?, broker))
+        });
+        Rc::new(RefCell::new(Self {
+            brokers: brokers.collect(),
+            partitions: BTreeMap::new(),
+            image: Arc::default(),
+            history: history.clone(),
+            now: Duration::ZERO,
+            has_found_violation: false,
+        }))
+    }
+
+    /// Call this after each step of the simulation, before faults are injected. Returns false once a check has failed.
+    pub fn advance(&mut self, now: Duration, change: Option<&MetadataChange>) -> bool {
+        self.now = now;
+        if let Some(change) = change {
+            self.image = Arc::clone(&change.after);
+            self.partitions.retain(|partition, _| change.after.partition(*partition).is_some());
+            change.partitions().for_each(|(partition, before, after)| self.on_decided(partition, before, after));
+        }
+        self.check_deletions();
+        !self.has_found_violation
+    }
+
+    pub fn on_process_start(&mut self, host: &str) {
+        if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
+            (broker.started_at, broker.ended_at) = (self.now, None);
+        }
+    }
+
+    pub fn on_process_end(&mut self, host: &str) {
+        if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
+            broker.ended_at.get_or_insert(self.now);
+        }
+    }
+
+    /// The brokers that belong to the cluster: they were added, and were neither stopped for their removal nor lost.
+    pub fn brokers_in_use(&self) -> Vec<BrokerId> {
+        self.brokers.iter().filter(|(_, broker)| broker.switch.is_used()).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns whether the partitions that `is_hit` selects survive the loss of their logs on `broker`. With
+    /// `may_be_fenced`, also if the ISR shrinks to `min.insync.replicas` before the controllers know of that loss.
+    pub fn can_spare(
+        &mut self,
+        broker: BrokerId,
+        may_be_fenced: bool,
+        is_hit: impl Fn(TopicPartition) -> bool,
+    ) -> bool {
+        let hit: Vec<TopicPartition> = self.partitions.keys().copied().filter(|partition| is_hit(*partition)).collect();
+        hit.into_iter().all(|partition| {
+            self.note_repairs(partition);
+            let min_insync = self.topic(partition).config().min_insync_replicas as usize;
+            self.partitions[&partition].ledger.can_spare(broker, if may_be_fenced { min_insync } else { usize::MAX })
+        })
+    }
+
+    /// Lets `fault` change the disk of `broker`, and notes the damage to the partitions that `is_hit` selects.
+    pub fn harm(
+        &mut self,
+        broker: BrokerId,
+        harm: Harm,
+        is_hit: impl Fn(TopicPartition) -> bool,
+        fault: impl FnOnce(),
+    ) {
+        let has_replica = |partition: &TopicPartition| {
+            self.partitions[partition].ledger.holders().contains(&broker)
+                || self.image.partition(*partition).is_some_and(|state| state.replicas.contains(&broker))
+        };
+        let is_at_risk = |partition: &TopicPartition| {
+            harm != Harm::PowerLoss || self.topic(*partition).config().durability == Durability::Replicated
+        };
+        let hit = self.partitions.keys().copied().filter(|partition| is_hit(*partition));
+        let logs: Vec<_> = hit.filter(has_replica).filter(is_at_risk).map(|tp| (tp, self.log(broker, tp))).collect();
+        fault();
+        let broker_epoch = self.epoch_of(broker);
+        let mut is_harmed = harm != Harm::PowerLoss;
+        for (partition, before) in logs {
+            let (had, kept) = (before.last_end(), self.log(broker, partition).common_end(&before));
+            if harm != Harm::PowerLoss || kept < had {
+                is_harmed = true;
+                let watched = self.partitions.entry(partition).or_default();
+                watched.committed = watched.committed.max(before.committed_end());
+                watched.ledger.on_damage(Damage { broker, harm, had, kept, broker_epoch });
+            }
+        }
+        if let Some(watched) = self.brokers.get_mut(&broker).filter(|_| is_harmed) {
+            watched.harmed_at = Some(self.now);
+        }
+    }
+
+    /// Lets `remount` give `broker` its disk back. Logs that were withheld count again. Those that `is_replaced` selects
+    /// and that have joined the ISR in the meantime are replaced by older ones.
+    pub fn remount(&mut self, broker: BrokerId, is_replaced: impl Fn(TopicPartition) -> bool, remount: impl FnOnce()) {
+        let is_withheld = |damage: &Damage| damage.broker == broker && damage.harm == Harm::Withheld;
+        let returned: Vec<TopicPartition> = self
+            .partitions
+            .iter_mut()
+            .filter_map(|(tp, watched)| watched.ledger.repair(is_withheld).then_some(*tp))
+            .collect();
+        self.harm(
+            broker,
+            Harm::Destroyed,
+            |partition| !returned.contains(&partition) && is_replaced(partition),
+            remount,
+        );
+    }
+
+    /// Notes that the controllers go on with older metadata.
+    pub fn on_restore(&mut self) {
+        for (partition, state) in Arc::clone(&self.image).partitions() {
+            let committed = state.replicas.iter().map(|id| self.log(*id, partition).committed_end()).max();
+            let watched = self.partitions.entry(partition).or_default();
+            watched.committed = watched.committed.max(committed.unwrap_or_default());
+            watched.restored_after = Some(LeaderEpoch::new(state.leader_epoch.get() + EPOCHS_SKIPPED_MIN));
+            watched.departures.clear();
+        }
+    }
+
+    /// Returns whether a partition has had no leader since the metadata was restored.
+    pub fn is_restoring(&self) -> bool {
+        self.partitions.values().any(|watched| watched.restored_after.is_some())
+    }
+
+    /// Returns whether a replica that the controllers count on may lack records.
+    pub fn has_damage(&self) -> bool {
+        let ledgers = || self.partitions.values().map(|watched| &watched.ledger);
+        ledgers().any(|ledger| ledger.holders().iter().any(|holder| ledger.is_damaged(*holder)))
+    }
+
+    /// Returns whether an election has given up records.
+    pub fn has_given_up_records(&self) -> bool {
+        self.partitions.values().any(|watched| watched.given_up.is_some())
+    }
+
+    /// Returns whether the partition may stay without a leader until an operator asks for an unclean election, although
+    /// all brokers that are in use run.
+    pub fn may_wait_for_operator(&self, partition: TopicPartition) -> bool {
+        let Some(watched) = self.partitions.get(&partition) else { return false };
+        let is_gone = |id: &BrokerId| !self.brokers[id].switch.is_used();
+        let config = self.topic(partition).config();
+        // After an unclean stop nobody can tell whether such a log has lost its page cache.
+        let is_in_doubt =
+            config.durability == Durability::Replicated && config.unclean_election == UncleanElection::None;
+        is_in_doubt
+            || watched.ledger.is_without_copy()
+            || watched.ledger.holders().iter().any(is_gone)
+            || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone))
+    }
+
+    fn on_decided(&mut self, partition: TopicPartition, before: Option<&PartitionState>, after: &PartitionState) {
+        self.note_repairs(partition);
+        let mut watched = self.partitions.remove(&partition).unwrap_or_default();
+        let restored = watched.restored_after.take_if(|epoch| after.leader.is_some() && after.leader_epoch > *epoch);
+        let elected = after.leader.filter(|id| restored.is_some() || !watched.ledger.isr().contains(id));
+        if watched.restored_after.is_none() {
+            if elected.is_some() {
+                self.excuse_loss(partition, &mut watched);
+            }
+            if let Some(before) = before.filter(|_| restored.is_none()) {
+                self.note_moves(partition, &mut watched, before, after);
+            }
+            let eligible = [&after.elr[..], &after.last_known_elr[..]].concat();
+            watched.ledger.on_decided(&after.isr, &eligible, |id| self.epoch_of(id));
+        }
+        self.partitions.insert(partition, watched);
+        if let Some(leader) = elected.filter(|_| self.partitions[&partition].restored_after.is_none()) {
+            self.check_leader(partition, leader);
+        }
+    }
+
+    /// Tells the oracle which records an election may give up, if any.
+    fn excuse_loss(&self, partition: TopicPartition, watched: &mut WatchedPartition) {
+        let topic = self.topic(partition);
+        let Some(loss) = watched.ledger.excused_loss(topic.config().unclean_election == UncleanElection::None) else {
+            return;
+        };
+        watched.given_up = Some(watched.given_up.map_or(loss.from, |from| from.min(loss.from)));
+        watched.ledger.on_given_up(loss.from);
+        let partition = PartitionName::new(topic.name.as_str(), partition.partition.get());
+        self.history
+            .record_at(self.now, Event::Destroyed { partition, from: loss.from, by_power_loss: loss.by_power_loss });
+    }
+
+    /// Notes what was on the disks when replicas were added or left.
+    fn note_moves(
+        &self,
+        tp: TopicPartition,
+        watched: &mut WatchedPartition,
+        before: &PartitionState,
+        after: &PartitionState,
+    ) {
+        if after.replicas.iter().any(|id| !before.replicas.contains(id)) {
+            let fsynced = before.isr.iter().map(|id| self.durable_log(*id, tp).committed_end()).min();
+            watched.ledger.on_fsynced(fsynced.unwrap_or_default());
+        }
+        watched.departures.retain(|id, departure| {
+            departure.successors.retain(|successor| after.isr.contains(successor));
+            !after.replicas.contains(id)
+        });
+        for id in before.replicas.iter().filter(|id| !after.replicas.contains(id)) {
+            let departure = Departure { durable: self.durable_log(*id, tp).end(), successors: after.isr.clone() };
+            watched.departures.insert(*id, departure);
+        }
+    }
+
+    /// Forgets the damage that running brokers have repaired.
+    fn note_repairs(&mut self, partition: TopicPartition) {
+        let Some(mut watched) = self.partitions.remove(&partition) else { return };
+        watched.ledger.repair(|damage| {
+            matches!(damage.harm, Harm::FilesRemoved | Harm::Corrupt)
+                && self.log(damage.broker, partition).end() >= damage.had
+        });
+        self.partitions.insert(partition, watched);
+    }
+
+    fn topic(&self, partition: TopicPartition) -> &TopicState {
+        self.image.topic(partition.topic).expect("only partitions of the image are watched")
+    }
+
+    fn epoch_of(&self, broker: BrokerId) -> BrokerEpoch {
+        self.image.broker(broker).map_or(BrokerEpoch::NONE, |broker| broker.broker_epoch)
+    }
+
+    /// The log of the partition that the broker would use. It is empty if there is none.
+    fn log(&self, broker: BrokerId, partition: TopicPartition) -> LogImage {
+        longest(self.logs(broker, partition, View::Cached, &["", "copied"]))
+    }
+
+    /// The part of that log which survives a power loss.
+    fn durable_log(&self, broker: BrokerId, partition: TopicPartition) -> LogImage {
+        longest(self.logs(broker, partition, View::Durable, &["", "copied"]))
+            .with_positions_of(&self.log(broker, partition))
+    }
+
+    /// The logs of the partition in the directories with one of these suffixes.
+    fn logs(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<LogImage> {
+        let (disk, wanted) = (&self.brokers[&broker].disk, partition.to_string());
+        let is_wanted = |name: &String| {
+            let (stem, suffix) = name.split_once('.').unwrap_or((name, ""));
+            stem == wanted && suffixes.contains(&suffix.split('-').next().unwrap_or_default())
+        };
+        let directories = DATA_DIRS.iter().map(Path::new).flat_map(|data_dir| {
+            disk.names_in(data_dir, view).into_iter().filter(is_wanted).map(|name| data_dir.join(name))
+        });
+        directories.map(|directory| LogImage::parse(disk.files_in(&directory, view))).collect()
+    }
+}
+
+fn longest(logs: Vec<LogImage>) -> LogImage {
+    logs.into_iter().max_by_key(LogImage::last_end).unwrap_or_default()
+}
+
+/// Returns the partition that a directory belongs to, whatever its suffix.
+pub fn partition_of(directory: &Path) -> Option<TopicPartition> {
+    let (topic, partition) = directory.file_stem()?.to_str()?.split_once('-')?;
+    Some(TopicPartition::new(topic.parse().ok()?, partition.parse().ok()?))
+}

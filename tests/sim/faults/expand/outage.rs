@@ -1,0 +1,93 @@
+//! Outages: brokers go down in a random order, something may happen to their disks, and they come back in another
+//! order. These are the situations in which it matters which replica has the last committed records.
+
+use super::Script;
+use crate::cluster::DATA_DIRS;
+use crate::faults::{Action, Fault, Kind};
+
+impl Script<'_> {
+    /// `kind` says what happens to the disks of some of the brokers while they are down.
+    pub(super) fn outage(&mut self, kind: Kind) {
+        let hosts = match self.dice.below(10) {
+            0..3 if kind != Kind::Swapped => vec![self.broker()],
+            3 => self.dice.shuffled(self.replicas_of_focus()),
+            _ => self.dice.shuffled(self.brokers()),
+        };
+        // The broker that goes down last has most to lose.
+        let mut victims: Vec<String> = hosts.iter().rev().cloned().collect();
+        victims.truncate(self.dice.pick(&[1, 2, hosts.len(), hosts.len()]));
+        if kind == Kind::OldDisk {
+            self.back_up(&victims);
+        }
+        self.go_down(&hosts);
+        self.at += if hosts.len() == 1 { self.lasts } else { self.lasts / 4 };
+        match kind {
+            Kind::EmptyDisk => self.for_each(&victims, |host| Fault::NewDisk { host }),
+            Kind::EmptyDirectories => self.for_each(&victims, |host| Fault::RemoveFiles { host }),
+            Kind::OldDisk => self.for_each(&victims, |host| Fault::PutDiskBack { host }),
+            Kind::Unmounted => return self.run_unmounted(hosts, &victims),
+            Kind::Swapped => return self.run_swapped(hosts),
+            _ => {}
+        }
+        self.come_back(hosts);
+    }
+
+    /// Copies the disks of stopped brokers, and lets the copies age.
+    fn back_up(&mut self, hosts: &[String]) {
+        self.for_each(hosts, |host| Fault::ShutDown { host });
+        self.wait(50..400);
+        self.for_each(hosts, |host| Fault::CopyDisk { host });
+        self.start_in_turn(hosts, 0..50);
+        self.wait(self.dice.pick(&[500..4_000, 6_000..12_000, 6_000..12_000]));
+    }
+
+    /// Takes the brokers down, at once or one after the other. The operator may move replicas after the first one.
+    fn go_down(&mut self, hosts: &[String]) {
+        let pause_ms = self.dice.pick(&[0..0, 150..700, 150..700, 150..700]);
+        for (index, host) in hosts.iter().enumerate() {
+            self.take_down(host);
+            self.wait(pause_ms.clone());
+            if index == 0 && self.stage.swarm.has(Kind::Moves) && self.dice.chance(50) {
+                let (lasts, seed) = (self.lasts, self.dice.seed());
+                self.wait(1..200);
+                self.inject(Fault::Action(Action { kind: Kind::Moves, lasts, trigger: None, focus: self.focus, seed }));
+                self.wait(700..1_500);
+            }
+        }
+    }
+
+    /// Starts the brokers, which went down in this order. The first one often has time to lead alone.
+    fn come_back(&mut self, mut hosts: Vec<String>) {
+        match self.dice.below(5) {
+            0 | 1 => hosts.reverse(),
+            2 | 3 => {}
+            _ => hosts = self.dice.shuffled(hosts),
+        }
+        let (first, others) = hosts.split_at(1);
+        self.start_in_turn(first, self.dice.pick(&[0..300, 700..2_500, 700..2_500]));
+        self.start_in_turn(others, 0..500);
+    }
+
+    /// The victims run on empty mount points for a while, and then get their disks back.
+    fn run_unmounted(&mut self, hosts: Vec<String>, victims: &[String]) {
+        let used = &DATA_DIRS[..self.stage.swarm.data_dirs];
+        let data_dirs = if self.dice.chance(50) { used.to_vec() } else { vec![self.dice.pick(used)] };
+        self.for_each(victims, |host| Fault::Unmount { host, data_dirs: data_dirs.clone() });
+        self.come_back(hosts);
+        self.wait(300..2_500);
+        self.for_each(victims, |host| Fault::Crash { host, power_loss: false });
+        self.for_each(victims, |host| Fault::Remount { host });
+        self.come_back(victims.to_vec());
+    }
+
+    /// Two brokers have each other's disks, until somebody notices that they do not start.
+    fn run_swapped(&mut self, hosts: Vec<String>) {
+        let [.., a, b] = &hosts[..] else { return self.come_back(hosts) };
+        let pair = [a.clone(), b.clone()];
+        self.inject(Fault::SwapDisks { a: a.clone(), b: b.clone() });
+        self.come_back(hosts);
+        self.for_each(&pair, |host| Fault::Crash { host, power_loss: false });
+        self.inject(Fault::Remount { host: pair[0].clone() });
+        self.start_in_turn(&pair, 0..300);
+    }
+}

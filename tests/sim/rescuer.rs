@@ -1,0 +1,66 @@
+//! The part of the administrator that gives up what the faults have destroyed, once they are over.
+//!
+//! It acts only where the injected faults explain why the cluster needs it. Any other partition without a leader stays
+//! so, and the run fails.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use highwater_client::{Admin, AdminError};
+use highwater_metadata::TopicState;
+
+use crate::committed::CommittedMetadata;
+use crate::disks::SharedDiskWatch;
+use crate::story::Story;
+
+/// The pause between two looks at the cluster. All brokers must have been unfenced at two looks in a row.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// An open transaction that no coordinator knows counts as hanging after this time.
+const HANGING_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub struct Rescuer {
+    pub watch: SharedDiskWatch,
+    pub metadata: CommittedMetadata,
+    pub story: Story,
+    pub are_faults_over: Rc<Cell<bool>>,
+}
+
+impl Rescuer {
+    pub async fn run(self, admin: Admin) {
+        let mut was_settled = false;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let (image, brokers) = (self.metadata.newest(), self.watch.borrow().brokers_in_use());
+            let is_settled = self.are_faults_over.get() && brokers.into_iter().all(|id| image.is_active(id));
+            if std::mem::replace(&mut was_settled, is_settled)
+                && is_settled
+                && let Err(error) = self.rescue(&admin).await
+            {
+                self.story.tell(format!("not yet: {error}"));
+            }
+        }
+    }
+
+    async fn rescue(&self, admin: &Admin) -> Result<(), AdminError> {
+        for topic in self.metadata.newest().topics.values().filter(|topic| self.needs_unclean_election(topic)) {
+            let elected = admin.elect_unclean_leaders(&[topic.name.as_str()]).await?;
+            self.story.tell(format!("done: {elected} unclean elections in {}", topic.name));
+        }
+        // A transaction hangs if its marker was destroyed, or its coordinator's record of it.
+        if self.watch.borrow().has_given_up_records() {
+            for hanging in admin.find_hanging_transactions(None, HANGING_AFTER).await? {
+                admin.abort_hanging_transaction(&hanging).await?;
+                self.story.tell(format!("done: a hanging transaction in {} is aborted", hanging.topic));
+            }
+        }
+        Ok(())
+    }
+
+    /// The election is held for all partitions of the topic that have no leader, so each of them must need it.
+    fn needs_unclean_election(&self, topic: &TopicState) -> bool {
+        let mut offline = topic.iter().filter(|(_, state)| state.is_offline()).peekable();
+        offline.peek().is_some() && offline.all(|(partition, _)| self.watch.borrow().may_wait_for_operator(partition))
+    }
+}

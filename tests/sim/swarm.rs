@@ -1,0 +1,140 @@
+//! What a seed chooses before its run begins: the kinds of faults, the shape of the cluster, and the topic configs.
+//!
+//! Each seed uses a random subset of the kinds, as in swarm testing (Groce et al., ISSTA 2012). A seed with few kinds
+//! repeats them until rare states are reached, and a seed with many lets them meet.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use highwater_client::NewTopic;
+
+use crate::cluster::BROKERS;
+use crate::dice::Dice;
+use crate::faults::Kind;
+use crate::workloads::mix::Workload;
+use crate::workloads::{REPLICAS, TOPICS_WITHOUT_COORDINATORS};
+
+/// The chances, in percent, with which a seed has each kind. The seed draws one of them.
+const DENSITIES: [u64; 4] = [12, 25, 35, 55];
+/// The chance of [`Kind::Moves`] and [`Kind::Configs`], whatever the density. They matter together with all other kinds.
+const COMMON_PERCENT: u64 = 55;
+/// The chance that a seed whose faults destroy disks lets them destroy the last copy of a partition.
+const RECKLESS_PERCENT: u64 = 20;
+
+#[derive(Debug, Clone)]
+pub struct Swarm {
+    pub seed: u64,
+    pub kinds: BTreeSet<Kind>,
+    /// Faults may destroy the last copy of a partition. In other seeds such a fault is left out.
+    pub is_reckless: bool,
+    /// The number of brokers that the cluster starts with.
+    pub brokers: u32,
+    /// The number of data dirs of each broker.
+    pub data_dirs: usize,
+    /// The number of partitions of each internal topic. `None`: the default.
+    pub internal_partitions: Option<u32>,
+    /// `None`: the default.
+    pub checkpoint_interval_ms: Option<u64>,
+}
+
+/// The drawn settings of a topic.
+pub struct TopicShape {
+    pub replicas: u32,
+    /// The topic has `durability=replicated`.
+    pub is_replicated: bool,
+    /// The number of bytes of a segment, for topics whose workloads need no certain one.
+    pub segment_bytes: u32,
+    configs: Vec<(&'static str, &'static str)>,
+}
+
+impl TopicShape {
+    /// Returns the topic with the drawn configs, which replace those that it has.
+    pub fn configure(&self, topic: NewTopic) -> NewTopic {
+        self.configs.iter().fold(topic, |topic, (key, value)| topic.config(*key, *value))
+    }
+}
+
+impl Swarm {
+    /// Draws a subset of the kinds if `asked` is [`Kind::swarm`], and otherwise takes all that are asked for.
+    pub fn draw(seed: u64, asked: &BTreeSet<Kind>) -> Self {
+        let dice = Dice::new(seed, "swarm");
+        let mut kinds = if *asked == Kind::swarm() { draw_kinds(&dice) } else { asked.clone() };
+        // The guides cover lost disks of controllers only for a quorum that does not change at the same time.
+        if kinds.contains(&Kind::ControllerDisks) || kinds.contains(&Kind::Restore) {
+            kinds.remove(&Kind::Membership);
+        }
+        let has = |kind| kinds.contains(&kind);
+        let is_shaped = has(Kind::Configs) || has(Kind::Moves);
+        Self {
+            seed,
+            // Corruption of the only copy needs an operator to give up single batches, which is not simulated.
+            is_reckless: kinds.iter().any(|kind| kind.destroys_disks())
+                && !has(Kind::Bits)
+                && dice.chance(RECKLESS_PERCENT),
+            brokers: if is_shaped { dice.pick(&[3, 3, 4, 5, 5]) } else { BROKERS },
+            data_dirs: if has(Kind::LogMoves) || (is_shaped && dice.chance(15)) { 2 } else { 1 },
+            internal_partitions: (*asked == Kind::swarm() || is_shaped).then(|| dice.pick(&[1, 2, 3, 5])),
+            checkpoint_interval_ms: is_shaped.then(|| dice.pick(&[500, 1_000, 5_000])),
+            kinds,
+        }
+    }
+
+    pub fn has(&self, kind: Kind) -> bool {
+        self.kinds.contains(&kind)
+    }
+
+    /// Returns whether the workload may be drawn. A restore of the metadata undoes changes of topics and ACLs.
+    pub fn admits(&self, workload: Workload) -> bool {
+        !self.has(Kind::Restore) || !matches!(workload, Workload::Lives | Workload::Growth | Workload::Permissions)
+    }
+
+    /// Draws the settings of a topic. The same name gives the same settings.
+    pub fn topic(&self, name: &str) -> TopicShape {
+        let dice = Dice::new(self.seed, name);
+        let mut shape =
+            TopicShape { replicas: REPLICAS, is_replicated: false, segment_bytes: 32_768, configs: Vec::new() };
+        if !self.has(Kind::Configs) {
+            return shape;
+        }
+        let has_any = |kinds: &[Kind]| kinds.iter().any(|kind| self.has(*kind));
+        let loses_disks = self.kinds.iter().any(|kind| kind.destroys_disks()) || self.has(Kind::Scaling);
+        // With one copy in one topic, most faults of disks would have to be left out.
+        let needs_copies = !self.is_reckless && (loses_disks || has_any(&[Kind::Bits, Kind::RemovedFiles]));
+        shape.replicas = dice.pick(if needs_copies { &[2, 3, 3][..] } else { &[1, 2, 2, 3, 3] });
+        let min_insync = dice.pick(if needs_copies { &["2", "2", "2", "3"] } else { &["1", "2", "2", "3"] });
+        shape.segment_bytes = dice.pick(&[32_768, 32_768, 131_072, 4 << 20]);
+        shape.configs = vec![("min.insync.replicas", min_insync), ("index.interval.bytes", dice.pick(&["64", "4096"]))];
+        if dice.chance(20) {
+            shape.configs.push(("segment.ms", "2000"));
+        }
+        // A loss in a topic of groups or transactions would excuse them for the whole run.
+        let is_plain = TOPICS_WITHOUT_COORDINATORS.contains(&name);
+        let may_lose = loses_disks || has_any(&[Kind::Power, Kind::Disk, Kind::Unmounted]);
+        if (is_plain || !may_lose) && dice.chance(40) {
+            let policy = if is_plain && dice.chance(25) { "none" } else { "balanced" };
+            shape.configs.extend([("durability", "replicated"), ("unclean.leader.election", policy)]);
+            shape.is_replicated = true;
+        }
+        shape
+    }
+}
+
+fn draw_kinds(dice: &Dice) -> BTreeSet<Kind> {
+    let density = dice.pick(&DENSITIES);
+    let is_common = |kind: &Kind| matches!(kind, Kind::Moves | Kind::Configs);
+    loop {
+        let is_drawn = |kind: &Kind| dice.chance(if is_common(kind) { COMMON_PERCENT } else { density });
+        let kinds: BTreeSet<Kind> = Kind::swarm().into_iter().filter(is_drawn).collect();
+        if !kinds.iter().all(is_common) {
+            return kinds;
+        }
+    }
+}
+
+impl fmt::Display for Swarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kinds: Vec<String> = self.kinds.iter().map(Kind::to_string).collect();
+        write!(f, "faults {}; {} brokers with {} data dir(s)", kinds.join(","), self.brokers, self.data_dirs)?;
+        if self.is_reckless { f.write_str("; last copies may be destroyed") } else { Ok(()) }
+    }
+}
