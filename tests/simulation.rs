@@ -27,12 +27,12 @@ fn p1_to_p7_the_guarantees_hold_under_random_faults() {
 
 #[test]
 fn the_guarantees_hold_while_replicas_move_and_brokers_die() {
-    assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "moved,crash,network", "--minutes", "0.2"]));
+    assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "moves,crash,network", "--minutes", "0.2"]));
 }
 
 #[test]
 fn the_guarantees_hold_while_logs_move_between_data_dirs_and_brokers_die() {
-    assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "relocated", "--minutes", "0.2"]));
+    assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "log-moves", "--minutes", "0.2"]));
 }
 
 #[test]
