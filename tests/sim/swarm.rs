@@ -44,7 +44,7 @@ pub struct TopicShape {
     pub is_replicated: bool,
     /// The number of bytes of a segment, for topics whose workloads need no certain one.
     pub segment_bytes: u32,
-    configs: Vec<(&'static str, &'static str)>,
+    pub configs: Vec<(&'static str, &'static str)>,
 }
 
 impl TopicShape {
@@ -85,7 +85,8 @@ impl Swarm {
 
     /// Returns whether the workload may be drawn. A restore of the metadata undoes changes of topics and ACLs.
     pub fn admits(&self, workload: Workload) -> bool {
-        !self.has(Kind::Restore) || !matches!(workload, Workload::Lives | Workload::Growth | Workload::Permissions)
+        !self.has(Kind::Restore)
+            || !matches!(workload, Workload::Lives | Workload::KafkaLives | Workload::Growth | Workload::Permissions)
     }
 
     /// Draws the settings of a topic. The same name gives the same settings.

@@ -6,7 +6,7 @@ use highwater_testkit::kafka::suite::{self, Suite, SuiteConfig};
 use highwater_types::HostPort;
 
 use super::mix::Workload;
-use super::{CLIENT, PATIENCE, REPLICAS, Workloads};
+use super::{CLIENT, PATIENCE, Workloads};
 use crate::cluster::{PORT, brokers};
 
 /// Above the numbers of all other writers, readers and members.
@@ -28,10 +28,12 @@ impl Workloads {
             sasl: None,
             history: self.history.clone(),
         };
+        let shape = self.world.swarm.topic("kafka");
+        let configs = [("segment.bytes", "4096")].into_iter().chain(shape.configs);
         let config = SuiteConfig {
             workloads: self.mix.iter().filter_map(|workload| workload.of_suite()).collect(),
-            replicas: REPLICAS,
-            topic_configs: vec![("segment.bytes".to_owned(), "4096".to_owned())],
+            replicas: shape.replicas,
+            topic_configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
             patience: PATIENCE,
             first_number: FIRST_NUMBER,
             ..SuiteConfig::new("kafka-", self.world.seed())

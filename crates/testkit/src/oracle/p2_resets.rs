@@ -39,7 +39,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
                         deletable.get(partition).is_some_and(is_deletable)
                     }
                 };
-                if from != to && !may_be_deleted && !may_be_lost(facts, partition, *from) {
+                if from != to && !may_be_deleted && !facts.excuses.covers_any(partition) {
                     let harm = if to > from { "skips" } else { "repeats" };
                     let what = format!(
                         "reader {reader} moved from {partition}@{from} to {to} because {cause}; it {harm} records that \
@@ -51,12 +51,6 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             _ => {}
         }
     }
-}
-
-/// Returns whether the topic's settings allow that the last record that was read before `position` is lost.
-fn may_be_lost(facts: &Facts<'_>, partition: &PartitionName, position: Offset) -> bool {
-    let last = facts.partitions.get(partition).and_then(|known| known.seen.range(..position).next_back());
-    !facts.is_safe_from_power_loss(&partition.topic, last.map(|(_, seen)| seen.at).unwrap_or_default())
 }
 
 #[cfg(test)]

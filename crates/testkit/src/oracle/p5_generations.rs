@@ -52,6 +52,9 @@ struct Fetch {
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for ((group, partition), register) in registers(facts) {
+        if facts.excuses.covers_pipeline(&partition.topic, &partition.topic) {
+            continue;
+        }
         let mut found = |anomaly, at, what: String| {
             violations.push(Violation::new(anomaly, at, format!("{partition} in group {group}: {what}")));
         };
