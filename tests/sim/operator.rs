@@ -204,6 +204,9 @@ async fn move_replicas(
             });
         }
     }
+    if moves.is_empty() {
+        return Ok(());
+    }
     // A topic may have been deleted since. Then its partitions are rejected, which does not matter.
     client.admin().move_replicas(&moves).await.map(drop)
 }

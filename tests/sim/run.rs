@@ -96,7 +96,6 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     story.tell_at(start, format!("the load begins, with {}", world.swarm));
     let mut injector = FaultInjector::new(world.clone(), nodes, workloads::hosts(), watch.clone());
     let mut agenda = schedule.agenda(task.only.as_ref());
-    let is_calm = agenda.is_empty();
     let mut is_over = false;
     let mut wrong_clocks = BTreeSet::new();
     loop {
@@ -129,10 +128,8 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             story.tell_at(sim.elapsed(), "the load ends");
             work.stop();
             operator.end_faults();
-            if is_calm {
-                // No fault came that could end. The time for recovery counts from here.
-                history.record_at(sim.elapsed(), Event::Healed);
-            }
+            // The checks of recovery begin now, so their time counts from here.
+            history.record_at(sim.elapsed(), Event::Healed);
             is_over = true;
         }
         if step(&mut sim, progress, &history) {

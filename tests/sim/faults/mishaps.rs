@@ -88,6 +88,8 @@ impl Mishaps {
             }
             Fault::RestoreMetadata => self.restore_metadata(),
             Fault::RebuildFromSurvivors { host } => {
+                let emptied = voters().into_iter().filter(|voter| self.nodes[voter].switch.is_incomplete()).count();
+                require(emptied > 1, "most controllers have their disks")?;
                 self.nodes[host].switch.rebuild_if_incomplete();
                 Ok(())
             }
