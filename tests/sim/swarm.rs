@@ -104,7 +104,8 @@ impl Swarm {
         shape.replicas = dice.pick(if needs_copies { &[2, 3, 3][..] } else { &[1, 2, 2, 3, 3] });
         let min_insync = dice.pick(if needs_copies { &["2", "2", "2", "3"] } else { &["1", "2", "2", "3"] });
         shape.segment_bytes = dice.pick(&[32_768, 32_768, 131_072, 4 << 20]);
-        shape.configs = vec![("min.insync.replicas", min_insync), ("index.interval.bytes", dice.pick(&["1024", "4096"]))];
+        shape.configs =
+            vec![("min.insync.replicas", min_insync), ("index.interval.bytes", dice.pick(&["1024", "4096"]))];
         if dice.chance(20) {
             shape.configs.push(("segment.ms", "2000"));
         }

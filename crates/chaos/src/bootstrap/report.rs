@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use highwater_testkit::history::{Event, Timed};
+use highwater_testkit::history::{Event, ReportedResult, Timed};
 use highwater_testkit::oracle;
 use serde::Serialize;
 
@@ -29,7 +29,8 @@ pub struct Round {
     pub failed: u64,
     pub read: u64,
     pub transactions_committed: u64,
-    pub offsets_committed: u64,
+    /// Accepted commits of offsets, by members and in transactions.
+    pub offset_commits: u64,
     /// The commands that were run, each with its time.
     pub faults: Vec<(f64, String)>,
     pub anomalies: Vec<Anomaly>,
@@ -59,13 +60,15 @@ impl Round {
             at: violation.at.as_secs_f64(),
             evidence: violation.what,
         });
+        let is_commit =
+            |timed: &&Timed| matches!(timed.event, Event::CommitEnded { result: ReportedResult::Committed, .. });
         Self {
             seed,
             acknowledged: checked.acknowledged,
             failed: checked.rejected + checked.unknown,
             read: checked.read,
             transactions_committed: checked.transactions[0],
-            offsets_committed: checked.commits,
+            offset_commits: events.iter().filter(is_commit).count() as u64,
             faults: faults.collect(),
             anomalies: anomalies.collect(),
             history: None,
@@ -117,7 +120,7 @@ impl fmt::Display for Report {
             ("records failed", sum(|round| round.failed)),
             ("records read", sum(|round| round.read)),
             ("transactions committed", sum(|round| round.transactions_committed)),
-            ("offsets committed", sum(|round| round.offsets_committed)),
+            ("commits of offsets", sum(|round| round.offset_commits)),
         ];
         lines.iter().try_for_each(|(name, count)| writeln!(f, "{name:<24}{count}"))?;
         write!(f, "{:<24}{}", "anomalies", self.anomalies())
