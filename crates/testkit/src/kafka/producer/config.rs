@@ -6,6 +6,7 @@ use std::time::Duration;
 use highwater_env::Entropy;
 use highwater_record::Compression;
 
+use super::accumulator::BACKOFF_MAX;
 use crate::kafka::Flavor;
 
 /// The settings of a producer. Idempotence, `acks=all`, unlimited retries and five requests in flight are fixed.
@@ -20,6 +21,8 @@ pub struct ProducerConfig {
     pub compression: Compression,
     /// `request.timeout.ms`: how long a leader waits for its replicas.
     pub request_timeout: Duration,
+    /// `retry.backoff.max.ms`: the longest pause before a batch is sent again.
+    pub retry_backoff_max: Duration,
     /// `delivery.timeout.ms`: after this time a batch is not sent again.
     pub delivery_timeout: Duration,
     /// `transaction.timeout.ms`.
@@ -44,6 +47,7 @@ impl ProducerConfig {
             batch_bytes,
             compression: Compression::None,
             request_timeout: Duration::from_secs(30),
+            retry_backoff_max: BACKOFF_MAX,
             delivery_timeout: Duration::from_secs(delivery_seconds),
             transaction_timeout: Duration::from_secs(60),
             call_timeout: Duration::from_secs(60),

@@ -201,6 +201,7 @@ impl Accumulator {
 
     fn react(&mut self, name: &PartitionName, index: usize, failure: &Failure, now: Duration) {
         let (flavor, is_transactional, identity) = (self.config.flavor, self.is_transactional(), self.identity);
+        let backoff_max = self.config.retry_backoff_max;
         let partition = self.partition(name);
         let batch = &partition.batches[index];
         let reaction = Attempt { failure, batch, partition, is_transactional }.reaction(flavor);
@@ -210,7 +211,7 @@ impl Accumulator {
         let batch = &mut partition.batches[index];
         batch.is_possibly_persisted |= failure.may_have_stored();
         batch.retries += u32::from(reaction == Reaction::Retry { is_counted: true });
-        batch.retry_at = now + BACKOFF.saturating_mul(1 << batch.retries.saturating_sub(1).min(8)).min(BACKOFF_MAX);
+        batch.retry_at = now + BACKOFF.saturating_mul(1 << batch.retries.saturating_sub(1).min(8)).min(backoff_max);
         batch.last_error = Some(failure.to_string());
         match reaction {
             Reaction::Delivered => self.acknowledge(name, index, None),

@@ -11,6 +11,7 @@ use super::super::config::one_of;
 use super::super::{Producer, ProducerConfig, Record};
 use super::{Load, WRITERS_MAX};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, payload};
+use crate::kafka::Flavor;
 use crate::workloads::sleep_unless_stopped;
 use crate::workloads::table::key_of_write;
 
@@ -117,7 +118,11 @@ pub async fn write_with_new_producers(load: Load, mut stopping: watch::Receiver<
 }
 
 async fn write_briefly(load: Load, writer: u32) {
-    let config = ProducerConfig { linger: Duration::ZERO, batch_bytes: 1, ..load.draw_config() };
+    let mut config = ProducerConfig { linger: Duration::ZERO, batch_bytes: 1, ..load.draw_config() };
+    // librdkafka pipelines its retries. The more often it does, the more likely an outage ends between two of them.
+    if config.flavor == Flavor::Librdkafka && load.below(2) == 0 {
+        config.retry_backoff_max = Duration::from_millis(15);
+    }
     let producer = start_writer(&load, writer, config);
     let partition = load.below(load.partitions.into()) as u32;
     // With gaps, the batches meet the broker in different states.
