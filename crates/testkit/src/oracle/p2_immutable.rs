@@ -190,15 +190,21 @@ fn check_disappeared(
     whole: &WholeRead,
     violations: &mut Vec<Violation>,
 ) {
-    if facts.removal(&partition.topic) == Removal::Compaction {
-        return;
-    }
+    // Of a compacted topic, only committed records of transactions must stay. They have keys of their own, which the
+    // history leaves out.
+    let must_stay = |seen: &SeenRecord| {
+        let outcome = seen.id.and_then(|id| facts.outcomes.get(&id));
+        facts.removal(&partition.topic) != Removal::Compaction
+            || facts.reads_committed(whole.reader)
+                && outcome.is_some_and(|outcome| outcome.transaction.is_some() && outcome.key.is_none())
+    };
     let from = whole.from.max(known.start);
     let given = known.by_reader.get(&whole.reader);
     for (offset, seen) in records_due_between(facts, partition, known, whole.reader, from, Offset::MAX) {
         let seen_before =
             if facts.reads_committed(whole.reader) { seen.committed_at.unwrap_or(seen.at) } else { seen.at };
         if seen_before < whole.began
+            && must_stay(&seen)
             && given.is_none_or(|given| !given.contains(&offset))
             && !facts.may_be_lost(partition, offset, &seen)
         {
@@ -341,6 +347,19 @@ mod tests {
         assert_eq!(read(made.clone(), 6).anomalies(), [Anomaly::Disappeared]);
         let one_was_given_it = made.event(Event::ReadsCommitted { reader: 7 }).read_by(7, id(1, 2), 1);
         assert_eq!(read(one_was_given_it, 5).anomalies(), [Anomaly::Disappeared]);
+    }
+
+    #[test]
+    fn compaction_must_not_hide_a_committed_record_whose_key_is_written_once() {
+        let read_twice = |sent: HistoryBuilder| {
+            let readers = [5, 6].map(|reader| Event::ReadsCommitted { reader });
+            let made = readers.into_iter().fold(sent.topic(true, Removal::Compaction), HistoryBuilder::event);
+            made.unknown(id(1, 1)).read_by(5, id(1, 1), 0).whole_by(6, 0, 2).anomalies()
+        };
+        let transaction = Some(crate::history::TransactionId { writer: 1, number: 1 });
+        let sent = Event::sent_in(transaction, id(1, 1), &"t".into(), 101);
+        assert_eq!(read_twice(HistoryBuilder::default().event(sent)), [Anomaly::Disappeared]);
+        assert_eq!(read_twice(HistoryBuilder::default().put(id(1, 1), "key", false)), []);
     }
 
     #[test]

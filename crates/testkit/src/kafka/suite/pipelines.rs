@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use highwater_record::Record as Consumed;
 use highwater_types::Offset;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::App;
 use super::groups::Group;
@@ -58,7 +58,7 @@ impl App {
                 if !self.copy(group, &producer, &member, records).await {
                     member.rewind();
                 }
-                sleep(self.pace()).await;
+                self.pause(self.pace()).await;
             }
             producer.record_fatal_error(self.history(), &id, &output_of(&self.name));
             self.end_member(member).await;
