@@ -13,7 +13,7 @@ use highwater_types::Offset;
 
 use super::facts::{Facts, PartitionFacts, RecordOutcome, WholeRead};
 use super::{Anomaly, Violation};
-use crate::history::{AckedBy, PartitionName, RecordId, Removal};
+use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for (id, outcome) in &facts.outcomes {
@@ -46,7 +46,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         if facts.removal(&partition.topic) == Removal::Compaction
             && let Some(whole) = facts.last_whole(known, false)
         {
-            check_compacted(facts, partition, known, whole, violations);
+            check_compacted(facts, partition, whole, violations);
         }
     }
 }
@@ -73,13 +73,7 @@ fn decisive_read<'p>(
 }
 
 /// Checks that a compacted partition has the newest acknowledged value of each key, or a newer one.
-fn check_compacted(
-    facts: &Facts<'_>,
-    partition: &PartitionName,
-    known: &PartitionFacts,
-    whole: &WholeRead,
-    violations: &mut Vec<Violation>,
-) {
+fn check_compacted(facts: &Facts<'_>, partition: &PartitionName, whole: &WholeRead, violations: &mut Vec<Violation>) {
     // The newest acknowledged record of each key.
     let mut newest: BTreeMap<&Arc<str>, (Offset, RecordId)> = BTreeMap::new();
     // Records of each key whose outcome is unknown, or that may be lost. They may be in the log at any offset.
@@ -98,12 +92,14 @@ fn check_compacted(
             _ => {}
         }
     }
-    let read = known.by_reader.get(&whole.reader);
+    // After an excused loss, the reader may have been given another record at an offset than earlier readers were.
     let mut found: BTreeMap<&Arc<str>, Offset> = BTreeMap::new();
-    for offset in read.into_iter().flatten() {
-        let id = known.seen.get(offset).and_then(|seen| seen.id);
-        if let Some(key) = id.and_then(|id| facts.outcomes.get(&id)).and_then(|outcome| outcome.key) {
-            found.insert(key, *offset);
+    for timed in facts.events {
+        if let Event::Read { reader, partition: read, offset, id: Some(id), .. } = &timed.event
+            && (*reader, read) == (whole.reader, partition)
+            && let Some(key) = facts.outcomes.get(id).and_then(|outcome| outcome.key)
+        {
+            found.entry(key).and_modify(|newest| *newest = (*newest).max(*offset)).or_insert(*offset);
         }
     }
     for (key, (offset, id)) in newest {
@@ -138,7 +134,6 @@ fn check_compacted(
 mod tests {
     use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
-    use crate::history::Event;
 
     #[test]
     fn a_correct_history_has_no_violations() {
@@ -214,6 +209,15 @@ mod tests {
         assert_eq!(sent(false).fault().whole(0, 0).anomalies(), [Anomaly::Lost]);
         assert_eq!(sent(false).power_loss().whole(0, 0).anomalies(), []);
         assert_eq!(sent(true).power_loss().whole(0, 0).anomalies(), [Anomaly::Lost]);
+    }
+
+    #[test]
+    fn a_value_may_take_the_offset_of_a_destroyed_one() {
+        let table = HistoryBuilder::default().topic(false, Removal::Compaction);
+        let old = table.put(id(1, 1), "old", false).acked(id(1, 1), 0).read_by(7, id(1, 1), 0);
+        let new = old.power_loss().put(id(1, 2), "new", false).acked(id(1, 2), 0);
+        assert_eq!(new.clone().read(id(1, 2), 0).whole(0, 1).anomalies(), []);
+        assert_eq!(new.whole(0, 1).anomalies(), [Anomaly::ValueLost]);
     }
 
     #[test]

@@ -54,7 +54,9 @@ async fn join_and_leave(client: &Client, group: &str, topic: &str) -> Option<Gro
     }
     let was = Some(consumer.group_metadata()).filter(|was| was.member_epoch > MemberEpoch::new(0));
     consumer.close().await.ok()?;
-    was
+    // `close` succeeds also if the coordinator can't be reached. The member then stays until its session ends.
+    let members = client.admin().describe_group(group).await.ok()?.members;
+    was.filter(|was| members.iter().all(|member| member.member_id != was.member_id))
 }
 
 async fn commit_as(client: &Client, who: &GroupMetadata, topic: &str, offset: Offset) -> Result<(), TransactionError> {

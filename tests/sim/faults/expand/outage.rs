@@ -15,7 +15,10 @@ impl Script<'_> {
         };
         // The broker that goes down last has most to lose.
         let mut victims: Vec<String> = hosts.iter().rev().cloned().collect();
-        victims.truncate(self.dice.pick(&[1, 2, hosts.len(), hosts.len()]));
+        // A wrong mount often comes from a configuration that all brokers share.
+        if !self.dice.chance(if kind == Kind::Unmounted { 75 } else { 50 }) {
+            victims.truncate(self.dice.pick(&[1, 2]));
+        }
         if kind == Kind::OldDisk {
             self.back_up(&victims);
         }
@@ -71,7 +74,7 @@ impl Script<'_> {
     /// The victims run on empty mount points for a while, and then get their disks back.
     fn run_unmounted(&mut self, hosts: Vec<String>, victims: &[String]) {
         let used = &DATA_DIRS[..self.stage.swarm.data_dirs];
-        let data_dirs = if self.dice.chance(50) { used.to_vec() } else { vec![self.dice.pick(used)] };
+        let data_dirs = if self.dice.chance(70) { used.to_vec() } else { vec![self.dice.pick(used)] };
         self.for_each(victims, |host| Fault::Unmount { host, data_dirs: data_dirs.clone() });
         self.come_back(hosts);
         self.wait(300..2_500);
