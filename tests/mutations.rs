@@ -77,7 +77,7 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         | M::MoveKeepsLeaderEpoch
         | M::DrainedBrokerLeads
         | M::BrokerRemovedWithReplicas => scenario("cancelled", "none", SOME),
-        M::OldCopyGoesOn => setup("outage,moves", "table", MANY),
+        M::OldCopyGoesOn => scenario("returned", "table", SOME),
         M::OldReplicaGoesTooEarly | M::RemovedReplicaInIsr => setup("moves,crash", "none", MANY),
         M::LastSegmentNotCopied => scenario("log-moves", "none", SOME),
         M::DirectoryNotSynced => setup("power", "none", &[2, 3, 4]),

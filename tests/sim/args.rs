@@ -38,7 +38,8 @@ pub struct Args {
     /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
     /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs. Scenarios run only when they
     /// are named, one after the other: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache, deposed,
-    /// power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped, cancelled.
+    /// power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped, cancelled,
+    /// returned.
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,

@@ -60,6 +60,7 @@ impl Scenario<'_> {
             Kind::CorruptSegments => self.bit_rot(3, |host| Fault::Spoil { host }),
             Kind::Wiped => self.wiped(),
             Kind::Cancelled => self.cancelled(),
+            Kind::Returned => self.returned(),
             // `draw` handles the kinds that are not scenarios.
             _ => {}
         }

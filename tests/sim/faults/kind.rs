@@ -88,6 +88,8 @@ pub enum Kind {
     Wiped,
     /// Moves to new brokers are cancelled while a new replica leads, and while old replicas are dead.
     Cancelled,
+    /// A broker is down while its replicas move away and back. Then it leads.
+    Returned,
 }
 
 impl Kind {

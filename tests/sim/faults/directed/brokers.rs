@@ -40,6 +40,25 @@ impl Scenario<'_> {
         self.start(&[broker_host(down)]);
     }
 
+    /// A broker is down while all partitions move away from it, and back to it. In between, compaction removes
+    /// tombstones that the broker has never seen. Then it leads, because the others are drained. It must have begun
+    /// with empty logs, or deleted keys are back (T23).
+    pub(super) fn returned(&mut self) {
+        let [away, one, other] = self.shuffled_ids();
+        self.change(&[away, one, other], BrokerChange::Undrain);
+        self.wait((1_000, 500));
+        self.kill(&[broker_host(away)]);
+        self.move_among(&[one, other]);
+        self.wait((11_000, 1_000));
+        self.move_among(&[away, one, other]);
+        self.wait((300, 300));
+        self.start(&[broker_host(away)]);
+        self.change(&[one, other], BrokerChange::Drain);
+        self.wait((1_500, 500));
+        // This only reorders the replicas. The load goes on until this last step, so the broker has time to catch up.
+        self.move_among(&[away, one, other]);
+    }
+
     /// The ids of the first brokers, in random order.
     pub(super) fn shuffled_ids(&self) -> [u32; 3] {
         let mut left: Vec<u32> = (1..=BROKERS).collect();

@@ -48,14 +48,14 @@ impl Script<'_> {
         let hosts = self.dice.shuffled(voters());
         self.while_stopped(&hosts, Fault::BackUpMetadata { host: hosts[0].clone() });
         self.wait(7_000..13_000);
-        // Brokers that are down meanwhile come back in any order.
-        let brokers = if self.dice.chance(50) { self.dice.shuffled(self.brokers()) } else { Vec::new() };
-        for host in &brokers {
-            self.take_down(host);
-            self.wait(0..400);
+        if self.dice.chance(35) {
+            return self.while_stopped(&hosts, Fault::RestoreMetadata);
         }
+        let brokers = self.dice.shuffled(self.brokers());
+        self.go_down(&brokers);
         self.while_stopped(&hosts, Fault::RestoreMetadata);
-        self.start_in_turn(&self.dice.shuffled(brokers), 0..self.dice.pick(&[300, 2_000]));
+        // The backup has sessions of earlier processes, which have to time out before a broker can lead alone.
+        self.come_back_after(brokers, 4_000..5_500);
     }
 
     fn while_stopped(&mut self, hosts: &[String], fault: Fault) {

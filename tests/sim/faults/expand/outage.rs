@@ -1,6 +1,8 @@
 //! Outages: brokers go down in a random order, something may happen to their disks, and they come back in another
 //! order. These are the situations in which it matters which replica has the last committed records.
 
+use std::ops::Range;
+
 use super::Script;
 use crate::cluster::DATA_DIRS;
 use crate::faults::{Action, Fault, Kind};
@@ -45,7 +47,7 @@ impl Script<'_> {
     }
 
     /// Takes the brokers down, at once or one after the other. The operator may move replicas after the first one.
-    fn go_down(&mut self, hosts: &[String]) {
+    pub(super) fn go_down(&mut self, hosts: &[String]) {
         let pause_ms = self.dice.pick(&[0..0, 150..700, 150..700, 150..700]);
         for (index, host) in hosts.iter().enumerate() {
             self.take_down(host);
@@ -59,15 +61,19 @@ impl Script<'_> {
         }
     }
 
-    /// Starts the brokers, which went down in this order. The first one often has time to lead alone.
-    fn come_back(&mut self, mut hosts: Vec<String>) {
+    fn come_back(&mut self, hosts: Vec<String>) {
+        self.come_back_after(hosts, 700..2_500);
+    }
+
+    /// Starts the brokers, which went down in this order. The first one often is alone for `head_start_ms`.
+    pub(super) fn come_back_after(&mut self, mut hosts: Vec<String>, head_start_ms: Range<u64>) {
         match self.dice.below(5) {
             0 | 1 => hosts.reverse(),
             2 | 3 => {}
             _ => hosts = self.dice.shuffled(hosts),
         }
         let (first, others) = hosts.split_at(1);
-        self.start_in_turn(first, self.dice.pick(&[0..300, 700..2_500, 700..2_500]));
+        self.start_in_turn(first, if self.dice.chance(67) { head_start_ms } else { 0..300 });
         self.start_in_turn(others, 0..500);
     }
 
