@@ -14,6 +14,8 @@ use crate::workloads::mix::{self, Mix, Workload};
 /// The exit code if a seed failed.
 pub const FAILED: u8 = 1;
 
+const MINUTES_DEFAULT: f64 = 0.5;
+
 /// Runs a simulated cluster under faults that follow from a seed, and checks that it keeps its guarantees.
 ///
 /// Exit code 0: every seed passed. 1: a seed failed; its story is printed, with the fewest faults that make it fail
@@ -32,7 +34,7 @@ pub struct Args {
     #[arg(long)]
     pub seed: Option<u64>,
     /// How long the load lasts, in simulated minutes.
-    #[arg(long, default_value_t = 0.5, value_parser = minutes)]
+    #[arg(long, default_value_t = MINUTES_DEFAULT, value_parser = minutes)]
     pub minutes: f64,
     /// Kinds of faults: all (the seed chooses some), none, or a list of crash, power, hang, disk, bits, network, clock,
     /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
@@ -49,9 +51,9 @@ pub struct Args {
     /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
-    /// Injects only these faults of the seed, by the numbers that its story gives them.
+    /// Injects only these faults of the seed, by the numbers that its story gives them. Without numbers, none.
     #[arg(
-        long, value_delimiter = ',',
+        long, value_delimiter = ',', num_args = 0..=1,
         value_name = "NUMBERS", conflicts_with_all = ["seeds", "for_time", "regressions"]
     )]
     pub only: Option<Vec<usize>>,
@@ -87,6 +89,9 @@ pub struct Args {
     /// Runs the seeds in this file. Each line has a seed, its arguments, and the reason after a #.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "for_time", "seed"])]
     pub regressions: Option<PathBuf>,
+    /// Starts no more seeds once one has failed.
+    #[arg(long)]
+    pub fail_fast: bool,
     /// How many seeds to run at a time, each in a process of its own. The default is the number of cores.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub jobs: Option<u64>,
@@ -104,6 +109,27 @@ impl Args {
         let swarm = Swarm::draw(self.seed.unwrap_or(1), &self.faults.set);
         let drawn = || mix::draw(swarm.seed).into_iter().filter(|workload| swarm.admits(*workload)).collect();
         self.workloads.set.clone().unwrap_or_else(drawn)
+    }
+
+    /// The arguments that run `seed` as these arguments do, with only the faults `only`.
+    pub fn to_repeat(&self, seed: u64, only: Option<&BTreeSet<usize>>) -> Vec<String> {
+        let mut flags = vec!["--seed".to_owned(), seed.to_string()];
+        if self.minutes != MINUTES_DEFAULT {
+            flags.extend(["--minutes".to_owned(), self.minutes.to_string()]);
+        }
+        if self.faults.text != "all" {
+            flags.extend(["--faults".to_owned(), self.faults.text.clone()]);
+        }
+        if self.workloads.set.is_some() {
+            flags.extend(["--workloads".to_owned(), self.workloads.text.clone()]);
+        }
+        if let Some(only) = only {
+            let numbers: Vec<String> = only.iter().map(usize::to_string).collect();
+            flags.push("--only".to_owned());
+            flags.extend((!only.is_empty()).then(|| numbers.join(",")));
+        }
+        flags.extend(self.mutation.flags());
+        flags
     }
 
     pub fn load(&self) -> Duration {

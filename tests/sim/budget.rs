@@ -27,19 +27,13 @@ struct Totals {
 
 /// Returns whether all seeds passed.
 pub fn run(args: &Args) -> io::Result<bool> {
-    let runs: Box<dyn Iterator<Item = SeedRun> + Send> = match &args.regressions {
+    let runs: Box<dyn Iterator<Item = SeedRun> + Send + '_> = match &args.regressions {
         Some(file) => Box::new(parse_regressions(file)?.into_iter()),
         None => {
             let first = args.seed.unwrap_or_else(|| if args.for_time.is_some() { seed_from_clock() } else { 1 });
             println!("seeds from {first} on");
             let seeds = first..first.saturating_add(args.seeds.unwrap_or(u64::MAX - first));
-            let minutes = args.minutes.to_string();
-            let common = ["--minutes", &minutes, "--faults", &args.faults.text, "--workloads", &args.workloads.text]
-                .map(str::to_owned);
-            Box::new(seeds.map(move |seed| {
-                let flags = [vec!["--seed".to_owned(), seed.to_string()], common.to_vec()].concat();
-                SeedRun { flags, reason: None }
-            }))
+            Box::new(seeds.map(|seed| SeedRun { flags: args.to_repeat(seed, None), reason: None }))
         }
     };
     let began = Instant::now();
@@ -57,14 +51,13 @@ pub fn run(args: &Args) -> io::Result<bool> {
     })?;
     let totals = totals.into_inner();
     totals.reach.print(args.reach);
-    let hours = totals.simulated.as_secs_f64() / 3_600.0;
-    let took = began.elapsed().as_secs_f64() / 3_600.0;
+    let took = began.elapsed().as_secs_f64();
     println!(
-        "{} seeds, {} failed; {hours:.2} simulated hours in {:.0} s: {:.1} simulated hours per hour",
+        "{} seeds, {} failed, in {took:.0} s: {:.1} seeds a minute, {:.1} simulated hours per hour",
         totals.runs,
         totals.failed.len(),
-        took * 3_600.0,
-        hours / took
+        totals.runs as f64 * 60.0 / took,
+        totals.simulated.as_secs_f64() / took
     );
     for failed in &totals.failed {
         println!("FAILED: highwater-sim {failed}");
@@ -85,7 +78,8 @@ fn run_seeds(
 ) -> io::Result<()> {
     let this = std::env::current_exe()?;
     loop {
-        if args.for_time.is_some_and(|time| began.elapsed() >= time) {
+        let has_failed = args.fail_fast && !totals.lock().failed.is_empty();
+        if has_failed || args.for_time.is_some_and(|time| began.elapsed() >= time) {
             return Ok(());
         }
         let Some(run) = runs.lock().next() else { return Ok(()) };

@@ -29,8 +29,10 @@ mod real_clock;
 mod rescuer;
 mod run;
 mod scaler;
+mod shrink;
 mod story;
 mod swarm;
+mod timeline;
 mod workloads;
 mod world;
 
@@ -39,6 +41,10 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::args::Args;
+
+/// The allocator of the product's binary, which is also faster than the C library's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args = Args::parse();

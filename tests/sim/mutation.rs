@@ -9,6 +9,10 @@ impl MutationArgs {
     pub fn apply(&self) -> Result<bool, String> {
         Ok(true)
     }
+
+    pub fn flags(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 #[cfg(feature = "mutations")]
@@ -20,8 +24,7 @@ mod switch {
 
     #[derive(Debug, Clone, Default, clap::Args)]
     pub struct MutationArgs {
-        /// Gives the product this deliberate bug, which should make the run fail. The environment variable passes it
-        /// on to the processes of other seeds.
+        /// Gives the product this deliberate bug, which should make the run fail.
         #[arg(long, value_name = "NAME", env = "HIGHWATER_MUTATION")]
         mutation: Option<String>,
         /// Lists the deliberate bugs: name, trap, the guarantees of which it breaks at least one, and what it does.
@@ -30,6 +33,11 @@ mod switch {
     }
 
     impl MutationArgs {
+        /// The arguments that give another process the same bug.
+        pub fn flags(&self) -> Vec<String> {
+            self.mutation.iter().flat_map(|name| ["--mutation".to_owned(), name.clone()]).collect()
+        }
+
         /// Turns the chosen bug on. Returns whether a simulation is to be run.
         pub fn apply(&self) -> Result<bool, String> {
             if self.mutations {

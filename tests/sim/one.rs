@@ -4,20 +4,23 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::io;
-use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use highwater_testkit::shrink::smallest;
+use highwater_testkit::oracle::Violation;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-use crate::args::{Args, FAILED};
-use crate::run::{Outcome, Progress, RunConfig, run as simulate};
+use crate::args::Args;
+use crate::run::{Outcome, Progress, RunConfig, run as simulate, violations_so_far};
+use crate::shrink::{SYMPTOM, print_smallest_run};
+use crate::timeline;
 
 /// A run hangs if its simulated time is stalled for this long.
 const HUNG_AFTER: Duration = Duration::from_secs(90);
+/// How many words of a failure's text make its symptom, if the oracle has found no violation.
+const SYMPTOM_WORDS: usize = 6;
 
 /// Returns whether the seed passed.
 pub fn run(args: &Args) -> io::Result<bool> {
@@ -49,13 +52,29 @@ pub fn run(args: &Args) -> io::Result<bool> {
         }
         Err(why) => why,
     };
-    progress.story.print();
+    let violations = violations_so_far(&progress.history);
+    let symptom = symptom(&violations, &why);
+    for (at, line) in timeline::lines(&progress.history.events(), &violations) {
+        progress.story.tell_at(at, line);
+    }
     println!("seed {seed} FAILED with {faults} faults; {simulated}: {why}");
-    println!("run it again with: highwater-sim {}", flags(&task, args, task.only.as_ref()).join(" "));
-    if !args.no_shrink {
-        shrink(&task, args)?;
+    println!("{SYMPTOM}{symptom}");
+    println!("run it again with: highwater-sim {}", args.to_repeat(seed, task.only.as_ref()).join(" "));
+    if args.no_shrink || !print_smallest_run(&task, args, &symptom)? {
+        progress.story.print();
     }
     Ok(false)
+}
+
+/// Says in what way a run has failed, without the numbers that differ between two runs with the same cause.
+fn symptom(violations: &[Violation], why: &str) -> String {
+    match violations.first() {
+        Some(gravest) => format!("{:?}", gravest.anomaly),
+        None => {
+            let words = why.split_whitespace().filter(|word| !word.contains(|sign: char| sign.is_ascii_digit()));
+            words.take(SYMPTOM_WORDS).collect::<Vec<_>>().join(" ")
+        }
+    }
 }
 
 /// Runs the seed on a thread of its own. Returns an error text if the run panics or hangs.
@@ -109,55 +128,6 @@ fn simulated_text(simulated: Duration, took: Duration) -> String {
 pub fn simulated_of(printed: &str) -> Duration {
     let number = printed.lines().rev().find_map(|line| line.split_once(SIMULATED)?.0.rsplit(' ').next()?.parse().ok());
     Duration::from_secs_f64(number.unwrap_or_default())
-}
-
-/// The arguments that repeat a run with only the faults `only`.
-fn flags(task: &RunConfig, args: &Args, only: Option<&BTreeSet<usize>>) -> Vec<String> {
-    let mut flags = vec!["--seed".to_owned(), task.seed.to_string()];
-    if args.minutes != 0.5 {
-        flags.extend(["--minutes".to_owned(), args.minutes.to_string()]);
-    }
-    let kinds = if only.is_some_and(BTreeSet::is_empty) { "none" } else { &args.faults.text };
-    if kinds != "all" {
-        flags.extend(["--faults".to_owned(), kinds.to_owned()]);
-    }
-    if args.workloads.set.is_some() {
-        flags.extend(["--workloads".to_owned(), args.workloads.text.clone()]);
-    }
-    if let Some(only) = only.filter(|only| !only.is_empty()) {
-        let numbers: Vec<String> = only.iter().map(usize::to_string).collect();
-        flags.extend(["--only".to_owned(), numbers.join(",")]);
-    }
-    flags
-}
-
-/// Runs the seed again and again with fewer of its faults, until each of those that are left is needed to make it
-/// fail.
-fn shrink(task: &RunConfig, args: &Args) -> io::Result<()> {
-    let schedule = task.schedule();
-    let all: BTreeSet<usize> = schedule.chosen(task.only.as_ref()).map(|(number, _)| number).collect();
-    let this = std::env::current_exe()?;
-    let began = Instant::now();
-    let mut runs = 0;
-    let fails = |part: &BTreeSet<usize>| {
-        if began.elapsed() > args.shrink_for {
-            return false;
-        }
-        runs += 1;
-        let run = Command::new(&this).args(flags(task, args, Some(part))).args(["--no-shrink", "--brief"]).output();
-        // A run that could not be started has not failed.
-        run.is_ok_and(|run| run.status.code() == Some(FAILED.into()))
-    };
-    let fewest = smallest(&all, fails);
-    let is_cut = if began.elapsed() > args.shrink_for { ", then the time was over" } else { "" };
-    println!("of its {} faults, these {} are enough to make it fail ({runs} runs{is_cut}):", all.len(), fewest.len());
-    for (number, episode) in schedule.chosen(Some(&fewest)) {
-        for (at, fault) in episode {
-            println!("  [{number}] {:>9.3} s after the load began: {fault}", at.as_secs_f64());
-        }
-    }
-    println!("run that with: highwater-sim {}", flags(task, args, Some(&fewest)).join(" "));
-    Ok(())
 }
 
 fn subscriber(filter: &str) -> impl tracing::Subscriber + Send + Sync + use<> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use highwater_testkit::History;
 use highwater_testkit::history::Event;
-use highwater_testkit::oracle::{self, Anomaly, Expectations, Report};
+use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Violation};
 
 use crate::cluster;
 use crate::disks::DiskWatch;
@@ -53,11 +53,19 @@ pub struct Outcome {
 }
 
 /// What others see of a run while it is under way, or after it has failed. Clones belong to the same run.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Progress {
     pub story: Story,
+    pub history: History,
     /// Simulated milliseconds.
     simulated: Arc<AtomicU64>,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        let history = History::timed_by(|| turmoil::sim_elapsed().unwrap_or_default());
+        Self { story: Story::default(), history, simulated: Arc::default() }
+    }
 }
 
 impl Progress {
@@ -84,7 +92,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let world = World::new(Swarm::draw(task.seed, &task.kinds));
     let schedule = task.schedule();
     let nodes = cluster::build(&mut sim, &world, &task.mix, schedule.changes_brokers());
-    let history = History::timed_by(|| turmoil::sim_elapsed().unwrap_or_default());
+    let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &story));
     let watch = DiskWatch::start(&nodes, &history);
     let operator = Operator::start(&mut sim, &world, &story, scaler, &watch);
@@ -193,8 +201,18 @@ fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress, history: &History) -> b
 /// Ends a run that could not be finished. The panic has the violations that the history shows so far, because they
 /// may tell why.
 fn give_up(history: &History, why: &str, also: &str) -> ! {
+    let report = report_so_far(history);
+    panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
+}
+
+/// The violations that the history of a run shows, even if the run was cut off. The gravest is the first.
+pub fn violations_so_far(history: &History) -> Vec<Violation> {
+    report_so_far(history).violations
+}
+
+fn report_so_far(history: &History) -> Report {
     let mut report = oracle::check(&history.events(), &Expectations::default());
     // Requests were cut off with the run, so missing responses are not a violation.
     report.violations.retain(|violation| violation.anomaly != Anomaly::AwaitingResponse);
-    panic!("{why}; {report}{also}\n{}", history.left_in_a_file())
+    report
 }

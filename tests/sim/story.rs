@@ -19,8 +19,11 @@ impl Story {
         self.lines().push((at, what.into()));
     }
 
+    /// Prints the lines in the order of their times.
     pub fn print(&self) {
-        for (at, what) in self.lines().iter() {
+        let mut lines = self.lines();
+        lines.sort_by_key(|(at, _)| *at);
+        for (at, what) in lines.iter() {
             println!("{:>9.3} s  {what}", at.as_secs_f64());
         }
     }
