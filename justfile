@@ -7,7 +7,7 @@ target := env("CARGO_TARGET_DIR", "target")
 binary := target / "release/highwater"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "90000"
+first_seed := "91000"
 
 # List the recipes
 help:
@@ -129,9 +129,7 @@ upgrade commit="": release
     set -euo pipefail
     commit="{{ commit }}"
     # The first row of the table of releases is the newest.
-    [ -n "$commit" ] || commit=$(grep -m 1 -oE '`[0-9a-f]{40}`' docs/internals/releasing.md | tr -d '`' || true)
-    # Before the first release, a build is upgraded to itself.
-    commit=${commit:-HEAD}
+    [ -n "$commit" ] || commit=$(grep -m 1 -oE '`[0-9a-f]{40}`' docs/internals/releasing.md | tr -d '`')
     previous=$(realpath -m "{{ target }}/previous/$(git rev-parse "$commit")")
     if [ ! -x "$previous/target/release/highwater" ]; then
       mkdir -p "$previous"

@@ -30,6 +30,10 @@ const JOBS: usize = 2;
 /// The environment variable that names the bug for [`a_rule_is_tested_with_a_bug`].
 const BUG_OF_RULE: &str = "HIGHWATER_BUG_OF_RULE";
 
+/// The search for a seed that catches a bug ends after this time. Two searches run at once, so this is as much CPU time as
+/// ten minutes on two cores.
+const SEARCH_MAX: Duration = Duration::from_secs(20 * 60);
+
 /// The conditions under which a bug shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Setup {
@@ -39,12 +43,12 @@ struct Setup {
     workloads: &'static str,
     /// The length of the load, in simulated minutes.
     minutes: &'static str,
-    /// Seeds that are tried one after the other until the bug is caught.
+    /// Seeds that have caught the bug before. They are tried first, and then all others from 1 on.
     seeds: &'static [u64],
 }
 
-const fn setup(faults: &'static str, workloads: &'static str, seeds: &'static [u64]) -> Setup {
-    Setup { faults, workloads, minutes: "0.5", seeds }
+const fn setup(faults: &'static str, workloads: &'static str) -> Setup {
+    Setup { faults, workloads, minutes: "0.5", seeds: ANY }
 }
 
 /// A setup that is just long enough for one scenario.
@@ -52,10 +56,8 @@ const fn scenario(faults: &'static str, workloads: &'static str, seeds: &'static
     Setup { faults, workloads, minutes: "0.1", seeds }
 }
 
-/// Seeds for scenarios. A scenario tests the rule that the bug breaks, but the seed decides whether it hits the
-/// brokers that matter. Seeds that are known to catch the bug come first, because each run takes time.
-const SOME: &[u64] = &[1, 2, 3, 4, 5, 6];
-const MANY: &[u64] = &[3, 2, 4, 1, 5, 6, 7, 8, 9, 10, 11, 12];
+/// No seed is tried before the others.
+const ANY: &[u64] = &[];
 
 /// Returns the faults and workloads without which a bug does not show, and seeds that are known to catch it. Returns
 /// `None` for the bugs that only [`rule_of`] catches.
@@ -63,6 +65,7 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
     use Mutation as M;
     Some(match mutation {
         M::EmptyReplicaIsCandidate => return None,
+        // The faults from the field. Random seeds must find them without any help.
         M::EmptyMemberIdUnfenced
         | M::FollowerEpochsForConsumers
         | M::LaterBatchOvertakes
@@ -71,55 +74,56 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         | M::MovedLogDeletedUnconfirmed
         | M::MoveEndsBeforeFsync
         | M::CompactedRecordsDeleted
-        | M::LastEndedOffsetWins => setup("all", "drawn", MANY),
+        | M::EmptyDirectoryIsComplete
+        | M::AbortOutlivesItsMarker
+        | M::LastEndedOffsetWins
+        | M::MissingDiskIsGone
+        | M::SilentControllersAreEmpty
+        | M::RemovedFilesUnnoticed => setup("all", "drawn"),
         M::CancelledMoveKeepsLeader
         | M::CancelledMoveLosesCopies
         | M::MoveKeepsLeaderEpoch
         | M::DrainedBrokerLeads
-        | M::BrokerRemovedWithReplicas => scenario("cancelled", "none", SOME),
-        M::OldCopyGoesOn => scenario("returned", "table", SOME),
-        M::OldReplicaGoesTooEarly | M::RemovedReplicaInIsr => setup("moves,crash", "none", MANY),
-        M::LastSegmentNotCopied => scenario("log-moves", "none", SOME),
-        M::DirectoryNotSynced => setup("power", "none", &[2, 3, 4]),
-        M::ReadAboveHighWatermark => setup("crash,network", "none", &[5, 14]),
-        M::DuplicateStoredAgain | M::DuplicateGetsNewOffset => setup("crash,network", "none", &[1]),
-        M::FollowersLearnNoProducers => setup("crash", "none", &[6, 8, 1, 2, 3, 4]),
-        M::ForgetProducersOnRestart | M::MarkerForgotten => setup("crash", "transactions", &[1]),
-        M::OldProducerTaken | M::OpenTransactionInherited => setup("members", "zombies", &[1]),
-        M::ServeBeforeLoaded => setup("crash", "pipeline", &[1]),
-        M::PartitionGivenTwice => setup("members", "none", &[1]),
-        M::CompactionDropsNewest => setup("crash", "table", &[1]),
-        M::ElectOutsideIsr | M::UncleanUnasked => scenario("left-behind", "none", SOME),
-        M::JoinWithoutCatchingUp => scenario("rejoin", "none", MANY),
+        | M::BrokerRemovedWithReplicas => scenario("cancelled", "none", ANY),
+        M::OldCopyGoesOn => scenario("returned", "table", ANY),
+        M::OldReplicaGoesTooEarly | M::RemovedReplicaInIsr => setup("moves,crash", "none"),
+        M::LastSegmentNotCopied => scenario("log-moves", "none", ANY),
+        M::DirectoryNotSynced => setup("power", "none"),
+        M::ReadAboveHighWatermark => setup("crash,network", "none"),
+        M::DuplicateStoredAgain | M::DuplicateGetsNewOffset => setup("crash,network", "none"),
+        M::FollowersLearnNoProducers => setup("crash", "none"),
+        M::ForgetProducersOnRestart | M::MarkerForgotten => setup("crash", "transactions"),
+        M::OldProducerTaken | M::OpenTransactionInherited => setup("members", "zombies"),
+        M::ServeBeforeLoaded => setup("crash", "pipeline"),
+        M::PartitionGivenTwice => setup("members", "none"),
+        M::CompactionDropsNewest => setup("crash", "table"),
+        M::ElectOutsideIsr | M::UncleanUnasked => scenario("left-behind", "none", ANY),
+        M::JoinWithoutCatchingUp => scenario("rejoin", "none", ANY),
         M::ForgetMaximalIsr => scenario("rejoin", "none", &[14, 38, 59, 125, 3, 2]),
-        M::IsrNotCompared | M::BrokerEpochNotChecked => scenario("stale", "none", MANY),
-        M::CommitBelowMinIsr | M::MinIsrNotChecked => scenario("shrink", "none", SOME),
+        M::IsrNotCompared | M::BrokerEpochNotChecked => scenario("stale", "none", ANY),
+        M::CommitBelowMinIsr | M::MinIsrNotChecked => scenario("shrink", "none", ANY),
         M::TruncateByHighWatermark => scenario("cascade", "none", &[15, 19, 3, 2, 4, 1]),
-        M::TrustIsr | M::SkipDivergenceCheck | M::ForgetProducersOnTruncation => scenario("cascade", "none", MANY),
+        M::TrustIsr | M::SkipDivergenceCheck | M::ForgetProducersOnTruncation => scenario("cascade", "none", ANY),
         M::SuccessWhenDeposed => scenario("deposed", "hasty", &[4, 1, 2, 3, 5, 6]),
         M::RejectionWhenDeposed => scenario("deposed", "hasty", &[15, 18, 20, 24, 1, 4]),
-        M::CoordinatorNotFenced => scenario("deposed", "transactions", SOME),
-        M::AckBeforeSync | M::FailedSyncForgotten => scenario("power-loss-during-fsync", "none", SOME),
-        M::EntriesNotSynced => scenario("controllers-restart", "none", SOME),
-        M::IdFromName | M::TombstonesGoAtOnce => scenario("absent", "table,lives", SOME),
-        M::CrcNotChecked => scenario("bit-rot", "none", SOME),
-        M::CorruptionTruncatedSilently => scenario("corrupt-segments", "none", SOME),
+        M::CoordinatorNotFenced => scenario("deposed", "transactions", ANY),
+        M::AckBeforeSync | M::FailedSyncForgotten => scenario("power-loss-during-fsync", "none", ANY),
+        M::EntriesNotSynced => scenario("controllers-restart", "none", ANY),
+        M::IdFromName | M::TombstonesGoAtOnce => scenario("absent", "table,lives", ANY),
+        M::CrcNotChecked => scenario("bit-rot", "none", ANY),
+        M::CorruptionTruncatedSilently => scenario("corrupt-segments", "none", ANY),
         M::AbortedNotListed | M::StableOffByOne | M::CommitNotFenced => scenario("none", "held,leavers", &[1]),
-        M::DedupWindowOfOne => setup("network", "hasty,trims", &[9, 16, 4, 1, 2, 3]),
+        M::DedupWindowOfOne => setup("network", "hasty,trims"),
         M::RespondUncommitted => scenario("cascade", "pipeline,zombies", &[5, 7, 8, 11, 14, 1]),
-        M::OffsetsCommittedAtOnce => setup("members", "pipeline", &[22, 27, 15, 1, 2, 3]),
-        M::ForgetProducersOnRetention => setup("crash,network", "retention", &[1, 2]),
+        M::OffsetsCommittedAtOnce => setup("members", "pipeline"),
+        M::ForgetProducersOnRetention => setup("crash,network", "retention"),
         M::VoteNotSynced => scenario("double-vote", "none", &[2, 5, 1, 3, 4, 6]),
-        M::EmptyDirectoryIsComplete => setup("empty-directories", "none", MANY),
-        M::OldDiskIsNewest => setup("old-disk", "none", MANY),
-        M::RestoreNotNoticed => setup("restore", "none", MANY),
-        M::EmptyControllerVotes => scenario("wiped", "none", SOME),
-        M::SilentControllersAreEmpty => setup("controller-disks", "none", MANY),
-        M::RemovedFilesUnnoticed => scenario("removed-files", "none", SOME),
-        M::ExpiryByOwnClock => setup("clock", "retention", MANY),
-        M::AbortOutlivesItsMarker => setup("none", "keyed", SOME),
-        M::MissingDiskIsGone | M::LostDiskNeverReturns => setup("unmounted", "none", MANY),
-        M::DenyIgnored | M::StaleDecisions | M::NodeIdNotCompared => scenario("none", "permissions", SOME),
+        M::OldDiskIsNewest => setup("old-disk", "none"),
+        M::RestoreNotNoticed => setup("restore", "none"),
+        M::EmptyControllerVotes => scenario("wiped", "none", ANY),
+        M::ExpiryByOwnClock => setup("clock", "retention"),
+        M::LostDiskNeverReturns => setup("unmounted", "none"),
+        M::DenyIgnored | M::StaleDecisions | M::NodeIdNotCompared => scenario("none", "permissions", ANY),
         M::EpochsNotTruncated => scenario("stale-epoch-cache", "acks", &[6, 10, 4, 8, 9, 12]),
     })
 }
@@ -254,7 +258,8 @@ impl fmt::Display for Caught {
 fn run_until_caught((mutation, setup): (Mutation, Setup)) -> Result<Caught, String> {
     let began = Instant::now();
     let mut ends = Vec::new();
-    for (runs, &seed) in setup.seeds.iter().enumerate() {
+    let seeds = setup.seeds.iter().copied().chain((1..).filter(|seed| !setup.seeds.contains(seed)));
+    for (runs, seed) in seeds.take_while(|_| began.elapsed() < SEARCH_MAX).enumerate() {
         let (end, _) = run(Some(mutation), setup, seed);
         match end {
             // It is not enough that anything fails. The run must break a guarantee that the bug is listed to break.
@@ -303,13 +308,9 @@ fn the_simulation_catches_every_deliberate_bug() {
     assert_seeds_pass_without_bugs(caught.iter().flatten());
 }
 
-/// Checks that the same seeds pass without the bug. Otherwise it may not be the bug that was caught.
+/// Checks that the seeds that caught a bug pass without the bug. Otherwise it may not be the bug that was caught.
 fn assert_seeds_pass_without_bugs<'a>(caught: impl Iterator<Item = &'a Caught>) {
-    let tried = |one: &Caught| {
-        let setup = Setup { seeds: &[], ..one.setup };
-        one.setup.seeds[..one.runs].iter().map(move |seed| (setup, *seed)).collect::<Vec<_>>()
-    };
-    let runs: BTreeSet<(Setup, u64)> = caught.flat_map(tried).collect();
+    let runs: BTreeSet<(Setup, u64)> = caught.map(|one| (Setup { seeds: ANY, ..one.setup }, one.seed)).collect();
     let ends = run_in_parallel(runs.into_iter().collect(), |(setup, seed)| {
         let (end, text) = run(None, setup, seed);
         (end != End::Passed).then(|| format!("{}:\n{text}", flags(setup, seed).join(" ")))
