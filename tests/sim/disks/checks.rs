@@ -66,7 +66,11 @@ impl DiskWatch {
         let is_unnoticed = |harm| matches!(harm, Harm::Corrupt | Harm::FilesRemoved);
         // A fault may have destroyed the copy after it was confirmed, or without the knowledge of its broker.
         if others().any(|(_, other)| other.harmed_at >= Some(proof_since))
-            || watched.ledger.damages().iter().any(|damage| damage.broker != broker && is_unnoticed(damage.harm))
+            || watched
+                .ledger
+                .impairments()
+                .iter()
+                .any(|impairment| impairment.broker != broker && is_unnoticed(impairment.harm))
         {
             return None;
         }
@@ -76,7 +80,7 @@ impl DiskWatch {
             return Some(format!("offset {offset} is committed, and no broker has it that ran since {started_at:?}"));
         }
         let departure = watched.departures.get(&broker)?;
-        departure.successors.iter().filter(|id| !watched.ledger.is_damaged(**id)).find_map(|successor| {
+        departure.successors.iter().filter(|id| !watched.ledger.is_impaired(**id)).find_map(|successor| {
             let durable = [self.durable_log(*successor, partition)];
             let offset = deleted.first_missing_in(&durable, before.min(departure.durable), is_compacted)?;
             Some(format!("it had fsynced offset {offset}, and broker {successor}, which is in sync, has not"))
@@ -87,7 +91,7 @@ impl DiskWatch {
     pub(super) fn check_leader(&mut self, partition: TopicPartition, leader: BrokerId) {
         let watched = &self.partitions[&partition];
         // The controllers may elect a broker that has just died. It then serves nothing.
-        let has_died = self.brokers[&leader].ended_at.is_some() || watched.ledger.is_damaged(leader);
+        let has_died = self.brokers[&leader].ended_at.is_some() || watched.ledger.is_impaired(leader);
         let committed = watched.committed.min(watched.given_up.unwrap_or(Offset::MAX));
         if has_died || committed == Offset::ZERO {
             return;
@@ -106,8 +110,9 @@ impl DiskWatch {
             self.note_repairs(partition);
             let is_compacted = self.topic(partition).config().cleanup_policy.compacts();
             // Corruption is found only when the records are read.
-            let damages = self.partitions[&partition].ledger.damages();
-            let is_intact = |id: &&BrokerId| !damages.iter().any(|one| one.broker == **id && one.harm == Harm::Corrupt);
+            let impairments = self.partitions[&partition].ledger.impairments();
+            let is_intact =
+                |id: &&BrokerId| !impairments.iter().any(|one| one.broker == **id && one.harm == Harm::Corrupt);
             let logs: Vec<_> = state.isr.iter().filter(is_intact).map(|id| (id, self.log(*id, partition))).collect();
             let committed = logs.iter().map(|(_, log)| log.committed_end()).max().unwrap_or_default();
             for (id, log) in &logs {

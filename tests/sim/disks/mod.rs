@@ -1,6 +1,6 @@
 //! The ground truth of a run: what is on the brokers' disks, and what faults have done to it.
 //!
-//! The watch keeps a [`DamageLedger`] for each partition. That tells the injector whether a fault would destroy a last
+//! The watch keeps an [`ImpairmentLedger`] for each partition. That tells the injector whether a fault would destroy a last
 //! copy, the operator whether a partition may need an unclean election, and the oracle which loss is excusable.
 //! [`checks`] compares the disks with each other.
 
@@ -17,7 +17,7 @@ use highwater_metadata::{ClusterImage, PartitionState, TopicState};
 use highwater_storage::sim::{SimDisk, View};
 use highwater_testkit::History;
 use highwater_testkit::history::{Event, PartitionName};
-use highwater_testkit::oracle::disks::{Damage, DamageLedger, Harm, LogImage};
+use highwater_testkit::oracle::disks::{Harm, Impairment, ImpairmentLedger, LogImage};
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, TopicPartition, UncleanElection};
 
 use crate::cluster::{DATA_DIRS, Nodes, broker_of};
@@ -50,7 +50,7 @@ struct WatchedBroker {
 
 #[derive(Default)]
 struct WatchedPartition {
-    ledger: DamageLedger,
+    ledger: ImpairmentLedger,
     /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them.
     committed: Offset,
     /// The lowest offset from which an election has given up records that faults had destroyed.
@@ -132,7 +132,7 @@ impl DiskWatch {
         })
     }
 
-    /// Lets `fault` change the disk of `broker`, and notes the damage to the partitions that `is_hit` selects.
+    /// Lets `fault` change the disk of `broker`, and notes the impairment to the partitions that `is_hit` selects.
     pub fn harm(
         &mut self,
         broker: BrokerId,
@@ -158,7 +158,7 @@ impl DiskWatch {
                 is_harmed = true;
                 let watched = self.partitions.entry(partition).or_default();
                 watched.committed = watched.committed.max(before.committed_end());
-                watched.ledger.on_damage(Damage { broker, harm, had, kept, broker_epoch });
+                watched.ledger.on_impairment(Impairment { broker, harm, had, kept, broker_epoch });
             }
         }
         if let Some(watched) = self.brokers.get_mut(&broker).filter(|_| is_harmed) {
@@ -169,7 +169,7 @@ impl DiskWatch {
     /// Lets `remount` give `broker` its disk back. Logs that were withheld count again. Those that `is_replaced` selects
     /// and that have joined the ISR in the meantime are replaced by older ones.
     pub fn remount(&mut self, broker: BrokerId, is_replaced: impl Fn(TopicPartition) -> bool, remount: impl FnOnce()) {
-        let is_withheld = |damage: &Damage| damage.broker == broker && damage.harm == Harm::Withheld;
+        let is_withheld = |impairment: &Impairment| impairment.broker == broker && impairment.harm == Harm::Withheld;
         let returned: Vec<TopicPartition> = self
             .partitions
             .iter_mut()
@@ -200,9 +200,9 @@ impl DiskWatch {
     }
 
     /// Returns whether a replica that the controllers count on may lack records.
-    pub fn has_damage(&self) -> bool {
+    pub fn has_impairment(&self) -> bool {
         let ledgers = || self.partitions.values().map(|watched| &watched.ledger);
-        ledgers().any(|ledger| ledger.holders().iter().any(|holder| ledger.is_damaged(*holder)))
+        ledgers().any(|ledger| ledger.holders().iter().any(|holder| ledger.is_impaired(*holder)))
     }
 
     /// Returns whether an election has given up records.
@@ -281,12 +281,12 @@ impl DiskWatch {
         }
     }
 
-    /// Forgets the damage that running brokers have repaired.
+    /// Forgets the impairment that running brokers have repaired.
     fn note_repairs(&mut self, partition: TopicPartition) {
         let Some(mut watched) = self.partitions.remove(&partition) else { return };
-        watched.ledger.repair(|damage| {
-            matches!(damage.harm, Harm::FilesRemoved | Harm::Corrupt)
-                && self.log(damage.broker, partition).end() >= damage.had
+        watched.ledger.repair(|impairment| {
+            matches!(impairment.harm, Harm::FilesRemoved | Harm::Corrupt)
+                && self.log(impairment.broker, partition).end() >= impairment.had
         });
         self.partitions.insert(partition, watched);
     }

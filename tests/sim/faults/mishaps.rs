@@ -190,7 +190,7 @@ impl Mishaps {
         Ok(())
     }
 
-    /// Neither broker starts with the other's disk, so no log is damaged.
+    /// Neither broker starts with the other's disk, so no log is impaired.
     fn swap(&mut self, a: &str, b: &str) -> Injected {
         let disks = [self.own_disk(a)?, self.own_disk(b)?];
         let has_owner = |disk: &SimDisk| disk.files_in(Path::new(DATA_DIRS[0]), View::Cached).contains_key("meta.json");
@@ -241,7 +241,7 @@ impl Mishaps {
             topics(&backup) == topics(&newest) && backup.access == newest.access,
             "the backup lacks topics or ACLs",
         )?;
-        require(self.displaced.is_empty() && !self.watch.borrow().has_damage(), "a broker has lost logs")?;
+        require(self.displaced.is_empty() && !self.watch.borrow().has_impairment(), "a broker has lost logs")?;
         // All controllers were stopped for the backup, so every later term is unknown to it.
         let can_notice = |id: &BrokerId| {
             let known = known_metadata(&self.disk(*id));

@@ -1,7 +1,7 @@
 //! Decides from the injected faults and the committed metadata which records of a partition may be lost (P1).
 //!
 //! The *holders* of a partition are the members of its ISR, ELR and last known ELR. Records may be lost only once faults
-//! have damaged the logs of all holders, and then only those that none of them has kept.
+//! have impaired the logs of all holders, and then only those that none of them has kept.
 //!
 //! **Example**: the holders are brokers 1 and 2, with logs up to offset 100. Broker 1 gets a new disk, which excuses
 //! nothing. If it is in the ISR again before broker 2 gets a backup that ends at 40, nothing is excused either.
@@ -26,9 +26,9 @@ pub enum Harm {
     Corrupt,
 }
 
-/// The damage of one replica.
+/// The impairment of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Damage {
+pub struct Impairment {
     pub broker: BrokerId,
     pub harm: Harm,
     /// The end of the log before the fault.
@@ -47,17 +47,17 @@ pub struct ExcusedLoss {
     pub by_power_loss: bool,
 }
 
-/// The holders of one partition, and their damage.
+/// The holders of one partition, and their impairment.
 #[derive(Debug, Clone, Default)]
-pub struct DamageLedger {
+pub struct ImpairmentLedger {
     isr: Vec<BrokerId>,
     holders: BTreeSet<BrokerId>,
-    damages: Vec<Damage>,
+    impairments: Vec<Impairment>,
     /// No power loss excuses a record below this offset.
     fsynced: Offset,
 }
 
-impl DamageLedger {
+impl ImpairmentLedger {
     pub fn isr(&self) -> &[BrokerId] {
         &self.isr
     }
@@ -66,20 +66,20 @@ impl DamageLedger {
         &self.holders
     }
 
-    pub fn damages(&self) -> &[Damage] {
-        &self.damages
+    pub fn impairments(&self) -> &[Impairment] {
+        &self.impairments
     }
 
-    pub fn is_damaged(&self, broker: BrokerId) -> bool {
-        self.damages.iter().any(|damage| damage.broker == broker)
+    pub fn is_impaired(&self, broker: BrokerId) -> bool {
+        self.impairments.iter().any(|impairment| impairment.broker == broker)
     }
 
     /// Notes a committed change of the partition. A replica is whole again once a later process of its broker joins the
     /// ISR.
     pub fn on_decided(&mut self, isr: &[BrokerId], eligible: &[BrokerId], epoch_of: impl Fn(BrokerId) -> BrokerEpoch) {
-        self.damages.retain(|damage| {
-            let has_joined = isr.contains(&damage.broker) && !self.isr.contains(&damage.broker);
-            !has_joined || epoch_of(damage.broker) == damage.broker_epoch || damage.harm == Harm::Corrupt
+        self.impairments.retain(|impairment| {
+            let has_joined = isr.contains(&impairment.broker) && !self.isr.contains(&impairment.broker);
+            !has_joined || epoch_of(impairment.broker) == impairment.broker_epoch || impairment.harm == Harm::Corrupt
         });
         self.isr = isr.to_vec();
         self.holders = isr.iter().chain(eligible).copied().collect();
@@ -96,22 +96,22 @@ impl DamageLedger {
         self.fsynced = self.fsynced.min(offset);
     }
 
-    pub fn on_damage(&mut self, damage: Damage) {
-        self.damages.push(damage);
+    pub fn on_impairment(&mut self, impairment: Impairment) {
+        self.impairments.push(impairment);
     }
 
-    /// Forgets the damage for which `is_repaired` returns true. Returns whether there was any.
-    pub fn repair(&mut self, is_repaired: impl Fn(&Damage) -> bool) -> bool {
-        let before = self.damages.len();
-        self.damages.retain(|damage| !is_repaired(damage));
-        self.damages.len() < before
+    /// Forgets the impairment for which `is_repaired` returns true. Returns whether there was any.
+    pub fn repair(&mut self, is_repaired: impl Fn(&Impairment) -> bool) -> bool {
+        let before = self.impairments.len();
+        self.impairments.retain(|impairment| !is_repaired(impairment));
+        self.impairments.len() < before
     }
 
     /// Returns whether the committed records survive the loss of the log of `broker`, even if only `remaining` of
     /// the holders stay eligible.
     pub fn can_spare(&self, broker: BrokerId, remaining: usize) -> bool {
-        let damaged = self.holders.iter().filter(|holder| **holder == broker || self.is_damaged(**holder)).count();
-        !self.holders.contains(&broker) || damaged < remaining.min(self.holders.len())
+        let impaired = self.holders.iter().filter(|holder| **holder == broker || self.is_impaired(**holder)).count();
+        !self.holders.contains(&broker) || impaired < remaining.min(self.holders.len())
     }
 
     /// Returns whether no holder is left that certainly has every committed record. Only then may the partition wait
@@ -123,20 +123,22 @@ impl DamageLedger {
     /// Returns the records that may be lost now. `waits_for_disks`: the topic has `unclean.leader.election=none`, so a
     /// disk that will return has lost nothing.
     pub fn excused_loss(&self, waits_for_disks: bool) -> Option<ExcusedLoss> {
-        let counts = |damage: &&Damage| !(waits_for_disks && damage.harm == Harm::Withheld);
-        let kept = |damage: &Damage| match damage.harm {
-            Harm::PowerLoss => damage.kept.max(self.fsynced),
-            Harm::Destroyed | Harm::Withheld | Harm::FilesRemoved | Harm::Corrupt => damage.kept,
+        let counts = |impairment: &&Impairment| !(waits_for_disks && impairment.harm == Harm::Withheld);
+        let kept = |impairment: &Impairment| match impairment.harm {
+            Harm::PowerLoss => impairment.kept.max(self.fsynced),
+            Harm::Destroyed | Harm::Withheld | Harm::FilesRemoved | Harm::Corrupt => impairment.kept,
         };
         let kept_by = |holder: &BrokerId| self.losses_of(*holder).filter(counts).map(kept).min();
         let from = self.holders.iter().map(kept_by).collect::<Option<Vec<Offset>>>()?.into_iter().max()?;
         let losses = || self.holders.iter().flat_map(|holder| self.losses_of(*holder));
-        let by_power_loss = losses().all(|damage| damage.harm == Harm::PowerLoss);
-        losses().any(|damage| damage.had > from).then_some(ExcusedLoss { from, by_power_loss })
+        let by_power_loss = losses().all(|impairment| impairment.harm == Harm::PowerLoss);
+        losses().any(|impairment| impairment.had > from).then_some(ExcusedLoss { from, by_power_loss })
     }
 
-    fn losses_of(&self, broker: BrokerId) -> impl Iterator<Item = &Damage> {
-        self.damages.iter().filter(move |damage| damage.broker == broker && damage.harm != Harm::Corrupt)
+    fn losses_of(&self, broker: BrokerId) -> impl Iterator<Item = &Impairment> {
+        self.impairments
+            .iter()
+            .filter(move |impairment| impairment.broker == broker && impairment.harm != Harm::Corrupt)
     }
 }
 
@@ -147,34 +149,34 @@ mod tests {
     const ONE: BrokerId = BrokerId::new(1);
     const TWO: BrokerId = BrokerId::new(2);
 
-    /// Brokers 1 and 2 are in sync, in broker epoch 1, with logs up to offset 100. Then faults damage these logs.
-    fn damaged(damages: &[(BrokerId, Harm, i64)]) -> DamageLedger {
-        let mut ledger = DamageLedger::default();
+    /// Brokers 1 and 2 are in sync, in broker epoch 1, with logs up to offset 100. Then faults impair these logs.
+    fn impaired(impairments: &[(BrokerId, Harm, i64)]) -> ImpairmentLedger {
+        let mut ledger = ImpairmentLedger::default();
         ledger.on_decided(&[ONE, TWO], &[], |_| BrokerEpoch::new(1));
-        for (broker, harm, kept) in damages.iter().copied() {
+        for (broker, harm, kept) in impairments.iter().copied() {
             let (had, kept) = (Offset::new(100), Offset::new(kept));
-            ledger.on_damage(Damage { broker, harm, had, kept, broker_epoch: BrokerEpoch::new(1) });
+            ledger.on_impairment(Impairment { broker, harm, had, kept, broker_epoch: BrokerEpoch::new(1) });
         }
         ledger
     }
 
-    fn lost_from(ledger: &DamageLedger) -> Option<i64> {
+    fn lost_from(ledger: &ImpairmentLedger) -> Option<i64> {
         ledger.excused_loss(true).map(|loss| loss.from.get())
     }
 
     #[test]
     fn only_what_no_holder_has_kept_is_excused() {
-        let one = damaged(&[(ONE, Harm::Destroyed, 0)]);
+        let one = impaired(&[(ONE, Harm::Destroyed, 0)]);
         assert_eq!(lost_from(&one), None);
         assert!(one.can_spare(ONE, 2) && !one.can_spare(ONE, 1) && !one.can_spare(TWO, 2) && !one.is_without_copy());
-        assert_eq!(lost_from(&damaged(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 40)])), Some(40));
-        assert_eq!(lost_from(&damaged(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 100)])), None);
-        assert_eq!(lost_from(&damaged(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Corrupt, 40)])), None);
+        assert_eq!(lost_from(&impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 40)])), Some(40));
+        assert_eq!(lost_from(&impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 100)])), None);
+        assert_eq!(lost_from(&impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Corrupt, 40)])), None);
     }
 
     #[test]
     fn a_disk_that_returns_excuses_a_loss_only_if_the_topic_does_not_wait_for_it() {
-        let ledger = damaged(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Withheld, 0)]);
+        let ledger = impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Withheld, 0)]);
         assert_eq!(lost_from(&ledger), None);
         assert_eq!(ledger.excused_loss(false), Some(ExcusedLoss { from: Offset::ZERO, by_power_loss: false }));
     }
@@ -182,7 +184,7 @@ mod tests {
     #[test]
     fn a_replica_is_whole_once_a_later_process_has_joined_the_isr() {
         for (epoch, lost) in [(1, Some(0)), (2, None)] {
-            let mut ledger = damaged(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 0)]);
+            let mut ledger = impaired(&[(ONE, Harm::Destroyed, 0), (TWO, Harm::Destroyed, 0)]);
             ledger.on_decided(&[], &[ONE, TWO], |_| BrokerEpoch::new(1));
             ledger.on_decided(&[ONE], &[TWO], |_| BrokerEpoch::new(epoch));
             assert_eq!(lost_from(&ledger), lost);
@@ -191,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_power_loss_excuses_no_record_that_an_earlier_isr_had_fsynced() {
-        let mut ledger = damaged(&[(ONE, Harm::PowerLoss, 0), (TWO, Harm::PowerLoss, 10)]);
+        let mut ledger = impaired(&[(ONE, Harm::PowerLoss, 0), (TWO, Harm::PowerLoss, 10)]);
         assert_eq!(ledger.excused_loss(true), Some(ExcusedLoss { from: Offset::new(10), by_power_loss: true }));
         ledger.on_fsynced(Offset::new(90));
         assert_eq!(lost_from(&ledger), Some(90));

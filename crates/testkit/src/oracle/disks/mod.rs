@@ -1,14 +1,14 @@
 //! The part of the oracle that needs the brokers' disks, which only a simulation can look at.
 //!
 //! - [`LogImage`] is a log as a disk has it, and compares logs.
-//! - [`DamageLedger`] knows which copies of a partition the injected faults have damaged, and so which loss is excusable.
+//! - [`ImpairmentLedger`] knows which copies of a partition the injected faults have impaired, and so which loss is excusable.
 //!
 //! The simulation adds their verdicts to the history, as [`Event::Destroyed`] and [`Event::WrongOnDisk`].
 
 mod ledger;
 mod log_image;
 
-pub use ledger::{Damage, DamageLedger, ExcusedLoss, Harm};
+pub use ledger::{ExcusedLoss, Harm, Impairment, ImpairmentLedger};
 pub use log_image::LogImage;
 
 use super::facts::Facts;
