@@ -74,7 +74,9 @@ impl LogImage {
     pub fn first_missing_in(&self, others: &[Self], before: Offset, is_compacted: bool) -> Option<Offset> {
         let has = |other: &Self, own: &BatchHeader| {
             own.last_offset() < other.start
-                || other.batch_at(own.last_offset()).is_some_and(|theirs| is_compacted || theirs == own)
+                || other
+                    .batch_at(own.last_offset())
+                    .is_some_and(|theirs| is_compacted || self.is_same(own, other, theirs))
         };
         let mut committed = self.prefix().take_while(|own| own.next_offset() <= self.high_watermark.min(before));
         committed.find(|own| !others.iter().any(|other| has(other, own))).map(|own| own.base_offset)
@@ -84,7 +86,9 @@ impl LogImage {
     /// committed value of each key, and only if they end at the same offset.
     pub fn difference_from(&self, other: &Self, is_compacted: bool) -> Option<String> {
         if !is_compacted {
-            let differs = |own: &&BatchHeader| other.batch_at(own.last_offset()).is_some_and(|theirs| theirs != *own);
+            let differs = |own: &&BatchHeader| {
+                other.batch_at(own.last_offset()).is_some_and(|theirs| !self.is_same(own, other, theirs))
+            };
             return self.prefix().find(differs).map(|own| format!("the batches at offset {}", own.base_offset));
         }
         if [self.end(), other.end(), other.last_end()] != [self.last_end(); 3] {
@@ -93,6 +97,16 @@ impl LogImage {
         let (own, theirs) = (self.newest_values(), other.newest_values());
         let key = own.keys().chain(theirs.keys()).find(|key| own.get(*key) != theirs.get(*key))?;
         Some(format!("the offsets of the value of key {key:?}: {:?} and {:?}", own.get(key), theirs.get(key)))
+    }
+
+    /// Returns whether the batch `own` of this log is the batch `theirs` of `other`. A replica that began at a log start
+    /// offset within a batch has only the rest of that batch.
+    fn is_same(&self, own: &BatchHeader, other: &Self, theirs: &BatchHeader) -> bool {
+        let is_rest = |rest: &BatchHeader, start: Offset, whole: &BatchHeader| {
+            (whole.base_offset.next()..=start).contains(&rest.base_offset)
+                && (rest.next_offset(), rest.leader_epoch) == (whole.next_offset(), whole.leader_epoch)
+        };
+        own == theirs || is_rest(own, self.start, theirs) || is_rest(theirs, other.start, own)
     }
 
     /// The headers of the batches from the log start offset to the first gap.
@@ -196,6 +210,22 @@ mod tests {
         assert_eq!(missing(&[log(0, 0, &[0, 1])]), Some(1), "another record has the offset");
         assert_eq!(missing(&[log(0, 0, &[0, 0])]), None, "the third batch is not committed");
         assert_eq!(missing(&[log(1, 0, &[0])]), None, "retention has deleted the first batch");
+    }
+
+    #[test]
+    fn a_replica_that_starts_within_a_batch_needs_only_the_rest_of_it() {
+        let mut builder = BatchBuilder::with_capacity(Compression::None, None, 64);
+        for _ in 0..2 {
+            builder.append(TimestampMs::new(1), Some(b"k"), Some(b"v"), &[]).unwrap();
+        }
+        let mut both = builder.build().unwrap().to_vec();
+        stamp(&mut both, Offset::ZERO, LeaderEpoch::new(0));
+        let mut files = files(1, 2, &[]);
+        files.insert("0.log".to_owned(), both);
+        let whole = LogImage::parse(files);
+        assert_eq!(whole.first_missing_in(&[log(1, 2, &[0])], Offset::MAX, false), None);
+        assert_eq!(log(1, 2, &[0]).difference_from(&whole, false), None);
+        assert_eq!(whole.first_missing_in(&[log(1, 2, &[1])], Offset::MAX, false), Some(Offset::ZERO));
     }
 
     #[test]
