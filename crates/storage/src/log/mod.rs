@@ -348,15 +348,16 @@ impl Log {
 
     /// Replaces the configuration. The new one applies from the next append on.
     pub fn update_config(&mut self, config: LogConfig) {
-        self.config = config;
-        self.cache.shrink_to(self.config.cache_bytes);
+        self.checked(|log| {
+            log.config = config;
+            log.cache.shrink_to(log.config.cache_bytes);
+        });
     }
 
     /// Drops the batches from memory that were there at the previous call. Call this every few seconds, so that an idle
     /// log takes no memory.
     pub fn age_cache(&mut self) {
-        let end = self.end_offset();
-        self.cache.drop_idle(end);
+        self.checked(|log| log.cache.drop_idle(log.end_offset()));
     }
 
     /// Seals the active segment and starts a new one, unless the active one is empty. If disk space or file descriptors
@@ -404,10 +405,12 @@ impl Log {
     /// Ends all writing to this log, and takes its whole data dir offline. After a failed write or sync the page cache
     /// may differ from the disk, and a later sync would not show it (T44).
     pub fn fail(&mut self, why: &str) {
-        if !self.is_failed() {
-            self.state = LogState::Failed(why.into());
-        }
-        self.config.status.take_offline(why);
+        self.checked(|log| {
+            if !log.is_failed() {
+                log.state = LogState::Failed(why.into());
+            }
+            log.config.status.take_offline(why);
+        });
     }
 
     /// Ends writing to this log after `error`. The data dir goes offline too ([`fail`](Self::fail)), unless the device
