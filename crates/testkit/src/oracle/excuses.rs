@@ -107,6 +107,16 @@ mod tests {
     }
 
     #[test]
+    fn a_destroyed_offset_that_a_reader_has_passed_may_get_a_record() {
+        let reused_after = |event| {
+            let passed = HistoryBuilder::default().stored(id(1, 1), 0).stored(id(1, 2), 2).event(event);
+            passed.sent(id(2, 1)).acked(id(2, 1), 1).read_by(1, id(2, 1), 1).anomalies()
+        };
+        assert_eq!(reused_after(destroyed(partition(), 1)), []);
+        assert_eq!(reused_after(destroyed(partition(), 2)), [Anomaly::Disappeared]);
+    }
+
+    #[test]
     fn only_a_loss_of_their_coordinators_or_their_topic_excuses_groups() {
         let assigned = |member| Event::Assigned { group: "g".into(), member, partition: partition() };
         let two_owners_after = |topic| {

@@ -113,7 +113,9 @@ impl<'a> Readers<'a> {
         for (passed, was) in records_due_between(facts, partition, known, reader, next, offset) {
             let may_be_gone = passed < known.start
                 || facts.removal(&partition.topic) == Removal::Compaction
-                || facts.may_be_lost(partition, passed, &was);
+                || facts.may_be_lost(partition, passed, &was)
+                // The reader has passed a marker, whose offset a record took after an excused loss.
+                || (at < was.at && facts.excuses.covers(partition, passed, at));
             if !may_be_gone {
                 let what = format!(
                     "reader {reader} of {partition} was given offset {offset} without {was} at offset {passed}, which \
