@@ -88,7 +88,7 @@ struct Inner {
     joins: Cell<bool>,
     /// Whether the controller is told at each start that most disks are lost (`rebuild_from_survivors`).
     rebuilds: Cell<bool>,
-    /// Whether the controller has lost its disk, and does not vote yet.
+    /// True if the controller has lost its disk, and does not vote yet.
     is_incomplete: Cell<bool>,
     /// Whether the controller was the active one when it was last looked at.
     is_active: Cell<bool>,

@@ -105,7 +105,7 @@ impl Scaler {
                     // Scenarios that overlap may ask for more removals than the topics allow.
                     BrokerChange::Remove if wishes.staying.len() <= BROKERS as usize => {}
                     BrokerChange::Remove => _ = wishes.staying.remove(&id),
-                    // Its removal follows.
+                    // A lost broker is removed by a later change.
                     BrokerChange::Lose => {}
                 }
             }

@@ -1,4 +1,4 @@
-//! What a seed chooses before its run begins: the kinds of faults, the shape of the cluster, and the topic configs.
+//! The choices of a seed before its run begins: the kinds of faults, the shape of the cluster, and the topic configs.
 //!
 //! Each seed uses a random subset of the kinds, as in swarm testing (Groce et al., ISSTA 2012). A seed with few kinds
 //! repeats them until rare states are reached, and a seed with many lets them meet.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::{Broker, Config, Connection, Error, ErrorKind, Metadata, text};
 
-/// What a coordinator is responsible for.
+/// The kind of coordinator that FindCoordinator asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CoordinatorType {
     /// A group and its committed offsets.

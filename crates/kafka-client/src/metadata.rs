@@ -1,4 +1,4 @@
-//! What one broker has said about the cluster.
+//! The cluster's metadata, as one broker has reported it.
 
 use std::collections::BTreeMap;
 

@@ -11,7 +11,7 @@ use crate::swarm::Swarm;
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub swarm: Swarm,
-    /// How long faults are injected. Some end later, and the load goes on until then.
+    /// The time for which faults are injected. Some faults end later, and the load goes on until then.
     pub lasts: Duration,
     /// Hosts of clients that may be cut off.
     pub clients: Vec<String>,

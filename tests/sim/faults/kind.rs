@@ -84,7 +84,7 @@ pub enum Kind {
     BitRot,
     /// Corrupts whole segments, and is otherwise the same as `BitRot`.
     CorruptSegments,
-    /// Of three controllers, one lags behind, one loses its disk, and one is off.
+    /// One controller lags behind, the second loses its disk, and the third is off.
     Wiped,
     /// Moves to new brokers are cancelled while a new replica leads, and while old replicas are dead.
     Cancelled,
@@ -98,7 +98,7 @@ impl Kind {
         Self::value_variants().iter().copied().filter(|kind| !kind.is_directed()).collect()
     }
 
-    /// Whether this is a scenario. Scenarios are drawn only when they are named.
+    /// Returns whether this kind is a scenario. Scenarios are drawn only when they are named.
     pub fn is_directed(self) -> bool {
         self >= Self::LeftBehind
     }

@@ -139,7 +139,7 @@ pub enum Fault {
     },
     /// All voters lose their disks, and the backup is put back. All must be down.
     RestoreMetadata,
-    /// Until it has the metadata again, the controller starts with `rebuild_from_survivors`.
+    /// The controller starts with `rebuild_from_survivors` until it has the metadata again.
     RebuildFromSurvivors {
         host: String,
     },

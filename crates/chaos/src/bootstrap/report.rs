@@ -15,7 +15,7 @@ const SHOWN_MAX: usize = 10;
 pub struct Report {
     /// The seed of the first round.
     pub seed: u64,
-    /// What was not checked, and why.
+    /// The checks that were left out, each with its reason.
     pub left_out: Vec<String>,
     pub rounds: Vec<Round>,
 }

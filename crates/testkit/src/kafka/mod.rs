@@ -72,7 +72,7 @@ impl std::fmt::Display for Flavor {
     }
 }
 
-/// How the models reach a cluster, and where they record what they see.
+/// The connection settings of the models, and the history in which they record what they see.
 #[derive(Clone)]
 pub struct Context {
     /// For TLS, its network is a `TlsNet::client`.

@@ -20,7 +20,7 @@ pub enum Api {
     OffsetFetch,
 }
 
-/// What a client does after an error.
+/// A client's reaction to an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reaction {
     /// Sends the request again after a backoff.

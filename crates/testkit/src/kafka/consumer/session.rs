@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use highwater_types::TopicId;
 use kafka_protocol::error::ResponseError;
 
-/// What a consumer asks of one partition.
+/// A consumer's fetch parameters for one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wanted {
     pub topic_id: TopicId,

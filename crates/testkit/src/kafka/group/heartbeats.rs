@@ -18,7 +18,7 @@ use crate::kafka::consumer::reactions::Api;
 /// `heartbeat.interval.ms` of classic members. Members of KIP-848 use it after an error.
 const INTERVAL: Duration = Duration::from_millis(700);
 
-/// What a member of KIP-848 has told its coordinator.
+/// The state that a member of KIP-848 has sent to its coordinator.
 #[derive(Default)]
 struct Told {
     topic_id: Uuid,

@@ -246,7 +246,7 @@ impl GroupConsumer {
         self.member.coordinator.record_commit(self.next_commit(), true, offsets)
     }
 
-    /// What the client's `groupMetadata()` returns now.
+    /// Returns the member's identity, as the client's `groupMetadata()` does.
     pub fn group_metadata(&self) -> Identity {
         self.member.state.lock().membership.group_metadata().clone()
     }

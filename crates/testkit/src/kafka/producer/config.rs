@@ -29,7 +29,7 @@ pub struct ProducerConfig {
     pub transaction_timeout: Duration,
     /// How long a call for a transaction waits: `max.block.ms` in Java, and an argument in librdkafka.
     pub call_timeout: Duration,
-    /// Whether the client uses version 2 of transactions (KIP-890) if the cluster has it, as Java does since 4.0.
+    /// True if the client uses version 2 of transactions (KIP-890) if the cluster has it, as Java does since 4.0.
     pub knows_transaction_v2: bool,
 }
 
@@ -80,7 +80,7 @@ impl ProducerConfig {
         Self { transactional_id: Some(id.into()), transaction_timeout, delivery_timeout, ..self }
     }
 
-    /// How long the client waits for a response. The default of librdkafka's `socket.timeout.ms` is twice that of
+    /// The timeout for a response. The default of librdkafka's `socket.timeout.ms` is twice that of
     /// `request.timeout.ms`.
     pub(super) fn socket_timeout(&self) -> Duration {
         match self.flavor {

@@ -116,7 +116,7 @@ impl Shared {
         text(self.config.transactional_id.as_deref().expect("the producer is transactional")).into()
     }
 
-    /// Asks for a producer id, or for the next epoch of the present one (KIP-360).
+    /// Asks for a producer id, or for the next epoch of the current one (KIP-360).
     pub(super) async fn init_producer_id(&self) -> Result<(), ProducerError> {
         let present = self.state.lock().accumulator.identity().unwrap_or(Identity { id: -1, epoch: -1 });
         let timeout_ms = match (&self.config.transactional_id, self.config.flavor) {

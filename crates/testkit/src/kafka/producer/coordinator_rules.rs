@@ -1,4 +1,4 @@
-//! How each client reacts to the errors of coordinators. librdkafka has the rules in the `rd_kafka_txn_handle_*`
+//! Each client's reactions to the errors of coordinators. librdkafka has the rules in the `rd_kafka_txn_handle_*`
 //! functions and in `rd_kafka_idemp_check_error`, and Java in the handlers of `TransactionManager`.
 
 use kafka_protocol::ResponseError as E;
@@ -17,7 +17,7 @@ pub enum Step {
     Abort,
 }
 
-/// What a client does after an error. After a broken connection or a timeout, both look up the coordinator and retry.
+/// A client's reaction to an error. After a broken connection or a timeout, both clients look up the coordinator and retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reaction {
     Retry,

@@ -100,7 +100,7 @@ impl Batch {
     }
 }
 
-/// What a producer knows about one partition.
+/// A producer's state for one partition.
 #[derive(Debug, Clone, Default)]
 pub struct Partition {
     /// The batches without a report, oldest first. Those with a sequence number come first.

@@ -1,4 +1,4 @@
-//! How each client reacts to a batch that Produce has not acknowledged.
+//! The reaction of each client to a batch that Produce has not acknowledged.
 
 use std::fmt;
 
@@ -78,7 +78,7 @@ pub enum Reaction {
     Retry { is_counted: bool },
     /// It bumps its epoch by itself, and sends the batches again from sequence number 0.
     RetryInNewEpoch,
-    /// It sends the batches again from sequence number 0, in the same epoch.
+    /// The client sends the batches again from sequence number 0, in the same epoch.
     RetryFromZero,
     /// It gives the batch up, and with it the transaction. `bumps_epoch`: later batches get a new epoch.
     Fail { bumps_epoch: bool },

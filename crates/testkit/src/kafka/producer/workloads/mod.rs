@@ -19,7 +19,7 @@ use crate::history::{Event, PartitionName, RecordId, TransactionId, checksum, pa
 use crate::kafka::{Context, Flavor};
 use crate::workloads::readers::ID_HEADER;
 
-/// Where a workload writes, and as which writer.
+/// The topic that a workload writes to, and its writer number.
 #[derive(Clone)]
 pub struct Load {
     pub context: Context,

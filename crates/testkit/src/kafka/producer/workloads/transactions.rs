@@ -14,7 +14,7 @@ use crate::workloads::sleep_unless_stopped;
 /// Shorter than the clients' default, so that a transaction that is left open does not hold readers back for long.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One of the producers that have had a transactional id. Each is a writer of its own.
+/// A producer that has, or had, a transactional id. Each instance is a separate writer in the history.
 struct Instance<'a> {
     load: &'a Load,
     id: &'a Arc<str>,
