@@ -38,10 +38,14 @@ impl RealDisk {
     /// Creates a disk with up to 16 threads for syncs and 8 for reads. Each starts when it is first needed. More
     /// threads would hardly speed up the syncs of separate files.
     pub fn new() -> Self {
+        Self::with_remover(FileRemover::new(space_of))
+    }
+
+    pub(super) fn with_remover(remover: FileRemover) -> Self {
         let threads = ThreadPools {
             sync: DiskThreads::new("disk-sync", 16),
             read: DiskThreads::new("disk-read", 8),
-            remover: FileRemover::new(),
+            remover,
             read_ahead: ReadAhead::default(),
         };
         Self { threads: Arc::new(threads) }
@@ -72,7 +76,7 @@ pub(super) fn id_of(metadata: &fs::Metadata) -> FileId {
 }
 
 /// Returns the space of the file system that has `path`.
-pub(super) fn space_of(path: &Path) -> io::Result<DiskSpace> {
+fn space_of(path: &Path) -> io::Result<DiskSpace> {
     Ok(usable_space(&rustix::fs::statvfs(path)?))
 }
 

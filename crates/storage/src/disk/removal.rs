@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::FileId;
-use super::real::{id_of, space_of};
+use super::real::id_of;
 use super::threads::DiskThreads;
+use super::{DiskSpace, FileId};
 
 /// Bytes that are freed in one step. Smaller files are removed at once.
 const STEP_BYTES: u64 = 4 << 20;
@@ -28,9 +28,13 @@ const PAUSE: Duration = Duration::from_millis(4);
 /// The most files that wait to be freed. Each of them takes a file descriptor. Further ones are freed at once.
 const WAITING_MAX: usize = 64;
 
+pub(super) type SpaceOf = fn(&Path) -> io::Result<DiskSpace>;
+
 /// The files that are open, and those that were removed meanwhile.
 pub(super) struct FileRemover {
     threads: DiskThreads,
+    /// Returns the space of the file system that has a path.
+    space_of: SpaceOf,
     files: Mutex<Files>,
 }
 
@@ -45,8 +49,8 @@ struct Files {
 }
 
 impl FileRemover {
-    pub(super) fn new() -> Self {
-        Self { threads: DiskThreads::new("disk-remove", 1), files: Mutex::default() }
+    pub(super) fn new(space_of: SpaceOf) -> Self {
+        Self { threads: DiskThreads::new("disk-remove", 1), space_of, files: Mutex::default() }
     }
 
     /// Notes that the file was opened. Each call needs a call of [`note_closed`](Self::note_closed).
@@ -74,7 +78,7 @@ impl FileRemover {
         let is_large = fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.len() > STEP_BYTES);
         // If the process has no file descriptor left, the file is removed in one step.
         let file =
-            if is_large && !is_short_of_space(path) { OpenOptions::new().write(true).open(path).ok() } else { None };
+            if is_large && !self.is_short_of_space(path) { OpenOptions::new().write(true).open(path).ok() } else { None };
         unlink()?;
         let Some((file, found)) = file.and_then(|file| file.metadata().ok().map(|found| (file, found))) else {
             return Ok(());
@@ -99,6 +103,11 @@ impl FileRemover {
         Ok(())
     }
 
+    /// Returns whether the file system needs the space of removed files at once: less than a twentieth is available.
+    fn is_short_of_space(&self, path: &Path) -> bool {
+        (self.space_of)(path).is_ok_and(|space| space.available < space.total / 20)
+    }
+
     fn free_in_steps(&self, file: Arc<File>) {
         self.threads.submit(Box::new(move || {
             // If this fails, the file system frees everything at once when the file is closed.
@@ -115,11 +124,6 @@ impl FileRemover {
     }
 }
 
-/// Returns whether the file system needs the space of removed files at once: less than a twentieth is available.
-fn is_short_of_space(path: &Path) -> bool {
-    space_of(path).is_ok_and(|space| space.available < space.total / 20)
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Instant;
@@ -128,6 +132,11 @@ mod tests {
     use super::*;
 
     const LEN: u64 = 3 * STEP_BYTES + 1;
+
+    /// Returns a disk that frees files in steps, however full the machine's file system is.
+    fn disk_with_space() -> RealDisk {
+        RealDisk::with_remover(FileRemover::new(|_| Ok(DiskSpace { available: 1, total: 1 })))
+    }
 
     fn create(path: &Path) -> File {
         let file = File::create_new(path).unwrap();
@@ -145,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_removed_file_is_freed_once_its_last_reader_has_closed_it() {
-        let (disk, dir) = (RealDisk::new(), tempfile::tempdir().unwrap());
+        let (disk, dir) = (disk_with_space(), tempfile::tempdir().unwrap());
         let (path, next_path) = (dir.path().join("a"), dir.path().join("b"));
         let file = create(&path);
         let readers = [(); 2].map(|()| disk.open(&path, OpenMode::Read).unwrap());
@@ -163,8 +172,18 @@ mod tests {
     }
 
     #[test]
+    fn a_nearly_full_file_system_gets_the_space_back_without_a_wait() {
+        let remover = FileRemover::new(|_| Ok(DiskSpace { available: 4, total: 100 }));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        create(&path);
+        remover.unlink(&path, || fs::remove_file(&path)).unwrap();
+        assert!(!path.exists() && remover.files.lock().waiting.is_empty());
+    }
+
+    #[test]
     fn a_file_that_is_replaced_is_freed_and_one_with_another_name_keeps_its_content() {
-        let (disk, dir) = (RealDisk::new(), tempfile::tempdir().unwrap());
+        let (disk, dir) = (disk_with_space(), tempfile::tempdir().unwrap());
         let [path, backup, new] = ["a", "backup", "new"].map(|name| dir.path().join(name));
         create(&path);
         fs::hard_link(&path, &backup).unwrap();
