@@ -25,6 +25,11 @@ pub enum Fatal {
     Cluster(#[from] LinkFatal),
     #[error("all data dirs of this broker are offline; the last one to fail: {0}")]
     Storage(String),
+    #[error(
+        "the data dir {path} failed while the broker started: {why}. Repair its disk, or remove it from data_dirs",
+        path = path.display()
+    )]
+    DataDirAtStart { path: std::path::PathBuf, why: String },
     #[error("the data dirs don't belong to this cluster: {0}")]
     ForeignCluster(String),
 }

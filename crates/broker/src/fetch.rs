@@ -44,6 +44,8 @@ pub struct FetchRequest {
     pub reader: Option<Reader>,
     /// Also return the positions (high watermark, log start) of partitions that have no new records.
     pub with_empty: bool,
+    /// See [`ReadBounds::to_log_end`].
+    pub to_log_end: bool,
 }
 
 /// A consumer that may read from followers in its rack (KIP-392).
@@ -131,7 +133,8 @@ impl RecordRequests {
             let allowed = permissions.check(from.partition.topic).map_err(PartitionError::NotAuthorized);
             let read = match allowed.and_then(|()| self.partitions.find(from.partition)) {
                 Ok(partition) => {
-                    let bounds = ReadBounds { max_bytes, at_least_one: nothing_yet, nearby: nearby.as_ref() };
+                    let (nearby, to_log_end) = (nearby.as_ref(), request.to_log_end);
+                    let bounds = ReadBounds { max_bytes, at_least_one: nothing_yet, nearby, to_log_end };
                     partition.fetch(from, bounds, waiter)
                 }
                 Err(error) => Err(error),

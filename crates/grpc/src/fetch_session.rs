@@ -351,6 +351,9 @@ fn decode(
         let max = limits.partitions_per_request_max;
         return Err(invalid(format!("{count} partitions in one request; at most {max} are allowed")));
     }
+    if request.to_log_end && !caller.is_node {
+        return Err(invalid("only brokers may read above the high watermark (`to_log_end`)".to_owned()));
+    }
     let or_default = |bytes: u32, default: usize| if bytes == 0 { default } else { bytes as usize };
     let quota = data.quotas.client(caller, "").map_or(usize::MAX, |client| client.fetch_bytes_max());
     let max_bytes = or_default(request.max_bytes, MAX_BYTES_DEFAULT).min(limits.fetch_bytes_max).min(quota);
@@ -376,5 +379,6 @@ fn decode(
         partitions,
         reader: Some(request.rack).filter(|rack| !rack.is_empty()).map(|rack| Reader { rack, spread }),
         with_empty: false,
+        to_log_end: request.to_log_end,
     })
 }

@@ -5,6 +5,8 @@
 //! - Images from before this process's registration are skipped. In those, an earlier process of this broker may lead.
 //! - A metadata version is reported as applied only after all partitions have applied it, and after the unusable ones
 //!   were reported. The controller may let this broker lead from then on.
+//! - The broker is never unfenced unless each of its data dirs says that it is in use in this run. At the next start,
+//!   a data dir that does not say so would count as an older backup, and its logs as lost.
 
 use std::sync::Arc;
 
@@ -37,10 +39,13 @@ pub(crate) async fn run(
                 if !has_begun && me.is_none_or(|me| me.broker_epoch != broker_epoch) {
                     continue;
                 }
-                has_begun = true;
                 quotas.apply(&step.image.quotas);
                 throttles.apply(&step.image.throttles);
                 partitions.apply(&step.image).await;
+                if !has_begun && let Some(failure) = failed_data_dir(&partitions) {
+                    return fatal.raise(failure);
+                }
+                has_begun = true;
                 report_partitions(&partitions, &link);
                 link.report_log_ends(partitions.awaited_log_ends());
                 link.set_applied(step.image.version);
@@ -51,6 +56,12 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+fn failed_data_dir(partitions: &Partitions) -> Option<Fatal> {
+    partitions.data_dirs().find_map(|dir| {
+        Some(Fatal::DataDirAtStart { path: dir.path().to_owned(), why: dir.status().offline_reason()?.to_string() })
+    })
 }
 
 fn report_partitions(partitions: &Partitions, link: &ClusterLink) {

@@ -43,6 +43,8 @@ pub struct ReadBounds<'a> {
     pub at_least_one: bool,
     /// The brokers near the reader. `None`: only the leader serves the read.
     pub nearby: Option<&'a NearbyBrokers>,
+    /// Also return records above the high watermark. Only for a follower that repairs its log.
+    pub to_log_end: bool,
 }
 
 /// The result of a consumer's read, with the partition's positions at the same moment.
@@ -153,7 +155,7 @@ impl LockedState {
         };
         let readable = match from.isolation {
             _ if preferred.is_some() => return Ok(nothing),
-            IsolationLevel::ReadUncommitted if mutation::is_on(Mutation::ReadAboveHighWatermark) => end,
+            IsolationLevel::ReadUncommitted if bounds.to_log_end || mutation::is_on(Mutation::ReadAboveHighWatermark) => end,
             IsolationLevel::ReadUncommitted => high_watermark,
             IsolationLevel::ReadCommitted if asked < last_stable => last_stable,
             IsolationLevel::ReadCommitted => return Ok(nothing),

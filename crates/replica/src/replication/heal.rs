@@ -1,9 +1,12 @@
 //! Repairs corrupt records on this broker's disks (T43). Followers fetch them from the leader, one range after the
 //! other.
 //!
-//! The corrupt records were synced once. They are fetched as a consumer would fetch them, so they are committed, and
-//! written to their old place. If this broker leads a partition that is corrupt here, the controllers have been told,
-//! and choose another leader.
+//! The corrupt records were synced once. They are fetched again, and written to their old place. If this broker leads a
+//! partition that is corrupt here, the controllers have been told, and choose another leader.
+//!
+//! The fetch does not stop at the leader's high watermark. A leader that has restarted may know an old one, and can't
+//! advance it until a follower is repaired and has joined the ISR. This is safe because a batch is written only if it
+//! has the leader epoch that this log knows for its offset, and then it is the batch that was there (KIP-101).
 //!
 //! A leader may have the only copy of records, and that copy may be corrupt. Its followers can't get past them. If the
 //! topic's policy allows to lose records in an unclean election, the leader replaces just those offsets by empty
@@ -122,7 +125,7 @@ async fn write_range(partition: &Arc<Partition>, range: CorruptRange, batches: V
     }
 }
 
-/// Fetches the committed records of a corrupt range from the leader. May return only the first of them.
+/// Fetches the records of a corrupt range from the leader. May return only the first of them.
 async fn fetch_range(
     context: &FollowerContext,
     partition: &Partition,
@@ -148,6 +151,7 @@ async fn fetch_range(
             max_bytes: BYTES_AT_ONCE,
             no_redirect: true,
         }],
+        to_log_end: true,
         ..v1::FetchRequest::default()
     };
     let response = async {
@@ -162,5 +166,5 @@ async fn fetch_range(
     }
     let records = result.map(|result| result.records).unwrap_or_default();
     let batches = split_prefix(records).map_err(|error| error.to_string())?;
-    if batches.is_empty() { Err("the leader has none of these records committed yet".to_owned()) } else { Ok(batches) }
+    if batches.is_empty() { Err("the leader has none of these records".to_owned()) } else { Ok(batches) }
 }

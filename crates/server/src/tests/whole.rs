@@ -218,6 +218,25 @@ async fn a_follower_with_a_failed_disk_leaves_the_isr_and_writes_continue() {
 }
 
 #[tokio::test]
+async fn a_broker_is_not_unfenced_with_a_data_dir_that_cannot_note_the_run() {
+    let fake = Fake::start(1).await;
+    let mut config = config(1);
+    config.settings.controllers = fake.endpoints.clone();
+    config.settings.data_dirs = vec!["/one".into(), "/two".into()];
+    let disk = SimDisk::new(1);
+    let node = start_with_config(&fake, 1, disk.clone(), |first| *first = config.clone()).await;
+    let (broker, broker_epoch) = (BrokerId::new(1), node.handle.api().link.broker_epoch());
+    node.stop().await;
+    fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
+
+    disk.fail_syncs(Some("/two/runs"));
+    let handle = soon(Broker::start(config, Env::real(), disk.mount(), None)).await.unwrap();
+    let fatal = soon(handle.fatal()).await;
+    assert!(matches!(&fatal, Fatal::DataDirAtStart { path, .. } if path.ends_with("two")), "{fatal}");
+    assert_eq!(fake.image().broker(broker).unwrap().served_epoch, broker_epoch);
+}
+
+#[tokio::test]
 async fn after_an_unclean_restart_the_broker_reports_it_and_has_all_acknowledged_records() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;

@@ -1,8 +1,9 @@
 //! Truncates the log, or empties it and continues at another offset. A follower does so when its log differs from its
 //! leader's.
 
-use std::sync::Arc;
+use std::io;
 
+use highwater_record::EpochHistory;
 use highwater_types::Offset;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
@@ -12,7 +13,7 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::{self, OpenMode};
 use crate::epoch_file::EpochRecord;
 use crate::error::LogError;
-use crate::segment::{ActiveSegment, Indexer, locate_batch};
+use crate::segment::{ActiveSegment, Indexer, Segment, locate_batch};
 
 impl Log {
     /// Removes all records from `offset` on, with the whole batch that holds `offset`. Removes their leader epochs and
@@ -130,58 +131,65 @@ impl Log {
     /// Removes all records, and continues with an empty log at `offset`. Log start offset, high watermark and end
     /// offset move there together (T5). The move is durable, so that no crash brings the old records back. Blocks on
     /// small fsyncs; rare.
+    ///
+    /// If the file of the new segment can't be created for want of disk space or a file descriptor, the log is unchanged.
     pub fn restart_at(&mut self, offset: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
+            // The new segment may have the name of an old one, so its file gets that name last.
+            let segment = Segment::new(log.dir.clone(), offset);
+            let file = match log.disk.open(&segment.path("tmp"), OpenMode::Create) {
+                Err(error) if disk::is_out_of_descriptors(&error) => return Err(LogError::Io(error)),
+                file => log.check_io(file.and_then(|file| file.truncate(0).map(|()| file)))?,
+            };
             log.cancel_heal_from(Offset::ZERO);
             let settled = log.prepare_truncation(Offset::ZERO);
             log.check_io(settled)?;
-            let doubt = log.doubt;
-            let state = Checkpoint {
-                start_offset: offset,
-                recovery_point: offset,
-                high_watermark: offset,
-                closed_at: None,
-                doubt,
-            };
-            let written = log.checkpoint.write_durably(&*log.disk, state).and_then(|()| log.sync_names_if_needed());
-            log.check_io(written)?;
-            let active = log.segment_at(log.end_offset());
-            for sealed in log.sealed.iter().chain(std::iter::once(&active)) {
-                if let Err(error) = log.remove_segment(sealed) {
-                    return log.check_io(Err(error));
-                }
-            }
-            let removed = log.removals.remove_all(&*log.disk);
-            log.check_io(removed)?;
-            log.sealed.clear();
-            log.cache.clear();
-            log.corruption.clear();
-            let dir: Arc<_> = log.dir.clone();
-            let created = ActiveSegment::create(&*log.disk, &dir, offset);
-            log.active = log.check_io(created)?;
-            let forgotten = log.clear_producers();
-            log.check_io(forgotten)?;
-            log.start = offset;
-            log.durable = offset;
-            log.high_watermark = offset;
-            log.durable_start = offset;
-            log.sync_valid_to = log.sync_valid_to.map(|_| Offset::ZERO);
-            log.unsynced.file_names = true;
-            let cleared = log.change_epochs(
-                |epochs| {
-                    epochs.clear();
-                    true
-                },
-                EpochRecord::Clear { following: 0 },
-            );
-            log.check_io(cleared)
+            // From here on the files and the log in memory may disagree, so any error ends all writing.
+            log.replace_segments(ActiveSegment::resume(segment, file, offset, 0, Indexer::default())).map_err(|error| {
+                log.fail_after("emptying", &error);
+                LogError::Io(error)
+            })
         })
+    }
+
+    /// Replaces all segments by `empty`, whose file still has a temporary name.
+    fn replace_segments(&mut self, empty: ActiveSegment) -> io::Result<()> {
+        let offset = empty.base();
+        let state = Checkpoint {
+            start_offset: offset,
+            recovery_point: offset,
+            high_watermark: offset,
+            closed_at: None,
+            doubt: self.doubt,
+        };
+        self.checkpoint.write_durably(&*self.disk, state)?;
+        self.sync_names_if_needed()?;
+        let active = self.segment_at(self.end_offset());
+        self.sealed.iter().chain([&active]).try_for_each(|sealed| self.remove_segment(sealed))?;
+        self.removals.remove_all(&*self.disk)?;
+        self.disk.rename(&empty.segment.path("tmp"), &empty.segment.log_path())?;
+        self.sealed.clear();
+        self.cache.clear();
+        self.corruption.clear();
+        self.active = empty;
+        self.start = offset;
+        self.durable = offset;
+        self.high_watermark = offset;
+        self.durable_start = offset;
+        self.sync_valid_to = self.sync_valid_to.map(|_| Offset::ZERO);
+        self.unsynced.file_names = true;
+        let clear = |epochs: &mut EpochHistory| {
+            epochs.clear();
+            true
+        };
+        let cleared = self.change_epochs(clear, EpochRecord::Clear { following: 0 });
+        self.clear_producers().and(cleared)
     }
 
     /// Makes the names of the log's files durable, unless they are. Without its name the checkpoint would be lost in a
     /// power loss.
-    fn sync_names_if_needed(&self) -> std::io::Result<()> {
+    fn sync_names_if_needed(&self) -> io::Result<()> {
         if self.names_are_durable {
             return Ok(());
         }

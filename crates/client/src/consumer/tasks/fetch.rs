@@ -138,6 +138,7 @@ impl Fetcher {
             max_bytes: config.fetch_bytes_max,
             partitions: asked.iter().map(partition).collect(),
             rack: config.rack.clone().unwrap_or_default(),
+            to_log_end: false,
         };
         let deadline = deadline_after(now, config.fetch_wait_max) + RESPONSE_GRACE;
         self.in_flight.insert(self.next_request, InFlightRequest { deadline, asked });

@@ -223,6 +223,7 @@ async fn fetch(
         partitions,
         reader: context.rack.clone().map(|rack| Reader { rack, spread: call.client.number }),
         with_empty: true,
+        to_log_end: false,
     };
     let attempt = long_poll(call, &request).await;
     // The response's share of the memory ends here. The connection takes its own for the encoded response.

@@ -251,7 +251,7 @@ impl Cluster {
             max_bytes: 1 << 20,
             no_redirect: false,
         };
-        let bounds = ReadBounds { max_bytes: 1 << 20, at_least_one: true, nearby: None };
+        let bounds = ReadBounds { max_bytes: 1 << 20, at_least_one: true, nearby: None, to_log_end: false };
         let read = self.partition(id, tp).fetch(&from, bounds, None);
         read.is_ok_and(|read| !matches!(read.records, ReadPlan::Empty))
     }

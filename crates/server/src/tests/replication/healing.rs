@@ -1,5 +1,6 @@
 //! Followers repair corrupt records. Leaders replace corrupt ranges that have no other copy.
 
+use highwater_replica::partition::Acks;
 use highwater_types::{BrokerId, Offset};
 
 use super::cluster::*;
@@ -32,6 +33,20 @@ async fn a_corrupt_range_of_a_follower_is_fetched_again_from_the_leader() {
     cluster.commit(1, tp, large(99, 100)).await;
     eventually(|| partition.unusable_because().is_none()).await;
     cluster.converged(tp).await;
+}
+
+#[tokio::test]
+async fn a_follower_repairs_records_above_the_high_watermark_of_its_leader() {
+    let cluster = &mut Cluster::start(2).await;
+    // Broker 3 never fetches, so nothing is committed.
+    let tp = tp(cluster.create_topic(1, &[1, 2, 3], &[("min.insync.replicas", "3")]).await, 0);
+    let _response = cluster.append(1, tp, Acks::All, large(1, 3_000));
+    eventually(|| cluster.durable(2, tp) == 1).await;
+    let partition = cluster.partition(2, tp);
+    partition.note_corruption(highwater_storage::CorruptRange { start: Offset::new(0), end: Offset::new(1) });
+    assert!(partition.unusable_because().is_some());
+    eventually(|| partition.unusable_because().is_none()).await;
+    assert_eq!(cluster.high_watermark(1, tp), 0);
 }
 
 #[tokio::test]
