@@ -35,6 +35,8 @@ pub struct Swarm {
     pub internal_partitions: Option<u32>,
     /// `None`: the default.
     pub checkpoint_interval_ms: Option<u64>,
+    /// The size of the journals. All of them wrap during a run, and the smallest are often full.
+    pub journal_bytes: u64,
 }
 
 /// The drawn settings of a topic.
@@ -75,6 +77,7 @@ impl Swarm {
             data_dirs: if has(Kind::LogMoves) || (is_shaped && dice.chance(15)) { 2 } else { 1 },
             internal_partitions: (*asked == Kind::swarm() || is_shaped).then(|| dice.pick(&[1, 2, 3, 5])),
             checkpoint_interval_ms: is_shaped.then(|| dice.pick(&[500, 1_000, 5_000])),
+            journal_bytes: dice.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
             kinds,
         }
     }

@@ -162,6 +162,14 @@ impl BrokerScrape {
             let path = dir.path().to_string_lossy();
             let status = dir.status();
             page.histogram(&f::FSYNC_SECONDS, &[&path], &sync_took);
+            let journal = dir.journal().counters();
+            page.add(&f::JOURNAL_GROUPS, &[&path], journal.groups.get());
+            page.add(&f::JOURNAL_ENTRIES, &[&path], journal.entries.get());
+            page.add(&f::JOURNAL_WRITTEN_BYTES, &[&path], journal.bytes.get());
+            page.add(&f::JOURNAL_OVERFLOWS, &[&path], journal.overflows.get());
+            if let Some(bytes) = dir.journal().pinned_bytes() {
+                page.add(&f::JOURNAL_PINNED_BYTES, &[&path], bytes);
+            }
             page.add(&f::DISK_FREE_BYTES, &[&path], status.free_bytes());
             page.add(&f::DISK_FULL, &[&path], u8::from(status.is_full()));
             page.add(&f::DISK_OFFLINE, &[&path], u8::from(status.offline_reason().is_some()));

@@ -62,14 +62,14 @@ impl VoterEligibility {
         let stored = store.load().await?.identity;
         let identity = match stored {
             Some(bytes) => {
-                let format = decode::<FormatHeader>("the identity", &bytes)?.check();
+                let format = decode::<FormatHeader>("the identity", &bytes)?.check(FormatVersion::FIRST);
                 format.map_err(|format| StartError::Format { path: config.settings.data_dir.clone(), format })?;
                 decode("the identity", &bytes)?
             }
             None => {
                 let controller = config.settings.id;
                 let identity = Identity {
-                    format_version: FormatVersion::CURRENT,
+                    format_version: FormatVersion::FIRST,
                     controller,
                     cluster_id: String::new(),
                     is_incomplete: true,

@@ -110,7 +110,18 @@ families! {
         "Rate at which this broker sends old records, at most, to all replicas that are not in sync.";
 
     // Disks.
-    FSYNC_SECONDS: Histogram "highwater_fsync_seconds" ["dir"] "Group commits of a log: how long its fsync took.";
+    FSYNC_SECONDS: Histogram "highwater_fsync_seconds" ["dir"]
+        "How long a sync took: of one group of the journal, or of the files of one log.";
+    JOURNAL_GROUPS: Counter "highwater_journal_groups_total" ["dir"]
+        "Groups written to the journal. Each costs one fsync.";
+    JOURNAL_ENTRIES: Counter "highwater_journal_entries_total" ["dir"]
+        "Entries in these groups. Each has the appends to one log.";
+    JOURNAL_WRITTEN_BYTES: Counter "highwater_journal_written_bytes_total" ["dir"]
+        "Bytes of these groups, with their padding.";
+    JOURNAL_OVERFLOWS: Counter "highwater_journal_overflows_total" ["dir"]
+        "Small appends that were fsynced in their segments, because the journal had no room.";
+    JOURNAL_PINNED_BYTES: Gauge "highwater_journal_pinned_bytes" ["dir"]
+        "The part of the journal that is kept for logs whose segments are not fsynced yet. Absent without a journal.";
     DISK_FREE_BYTES: Gauge "highwater_disk_free_bytes" ["dir"]
         "Free space of a data dir's disk, looked up every second.";
     DISK_FULL: Gauge "highwater_disk_full" ["dir"]

@@ -173,6 +173,11 @@ impl Partitions {
             log_moves: LogMoves::default(),
         };
         this.open_found(found).await;
+        for dir in this.data_dirs() {
+            let (target, bytes) = (Arc::clone(dir), settings.journal_bytes);
+            let started = run_on(&**dir.disk(), move || target.maintain_journal(bytes)).await;
+            started.map_err(|source| DataDirError::Io { path: dir.path().to_owned(), source })?;
+        }
         Ok((this, last_run))
     }
 

@@ -16,7 +16,8 @@ use crate::partitions::{DataDirsError, LastRun, Partitions};
 use crate::replication::{LeaderContext, ReplicationService};
 use crate::tasks::move_logs::{self, LogMover};
 use crate::tasks::{
-    Tasks, checkpoint, compact, export_traces, remember_metadata, retain, tick, watch_storage, watch_syncs,
+    Tasks, checkpoint, compact, export_traces, free_journal, remember_metadata, retain, tick, watch_storage,
+    watch_syncs,
 };
 use crate::throttles::{ProducerLoad, Throttles};
 use crate::traces::Tracer;
@@ -95,6 +96,9 @@ impl Replicas {
         let Self { clock, metrics, throttles, tasks, .. } = self;
         let (partitions, millis) = (|| Arc::clone(&self.partitions), Duration::from_millis);
         tasks.spawn(checkpoint::run(partitions(), millis(settings.checkpoint_interval_ms)));
+        for dir in self.partitions.data_dirs() {
+            tasks.spawn(free_journal::run(partitions(), Arc::clone(dir.journal())));
+        }
         tasks.spawn(retain::run(partitions(), clock.clone(), millis(settings.retention_interval_ms)));
         let (period, keys_max) = (millis(settings.compaction_interval_ms), settings.compaction_keys_max);
         tasks.spawn(compact::run(partitions(), clock.clone(), Arc::clone(metrics), period, keys_max));
@@ -102,7 +106,7 @@ impl Replicas {
         tasks.spawn(move_logs::run(LogMover { partitions: partitions(), throttles: Arc::clone(throttles), stopping }));
         let lag_time_max = millis(settings.replica_lag_time_max_ms);
         tasks.spawn(tick::run(partitions(), Arc::clone(throttles), lag_time_max, producer_load));
-        tasks.spawn(watch_storage::run(partitions(), on_all_offline));
+        tasks.spawn(watch_storage::run(partitions(), settings.journal_bytes, on_all_offline));
         tasks.spawn(watch_syncs::run(partitions(), millis(settings.sync_time_max_ms)));
         tasks.spawn(remember_metadata::run(partitions()));
         if let Some(tracer) = &self.tracer {

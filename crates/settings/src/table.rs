@@ -184,6 +184,10 @@ settings! {
         /// again.
         sync_time_max_ms: u64 = 2_500, allowed 1..;
 
+        /// Size of the journal of each data directory, in which small appends to all its logs share one fsync. It takes at
+        /// most 5 % of the disk. 0: no journal, so that each log is fsynced by itself.
+        journal_bytes: u64 = 256 << 20;
+
         /// Maximum number of logs in one data directory that are fsynced concurrently.
         sync_parallel_max: usize = 8, allowed 1..;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use highwater_types::TopicConfig;
 
 use crate::cache::CacheBudget;
+use crate::journal::Journal;
 use crate::status::DirStatus;
 
 /// The configuration of one [`crate::Log`]. It can change while the log is open.
@@ -25,6 +26,8 @@ pub struct LogConfig {
     pub cache_budget: Arc<CacheBudget>,
     /// The health of the data dir. All its logs share it, and [`crate::DataDir::open_log`] sets it.
     pub status: Arc<DirStatus>,
+    /// The journal of the data dir, which is set in the same way.
+    pub journal: Arc<Journal>,
 }
 
 /// The settings of a compacted topic.
@@ -71,7 +74,8 @@ impl Default for LogConfig {
             compaction: None,
             cache_bytes: 8 << 20,
             cache_budget: Arc::new(CacheBudget::new(128 << 20)),
-            status: Arc::new(DirStatus::default()),
+            status: Arc::default(),
+            journal: Arc::default(),
         };
         base.with_topic(&TopicConfig::default())
     }

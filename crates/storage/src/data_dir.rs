@@ -4,12 +4,14 @@
 //! - One process uses it at a time (a lock file).
 //! - It belongs to one broker of one cluster, and has a known [`FormatVersion`] (`meta.json`).
 //! - It says in which runs of that broker it was unfenced (`runs`, see [`ServiceRun`]).
+//! - It has a [`Journal`] only until its logs are closed.
 //! - Its clean-shutdown marker is removed durably before anything else changes.
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
 //! - A partition that moves between two data dirs is there once after a crash ([`copies`]).
 //! - Directories that are not known are never touched (T43).
 
 mod copies;
+mod journal;
 mod service;
 
 use parking_lot::Mutex;
@@ -26,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::LogConfig;
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
+use crate::journal::Journal;
 use crate::log::{Log, LogOpenOptions};
 use crate::log_directory::{self, LogOrigin};
 use crate::recovery::RecoveryReport;
@@ -102,6 +105,7 @@ pub struct DataDir {
     path: PathBuf,
     meta: Mutex<DataDirMeta>,
     status: Arc<DirStatus>,
+    journal: Arc<Journal>,
     reserve_bytes: u64,
     /// The data dir was closed cleanly before this run.
     was_clean: bool,
@@ -133,15 +137,14 @@ impl DataDir {
         })?;
         let id = disk.file_id(path).map_err(io)?;
         if let Some(header) = read_json::<FormatHeader>(&*disk, &path.join(META_FILE))? {
-            header.check().map_err(|format| DataDirError::Format { path: path.to_owned(), format })?;
+            header
+                .check(FormatVersion::JOURNAL)
+                .map_err(|format| DataDirError::Format { path: path.to_owned(), format })?;
         }
         let found: Option<DataDirMeta> = read_json(&*disk, &path.join(META_FILE))?;
         let created = found.is_none();
-        let meta = found.unwrap_or(DataDirMeta {
-            format_version: FormatVersion::CURRENT,
-            broker_id: broker,
-            cluster_id: None,
-        });
+        let meta =
+            found.unwrap_or(DataDirMeta { format_version: FormatVersion::FIRST, broker_id: broker, cluster_id: None });
         if meta.broker_id != broker {
             return Err(DataDirError::Foreign {
                 path: path.to_owned(),
@@ -160,29 +163,9 @@ impl DataDir {
             disk.remove_file(&marker_path).map_err(io)?;
             disk.sync_dir_blocking(path).map_err(io)?;
         }
-        let (mut partitions, mut copied, mut unneeded) = (Vec::new(), Vec::new(), Vec::new());
-        let mut set_aside = BTreeSet::new();
-        for entry in disk.read_dir(path).map_err(io)?.into_iter().filter(|entry| entry.is_dir) {
-            let marked = [DELETED_SUFFIX, COPYING_SUFFIX].iter().find_map(|suffix| entry.name.strip_suffix(*suffix));
-            if let Some(name) = marked {
-                unneeded.extend(parse_partition(name).map(|_| path.join(&entry.name)));
-            } else if let Some(partition) = entry.name.strip_suffix(COPIED_SUFFIX).and_then(parse_partition) {
-                copied.push(partition);
-            } else if let Some(partition) = parse_partition(&entry.name) {
-                partitions.push(partition);
-            } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
-                let aside = path.join(&entry.name);
-                tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
-                set_aside.insert(aside);
-            } else {
-                tracing::warn!(
-                    path = %path.display(), directory = entry.name,
-                    "not a partition's directory; left alone"
-                );
-            }
-        }
-        remove_unneeded(&*disk, path, &unneeded).map_err(io)?;
-        partitions.sort_unstable();
+        let Directories { partitions, copied, set_aside } = Directories::sort_out(&*disk, path).map_err(io)?;
+        let status: Arc<DirStatus> = Arc::default();
+        let previous_journal = journal::read_previous(&*disk, path, meta.format_version).map_err(io)?;
         let was_clean = marker.map(|marker| marker.broker_epoch);
         // An unreadable file proves nothing, so the data dir counts as one that was never in use.
         let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
@@ -190,7 +173,8 @@ impl DataDir {
             disk,
             path: path.to_owned(),
             meta: Mutex::new(meta),
-            status: Arc::default(),
+            journal: Arc::new(Journal::new(Arc::clone(&status), previous_journal, &partitions)),
+            status,
             reserve_bytes,
             was_clean: was_clean.is_some(),
             id,
@@ -364,7 +348,7 @@ impl DataDir {
         options: LogOpenOptions,
         now: TimestampMs,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        let config = LogConfig { status: self.status.clone(), ..config };
+        let config = LogConfig { status: self.status.clone(), journal: self.journal.clone(), ..config };
         Log::open(self.disk.clone(), &self.partition_path(partition), partition, config, options, now)
     }
 
@@ -382,6 +366,7 @@ impl DataDir {
         let done = disk::run_on(&*self.disk, move || set_directory_aside(&*disk, &dir, partition, &path));
         let done = done.await.and_then(|done| done);
         let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
+        self.journal.release(partition);
         self.set_aside.lock().insert(aside.clone());
         Ok(aside)
     }
@@ -404,20 +389,58 @@ impl DataDir {
         let path = self.partition_path(partition);
         let deleted = self.path.join(format!("{partition}{DELETED_SUFFIX}"));
         let disk = self.disk.clone();
-        let dir = self.path.clone();
+        let (dir, journal) = (self.path.clone(), self.journal.clone());
         let done = disk::run_on(&*self.disk, move || {
             if disk.exists(&deleted) {
                 disk.remove_dir_all(&deleted)?;
             }
             match disk.rename(&path, &deleted) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-                renamed => renamed?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                renamed => renamed.and_then(|()| disk.sync_dir_blocking(&dir))?,
             }
-            disk.sync_dir_blocking(&dir)?;
-            disk.remove_dir_all(&deleted)
+            journal.release(partition);
+            remove_directory(&*disk, &deleted)
         });
         let done = done.await.and_then(|done| done);
         done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
+    }
+}
+
+/// The directories in a data dir.
+#[derive(Default)]
+struct Directories {
+    partitions: Vec<TopicPartition>,
+    /// See [`OpenedDataDir::copied`].
+    copied: Vec<TopicPartition>,
+    set_aside: BTreeSet<PathBuf>,
+}
+
+impl Directories {
+    /// Lists the directories in the data dir `path`, and removes those of interrupted deletions and copies.
+    fn sort_out(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        let (mut found, mut unneeded) = (Self::default(), Vec::new());
+        for entry in disk.read_dir(path)?.into_iter().filter(|entry| entry.is_dir) {
+            let marked = [DELETED_SUFFIX, COPYING_SUFFIX].iter().find_map(|suffix| entry.name.strip_suffix(*suffix));
+            if let Some(name) = marked {
+                unneeded.extend(parse_partition(name).map(|_| path.join(&entry.name)));
+            } else if let Some(partition) = entry.name.strip_suffix(COPIED_SUFFIX).and_then(parse_partition) {
+                found.copied.push(partition);
+            } else if let Some(partition) = parse_partition(&entry.name) {
+                found.partitions.push(partition);
+            } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
+                let aside = path.join(&entry.name);
+                tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
+                found.set_aside.insert(aside);
+            } else {
+                tracing::warn!(
+                    path = %path.display(), directory = entry.name,
+                    "not a partition's directory; left alone"
+                );
+            }
+        }
+        remove_unneeded(disk, path, &unneeded)?;
+        found.partitions.sort_unstable();
+        Ok(found)
     }
 }
 

@@ -14,6 +14,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::epoch_file::EpochFile;
 pub use crate::index::OffsetEntry;
 use crate::index::OffsetIndex;
+pub use crate::journal::{EntryHeader, JournalContent, JournaledRun};
 use crate::log_directory::{TOPIC_ID_FILE, segment_paths};
 pub use crate::scan::Fault;
 use crate::scan::{Scanned, Scanner};
@@ -54,6 +55,11 @@ pub fn directory(disk: &dyn Disk, dir: &Path) -> io::Result<DirectoryDump> {
         epochs: EpochFile::load(disk, dir)?.history.entries().to_vec(),
         segments: segment_paths(disk, dir)?,
     })
+}
+
+/// Reads the journal of a data dir.
+pub fn journal(disk: &dyn Disk, path: &Path) -> io::Result<JournalContent> {
+    crate::journal::read_journal(&*disk.open(path, OpenMode::Read)?)
 }
 
 /// Returns the base offset in the name of a segment's file.

@@ -1,8 +1,12 @@
 //! Group commit: each data dir has one flusher, which syncs the logs that request it. Appends that arrive during a
 //! log's sync are all covered by its next sync.
 //!
+//! Logs with small appends gather while a group of the [journal](crate::Journal) is being synced, and form its next group.
+//! The others sync their own files.
+//!
 //! **Invariants**
-//! - One log has one sync at a time. Different logs are fsynced concurrently, up to a limit.
+//! - One log has one sync at a time. The files of different logs are fsynced concurrently, up to a limit, and beside the
+//!   journal.
 //! - Syncs that nobody waits for have slots of their own. So they do not hold up the others, and others can't keep them
 //!   from running.
 //! - After the first failure nothing is retried. The log and its data dir take no more writes (T44).
@@ -26,11 +30,15 @@ use crate::log::SyncJob;
 
 /// The number of logs that are synced at the same time although nobody waits for them.
 const OTHERS_MAX: usize = 2;
+/// The most logs in one group of the journal. The flusher does nothing else while it gathers their entries.
+const GROUP_LOGS_MAX: usize = 1024;
 
 /// A log that a flusher can sync. The log's owner implements this, because it holds the lock.
 pub trait Flushable: Send + Sync + 'static {
     /// Locks the log and calls [`crate::Log::begin_sync`].
     fn begin_sync(&self) -> Option<SyncJob>;
+    /// Locks the log and calls [`crate::Log::begin_journal_sync`].
+    fn begin_journal_sync(&self) -> Option<SyncJob>;
     /// Locks the log, calls [`crate::Log::finish_sync`] or [`crate::Log::fail_sync`], and wakes everybody who waits for
     /// the result.
     fn finish_sync(&self, job: SyncJob, result: io::Result<()>);
@@ -119,7 +127,7 @@ impl Flusher {
         self.running.oldest()
     }
 
-    /// The durations of the syncs, with one value for each sync of a log.
+    /// The durations of the syncs, with one value for each group of the journal, and for each sync of a log's files.
     pub fn sync_took(&self) -> &Arc<Histogram> {
         &self.sync_took
     }
@@ -154,7 +162,9 @@ impl Flusher {
 /// Identifies a log among those that are being synced: its address.
 type LogKey = usize;
 
-type Finished = (LogKey, Arc<dyn Flushable>, SyncJob, io::Result<()>);
+fn key_of(target: &Arc<dyn Flushable>) -> LogKey {
+    Arc::as_ptr(target).cast::<()>().addr()
+}
 
 /// The statistics of a flusher's syncs, which its task and its handle share.
 #[derive(Clone)]
@@ -163,103 +173,146 @@ struct SyncStats {
     running: Arc<RunningSyncs>,
 }
 
-async fn sync_one(key: LogKey, target: Arc<dyn Flushable>, job: SyncJob, syncs: SyncStats) -> Finished {
-    let began = Instant::now();
-    let number = syncs.running.begin(began);
-    let result = job.run().await;
-    syncs.running.end(number);
-    syncs.took.record(began.elapsed());
-    (key, target, job, result)
+/// The kinds of syncs. Each has a limit of its own.
+#[derive(Clone, Copy)]
+enum Lane {
+    /// Groups of the journal. Every log that requests a sync waits here first.
+    Journal,
+    /// The files of logs that somebody waits for.
+    Awaited,
+    Background,
 }
 
-/// Places for syncs, and the logs that wait for one.
-struct SyncSlots {
+/// The logs that wait for a sync of one kind, and the number of such syncs.
+struct LaneState {
     waiting: VecDeque<Arc<dyn Flushable>>,
     running: usize,
     running_max: usize,
 }
 
-/// A sync that is running.
-struct RunningSync {
-    is_awaited: bool,
-    /// The log has to be synced again after that.
-    again: bool,
+type Finished = (Lane, Vec<(Arc<dyn Flushable>, SyncJob, io::Result<()>)>);
+
+/// The state of a flusher's task.
+struct Syncs {
+    lanes: [LaneState; 3],
+    running: FuturesUnordered<BoxFuture<'static, Finished>>,
+    /// The logs that are being synced, and whether each has to be synced again after that.
+    syncing: BTreeMap<LogKey, bool>,
+    stats: SyncStats,
 }
 
-/// The slots for syncs that somebody waits for, and those for all others.
-struct AllSyncSlots {
-    awaited: SyncSlots,
-    others: SyncSlots,
+impl Syncs {
+    fn new(parallel_max: usize, stats: SyncStats) -> Self {
+        let lanes = [1, parallel_max, OTHERS_MAX];
+        let lanes = lanes.map(|running_max| LaneState { waiting: VecDeque::new(), running: 0, running_max });
+        Self { lanes, running: FuturesUnordered::new(), syncing: BTreeMap::new(), stats }
+    }
+
+    fn lane(&mut self, lane: Lane) -> &mut LaneState {
+        &mut self.lanes[lane as usize]
+    }
+
+    fn on_request(&mut self, entry: &FlushEntry) {
+        // This comes before the sync begins. So an append from now on makes a new request.
+        entry.queued.store(false, Ordering::Release);
+        let Some(target) = entry.target.upgrade() else { return };
+        match self.syncing.get_mut(&key_of(&target)) {
+            Some(again) => *again = true,
+            None => self.lane(Lane::Journal).waiting.push_back(target),
+        }
+    }
+
+    fn on_finished(&mut self, (lane, results): Finished) {
+        self.lane(lane).running -= 1;
+        for (target, job, result) in results {
+            let has_succeeded = result.is_ok();
+            target.finish_sync(job, result);
+            if self.syncing.remove(&key_of(&target)) == Some(true) && has_succeeded {
+                self.lane(Lane::Journal).waiting.push_back(target);
+            }
+        }
+    }
+
+    /// Returns the next log of a lane that is not being synced, if the lane can take another sync.
+    fn next_waiting(&mut self, lane: Lane) -> Option<Arc<dyn Flushable>> {
+        loop {
+            let state = self.lane(lane);
+            let target = (state.running < state.running_max).then(|| state.waiting.pop_front())??;
+            match self.syncing.get_mut(&key_of(&target)) {
+                Some(again) => *again = true,
+                None => return Some(target),
+            }
+        }
+    }
+
+    /// Begins all syncs that can begin now.
+    fn begin(&mut self) {
+        let mut group = Vec::new();
+        while group.len() < GROUP_LOGS_MAX
+            && let Some(target) = self.next_waiting(Lane::Journal)
+        {
+            if let Some(job) = target.begin_journal_sync() {
+                group.push((target, job));
+            } else {
+                let lane = if target.is_awaited() { Lane::Awaited } else { Lane::Background };
+                self.lane(lane).waiting.push_back(target);
+            }
+        }
+        if !group.is_empty() {
+            self.run(Lane::Journal, group);
+        }
+        for lane in [Lane::Awaited, Lane::Background] {
+            while let Some(target) = self.next_waiting(lane) {
+                if let Some(job) = target.begin_sync() {
+                    self.run(lane, vec![(target, job)]);
+                }
+            }
+        }
+    }
+
+    /// Runs `jobs` one after the other. Of those in a group, only the first has to wait.
+    fn run(&mut self, lane: Lane, jobs: Vec<(Arc<dyn Flushable>, SyncJob)>) {
+        self.lane(lane).running += 1;
+        self.syncing.extend(jobs.iter().map(|(target, _)| (key_of(target), false)));
+        let stats = self.stats.clone();
+        let work = async move {
+            let began = Instant::now();
+            let number = stats.running.begin(began);
+            let mut results = Vec::with_capacity(jobs.len());
+            for (target, job) in jobs {
+                let result = job.run().await;
+                results.push((target, job, result));
+            }
+            stats.running.end(number);
+            stats.took.record(began.elapsed());
+            (lane, results)
+        };
+        self.running.push(work.boxed());
+    }
 }
 
-impl AllSyncSlots {
-    fn new(parallel_max: usize) -> Self {
-        let slots = |running_max| SyncSlots { waiting: VecDeque::new(), running: 0, running_max };
-        Self { awaited: slots(parallel_max), others: slots(OTHERS_MAX) }
-    }
-
-    fn of(&mut self, is_awaited: bool) -> &mut SyncSlots {
-        if is_awaited { &mut self.awaited } else { &mut self.others }
-    }
-
-    fn add(&mut self, target: Arc<dyn Flushable>) {
-        self.of(target.is_awaited()).waiting.push_back(target);
-    }
-
-    /// Returns the next log for which there is a free slot, and whether somebody waits for it.
-    fn next(&mut self) -> Option<(Arc<dyn Flushable>, bool)> {
-        [true, false].into_iter().find_map(|is_awaited| {
-            let slots = self.of(is_awaited);
-            let has_slot = slots.running < slots.running_max;
-            has_slot.then(|| slots.waiting.pop_front())?.map(|target| (target, is_awaited))
-        })
-    }
-}
-
-async fn run_flusher(mut requests: mpsc::UnboundedReceiver<FlushRequest>, parallel_max: usize, syncs: SyncStats) {
-    let mut running: FuturesUnordered<BoxFuture<'static, Finished>> = FuturesUnordered::new();
-    let mut syncing: BTreeMap<LogKey, RunningSync> = BTreeMap::new();
-    let mut slots = AllSyncSlots::new(parallel_max);
-    let key_of = |target: &Arc<dyn Flushable>| Arc::as_ptr(target).cast::<()>().addr();
+async fn run_flusher(mut requests: mpsc::UnboundedReceiver<FlushRequest>, parallel_max: usize, stats: SyncStats) {
+    let mut syncs = Syncs::new(parallel_max, stats);
     let mut is_stopping = false;
     // A log waits at this point only while as many syncs are running as may run at a time. So if none is running,
     // nothing is left to sync.
-    while !is_stopping || !running.is_empty() {
-        tokio::select! {
+    while !is_stopping || !syncs.running.is_empty() {
+        let mut request = tokio::select! {
             biased;
-            Some((key, target, job, result)) = running.next(), if !running.is_empty() => {
-                let failed = result.is_err();
-                target.finish_sync(job, result);
-                if let Some(sync) = syncing.remove(&key) {
-                    slots.of(sync.is_awaited).running -= 1;
-                    if sync.again && !failed {
-                        slots.add(target);
-                    }
-                }
+            Some(finished) = syncs.running.next(), if !syncs.running.is_empty() => {
+                syncs.on_finished(finished);
+                None
             }
-            request = requests.recv(), if !is_stopping => match request {
-                Some(FlushRequest::Sync(entry)) => {
-                    // This comes before the sync begins. So an append from now on makes a new request.
-                    entry.queued.store(false, Ordering::Release);
-                    let Some(target) = entry.target.upgrade() else { continue };
-                    match syncing.get_mut(&key_of(&target)) {
-                        Some(sync) => sync.again = true,
-                        None => slots.add(target),
-                    }
-                }
-                Some(FlushRequest::Stop) | None => is_stopping = true,
-            },
-        }
-        while let Some((target, is_awaited)) = slots.next() {
-            let key = key_of(&target);
-            if let Some(sync) = syncing.get_mut(&key) {
-                sync.again = true;
-            } else if let Some(job) = target.begin_sync() {
-                slots.of(is_awaited).running += 1;
-                syncing.insert(key, RunningSync { is_awaited, again: false });
-                running.push(sync_one(key, target, job, syncs.clone()).boxed());
+            request = requests.recv(), if !is_stopping => Some(request.unwrap_or(FlushRequest::Stop)),
+        };
+        // All requests that have arrived get into the same group.
+        while !is_stopping && let Some(request) = request.take().or_else(|| requests.try_recv().ok()) {
+            match request {
+                FlushRequest::Sync(entry) => syncs.on_request(&entry),
+                FlushRequest::Stop => is_stopping = true,
             }
         }
+        syncs.begin();
     }
 }
 

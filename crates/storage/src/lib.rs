@@ -12,6 +12,7 @@
 //! The main types:
 //! - [`Log`]: appends, reads, truncates, applies retention, heals corruption. Its owner keeps it in a mutex.
 //! - [`Flusher`]: group commit for the logs of a data dir. No fsync runs under a log's lock (T24).
+//! - [`Journal`]: makes small appends to many logs durable with one fdatasync.
 //! - [`DataDir`]: a configured directory with its lock, its identity, its clean-shutdown marker and its health
 //!   ([`DirStatus`]).
 //! - [`sim::SimDisk`]: a simulated disk that loses data, tears writes, flips bits, fills up, fails, and lies about
@@ -35,6 +36,7 @@ mod epoch_file;
 mod error;
 mod flusher;
 mod index;
+mod journal;
 mod log;
 mod log_directory;
 mod producers;
@@ -58,6 +60,7 @@ pub use disk::{
 };
 pub use error::{AppendError, CorruptRange, HealError, LogError, OpenError, ReadError};
 pub use flusher::{FlushHandle, Flushable, Flusher};
+pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
     Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, HealJob, Healed, Log,
     LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RestoredFiles, SyncJob, TimestampFound,

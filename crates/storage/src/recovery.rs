@@ -4,7 +4,8 @@
 //! never truncated. Offsets that are missing there, because a file was cut short or lost, count as corruption too, and
 //! the log continues behind them.
 //!
-//! Above the recovery point an unclean stop can leave torn writes. The log is truncated at the first fault there.
+//! Above the recovery point an unclean stop can leave torn writes. There the scan takes from the journal
+//! what the segment lacks ([`replay`]), and the log is truncated at the first fault that remains.
 //!
 //! **A cut can leave the log in doubt.** The recovery point lags behind what was synced, so a fault above it may be
 //! corruption after all. Example: the recovery point is 100, and batches start at offsets 100, 110, 120 and 130. After
@@ -18,6 +19,8 @@
 //! fault any more.
 
 mod epochs;
+mod replay;
+mod report;
 
 use std::collections::VecDeque;
 use std::io;
@@ -37,51 +40,15 @@ use crate::disk::{Disk, DiskFile, OpenMode, is_disk_full};
 use crate::epoch_file::EpochFile;
 use crate::error::{CorruptRange, OpenError};
 use crate::index;
+use crate::journal::{JournaledRun, Leftover};
 use crate::log::{LogOpenOptions, RecoveredLog, remove_files};
 use crate::log_directory::{DirectoryOwner, LogOrigin, claim_directory, segment_base_offsets};
 use crate::scan::{Fault, Scanned, Scanner, for_each_header};
 use crate::segment::{ActiveSegment, Indexer, SealedSegment, Segment};
 use crate::time_index;
 use epochs::correct_epochs;
-
-/// The state in which a log was found when it was opened.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RecoveryReport {
-    /// The log was closed cleanly, and nothing contradicts that. So it was not scanned.
-    pub clean: bool,
-    /// The directory had no segment and no checkpoint. So the log is new, or its files were removed.
-    pub created: bool,
-    /// When the log was created; `None`: not known.
-    pub origin: Option<LogOrigin>,
-    pub recovery_point: Offset,
-    /// The size of the batches that were read, in bytes.
-    pub scanned_bytes: u64,
-    /// The number of bytes that were truncated above the recovery point.
-    pub cut_bytes: u64,
-    /// The fault at which the log was truncated.
-    pub cut_because: Option<Fault>,
-    /// Intact batches followed the truncation point. Either unsynced writes reached the disk out of order, or synced
-    /// data is corrupt.
-    pub good_after_cut: bool,
-    /// The corrupt ranges below the recovery point.
-    pub corruption: Vec<CorruptRange>,
-}
-
-impl RecoveryReport {
-    /// Writes a warning to the process's log if some of the partition's log was truncated or is corrupt.
-    fn log(&self, partition: TopicPartition) {
-        if self.cut_bytes > 0 || !self.corruption.is_empty() {
-            tracing::warn!(
-                %partition,
-                corruption = ?self.corruption,
-                cut = self.cut_bytes,
-                because = ?self.cut_because,
-                good_after = self.good_after_cut,
-                "recovered after an unclean stop"
-            );
-        }
-    }
-}
+use replay::Replay;
+pub use report::RecoveryReport;
 
 struct Recovery<'a> {
     disk: &'a dyn Disk,
@@ -96,6 +63,8 @@ struct Recovery<'a> {
     latest_epoch: LeaderEpoch,
     /// Index files that were written and are not synced yet.
     unsynced_indexes: Vec<PathBuf>,
+    /// The log's batches in the journal, until the scan arrives at their segment.
+    journaled: Option<JournaledRun>,
 }
 
 /// A segment as recovery has scanned it.
@@ -139,6 +108,7 @@ pub(crate) fn recover(
         report: RecoveryReport::default(),
         latest_epoch: LeaderEpoch::NONE,
         unsynced_indexes: Vec::new(),
+        journaled: None,
     };
     recovery.report.created = found.is_none() && bases.is_empty();
     recovery.report.origin = origin;
@@ -151,7 +121,7 @@ pub(crate) fn recover(
     let (sealed, active) = match clean {
         Some(opened) => opened,
         None => {
-            let segments = recovery.scan(&bases).map_err(at(dir))?;
+            let segments = recovery.scan_with_journal(&bases, config.journal.leftover(partition)).map_err(at(dir))?;
             reach::mark_if(options.clean && !recovery.report.created, Mark::CleanShutdownContradicted);
             if must_rebuild_epochs {
                 recovery.epochs = recovery.epochs_from_batches(&segments).map_err(at(dir))?;
@@ -241,6 +211,22 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Scans the log. It is in doubt afterwards if the journal may have had records that it lacks.
+    fn scan_with_journal(&mut self, bases: &[Offset], leftover: Leftover) -> io::Result<Vec<ScannedSegment>> {
+        // The journal may have entries of an earlier log of this partition.
+        let leftover = if self.report.created { Leftover::default() } else { leftover };
+        let origin = self.report.origin.unwrap_or(LogOrigin::OLDEST);
+        self.journaled = leftover.run.filter(|run| run.header.origin == origin);
+        let journaled_to = self.journaled.as_ref().map(JournaledRun::end);
+        let segments = self.scan(bases)?;
+        let end = segments.last().map_or(Offset::ZERO, |scanned| scanned.end);
+        if leftover.may_be_incomplete || journaled_to > Some(end) {
+            reach::mark(Mark::JournalLeavesDoubt);
+            self.write_doubt(end)?;
+        }
+        Ok(segments)
+    }
+
     /// Scans all segments in order. Truncates the log at the first fault above the recovery point, and notes the
     /// corruption below it.
     fn scan(&mut self, bases: &[Offset]) -> io::Result<Vec<ScannedSegment>> {
@@ -324,7 +310,9 @@ impl Recovery<'_> {
     fn scan_segment(&mut self, segment: Arc<Segment>, later: &[Offset], cut: &mut bool) -> io::Result<ScannedSegment> {
         let recovery_point = self.checkpoint.recovery_point;
         let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite)?;
-        let len = file.len()?;
+        let mut len = file.len()?;
+        let journaled = self.journaled.take_if(|run| run.header.segment == segment.base);
+        let mut replay = journaled.map(|run| Replay::new(run, &self.checkpoint));
         let mut index = Indexer::load(self.disk, &segment, len)?;
         let (offset, position) = self.scan_start(&*file, &segment, &mut index, len)?;
         // A segment below the recovery point ends at the base offset of the next one, whatever its file says.
@@ -353,8 +341,18 @@ impl Recovery<'_> {
                 }
                 _ => scanner.next()?,
             };
+            if let (Scanned::End | Scanned::Bad(_), Some(replay)) = (&found, &mut replay) {
+                let bytes = replay.fill(&*file, scanner.position(), scanner.expected_offset(), self.latest_epoch)?;
+                if bytes > 0 {
+                    self.report.replayed_bytes += bytes;
+                    len = len.max(scanner.position() + bytes);
+                    scanner.reread(len);
+                    continue;
+                }
+            }
             match found {
                 Scanned::Batch { header, position } => {
+                    replay.iter_mut().for_each(|replay| replay.on_batch(&header, position));
                     self.latest_epoch = header.leader_epoch;
                     index.add(segment.base, &header, position, interval);
                     self.report.scanned_bytes += header.total_len() as u64;
@@ -367,23 +365,9 @@ impl Recovery<'_> {
                     if scanner.expected_offset() < recovery_point
                         && !mutation::is_on(Mutation::CorruptionTruncatedSilently) =>
                 {
-                    let from = scanner.expected_offset();
-                    match scanner.find_next_good_batch(synced_end.unwrap_or(recovery_point))? {
-                        Some((position, offset)) => {
-                            tracing::warn!(
-                                file = %segment.log_path().display(),
-                                %fault,
-                                %from,
-                                to = %offset,
-                                "found corruption below the recovery point"
-                            );
-                            reach::mark(Mark::CorruptionFoundByRecovery);
-                            self.note_corruption(from, offset);
-                            scanner.seek(position, offset);
-                        }
-                        // No intact batch follows below the recovery point. The caller notes the missing offsets as
-                        // corruption.
-                        None => break,
+                    // If no intact batch follows below the recovery point, the caller notes the missing offsets.
+                    if !self.skip_corruption(&segment, &mut scanner, &fault, synced_end.unwrap_or(recovery_point))? {
+                        break;
                     }
                 }
                 Scanned::Bad(fault) => {
@@ -399,9 +383,26 @@ impl Recovery<'_> {
                 }
             }
         }
-        let end = scanner.expected_offset();
-        let position = scanner.position();
-        Ok(ScannedSegment { segment, index, end, len: position })
+        replay.map_or(Ok(()), |replay| replay.flush(&*file))?;
+        Ok(ScannedSegment { segment, index, end: scanner.expected_offset(), len: scanner.position() })
+    }
+
+    /// Moves the scanner from a fault to the next intact batch up to the offset `limit`. Returns false if there is none.
+    fn skip_corruption(
+        &mut self,
+        segment: &Segment,
+        scanner: &mut Scanner<'_>,
+        fault: &Fault,
+        limit: Offset,
+    ) -> io::Result<bool> {
+        let from = scanner.expected_offset();
+        let Some((position, to)) = scanner.find_next_good_batch(limit)? else { return Ok(false) };
+        let file = segment.log_path();
+        tracing::warn!(file = %file.display(), %fault, %from, %to, "found corruption below the recovery point");
+        reach::mark(Mark::CorruptionFoundByRecovery);
+        self.note_corruption(from, to);
+        scanner.seek(position, to);
+        Ok(true)
     }
 
     /// Returns whether any of the segments that start at these offsets has an intact batch.
@@ -424,11 +425,18 @@ impl Recovery<'_> {
     /// the doubt to the disk, because the next scan finds no fault any more.
     fn prepare_cut(&mut self, end: Offset, good_after: bool) -> io::Result<()> {
         self.report.good_after_cut |= good_after;
-        let is_news = self.checkpoint.doubt.is_none_or(|known| end < known);
-        if !good_after || !is_news || mutation::is_on(Mutation::CorruptionTruncatedSilently) {
+        if !good_after || mutation::is_on(Mutation::CorruptionTruncatedSilently) {
             return Ok(());
         }
         reach::mark(Mark::LogInDoubt);
+        self.write_doubt(end)
+    }
+
+    /// Notes durably that the log may lack records from `end` on.
+    fn write_doubt(&mut self, end: Offset) -> io::Result<()> {
+        if self.checkpoint.doubt.is_some_and(|known| known <= end) {
+            return Ok(());
+        }
         self.checkpoint = Checkpoint { doubt: Some(end), closed_at: None, ..self.checkpoint };
         self.checkpoint_file.write_durably(self.disk, self.checkpoint)?;
         self.disk.sync_dir_blocking(self.dir)

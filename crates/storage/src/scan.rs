@@ -122,6 +122,12 @@ impl<'a> Scanner<'a> {
         self.expected = expected;
     }
 
+    /// Notes that the file was written to, and has `end` bytes now.
+    pub(crate) fn reread(&mut self, end: u64) {
+        self.end = end;
+        self.buffer = Bytes::new();
+    }
+
     /// Returns `len` bytes from `position` on, or fewer where the file ends.
     fn read_bytes(&mut self, position: u64, len: usize) -> io::Result<Bytes> {
         let len = (len as u64).min(self.end.saturating_sub(position)) as usize;

@@ -190,6 +190,10 @@ impl Flushable for Owner {
     fn begin_sync(&self) -> Option<SyncJob> {
         self.log.lock().begin_sync()
     }
+    fn begin_journal_sync(&self) -> Option<SyncJob> {
+        self.log.lock().begin_journal_sync()
+    }
+
     fn finish_sync(&self, job: SyncJob, result: std::io::Result<()>) {
         result.unwrap();
         let durable = self.log.lock().finish_sync(job);

@@ -14,8 +14,10 @@ use serde::{Deserialize, Serialize};
 pub struct FormatVersion(u32);
 
 impl FormatVersion {
-    /// The version that this build reads and writes.
-    pub const CURRENT: Self = Self(1);
+    /// The version of 0.1.0. Controllers have it, and brokers' data directories without a journal.
+    pub const FIRST: Self = Self(1);
+    /// The data directory of a broker has a journal, without which its logs may lack records.
+    pub const JOURNAL: Self = Self(2);
 }
 
 impl fmt::Display for FormatVersion {
@@ -31,11 +33,11 @@ pub struct FormatHeader {
 }
 
 impl FormatHeader {
-    /// Fails unless this build can use the directory.
-    pub fn check(&self) -> Result<(), UnsupportedFormat> {
+    /// Fails unless this build can use the directory. `newest` is the newest version that it knows for that kind.
+    pub fn check(&self, newest: FormatVersion) -> Result<(), UnsupportedFormat> {
         match self.format_version {
-            Some(FormatVersion::CURRENT) => Ok(()),
-            Some(found) if found > FormatVersion::CURRENT => Err(UnsupportedFormat::Newer { found }),
+            Some(found) if found > newest => Err(UnsupportedFormat::Newer { found, newest }),
+            Some(found) if found >= FormatVersion::FIRST => Ok(()),
             Some(_) | None => Err(UnsupportedFormat::Unreleased),
         }
     }
@@ -50,9 +52,8 @@ pub enum UnsupportedFormat {
     )]
     Unreleased,
     #[error(
-        "has format version {found}, and this build supports only version {}; keep the directory, and start this node \
-         with the newer release that wrote it",
-        FormatVersion::CURRENT
+        "has format version {found}, and this build supports only versions up to {newest}; keep the directory, and start \
+         this node with the newer release that wrote it"
     )]
-    Newer { found: FormatVersion },
+    Newer { found: FormatVersion, newest: FormatVersion },
 }

@@ -54,6 +54,14 @@ marks! {
         CopyReturnedAtStart = "a starting broker has a log back that counted as lost";
         SecondDirectoryWins = "of two directories of a partition, the one that was not opened first counts";
     }
+    "journal" {
+        JournalReplayed = "recovery takes records from the journal";
+        JournalGroupTorn = "the newest group of the journal is incomplete";
+        JournalLeavesDoubt = "the journal is corrupt, or has records that do not continue their log";
+        JournalGroupWraps = "a group goes on at the start of the journal's file";
+        JournalFull = "a log syncs its own files, because the journal has no room";
+        JournaledRecordsTruncated = "a truncation removes records that are in the journal";
+    }
     "log" {
         TruncatedIntoStartBatch = "a truncation hits the batch that holds the log's start";
         TruncatedBelowRecoveryPoint = "committed and synced records are truncated";

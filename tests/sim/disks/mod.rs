@@ -8,12 +8,13 @@ mod checks;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, PartitionState, TopicState};
+use highwater_storage::JOURNAL_FILE;
 use highwater_storage::sim::{SimDisk, View};
 use highwater_testkit::History;
 use highwater_testkit::history::{Event, PartitionName};
@@ -153,7 +154,9 @@ impl DiskWatch {
         let broker_epoch = self.epoch_of(broker);
         let mut is_harmed = harm != Harm::PowerLoss;
         for (partition, before) in logs {
-            let (had, kept) = (before.last_end(), self.log(broker, partition).common_end(&before));
+            let after =
+                if harm == Harm::Corrupt { self.segments(broker, partition) } else { self.log(broker, partition) };
+            let (had, kept) = (before.last_end(), after.common_end(&before));
             if harm != Harm::PowerLoss || kept < had {
                 is_harmed = true;
                 let watched = self.partitions.entry(partition).or_default();
@@ -286,7 +289,7 @@ impl DiskWatch {
         let Some(mut watched) = self.partitions.remove(&partition) else { return };
         watched.ledger.repair(|impairment| {
             matches!(impairment.harm, Harm::FilesRemoved | Harm::Corrupt)
-                && self.log(impairment.broker, partition).end() >= impairment.had
+                && self.segments(impairment.broker, partition).end() >= impairment.had
         });
         self.partitions.insert(partition, watched);
     }
@@ -310,8 +313,25 @@ impl DiskWatch {
             .with_positions_of(&self.log(broker, partition))
     }
 
+    /// That log without what only the journal has. A running broker reads nothing else.
+    fn segments(&self, broker: BrokerId, partition: TopicPartition) -> LogImage {
+        let directories = self.directories(broker, partition, View::Cached, &["", "copied"]);
+        let disk = &self.brokers[&broker].disk;
+        longest(directories.iter().map(|directory| LogImage::parse(disk.files_in(directory, View::Cached))).collect())
+    }
+
     /// The logs of the partition in the directories with one of these suffixes.
     fn logs(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<LogImage> {
+        let disk = &self.brokers[&broker].disk;
+        let parse = |directory: PathBuf| {
+            let data_dir = directory.parent().expect("a partition's directory is in a data dir");
+            let journal = disk.files_in(data_dir, view).remove(JOURNAL_FILE).unwrap_or_default();
+            LogImage::parse_with_journal(disk.files_in(&directory, view), partition, &journal)
+        };
+        self.directories(broker, partition, view, suffixes).into_iter().map(parse).collect()
+    }
+
+    fn directories(&self, broker: BrokerId, partition: TopicPartition, view: View, suffixes: &[&str]) -> Vec<PathBuf> {
         let (disk, wanted) = (&self.brokers[&broker].disk, partition.to_string());
         let is_wanted = |name: &String| {
             let (stem, suffix) = name.split_once('.').unwrap_or((name, ""));
@@ -320,7 +340,7 @@ impl DiskWatch {
         let directories = DATA_DIRS.iter().map(Path::new).flat_map(|data_dir| {
             disk.names_in(data_dir, view).into_iter().filter(is_wanted).map(|name| data_dir.join(name))
         });
-        directories.map(|directory| LogImage::parse(disk.files_in(&directory, view))).collect()
+        directories.collect()
     }
 }
 

@@ -155,7 +155,11 @@ impl LockedState {
         };
         let readable = match from.isolation {
             _ if preferred.is_some() => return Ok(nothing),
-            IsolationLevel::ReadUncommitted if bounds.to_log_end || mutation::is_on(Mutation::ReadAboveHighWatermark) => end,
+            IsolationLevel::ReadUncommitted
+                if bounds.to_log_end || mutation::is_on(Mutation::ReadAboveHighWatermark) =>
+            {
+                end
+            }
             IsolationLevel::ReadUncommitted => high_watermark,
             IsolationLevel::ReadCommitted if asked < last_stable => last_stable,
             IsolationLevel::ReadCommitted => return Ok(nothing),

@@ -104,8 +104,9 @@ impl LocalLog {
         self.open().map_or_else(|| self.moving.as_ref()?.latest_epoch, |log| log.epochs().latest())
     }
 
-    pub fn begin_sync(&mut self) -> Option<SyncJob> {
-        if self.is_to_be_moved { None } else { self.open_mut()?.begin_sync() }
+    /// Calls `begin`, unless the log must not begin a sync now.
+    pub fn begin_sync(&mut self, begin: fn(&mut Log) -> Option<SyncJob>) -> Option<SyncJob> {
+        if self.is_to_be_moved { None } else { begin(self.open_mut()?) }
     }
 
     /// Returns a receiver that resolves when the running sync has ended. `None` if no sync is running.

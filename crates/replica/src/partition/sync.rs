@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use highwater_storage::{Flushable, LogError, SyncJob};
+use highwater_storage::{Flushable, Log, LogError, SyncJob};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Durability, Offset, TimestampMs};
 use tokio::sync::oneshot;
@@ -15,7 +15,11 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Flushable for Partition {
     fn begin_sync(&self) -> Option<SyncJob> {
-        self.lock().log.begin_sync()
+        self.lock().log.begin_sync(Log::begin_sync)
+    }
+
+    fn begin_journal_sync(&self) -> Option<SyncJob> {
+        self.lock().log.begin_sync(Log::begin_journal_sync)
     }
 
     /// Takes the result of a sync, completes the requests that waited for the disk, and acknowledges the records to
@@ -73,7 +77,8 @@ impl Partition {
             let is_due = is_new_minute || log.needs_checkpoint();
             let written = if is_due { log.checkpoint(high_watermark) } else { log.note_positions(high_watermark) };
             match written {
-                Ok(()) if is_due && log.needs_sync() => wakeups.request_flush(),
+                // A sync of the journal may be running, which does not cover the checkpoint.
+                Ok(()) if is_due && (log.needs_sync() || log.is_syncing()) => wakeups.request_flush(),
                 Ok(()) | Err(LogError::DiskFull) => {}
                 Err(error) => {
                     tracing::debug!(
@@ -82,6 +87,16 @@ impl Partition {
                     );
                     wakeups.report_unusable();
                 }
+            }
+        });
+    }
+
+    /// Has the log's segments fsynced, so that the log does not pin the journal any more.
+    pub(crate) fn flush(&self) {
+        self.with_state(|state, wakeups| {
+            if let Some(log) = state.log.open_mut() {
+                log.request_flush();
+                wakeups.request_flush();
             }
         });
     }

@@ -1,9 +1,10 @@
 //! Closes logs: that of a retired partition, and all of them when the broker stops.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
-use highwater_storage::run_on;
+use highwater_storage::{DataDir, run_on};
 use highwater_types::BrokerEpoch;
 
 use super::{DirWithFlusher, PartitionMap, Partitions};
@@ -38,53 +39,43 @@ impl Partitions {
         let partitions: Vec<_> = map.values().filter(is_in).filter(has_log).cloned().collect();
         let closes = partitions.into_iter().map(|partition| async move {
             let tp = partition.tp();
-            let closed = run_on(&**data_dir.disk(), move || partition.close()).await;
-            match closed {
-                Ok(Ok(())) => true,
-                Ok(Err(error)) => {
-                    tracing::error!(
-                        partition = %tp, %error,
-                        "the log was not closed in order: the next start has to recover it"
-                    );
-                    false
-                }
-                Err(error) => {
-                    tracing::error!(
-                        partition = %tp, %error,
-                        "the log was not closed in order: the next start has to recover it"
-                    );
-                    false
-                }
-            }
+            let closed = run_step(data_dir, move || partition.close()).await;
+            closed.inspect_err(|error| {
+                tracing::error!(
+                    partition = %tp, error,
+                    "the log was not closed in order: the next start has to recover it"
+                );
+            })
         });
-        let closed: Vec<bool> = stream::iter(closes).buffer_unordered(self.open_parallel_max).collect().await;
-        if closed.contains(&false) || broker_epoch == BrokerEpoch::NONE {
+        let closed: Vec<_> = stream::iter(closes).buffer_unordered(self.open_parallel_max).collect().await;
+        let dir = Arc::clone(data_dir);
+        if let Err(error) = run_step(data_dir, move || dir.remove_journal()).await {
+            tracing::warn!(error, "the journal could not be removed: the next start reads it");
+        }
+        if closed.iter().any(Result::is_err) || broker_epoch == BrokerEpoch::NONE {
             return;
         }
-        let writer = Arc::clone(data_dir);
-        let dir_path = data_dir.path().to_owned();
-        let written = run_on(&**data_dir.disk(), move || writer.write_clean_marker(broker_epoch)).await;
-        match written {
-            Ok(Ok(())) => {
-                tracing::info!(
-                    path = %dir_path.display(), epoch = %broker_epoch,
-                    "all logs of this data dir were synced and closed"
-                )
-            }
-            Ok(Err(error)) => {
-                tracing::error!(
-                    %error,
-                    "the clean-shutdown marker could not be written: the next start counts as one after a crash"
-                )
-            }
-            Err(error) => {
-                tracing::error!(
-                    %error,
-                    "the clean-shutdown marker could not be written: the next start counts as one after a crash"
-                )
-            }
+        let dir = Arc::clone(data_dir);
+        match run_step(data_dir, move || dir.write_clean_marker(broker_epoch)).await {
+            Ok(()) => tracing::info!(
+                path = %data_dir.path().display(), epoch = %broker_epoch,
+                "all logs of this data dir were synced and closed"
+            ),
+            Err(error) => tracing::error!(
+                error,
+                "the clean-shutdown marker could not be written: the next start counts as one after a crash"
+            ),
         }
     }
+}
+
+/// Runs `step` on the threads of the data dir's disk. Returns the text of any error.
+async fn run_step<E: Display + Send + 'static>(
+    data_dir: &DataDir,
+    step: impl FnOnce() -> Result<(), E> + Send + 'static,
+) -> Result<(), String> {
+    let result = run_on(&**data_dir.disk(), step).await.map_err(|error| error.to_string())?;
+    result.map_err(|error| error.to_string())
 }
 
 /// Closes the log of a retired partition. Waits for a running sync first: after an unclean stop the first one may take

@@ -23,7 +23,7 @@ const SPACE_FOR: Duration = Duration::from_secs(10);
 const RESTORED_AT_ONCE_MAX: usize = 4;
 
 /// Calls `on_all_offline` with the reason once the last data dir has gone offline.
-pub(crate) async fn run(partitions: Arc<Partitions>, on_all_offline: impl Fn(String)) {
+pub(crate) async fn run(partitions: Arc<Partitions>, journal_bytes: u64, on_all_offline: impl Fn(String)) {
     let mut interval = every(LOOK_PERIOD);
     let mut offline: FuturesUnordered<_> =
         partitions.data_dirs().map(|dir| wait_until_offline(Arc::clone(dir))).collect();
@@ -46,7 +46,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, on_all_offline: impl Fn(Str
             _ = interval.tick() => {
                 checks += 1;
                 for dir in partitions.data_dirs() {
-                    check_data_dir(&partitions, dir, checks).await;
+                    check_data_dir(&partitions, dir, journal_bytes, checks).await;
                     let is_short = shortages.update(dir.path(), dir.status().is_full(), Instant::now());
                     if dir.status().set_short_of_space(is_short) {
                         partitions.unusable_changed().notify_one();
@@ -83,13 +83,14 @@ async fn wait_until_offline(dir: Arc<DataDir>) -> Arc<DataDir> {
     dir
 }
 
-/// Updates the free space of a data dir, and restores log files that are missing there.
-async fn check_data_dir(partitions: &Partitions, dir: &Arc<DataDir>, number: usize) {
+/// Updates the free space of a data dir, maintains its journal, and restores log files that are missing there.
+async fn check_data_dir(partitions: &Partitions, dir: &Arc<DataDir>, journal_bytes: u64, number: usize) {
     let was_full = dir.status().is_full();
     let target = Arc::clone(dir);
     let files = partitions.files_to_check(dir, number);
     let looked = run_on(&**dir.disk(), move || {
         let refreshed = target.refresh_space().and_then(|()| target.check_place());
+        target.maintain_journal(journal_bytes);
         let is_incomplete = |files: &FilesToCheck| match files {
             FilesToCheck::Lost => true,
             FilesToCheck::Look(files) => files.are_in_place().is_ok_and(|are_in_place| !are_in_place),

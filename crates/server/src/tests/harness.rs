@@ -281,6 +281,7 @@ pub(super) fn fetch_request(
         no_redirect: false,
     };
     v1::FetchRequest {
+        to_log_end: false,
         request_id,
         max_wait_ms: max_wait.as_millis() as u32,
         min_bytes: 1,

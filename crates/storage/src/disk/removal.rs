@@ -77,8 +77,11 @@ impl FileRemover {
     pub(super) fn unlink(&self, path: &Path, unlink: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let is_large = fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.len() > STEP_BYTES);
         // If the process has no file descriptor left, the file is removed in one step.
-        let file =
-            if is_large && !self.is_short_of_space(path) { OpenOptions::new().write(true).open(path).ok() } else { None };
+        let file = if is_large && !self.is_short_of_space(path) {
+            OpenOptions::new().write(true).open(path).ok()
+        } else {
+            None
+        };
         unlink()?;
         let Some((file, found)) = file.and_then(|file| file.metadata().ok().map(|found| (file, found))) else {
             return Ok(());

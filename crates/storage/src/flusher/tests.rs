@@ -55,6 +55,10 @@ impl Flushable for Owner {
         self.with(Log::begin_sync)
     }
 
+    fn begin_journal_sync(&self) -> Option<SyncJob> {
+        self.with(Log::begin_journal_sync)
+    }
+
     fn finish_sync(&self, job: SyncJob, result: io::Result<()>) {
         match result {
             Ok(()) => drop(self.durable.send_replace(self.with(|log| log.finish_sync(job)))),

@@ -239,10 +239,11 @@ impl Log {
         epochs.try_for_each(|(epoch, start)| self.assign_epoch(epoch, start))?;
         self.active.allocate_for(total, self.config.segment_bytes);
         let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-        self.unsynced.active = true;
         if let Err(error) = self.active.file.write_at(self.active.len, &slices) {
+            self.unsynced.active = true;
             return Err(self.handle_failed_write(error));
         }
+        self.unsynced.appended += total;
         self.config.status.spend(total);
         self.bytes_since_checkpoint += total;
 

@@ -1,6 +1,7 @@
 //! Writes the log's checkpoint: the positions from which the next start recovers the log.
 
 use highwater_types::Offset;
+use highwater_types::mutation::{self, Mutation};
 
 use super::{Log, LogState};
 use crate::checkpoint::Checkpoint;
@@ -16,7 +17,7 @@ impl Log {
     /// - Files of sealed segments stay open until they are synced.
     /// - Compaction can't clean a segment before the recovery point has passed it.
     pub fn needs_checkpoint(&self) -> bool {
-        let committed = self.high_watermark.min(self.durable);
+        let committed = self.high_watermark.min(self.flushed);
         let recovered = self.checkpoint.recovery_point_after_crash();
         let awaited = || self.sealed.iter().rev().find(|sealed| sealed.end <= committed);
         self.bytes_since_checkpoint >= CHECKPOINT_BYTES
@@ -39,13 +40,14 @@ impl Log {
         })
     }
 
-    /// Writes the high watermark, the recovery point and the indexes. The next sync makes the first two durable, so
-    /// request a flush after this call. Call it every minute, and when [`Log::needs_checkpoint`] says so.
+    /// Writes the high watermark, the recovery point and the indexes. The next sync makes the first two durable and
+    /// flushes the log, so request one after this call. Call it every minute, and when [`Log::needs_checkpoint`] says so.
     pub fn checkpoint(&mut self, high_watermark: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
             log.note_high_watermark(high_watermark);
             log.bytes_since_checkpoint = 0;
+            log.request_flush();
             let changed = log.state_to_checkpoint() != *log.checkpoint.latest();
             log.save_indexes()?;
             if changed || log.checkpoint.is_newer_unsynced() { log.write_checkpoint_to_sync() } else { Ok(()) }
@@ -62,12 +64,10 @@ impl Log {
     }
 
     pub(super) fn state_to_checkpoint(&self) -> Checkpoint {
+        let synced = if mutation::is_on(Mutation::RecoveryPointPassesFlushed) { self.durable } else { self.flushed };
         Checkpoint {
             start_offset: self.start,
-            recovery_point: self
-                .durable
-                .min(self.high_watermark.max(self.compaction.recovery_point_min()))
-                .max(self.start),
+            recovery_point: synced.min(self.high_watermark.max(self.compaction.recovery_point_min())).max(self.start),
             high_watermark: self.high_watermark,
             closed_at: (self.state == LogState::Closed).then_some(self.active.end),
             doubt: self.doubt,

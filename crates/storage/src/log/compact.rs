@@ -97,7 +97,7 @@ impl Log {
         }
         let high_watermark = limits.high_watermark.min(self.high_watermark);
         let unstable = self.producers.states.first_unstable_offset(high_watermark);
-        let synced = self.durable.min(self.checkpoint.recovery_point_after_crash());
+        let synced = self.flushed.min(self.checkpoint.recovery_point_after_crash());
         let bound = high_watermark.min(unstable.unwrap_or(Offset::MAX)).min(synced);
         let lag = i64::try_from(config.lag_min_ms).unwrap_or(i64::MAX);
         let newest = limits.now.get().saturating_sub(lag);

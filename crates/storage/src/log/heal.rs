@@ -297,7 +297,7 @@ fn write_batches(file: &dyn DiskFile, position: u64, batches: &[Batch]) -> io::R
     Ok(batches.iter().map(|batch| batch.bytes().len() as u64).sum())
 }
 
-pub(super) fn copy_range(
+pub(crate) fn copy_range(
     from: &dyn DiskFile,
     mut start: u64,
     end: u64,

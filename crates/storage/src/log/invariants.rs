@@ -43,21 +43,21 @@ impl Log {
     }
 
     fn check_positions(&self) {
-        let Self { partition: tp, start, durable_start, durable, high_watermark, .. } = *self;
+        let Self { partition: tp, start, durable_start, durable, flushed, high_watermark, .. } = *self;
         let end = self.end_offset();
         invariant!(
             start <= high_watermark && high_watermark <= end,
             "{tp} has the offsets {start}..{end} and the high watermark {high_watermark}"
         );
         invariant!(
-            durable_start <= start && durable <= end,
-            "{tp} has the offsets {start}..{end}, and {durable_start}..{durable} on disk"
+            durable_start <= start && flushed <= durable && durable <= end,
+            "{tp} has the offsets {start}..{end}, {durable_start}..{durable} on disk, and is flushed to {flushed}"
         );
         // Recovery takes a fault below the recovery point for corruption, so that point must be synced.
         let checkpoint = self.checkpoint.latest();
         invariant!(
-            checkpoint.start_offset <= start && checkpoint.recovery_point <= durable.max(start),
-            "{tp} starts at {start}, is on disk below {durable}, and has {checkpoint:?}"
+            checkpoint.start_offset <= start && checkpoint.recovery_point <= flushed.max(start),
+            "{tp} starts at {start}, is flushed to {flushed}, and has {checkpoint:?}"
         );
         let (base, bytes) = (self.active.base(), self.active.len);
         invariant!(

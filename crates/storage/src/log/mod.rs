@@ -5,9 +5,10 @@
 //! [`Log::finish_sync`] takes its result.
 //!
 //! **Invariants** (the module `invariants` asserts them and more)
-//! - start offset <= high watermark <= end offset, and durable offset <= end offset.
+//! - start offset <= high watermark <= end offset, and flushed offset <= durable offset <= end offset.
 //! - Each record below the durable offset was synced by a job that began after the record was written, and no
-//!   truncation removed the record while that job ran.
+//!   truncation removed the record while that job ran. Below the flushed offset the job synced the record's segment,
+//!   and above it the [journal](crate::Journal).
 //! - Segments are contiguous. Offsets that are missing or corrupt inside them are listed in `corruption`.
 //! - After a failed write or sync nothing is written any more (T44).
 
@@ -17,22 +18,25 @@ mod compact;
 mod copy;
 mod heal;
 mod invariants;
+mod journaling;
 mod newest;
 mod producers;
 mod read;
 mod restore;
 mod retention;
 mod sync;
+mod sync_job;
 mod truncate;
 
 pub use append::Appended;
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
+pub(crate) use heal::copy_range;
 pub use heal::{HealJob, Healed};
 pub use newest::NewestSearch;
 pub use read::{FileRead, ReadPlan, TimestampFound, TimestampSearch};
 pub use restore::{LogFiles, RestoredFiles};
 pub use retention::{DeletedSegment, DeletionReason};
-pub use sync::{PageCacheUse, SyncJob};
+pub use sync_job::{PageCacheUse, SyncJob};
 
 use std::collections::VecDeque;
 use std::io;
@@ -54,7 +58,8 @@ use crate::recovery::{self, RecoveryReport};
 use crate::segment::{ActiveSegment, SealedSegment};
 use compact::CompactionState;
 use producers::LogProducers;
-use sync::{PendingRemovals, Unsynced};
+use sync::Unsynced;
+use sync_job::PendingRemovals;
 
 /// Options for opening a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -91,6 +96,10 @@ pub struct Log {
     /// After any crash the log starts at this offset or later.
     durable_start: Offset,
     durable: Offset,
+    /// All records below this offset are in synced segments.
+    flushed: Offset,
+    /// The end of the log's newest entry in the journal, unless that was voided.
+    journaled_to: Option<Offset>,
     high_watermark: Offset,
     epochs: Arc<EpochHistory>,
     epoch_file: EpochFile,
@@ -163,6 +172,8 @@ impl Log {
             // can undo it.
             durable_start: if report.clean { recovered.start } else { Offset::ZERO },
             durable: recovered.durable,
+            flushed: recovered.durable,
+            journaled_to: None,
             high_watermark: recovered.high_watermark,
             epochs: Arc::new(recovered.epochs),
             epoch_file: recovered.epoch_file,
@@ -194,6 +205,7 @@ impl Log {
         }
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
+        log.config.journal.release(partition);
         Ok((log, report))
     }
 
@@ -218,7 +230,8 @@ impl Log {
     pub fn end_offset(&self) -> Offset {
         self.active.end
     }
-    /// All records below this offset are on the disk, and so are the names of their files.
+    /// All records below this offset are on the disk, in their segments or in the journal, and so are the names of their
+    /// files.
     pub fn durable_offset(&self) -> Offset {
         self.durable
     }

@@ -176,7 +176,7 @@ impl Log {
         let Some(sealed) = self.sealed.get(index).cloned() else { return Ok(()) };
         if disk.exists(&sealed.segment.log_path()) {
             // A sync may have failed because other files were missing. Then this segment is perhaps not synced.
-            return if sealed.end > self.durable { sync_file(&*disk, &sealed.segment.log_path()) } else { Ok(()) };
+            return if sealed.end > self.flushed { sync_file(&*disk, &sealed.segment.log_path()) } else { Ok(()) };
         }
         if let Some(open) = sealed.segment.open_file() {
             reach::mark(Mark::SealedSegmentRestored);

@@ -109,6 +109,8 @@ impl Log {
         self.unsynced.active = true;
         reach::mark_if(self.sync_valid_to.is_some(), Mark::TruncatedDuringSync);
         self.durable = self.durable.min(end);
+        self.flushed = self.flushed.min(end);
+        self.void_entries_beyond(end);
         self.high_watermark = self.high_watermark.min(end);
         self.sync_valid_to = self.sync_valid_to.map(|cut| cut.min(end));
         self.cache.truncate_to(end);
@@ -175,6 +177,8 @@ impl Log {
         self.active = empty;
         self.start = offset;
         self.durable = offset;
+        self.flushed = offset;
+        self.void_entries_beyond(Offset::ZERO);
         self.high_watermark = offset;
         self.durable_start = offset;
         self.sync_valid_to = self.sync_valid_to.map(|_| Offset::ZERO);

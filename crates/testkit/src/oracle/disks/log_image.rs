@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use highwater_record::{Batch, BatchHeader, EndTransactionMarker, Record, TransactionResult};
 use highwater_storage::sim::Files;
-use highwater_types::{Offset, ProducerId};
+use highwater_types::{Offset, ProducerId, TopicPartition};
+
+use super::journal_image::journaled_batches;
 
 const CHECKPOINT_SLOTS: [usize; 2] = [0, 4096];
 const CHECKPOINT_SLOT_BYTES: usize = 64;
@@ -33,6 +35,22 @@ impl LogImage {
                 let batch = Batch::from_bytes(rest.split_to(header.total_len()));
                 // Segments overlap while compaction replaces them.
                 log.batches.extend(batch.ok().filter(|_| header.next_offset() > log.last_end()));
+            }
+        }
+        log
+    }
+
+    /// Parses the log of `partition`, with the batches that only the `journal` of its data dir has.
+    pub fn parse_with_journal(files: Files, partition: TopicPartition, journal: &[u8]) -> Self {
+        let journaled = journaled_batches(journal, partition, files.get("topic-id").map_or(&[], Vec::as_slice));
+        let mut log = Self::parse(files);
+        for batch in journaled {
+            let BatchHeader { base_offset, .. } = *batch.header();
+            let index = log.batches.partition_point(|own| own.header().next_offset() <= base_offset);
+            let is_free =
+                log.batches.get(index).is_none_or(|own| own.header().base_offset > batch.header().last_offset());
+            if is_free && batch.header().next_offset() > log.start {
+                log.batches.insert(index, batch);
             }
         }
         log

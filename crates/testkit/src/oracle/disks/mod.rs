@@ -5,6 +5,7 @@
 //!
 //! The simulation adds their verdicts to the history, as [`Event::Destroyed`] and [`Event::WrongOnDisk`].
 
+mod journal_image;
 mod ledger;
 mod log_image;
 

@@ -1,0 +1,253 @@
+//! The journal of a data dir: small appends to any number of logs become durable by one write and one fdatasync.
+//!
+//! An append goes to its segment's page cache. To make it durable, the log copies it into the journal as an *entry*, and
+//! leaves the segment unsynced. The entries that gather during one fdatasync are written together, as a *group*. A log
+//! is *flushed* later, by an fsync of its segment, and *pins* the journal from its oldest unflushed entry until then. The
+//! journal is read only at a start after a crash, when recovery puts back what the segments lack.
+//!
+//! **Example.** Logs A and B are flushed up to offsets 10 and 70.
+//! 1. Both append a record. The two entries are written as the group at page 500. A and B are durable up to 11 and 71.
+//! 2. A appends again, which is the group at page 501. A and B both pin page 500.
+//! 3. B is flushed. A still pins page 500, so the ring must not overwrite it.
+//! 4. The power fails, and A's segment ends at offset 10. Recovery appends offsets 10 and 11 from pages 500 and 501.
+//!
+//! **Invariants**
+//! - J1. Every batch between a log's flushed and durable offset is in a synced group that the log pins. Pinned pages are
+//!   not overwritten.
+//! - J2. An entry begins at its log's durable offset, and is only made if appends are all that the log has to sync. So a
+//!   new segment, a new leader epoch or a truncation is synced in the log's own files before the next entry.
+//! - J3. A recovery point never passes the flushed offset, unless it is the log's start.
+//! - J4. A group counts if all its pages are intact. Only the newest group can be torn, and nobody was told about that one.
+//!   If an older one is missing that a log pinned, any log of the data dir may lack records, and is in doubt.
+//! - J5. After a failed write or fdatasync the journal takes nothing more, and the data dir goes offline. While the
+//!   journal is full or not started, logs sync their own files.
+//! - J6. An entry is put back only into the log that it came from ([`LogOrigin`](crate::LogOrigin)), and only behind a
+//!   batch of the leader epoch that preceded it. So whatever a crash interrupts, the log is one that the replica once had.
+//!
+//! A journal is never continued. Once every log that it has entries of is recovered and flushed, it is emptied.
+
+mod format;
+mod read;
+mod ring;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use highwater_metrics::Counter;
+use highwater_types::TopicPartition;
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::reach::{self, Mark};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::disk::{self, DiskFile};
+use crate::status::DirStatus;
+pub use format::EntryHeader;
+pub(crate) use format::PAGE_BYTES;
+pub(crate) use read::read_journal;
+pub use read::{JournalContent, JournaledRun};
+pub(crate) use ring::{GroupId, PAGES_MIN};
+use ring::{Ring, SealedGroup};
+
+/// The name of the journal in its data dir.
+pub const JOURNAL_FILE: &str = "journal";
+/// The most bytes of batches in one entry. With more, writing them twice costs as much as an fsync of the segment.
+pub(crate) const ENTRY_BYTES_MAX: u64 = 64 << 10;
+
+/// The journal of one data dir; see the module. The default takes no entries.
+#[derive(Default)]
+pub struct Journal {
+    status: Arc<DirStatus>,
+    /// What the journal of the previous run has for the logs that were not opened yet.
+    leftovers: Mutex<BTreeMap<TopicPartition, Leftover>>,
+    /// `None` until the journal is started, and after it was stopped.
+    running: Mutex<Option<Running>>,
+    /// Held while the file is written or synced.
+    writing: tokio::sync::Mutex<()>,
+    filling: Notify,
+    unpinned: Notify,
+    counters: JournalCounters,
+}
+
+struct Running {
+    file: Arc<dyn DiskFile>,
+    ring: Ring,
+}
+
+/// What recovery has to know of the journal of the previous run, for one log.
+#[derive(Clone, Default)]
+pub(crate) struct Leftover {
+    pub(crate) run: Option<JournaledRun>,
+    /// Groups are missing that may have had entries of this log (J4).
+    pub(crate) may_be_incomplete: bool,
+}
+
+/// Counts what a journal has written since the process started.
+#[derive(Default)]
+pub struct JournalCounters {
+    /// Each group costs one fdatasync.
+    pub groups: Counter,
+    pub entries: Counter,
+    /// The bytes of all groups, with their padding.
+    pub bytes: Counter,
+    /// The entries for which the journal had no room. Their logs synced their own files.
+    pub overflows: Counter,
+}
+
+impl Journal {
+    /// Creates a journal that is not started. `found` is that of the previous run, and `logs` are those of the data dir.
+    pub(crate) fn new(status: Arc<DirStatus>, mut found: JournalContent, logs: &[TopicPartition]) -> Self {
+        let leftovers = logs.iter().filter_map(|partition| {
+            let leftover = Leftover { run: found.runs.remove(partition), may_be_incomplete: found.is_corrupt };
+            (leftover.run.is_some() || leftover.may_be_incomplete).then_some((*partition, leftover))
+        });
+        Self { status, leftovers: Mutex::new(leftovers.collect()), ..Self::default() }
+    }
+
+    pub fn counters(&self) -> &JournalCounters {
+        &self.counters
+    }
+
+    /// Returns the number of bytes that logs pin. `None` if the journal is not running.
+    pub fn pinned_bytes(&self) -> Option<u64> {
+        self.with_ring(|ring| ring.pinned_pages() * PAGE_BYTES as u64)
+    }
+
+    /// Resolves when there may be [`overdue`](Self::overdue) logs. For one task at a time.
+    pub async fn wait_until_filling(&self) {
+        self.filling.notified().await;
+    }
+
+    /// Returns the logs that pin more than half of the journal, the oldest pin first. Call
+    /// [`Log::request_flush`](crate::Log::request_flush) for them, or the journal becomes full.
+    pub fn overdue(&self) -> Vec<TopicPartition> {
+        self.with_ring(|ring| ring.overdue().collect()).unwrap_or_default()
+    }
+
+    pub fn is_overdue(&self, partition: TopicPartition) -> bool {
+        self.with_ring(|ring| ring.is_overdue(partition)) == Some(true)
+    }
+
+    /// Resolves when this log is not [`overdue`](Self::overdue).
+    pub async fn wait_until_flushed(&self, partition: TopicPartition) {
+        loop {
+            let unpinned = self.unpinned.notified();
+            if !self.is_overdue(partition) {
+                return;
+            }
+            unpinned.await;
+        }
+    }
+
+    fn with_ring<T>(&self, work: impl FnOnce(&mut Ring) -> T) -> Option<T> {
+        self.running.lock().as_mut().map(|running| work(&mut running.ring))
+    }
+
+    pub(crate) fn leftover(&self, partition: TopicPartition) -> Leftover {
+        self.leftovers.lock().get(&partition).cloned().unwrap_or_default()
+    }
+
+    /// Returns whether a log that still `exists` needs the journal, that of the previous run or the running one.
+    pub(crate) fn is_needed(&self, exists: impl Fn(TopicPartition) -> bool) -> bool {
+        let mut leftovers = self.leftovers.lock();
+        leftovers.retain(|partition, _| exists(*partition));
+        !leftovers.is_empty() || self.with_ring(|ring| ring.is_pinned()) == Some(true)
+    }
+
+    /// Notes that the log needs none of its entries any more: it was flushed, recovered or deleted.
+    pub(crate) fn release(&self, partition: TopicPartition) {
+        self.leftovers.lock().remove(&partition);
+        if self.with_ring(|ring| ring.unpin(partition)) == Some(true) {
+            self.unpinned.notify_waiters();
+        }
+    }
+
+    /// Takes entries from now on. `file` must be durably empty. It grows to `pages` pages.
+    pub(crate) fn start(&self, file: Arc<dyn DiskFile>, pages: u64) {
+        *self.running.lock() = Some(Running { file, ring: Ring::new(pages) });
+    }
+
+    /// Takes no more entries. The journal must not be [needed](Self::is_needed).
+    pub(crate) fn stop(&self) {
+        *self.running.lock() = None;
+    }
+
+    /// Returns the file, if the journal is running.
+    pub(crate) fn file(&self) -> Option<Arc<dyn DiskFile>> {
+        self.running.lock().as_ref().map(|running| Arc::clone(&running.file))
+    }
+
+    /// Adds an entry to the next group, and returns that group. `None` if the journal has no room or is not running.
+    /// Without `batches`, the entry voids the earlier ones of its log.
+    pub(crate) fn add(&self, header: &EntryHeader, batches: &[Bytes]) -> Option<GroupId> {
+        let group = self.with_ring(|ring| ring.add(header, batches))?;
+        reach::mark_if(group.is_none(), Mark::JournalFull);
+        if group.is_some() { &self.counters.entries } else { &self.counters.overflows }.inc();
+        group
+    }
+
+    /// Makes `group` durable. The first caller writes and syncs it, and the others find that done.
+    pub(crate) async fn commit(&self, group: GroupId) -> io::Result<()> {
+        let _writing = self.writing.lock().await;
+        let (file, sealed) = {
+            let mut running = self.running.lock();
+            let Running { file, ring } = running.as_mut().ok_or_else(|| io::Error::other("the journal is closed"))?;
+            if ring.is_synced(group) {
+                return Ok(());
+            }
+            let sealed = ring.seal().ok_or_else(|| io::Error::other("an earlier write to the journal has failed"))?;
+            (Arc::clone(file), sealed)
+        };
+        let in_journal = |error: io::Error| io::Error::other(format!("in the journal: {error}"));
+        self.write(&*file, &sealed).and_then(|()| self.extend(&*file)).map_err(in_journal)?;
+        if !mutation::is_on(Mutation::JournalAckedBeforeSync) {
+            file.sync().await.map_err(in_journal)?;
+        }
+        if self.with_ring(Ring::on_synced) == Some(true) {
+            self.filling.notify_one();
+        }
+        Ok(())
+    }
+
+    fn write(&self, file: &dyn DiskFile, group: &SealedGroup) -> io::Result<()> {
+        let pages = format::encode_group(group.header, &group.entries);
+        let (before_end, wrapped) = pages.split_at(pages.len().min(group.bytes_to_end));
+        file.write_at(group.position, &[IoSlice::new(before_end)])?;
+        if !wrapped.is_empty() {
+            reach::mark(Mark::JournalGroupWraps);
+            file.write_at(0, &[IoSlice::new(wrapped)])?;
+        }
+        self.counters.groups.inc();
+        self.counters.bytes.add(pages.len() as u64);
+        Ok(())
+    }
+
+    /// Extends the file if that is due and no group is being written. After a full disk no group does that.
+    pub(crate) fn extend_if_idle(&self) -> io::Result<()> {
+        match (self.writing.try_lock(), self.file()) {
+            (Ok(_writing), Some(file)) => self.extend(&*file),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes zeroes ahead of the groups, until the file has its full size. So a group never fails for want of space,
+    /// and its fdatasync does not wait for the file system's own journal.
+    fn extend(&self, file: &dyn DiskFile) -> io::Result<()> {
+        let Some(pages) = self.with_ring(|ring| ring.pages_to_allocate()).flatten() else { return Ok(()) };
+        let bytes = (pages.end - pages.start) * PAGE_BYTES as u64;
+        if !self.status.has_room(bytes) {
+            return Ok(());
+        }
+        match file.write_at(pages.start * PAGE_BYTES as u64, &[IoSlice::new(&vec![0; bytes as usize])]) {
+            Err(error) if disk::is_disk_full(&error) => return Ok(()),
+            written => written?,
+        }
+        self.status.spend(bytes);
+        self.with_ring(|ring| ring.on_allocated(pages.end));
+        Ok(())
+    }
+}

@@ -1,0 +1,331 @@
+//! Tests of the journal of a data dir, with one behaviour in each test. `tests/journal_crash.rs` has random crashes.
+
+use std::path::{Path, PathBuf};
+
+use futures::executor::block_on;
+use highwater_record::{BatchBuilder, Compression, split};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId};
+use proptest::prelude::*;
+
+use super::format::{GroupHeader, encode_group};
+use super::*;
+use crate::disk::OpenMode;
+use crate::disk::sim::{Crash, SimDisk};
+use crate::{DataDir, Log, LogConfig, ServiceRun};
+
+const JOURNAL: &str = "/data/journal";
+const NOW: TimestampMs = TimestampMs::new(0);
+
+/// A data dir with a journal and some logs.
+struct Fixture {
+    hardware: SimDisk,
+    journal_bytes: u64,
+    dir: Arc<DataDir>,
+    logs: Vec<Log>,
+}
+
+fn partition(index: usize) -> TopicPartition {
+    TopicPartition::new(TopicId::from_u128(7), PartitionId::new(index as u32))
+}
+
+fn open_dir(hardware: &SimDisk) -> Arc<DataDir> {
+    DataDir::open(hardware.mount(), Path::new("/data"), BrokerId::new(1), 0).unwrap().0
+}
+
+fn open_log(dir: &Arc<DataDir>, index: usize) -> Log {
+    let mut log = block_on(dir.open_log(partition(index), LogConfig::default(), NOW)).unwrap().0;
+    log.begin_epoch(LeaderEpoch::FIRST).unwrap();
+    sync(&mut log);
+    log
+}
+
+fn append(log: &mut Log, bytes: usize) {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    builder.append(NOW, None, Some(&vec![b'x'; bytes]), &[]).unwrap();
+    let batches = split(builder.build().unwrap()).unwrap();
+    log.append_leader(&batches, LeaderEpoch::FIRST, TimestampType::CreateTime, NOW).unwrap();
+}
+
+fn sync(log: &mut Log) {
+    if let Some(job) = log.begin_sync() {
+        block_on(job.run()).unwrap();
+        log.finish_sync(job);
+    }
+    assert_eq!(log.durable_offset(), log.end_offset());
+}
+
+impl Fixture {
+    fn new(logs: usize, journal_bytes: u64) -> Self {
+        Self::open(SimDisk::new(1), logs, journal_bytes)
+    }
+
+    fn open(hardware: SimDisk, logs: usize, journal_bytes: u64) -> Self {
+        let dir = open_dir(&hardware);
+        let logs = (0..logs).map(|index| open_log(&dir, index)).collect();
+        dir.maintain_journal(journal_bytes);
+        Self { hardware, journal_bytes, dir, logs }
+    }
+
+    /// Makes `count` small records durable, each by a sync of its own.
+    fn write(&mut self, index: usize, count: usize) {
+        for _ in 0..count {
+            append(&mut self.logs[index], 100);
+            sync(&mut self.logs[index]);
+        }
+    }
+
+    fn restart(self, crash: Crash) -> Self {
+        self.hardware.crash(crash);
+        Self::open(self.hardware, self.logs.len(), self.journal_bytes)
+    }
+
+    fn ends(&self) -> Vec<i64> {
+        self.logs.iter().map(|log| log.end_offset().get()).collect()
+    }
+
+    fn doubts(&self) -> Vec<bool> {
+        self.logs.iter().map(|log| log.doubt().is_some()).collect()
+    }
+
+    fn counters(&self) -> &JournalCounters {
+        self.dir.journal().counters()
+    }
+
+    fn segment(&self, index: usize) -> PathBuf {
+        self.dir.partition_path(partition(index)).join(format!("{:020}.log", 0))
+    }
+
+    fn format_version(&self) -> u64 {
+        let meta = crate::read_small_file(&*self.hardware.mount(), Path::new("/data/meta.json"), 4096);
+        serde_json::from_slice::<serde_json::Value>(&meta.unwrap().unwrap()).unwrap()["format_version"]
+            .as_u64()
+            .unwrap()
+    }
+}
+
+#[test]
+fn a_thousand_logs_with_one_append_each_cost_one_sync_and_survive_a_power_loss() {
+    let mut f = Fixture::new(1000, 8 << 20);
+    f.write(0, 100);
+    let before = f.hardware.sync_count();
+    f.logs.iter_mut().for_each(|log| append(log, 100));
+    let jobs: Vec<_> = f.logs.iter_mut().map(|log| log.begin_journal_sync().unwrap()).collect();
+    for (log, job) in f.logs.iter_mut().zip(jobs) {
+        block_on(job.run()).unwrap();
+        assert_eq!(log.finish_sync(job), log.end_offset());
+    }
+    assert_eq!(f.hardware.sync_count(), before + 1);
+    let ends = f.ends();
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.doubts()), (ends, vec![false; 1000]));
+}
+
+#[test]
+fn a_large_append_puts_no_byte_into_the_journal() {
+    let mut f = Fixture::new(1, 64 << 20);
+    append(&mut f.logs[0], 1 << 20);
+    sync(&mut f.logs[0]);
+    assert_eq!(f.counters().bytes.get(), 0);
+    f.write(0, 1);
+    assert_eq!(f.counters().bytes.get(), PAGE_BYTES as u64);
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [2]);
+}
+
+#[test]
+fn a_full_journal_overwrites_nothing_that_is_pinned_and_continues_after_the_flush() {
+    let mut f = Fixture::new(2, 64 << 10);
+    f.write(0, 1);
+    f.write(1, 40);
+    assert!(f.counters().overflows.get() > 0);
+    assert_eq!(f.dir.journal().overdue(), [partition(0)]);
+    let mut f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.doubts()), (vec![1, 40], vec![false; 2]));
+
+    f.write(0, 1);
+    f.write(1, 40);
+    f.logs[0].request_flush();
+    sync(&mut f.logs[0]);
+    let groups = f.counters().groups.get();
+    f.write(1, 8);
+    assert_eq!(f.counters().groups.get(), groups + 8);
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [2, 88]);
+}
+
+#[test]
+fn recovered_records_do_not_need_the_journal_again() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    let dir = open_dir(&f.hardware);
+    block_on(dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    dir.maintain_journal(1 << 20);
+    assert_eq!(dir.journal().pinned_bytes(), Some(0));
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [3]);
+}
+
+#[test]
+fn the_journal_is_kept_while_one_of_its_logs_is_not_opened() {
+    let mut f = Fixture::new(2, 1 << 20);
+    f.write(1, 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    let mut without_second = Fixture::open(f.hardware.clone(), 1, 1 << 20);
+    without_second.write(0, 2);
+    assert_eq!(without_second.dir.journal().pinned_bytes(), None);
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [2, 3]);
+}
+
+#[test]
+fn records_whose_flush_has_failed_are_written_again_although_the_page_cache_has_them() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.hardware.fail_syncs(Some(".log"));
+    f.logs[0].request_flush();
+    assert!(block_on(f.logs[0].begin_sync().unwrap().run()).is_err());
+    f.hardware.fail_syncs(None);
+    assert_eq!(f.restart(Crash::Process).restart(Crash::PowerLosingAll).ends(), [3]);
+}
+
+#[test]
+fn truncated_records_stay_away_once_the_truncation_is_synced() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 5);
+    f.logs[0].truncate_to(Offset::new(2)).unwrap();
+    sync(&mut f.logs[0]);
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.doubts()), (vec![2], vec![false]));
+}
+
+#[test]
+fn entries_are_not_put_behind_records_of_another_leader_epoch() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 5);
+    // The process dies before the truncation is synced. Offset 2 has another record by then.
+    let log = &mut f.logs[0];
+    log.truncate_to(Offset::new(2)).unwrap();
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    builder.append(NOW, None, Some(b"other"), &[]).unwrap();
+    let batches = split(builder.build().unwrap()).unwrap();
+    log.append_leader(&batches, LeaderEpoch::FIRST.next(), TimestampType::CreateTime, NOW).unwrap();
+    f.hardware.crash(Crash::Process);
+    let (log, _) = block_on(open_dir(&f.hardware).open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    assert_eq!(log.end_offset(), Offset::new(3));
+}
+
+#[test]
+fn a_new_log_does_not_get_the_entries_of_a_deleted_one() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    block_on(f.dir.delete_partition(partition(0))).unwrap();
+    assert_eq!(f.dir.journal().pinned_bytes(), Some(0));
+    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    f.logs[0] = open_log(&f.dir, 0);
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.doubts()), (vec![0], vec![false]));
+}
+
+#[test]
+fn a_log_whose_start_has_passed_its_flushed_offset_keeps_its_records() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 5);
+    f.logs[0].note_high_watermark(Offset::new(5));
+    f.logs[0].advance_start(Offset::new(3)).unwrap();
+    // The checkpoint with the new start reaches the disk before the segment does.
+    let checkpoint = f.dir.partition_path(partition(0)).join("checkpoint");
+    f.hardware.mount().open(&checkpoint, OpenMode::ReadWrite).unwrap().sync_blocking().unwrap();
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.logs[0].start_offset().get(), f.ends(), f.logs[0].corruption()), (3, vec![5], None));
+}
+
+#[test]
+fn a_corrupt_group_leaves_all_logs_in_doubt_unless_it_is_the_newest() {
+    for (page, ends, is_in_doubt) in [(1, [0, 0], true), (3, [3, 0], false)] {
+        let mut f = Fixture::new(2, 1 << 20);
+        f.write(0, 4);
+        f.hardware.flip_bit(Path::new(JOURNAL), page * PAGE_BYTES as u64 + 100, 0).unwrap();
+        // The second restart finds an empty journal.
+        let f = f.restart(Crash::PowerLosingAll).restart(Crash::PowerLosingAll);
+        assert_eq!((f.ends(), f.doubts()), (ends.to_vec(), vec![is_in_doubt; 2]), "page {page}");
+    }
+}
+
+#[test]
+fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
+    for is_journal in [true, false] {
+        let mut f = Fixture::new(1, 1 << 20);
+        f.write(0, 3);
+        let path = if is_journal { JOURNAL.into() } else { f.segment(0) };
+        f.hardware.mount().remove_file(&path).unwrap();
+        assert_eq!(f.restart(Crash::Process).doubts(), [true], "{path:?}");
+    }
+}
+
+#[test]
+fn a_journal_that_is_removed_takes_the_data_dir_offline() {
+    let f = Fixture::new(1, 1 << 20);
+    f.hardware.mount().remove_file(Path::new(JOURNAL)).unwrap();
+    f.dir.maintain_journal(1 << 20);
+    assert!(f.dir.status().offline_reason().is_some_and(|why| why.contains("journal was removed")));
+}
+
+#[test]
+fn after_a_failed_sync_of_the_journal_no_later_group_is_durable() {
+    let mut f = Fixture::new(2, 1 << 20);
+    f.hardware.fail_syncs(Some(JOURNAL));
+    for log in &mut f.logs {
+        append(log, 100);
+        assert!(block_on(log.begin_journal_sync().unwrap().run()).is_err());
+        f.hardware.fail_syncs(None);
+    }
+}
+
+#[test]
+fn a_journal_that_cannot_grow_leaves_the_syncs_to_the_logs_until_there_is_space() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.hardware.set_capacity(f.hardware.used_bytes() + 40_000);
+    f.write(0, 100);
+    assert!(f.counters().overflows.get() > 0);
+    f.hardware.set_capacity(u64::MAX);
+    f.dir.maintain_journal(1 << 20);
+    let overflows = f.counters().overflows.get();
+    f.write(0, 100);
+    assert_eq!(f.counters().overflows.get(), overflows);
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [200]);
+}
+
+#[test]
+fn a_data_dir_has_the_format_of_the_first_release_whenever_it_has_no_journal() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.dir.remove_journal().unwrap();
+    assert_eq!(f.format_version(), 2, "the log still needs the journal");
+    f.logs[0].flush_and_close(Offset::new(3)).unwrap();
+    f.dir.remove_journal().unwrap();
+    assert_eq!((f.format_version(), f.hardware.mount().exists(Path::new(JOURNAL))), (1, false));
+
+    let mut f = f.restart(Crash::PowerLosingAll);
+    f.write(0, 1);
+    f.journal_bytes = 0;
+    let f = f.restart(Crash::PowerLosingAll).restart(Crash::PowerLosingAll);
+    assert_eq!((f.format_version(), f.ends()), (1, vec![4]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn pages_with_any_content_and_the_right_crc_cause_no_panic(
+        groups in prop::collection::vec(
+            (0..6u64, 0..6u64, prop::option::of(any::<u32>()), prop::collection::vec(0..3u8, 1..5000)),
+            0..5,
+        ),
+        base in prop_oneof![Just(0), Just(u64::MAX - 10)],
+    ) {
+        let file = SimDisk::new(1).mount().open(Path::new("/journal"), OpenMode::Create).unwrap();
+        for (first_page, needed_from, entry_bytes, entries) in groups {
+            let entry_bytes = entry_bytes.unwrap_or(entries.len() as u32);
+            let header = GroupHeader { first_page: base + first_page, needed_from, entry_bytes };
+            file.write_at(file.len().unwrap(), &[IoSlice::new(&encode_group(header, &entries))]).unwrap();
+        }
+        read_journal(&*file).unwrap();
+    }
+}

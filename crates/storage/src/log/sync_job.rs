@@ -1,0 +1,193 @@
+//! The jobs that make a log durable. They run outside the log's lock.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use highwater_types::Offset;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::remove_files;
+use crate::disk::{self, Disk, DiskFile, OpenMode};
+use crate::journal::{EntryHeader, GroupId, Journal};
+
+/// Number of files that a sync opens at a time.
+const OPENED_AT_ONCE_MAX: usize = 16;
+/// Interval at which a sync tries again to open a file while no file descriptor is free. It never gives up, because a
+/// failed sync would end the log. Replicas on other disks take over meanwhile (T58).
+const DESCRIPTOR_RETRY_PERIOD: Duration = Duration::from_millis(20);
+
+/// What becomes of the records of a log in the operating system's page cache, once they are on the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PageCacheUse {
+    /// They stay until the system needs the memory. For logs that are read soon.
+    #[default]
+    Keep,
+    /// They are dropped, so that the next writes use the same memory again. For logs that nobody reads, such as those
+    /// of most followers. On virtual machines, memory that was never used before is several times as expensive.
+    EvictSynced,
+}
+
+/// Files to be removed once the new log start offset is durable. They are numbered in order, so that a sync job removes
+/// only those that were added before it began. Jobs share the list with the log. So a log that is emptied can remove
+/// the files itself, and use their names again.
+#[derive(Clone, Default)]
+pub(super) struct PendingRemovals {
+    files: Arc<Mutex<Vec<(u64, PathBuf)>>>,
+    pub(super) next: u64,
+}
+
+impl PendingRemovals {
+    pub(super) fn add(&mut self, paths: impl IntoIterator<Item = PathBuf>) {
+        let mut files = self.files.lock();
+        for path in paths {
+            files.push((self.next, path));
+            self.next += 1;
+        }
+    }
+
+    /// Removes the files whose numbers are below `before`.
+    pub(super) fn remove(&self, disk: &dyn Disk, before: u64) -> io::Result<()> {
+        // The lock is held during the removal, so that nobody creates a file of the same name in between.
+        let mut files = self.files.lock();
+        let (go, stay) = files.drain(..).partition(|(number, _)| *number < before);
+        *files = stay;
+        let go: Vec<PathBuf> = go.into_iter().map(|(_, path)| path).collect();
+        remove_files(disk, &go)
+    }
+
+    pub(super) fn remove_all(&self, disk: &dyn Disk) -> io::Result<()> {
+        self.remove(disk, u64::MAX)
+    }
+}
+
+/// Everything that is to be synced. [`Log::begin_sync`](super::Log::begin_sync) returns it. Run it outside the log's lock,
+/// and then pass it to [`Log::finish_sync`](super::Log::finish_sync) or [`Log::fail_sync`](super::Log::fail_sync). If a
+/// job is dropped instead, the log is never synced again, and nothing more becomes durable.
+pub struct SyncJob {
+    pub(super) began: Instant,
+    /// The log's end offset when the job began.
+    pub(super) end: Offset,
+    pub(super) work: SyncWork,
+}
+
+pub(super) enum SyncWork {
+    /// The records are in this group of the journal.
+    Journal(Arc<Journal>, GroupId),
+    Files(Box<FileSync>),
+}
+
+/// A sync of the log's own files, which flushes the log.
+pub(super) struct FileSync {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) files: Vec<Arc<dyn DiskFile>>,
+    /// Files to open for the sync, and whether each of them must exist. The others may have been removed meanwhile.
+    pub(super) paths: Vec<(PathBuf, bool)>,
+    pub(super) dirs: Vec<PathBuf>,
+    /// The log start offset in the checkpoint, if the job syncs the checkpoint.
+    pub(super) start: Option<Offset>,
+    pub(super) covers_names: bool,
+    pub(super) removals: Option<(PendingRemovals, u64)>,
+    pub(super) page_cache: PageCacheUse,
+    /// The entry that voids the log's earlier ones, which are needed until the files are synced.
+    pub(super) void: Option<(Arc<Journal>, EntryHeader)>,
+}
+
+impl SyncJob {
+    /// Returns the time at which the log returned this job.
+    pub fn began(&self) -> Instant {
+        self.began
+    }
+
+    /// Makes everything durable. After an error the disk may lack any of the data for good, so the job must not be run
+    /// again (T44).
+    pub async fn run(&self) -> io::Result<()> {
+        match &self.work {
+            SyncWork::Journal(journal, group) => journal.commit(*group).await,
+            SyncWork::Files(sync) => {
+                sync.run().await?;
+                match sync.add_void_entry() {
+                    Some((journal, group)) => journal.commit(group).await,
+                    None => Ok(()),
+                }
+            }
+        }
+    }
+}
+
+impl FileSync {
+    /// If the journal has no room, a crash can undo the truncation, as it can before the sync. That is safe (J6).
+    fn add_void_entry(&self) -> Option<(&Journal, GroupId)> {
+        let (journal, header) = self.void.as_ref()?;
+        Some((journal, journal.add(header, &[])?))
+    }
+
+    /// Syncs the files, several at a time, and then the directories.
+    async fn run(&self) -> io::Result<()> {
+        let mut files = self.files.clone();
+        let mut left = self.paths.as_slice();
+        loop {
+            let (paths, later) = left.split_at(left.len().min(OPENED_AT_ONCE_MAX));
+            for (path, must_exist) in paths {
+                let opened = loop {
+                    match self.disk.open(path, OpenMode::ReadWrite) {
+                        Err(error) if disk::is_out_of_descriptors(&error) => sleep(DESCRIPTOR_RETRY_PERIOD).await,
+                        opened => break opened,
+                    }
+                };
+                match opened {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound && !must_exist => {}
+                    opened => files.push(opened?),
+                }
+            }
+            let sync = |file: Arc<dyn DiskFile>| match self.page_cache {
+                PageCacheUse::Keep => file.sync(),
+                PageCacheUse::EvictSynced => file.sync_and_evict(),
+            };
+            match files.as_slice() {
+                [] => {}
+                [one] => sync(one.clone()).await?,
+                _ => drop(try_join_all(files.drain(..).map(sync)).await?),
+            }
+            files.clear();
+            if later.is_empty() {
+                break;
+            }
+            left = later;
+        }
+        for dir in &self.dirs {
+            while let Err(error) = self.disk.sync_dir(dir).await {
+                if !disk::is_out_of_descriptors(&error) {
+                    return Err(error);
+                }
+                sleep(DESCRIPTOR_RETRY_PERIOD).await;
+            }
+        }
+        if let Some((removals, before)) = &self.removals {
+            let removals = removals.clone();
+            let before = *before;
+            let disk = self.disk.clone();
+            disk::run_on(&*self.disk, move || removals.remove(&*disk, before)).await??;
+        }
+        Ok(())
+    }
+
+    /// Does the same, and blocks. A void entry becomes durable only with the journal's next group.
+    pub(super) fn run_blocking(&self) -> io::Result<()> {
+        for (path, must_exist) in &self.paths {
+            if *must_exist || self.disk.exists(path) {
+                self.disk.open(path, OpenMode::ReadWrite)?.sync_blocking()?;
+            }
+        }
+        self.files.iter().try_for_each(|file| file.sync_blocking())?;
+        self.dirs.iter().try_for_each(|dir| self.disk.sync_dir_blocking(dir))?;
+        self.add_void_entry();
+        match &self.removals {
+            Some((removals, before)) => removals.remove(&*self.disk, *before),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Puts records back into a segment from the journal of the previous run.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+
+use highwater_record::BatchHeader;
+use highwater_types::reach::{self, Mark};
+use highwater_types::{LeaderEpoch, Offset};
+
+use crate::checkpoint::Checkpoint;
+use crate::disk::DiskFile;
+use crate::journal::JournaledRun;
+use crate::log::copy_range;
+
+/// The journaled batches of the segment that is being scanned.
+pub(super) struct Replay {
+    run: JournaledRun,
+    /// The offsets that may be in the journal only.
+    unflushed: Range<Offset>,
+    /// The positions of the batches with these offsets that the scan has passed.
+    passed: Option<Range<u64>>,
+    is_written: bool,
+}
+
+impl Replay {
+    pub(super) fn new(run: JournaledRun, checkpoint: &Checkpoint) -> Self {
+        // A segment is left as it is below the recovery point, because compaction may have changed it. But a recovery
+        // point that is only the log's start does not say what was flushed (J3).
+        let is_flushed = checkpoint.recovery_point > checkpoint.start_offset;
+        let from = if is_flushed { run.start().max(checkpoint.recovery_point) } else { run.start() };
+        Self { unflushed: from..run.end(), run, passed: None, is_written: false }
+    }
+
+    /// Notes that the scan has found an intact batch.
+    pub(super) fn on_batch(&mut self, header: &BatchHeader, position: u64) {
+        if self.unflushed.contains(&header.base_offset) {
+            self.passed.get_or_insert(position..position).end = position + header.total_len() as u64;
+        }
+    }
+
+    /// Writes the batches that belong at `position`, where the scan has stopped at the offset `end` behind a batch of
+    /// `last_epoch`. Returns the number of bytes, which is 0 if the journal has nothing for that place.
+    pub(super) fn fill(
+        &mut self,
+        file: &dyn DiskFile,
+        position: u64,
+        end: Offset,
+        last_epoch: LeaderEpoch,
+    ) -> io::Result<u64> {
+        let batches = self.run.continuation(end, last_epoch);
+        if self.is_written || batches.is_empty() || !self.unflushed.contains(&end) {
+            return Ok(0);
+        }
+        reach::mark(Mark::JournalReplayed);
+        self.is_written = true;
+        let slices: Vec<IoSlice<'_>> = batches.iter().map(|batch| IoSlice::new(batch.bytes())).collect();
+        file.write_at(position, &slices)?;
+        Ok(slices.iter().map(|slice| slice.len() as u64).sum())
+    }
+
+    /// Flushes the journaled batches, so that the journal can be emptied.
+    ///
+    /// They are written once more even if they were intact. The previous run may have ended with a failed fsync of this
+    /// segment, after which the page cache has them, and no later fsync would write them (T44).
+    pub(super) fn flush(self, file: &dyn DiskFile) -> io::Result<()> {
+        let Some(passed) = self.passed else { return Ok(()) };
+        copy_range(file, passed.start, passed.end, file, passed.start)?;
+        file.sync_blocking()
+    }
+}
