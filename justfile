@@ -7,7 +7,7 @@ target := env("CARGO_TARGET_DIR", "target")
 binary := target / "release/highwater"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "91000"
+first_seed := "92000"
 
 # List the recipes
 help:
@@ -111,6 +111,14 @@ kafka *arguments: release
 [group("release binary")]
 conformance: release
     timeout 900 tests/conformance/run.sh "{{ binary }}"
+
+# Measure this build with librdkafka, and other binaries or clusters beside it: `just bench kafka=10.0.0.5:9092 --runs 5`
+[group("release binary")]
+[positional-arguments]
+bench *arguments: release
+    python3 -m venv "{{ target }}/bench-venv"
+    "{{ target }}/bench-venv/bin/pip" install --quiet --disable-pip-version-check --requirement tests/bench/requirements.txt
+    "$(realpath "{{ target }}")/bench-venv/bin/python" tests/bench/run.py --output "{{ target }}/bench" "Highwater={{ binary }}" "$@"
 
 # Check the dependencies against the RustSec database
 [group("before a release")]

@@ -89,6 +89,7 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::OldReplicaGoesTooEarly | M::RemovedReplicaInIsr => setup("moves,crash", "none"),
         M::LastSegmentNotCopied => scenario("log-moves", "none", ANY),
         M::DirectoryNotSynced => setup("power", "none"),
+        M::JournalAckedBeforeSync | M::JournalReusedEarly | M::RecoveryPointPassesFlushed => setup("all", "drawn"),
         M::ReadAboveHighWatermark => setup("crash,network", "none"),
         M::DuplicateStoredAgain | M::DuplicateGetsNewOffset => setup("crash,network", "none"),
         M::FollowersLearnNoProducers => setup("crash", "none"),

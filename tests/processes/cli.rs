@@ -127,6 +127,7 @@ async fn every_command_does_what_it_says_and_exits_as_documented() {
         assert!(kinds.iter().any(|other| other == kind), "no {kind} in {dumped}");
     }
     assert!(succeeds(&at, &format!("log dump {data}"), "").contains("offsets 0 to"));
+    assert!(succeeds(&at, &format!("log dump {data}/journal"), "").contains("has records of"));
     assert!(fails(&at, "log dump /nowhere", "", 1).contains("/nowhere"));
 
     succeeds(&at, "topic delete orders", "");

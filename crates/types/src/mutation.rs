@@ -138,8 +138,6 @@ mutations! {
         "records count as durable once they are written to the journal, without an fdatasync";
     JournalReusedEarly = "journal-reused-early", "T43", "P1 P2",
         "the journal gives up records before their segments are fsynced";
-    TruncateNotJournaled = "truncate-not-journaled", "T43", "P1 P2 L",
-        "the journal is not told of a truncation, so recovery brings the truncated records back";
     RecoveryPointPassesFlushed = "recovery-point-passes-flushed", "T43", "P1 P2 L",
         "the recovery point counts records as fsynced in their segments that are only in the journal";
     FailedSyncForgotten = "failed-sync-forgotten", "T44", "P1 P2",

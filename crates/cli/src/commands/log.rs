@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use highwater_browse::json_bytes;
 use highwater_record::{Batch, BatchHeader, Record};
 use highwater_storage::dump::{self, DumpItem};
-use highwater_storage::{Disk as _, RealDisk};
+use highwater_storage::{Disk as _, JOURNAL_FILE, RealDisk};
 use highwater_types::{TimestampType, utc};
 use serde_json::{Value, json};
 
@@ -15,6 +15,7 @@ use crate::args::{ConnectArgs, block_on};
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, OutputFormat, format_bytes, print_message};
 
+mod journal;
 mod topic;
 
 /// The most bytes to which a batch may decompress when its records are shown.
@@ -41,10 +42,11 @@ enum LogCommand {
 Examples:
   highwater log dump orders --partition 0                              # as a broker on this machine has it
   highwater log dump 00000000000000000000.log --records                # a segment file
+  highwater log dump highwater-data/broker/journal                     # what the next start takes from the journal
   highwater log dump highwater-data/broker --output json               # all partitions, without a running cluster")]
 struct Dump {
-    /// A topic, with its files on this machine; or a segment file, a partition's directory, or a data dir with all its
-    /// partitions.
+    /// A topic, with its files on this machine; or a segment file, a partition's directory, a data dir with all its
+    /// partitions, or the journal of a data dir.
     #[arg(value_name = "TOPIC|PATH")]
     what: PathBuf,
     /// Dump only this partition of the topic.
@@ -84,6 +86,9 @@ struct DumpCounts {
 impl Dump {
     fn run(self) -> Outcome {
         let mut out = std::io::BufWriter::new(std::io::stdout());
+        if self.what.ends_with(JOURNAL_FILE) && self.what.is_file() {
+            return journal::dump(&self.what, self.printer.is_json(), &mut out);
+        }
         let mut counts = DumpCounts::default();
         for path in self.paths()? {
             self.printer.dump_path(&path, &mut out, &mut counts)?;

@@ -41,6 +41,8 @@ pub struct AppliedResponse {
     pub appended: bool,
     /// True if records were truncated. The next fetch has to begin elsewhere.
     pub truncated: bool,
+    /// True if an fsync was requested, whose end the follower will acknowledge.
+    pub is_being_synced: bool,
     pub log_end: Offset,
 }
 
@@ -186,7 +188,8 @@ impl LockedState {
     ) -> Result<AppliedResponse, PartitionError> {
         let must_sync = self.must_sync() || self.role.follower().is_some_and(|follower| follower.must_sync_to_join());
         let Some(log) = self.log.open_mut() else { return Err(PartitionError::ShuttingDown) };
-        let mut applied = AppliedResponse { appended: false, truncated: false, log_end: log.end_offset() };
+        let mut applied =
+            AppliedResponse { appended: false, truncated: false, is_being_synced: false, log_end: log.end_offset() };
         let mut adopted = None;
         let mut start_moved = false;
         for effect in effects {
@@ -244,7 +247,8 @@ impl LockedState {
             reach::mark_if(self.waiting.has_uncommitted(), Mark::FormerLeaderLearnsOutcome);
             self.waiting.on_committed(high_watermark, true, wakeups);
         }
-        if applied.truncated || start_moved || (applied.appended && must_sync) {
+        applied.is_being_synced = applied.truncated || start_moved || (applied.appended && must_sync);
+        if applied.is_being_synced {
             wakeups.request_flush();
         }
         Ok(applied)

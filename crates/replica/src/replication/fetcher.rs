@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::alarm::Alarm;
 use super::context::FollowerContext;
 use super::following::FollowedPartitions;
 use super::wire;
@@ -35,6 +36,8 @@ const RECONNECT_FIRST: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// Limit for the records in one response.
 const RESPONSE_BYTES_MAX: u32 = 8 << 20;
+/// After more records of a partition than this, the next ones are fetched while these are fsynced.
+const SMALL_RECORDS_BYTES_MAX: usize = 32 << 10;
 /// Requests that may wait for the connection.
 const REQUESTS_AHEAD: usize = 1;
 /// A partition that the leader can't serve is logged once in this interval, although it is retried more often.
@@ -188,11 +191,12 @@ impl Fetcher {
         self.clear_unreachable();
         let dirty = Arc::clone(&self.followed.dirty);
         let mut is_first = true;
+        let mut alarm = Alarm::new();
         loop {
             if self.followed.is_empty() {
                 return StreamEnd::Idle;
             }
-            let retry = self.followed.next_retry();
+            let due = self.followed.next_due();
             tokio::select! {
                 biased;
                 change = changes.recv() => match change {
@@ -210,9 +214,7 @@ impl Fetcher {
                     Err(status) => return StreamEnd::Broken(status.to_string()),
                 },
                 () = dirty.changed() => self.followed.note_durable_changes(),
-                () = tokio::time::sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {
-                    self.followed.queue_due_retries();
-                }
+                () = alarm.at(due) => self.followed.queue_due_fetches(),
                 permit = requests.reserve(), if self.followed.has_request() => {
                     let Ok(permit) = permit else { return StreamEnd::Broken("the stream is closed".to_owned()) };
                     if let Some(mut request) = self.next_request(broker_epoch, is_first) {
@@ -233,7 +235,7 @@ impl Fetcher {
     fn next_request(&mut self, broker_epoch: BrokerEpoch, is_first: bool) -> Option<ReplicaFetchRequest> {
         // Acknowledges records that were synced just now with this request, too.
         self.followed.note_durable_changes();
-        let to_fetch = std::mem::take(&mut self.followed.to_fetch);
+        let to_fetch = self.followed.take_fetches();
         let to_acknowledge = std::mem::take(&mut self.followed.to_acknowledge);
         let mut partitions = Vec::with_capacity(to_fetch.len() + to_acknowledge.len());
         for &tp in to_fetch.union(&to_acknowledge) {
@@ -287,6 +289,7 @@ impl Fetcher {
         if let Some(error) = error {
             return self.on_partition_error(tp, &result, &error.into());
         }
+        let is_small = result.records.len() <= SMALL_RECORDS_BYTES_MAX;
         let batches = match split(std::mem::take(&mut result.records)) {
             Ok(batches) => batches,
             Err(error) => {
@@ -304,7 +307,11 @@ impl Fetcher {
                 if applied.appended || applied.truncated {
                     following.disk_full = false;
                     following.backoff.reset();
-                    self.followed.to_fetch.insert(tp);
+                    if applied.is_being_synced && is_small && !applied.truncated {
+                        self.followed.fetch_with_acknowledgement(tp);
+                    } else {
+                        self.followed.to_fetch.insert(tp);
+                    }
                 } else {
                     // The response changed nothing. Without a pause, the same fetch could be repeated endlessly.
                     self.retry_later(tp);

@@ -13,6 +13,8 @@ use crate::partition::{ChangedPartitions, Partition, PartitionChange, Subscripti
 
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(500);
+/// The longest time for which a fetch waits to be sent together with an acknowledgement.
+const HELD_FETCH_MAX: Duration = Duration::from_millis(10);
 
 /// A partition that is copied from its leader.
 pub(super) struct FollowedPartition {
@@ -31,6 +33,9 @@ pub(super) struct FollowedPartitions {
     partitions: BTreeMap<TopicPartition, FollowedPartition>,
     /// Partitions whose next records are to be requested.
     pub to_fetch: BTreeSet<TopicPartition>,
+    /// The same for partitions whose fetch goes with the next request, and the time at which that is due at the latest.
+    held: Vec<TopicPartition>,
+    held_until: Option<Instant>,
     /// Partitions with records on disk that the leader does not know of yet.
     pub to_acknowledge: BTreeSet<TopicPartition>,
     /// Partitions that the leader is to forget.
@@ -44,6 +49,8 @@ impl FollowedPartitions {
         Self {
             partitions: BTreeMap::new(),
             to_fetch: BTreeSet::new(),
+            held: Vec::new(),
+            held_until: None,
             to_acknowledge: BTreeSet::new(),
             forgotten: BTreeSet::new(),
             retries: BTreeSet::new(),
@@ -111,13 +118,37 @@ impl FollowedPartitions {
         self.retries.insert((at, tp));
     }
 
-    pub(super) fn next_retry(&self) -> Option<Instant> {
-        self.retries.first().map(|(at, _)| *at)
+    /// Requests the partition's next records with the next request, which is usually the acknowledgement of its last ones.
+    ///
+    /// A few records are fsynced in about the time of a round trip, and the next ones could not be fsynced before that.
+    /// So this halves the requests of a follower, and delays no commit.
+    pub(super) fn fetch_with_acknowledgement(&mut self, tp: TopicPartition) {
+        self.held.push(tp);
+        self.held_until.get_or_insert_with(|| Instant::now() + HELD_FETCH_MAX);
+    }
+
+    /// Returns the partitions whose records are to be requested now.
+    pub(super) fn take_fetches(&mut self) -> BTreeSet<TopicPartition> {
+        self.release_held();
+        std::mem::take(&mut self.to_fetch)
+    }
+
+    fn release_held(&mut self) {
+        self.held_until = None;
+        self.to_fetch.extend(self.held.drain(..));
+    }
+
+    /// Returns when [`queue_due_fetches`](Self::queue_due_fetches) has something to do.
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        self.retries.first().map(|(at, _)| *at).into_iter().chain(self.held_until).min()
     }
 
     /// Requests the partitions whose pause is over.
-    pub(super) fn queue_due_retries(&mut self) {
+    pub(super) fn queue_due_fetches(&mut self) {
         let now = Instant::now();
+        if self.held_until.is_some_and(|until| until <= now) {
+            self.release_held();
+        }
         while let Some((_, tp)) = self.retries.first().copied().filter(|(at, _)| *at <= now) {
             self.retries.pop_first();
             if let Some(following) = self.partitions.get_mut(&tp) {

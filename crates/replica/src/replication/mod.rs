@@ -16,6 +16,7 @@
 //! - No task waits while it holds a partition's lock. A response that waits for the network does not delay
 //!   acknowledgements.
 
+mod alarm;
 mod cold_reads;
 mod context;
 mod fetcher;

@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::alarm::Alarm;
 use super::cold_reads::{ColdRead, ColdReads};
 use super::context::LeaderContext;
 use super::open_fetches::{OpenFetches, ResponseState};
@@ -232,6 +233,7 @@ impl ReplicaFetchSession {
     ) -> Option<Status> {
         let context = Arc::clone(&self.context);
         let dirty = Arc::clone(&self.fetches.dirty);
+        let (mut silence_alarm, mut positions_alarm) = (Alarm::new(), Alarm::new());
         loop {
             let has_response = self.has_response();
             let due = self.positions_due;
@@ -267,11 +269,11 @@ impl ReplicaFetchSession {
                 }
                 // The silence counts for all partitions on this stream. Otherwise each idle partition would wait for
                 // `lag_time_max` again.
-                () = tokio::time::sleep_until(silent_until.unwrap_or_else(Instant::now)), if silent_until.is_some() => {
+                () = silence_alarm.at(silent_until) => {
                     self.silent_for = self.pending.map_or(Duration::ZERO, |pending| pending.since.elapsed());
                     return Some(Status::aborted("the follower has not responded for replica_lag_time_max_ms"));
                 }
-                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !has_response => {}
+                () = positions_alarm.at(due), if !has_response => {}
             }
         }
     }

@@ -243,7 +243,8 @@ impl Journal {
             return Ok(());
         }
         match file.write_at(pages.start * PAGE_BYTES as u64, &[IoSlice::new(&vec![0; bytes as usize])]) {
-            Err(error) if disk::is_disk_full(&error) => return Ok(()),
+            // The logs need the space that a part of the zeroes has taken.
+            Err(error) if disk::is_disk_full(&error) => return file.truncate(pages.start * PAGE_BYTES as u64),
             written => written?,
         }
         self.status.spend(bytes);

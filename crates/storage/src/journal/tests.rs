@@ -253,6 +253,7 @@ fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
     for is_journal in [true, false] {
         let mut f = Fixture::new(1, 1 << 20);
         f.write(0, 3);
+        f.logs[0].note_positions(Offset::new(3)).unwrap();
         let path = if is_journal { JOURNAL.into() } else { f.segment(0) };
         f.hardware.mount().remove_file(&path).unwrap();
         assert_eq!(f.restart(Crash::Process).doubts(), [true], "{path:?}");

@@ -1,7 +1,6 @@
 //! The log's use of its data dir's [journal](crate::Journal).
 
 use bytes::Bytes;
-use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset};
 
@@ -55,7 +54,7 @@ impl Log {
         if self.journaled_to.take_if(|journaled_to| *journaled_to > end).is_some() {
             reach::mark(Mark::JournaledRecordsTruncated);
             self.unsynced.active = true;
-            self.unsynced.void_entries = !mutation::is_on(Mutation::TruncateNotJournaled);
+            self.unsynced.void_entries = true;
         }
     }
 }

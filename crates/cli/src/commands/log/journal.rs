@@ -1,0 +1,43 @@
+//! Shows which records of each log the journal of a data dir keeps.
+
+use std::io::Write;
+use std::path::Path;
+
+use highwater_storage::{RealDisk, dump};
+use serde_json::json;
+
+use crate::failure::{Failure, Outcome};
+use crate::output::format_bytes;
+
+pub(super) fn dump(path: &Path, is_json: bool, out: &mut impl Write) -> Outcome {
+    let content = dump::journal(&RealDisk::new(), path)
+        .map_err(|error| Failure::failed(format!("can't read {}: {error}", path.display())))?;
+    if !is_json {
+        writeln!(out, "the journal {} has records of {} log(s)", path.display(), content.runs.len())?;
+    }
+    for (partition, run) in &content.runs {
+        let (first, last, batches) = (run.start(), run.end().plus(-1), run.batches.len());
+        let bytes: u64 = run.batches.iter().map(|batch| batch.bytes().len() as u64).sum();
+        if is_json {
+            let line = json!({
+                "kind": "journaled",
+                "partition": partition.to_string(),
+                "first_offset": first,
+                "last_offset": last,
+                "batches": batches,
+                "bytes": bytes,
+            });
+            writeln!(out, "{line}")?;
+        } else {
+            writeln!(out, "  {partition}: offsets {first} to {last}, {batches} batch(es), {}", format_bytes(bytes))?;
+        }
+    }
+    out.flush()?;
+    if content.is_corrupt {
+        return Err(Failure::verification(
+            "pages of the journal are corrupt, unless a running broker has overwritten them meanwhile; after a crash \
+             its logs may lack their newest records, and fetch them from other replicas",
+        ));
+    }
+    Ok(())
+}
