@@ -20,6 +20,7 @@
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId};
 
+use crate::decide::last_possibly_served;
 use crate::partition_state::PartitionState;
 
 /// The log of one replica, as a starting broker finds it.
@@ -62,9 +63,11 @@ impl DataDirsFound {
         let counts = [&state.isr, &state.elr, &state.last_known_elr].iter().any(|copies| copies.contains(&broker));
         match (state.lost_storage(broker), copy) {
             (Some(lost), CopyFound::Log { data_dir_served, created_in }) => {
+                let served_max = last_possibly_served(lost.served_epoch, lost.found_in);
                 // A later log was started from scratch, in the place of the lost one.
-                let is_original = created_in.is_some_and(|run| run <= lost.served_epoch);
-                let returns = lost.served_epoch != BrokerEpoch::NONE && data_dir_served == lost.served_epoch;
+                let is_original = created_in.is_some_and(|run| run <= served_max);
+                let returns = lost.served_epoch != BrokerEpoch::NONE
+                    && (lost.served_epoch..=served_max).contains(&data_dir_served);
                 let may_return = !mutation::is_on(Mutation::LostDiskNeverReturns);
                 if returns && is_original && may_return { CopyVerdict::Returned } else { CopyVerdict::AsKnown }
             }

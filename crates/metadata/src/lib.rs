@@ -64,7 +64,7 @@ pub use command::{
 pub use copies_found::{CopyFound, CopyVerdict, DataDirsFound};
 pub use decide::{
     Decision, DecisionInputs, PARTITIONS_PER_TOPIC_MAX, PreferredReturns, REPLICATION_FACTOR_MAX, Unreachable,
-    cut_off_partitions, decide, decide_with, next_preferred_returns,
+    cut_off_partitions, decide, decide_with, last_possibly_served, next_preferred_returns,
 };
 pub use disks::{BrokerDisks, ClusterDisks, DISK_USE_GOAL, DISK_USE_MAX, DataDirSpace};
 pub use error::{CommandError, Ineligible};

@@ -10,6 +10,8 @@ mod reassign;
 mod restored;
 mod topics;
 
+pub use restored::last_possibly_served;
+
 use std::collections::BTreeMap;
 
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, FeatureLevel, TimestampMs, TopicPartition};

@@ -40,6 +40,16 @@ const BROKER_EPOCHS_SKIPPED: i64 = 1 << 20;
 /// The producer ids that a restore skips. Not as many were given out meanwhile.
 const PRODUCER_IDS_SKIPPED: i64 = 1 << 32;
 
+/// Returns the last run before `current` in which a broker may have been unfenced. `served` is the last one that the
+/// metadata knows of. The two differ only if the metadata was restored in between, and so has forgotten runs.
+///
+/// **Example**: in the copy, the broker was last unfenced in run 5. It also served in run 9. After the restore it
+/// registers for run 1,048,583. Any run from before the skipped broker epochs may have been an unfenced one.
+pub fn last_possibly_served(served: BrokerEpoch, current: BrokerEpoch) -> BrokerEpoch {
+    let restores = current.get().saturating_sub(served.get()) / BROKER_EPOCHS_SKIPPED;
+    if restores > 0 { BrokerEpoch::new(served.get() + restores * BROKER_EPOCHS_SKIPPED - 1) } else { served }
+}
+
 /// Restores of the metadata that a broker's registration is the first to prove.
 pub(super) struct NewRestores {
     /// The versions to which the metadata went back.

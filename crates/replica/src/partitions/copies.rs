@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use highwater_metadata::{
     Availability, ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LogPresence, LostStorage, PartitionState,
-    ReplicaReport,
+    ReplicaReport, last_possibly_served,
 };
 use highwater_storage::{DataDir, DataDirError, RecoveryReport, ServiceRun, run_on};
 use highwater_types::mutation::{self, Mutation};
@@ -58,17 +58,18 @@ impl Partitions {
     /// use. Call it with the first metadata image, before a partition gets its role.
     pub(super) async fn begin_run(&self, image: &ClusterImage) {
         let Some(me) = image.broker(self.context.me) else { return };
-        let (served, dirs) = self.dirs_found(me.served_epoch);
+        let served_max = last_possibly_served(me.served_epoch, me.broker_epoch);
+        let (served, dirs) = self.dirs_found(me.served_epoch, served_max);
         self.choose_among_two(image, dirs, &served).await;
         let Some(found) = self.found_at_start.lock().take() else { return };
         *self.copies.lock() = self.judge_copies(image, dirs, &served, &found.logs);
-        self.note_run(me.broker_epoch, me.served_epoch).await;
+        self.note_run(me.broker_epoch, served_max).await;
     }
 
     /// Returns the last run in which each data dir was in use. `broker_served` is the last run in which this
-    /// broker was.
-    fn dirs_found(&self, broker_served: BrokerEpoch) -> (Vec<ServiceRun>, DataDirsFound) {
-        let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_use(broker_served)).collect();
+    /// broker is known to have been, and `served_max` the last in which it may have been.
+    fn dirs_found(&self, broker_served: BrokerEpoch, served_max: BrokerEpoch) -> (Vec<ServiceRun>, DataDirsFound) {
+        let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_use(served_max)).collect();
         let current: Vec<&ServiceRun> = served.iter().filter(|run| run.broker_epoch == broker_served).collect();
         let are_complete = current.first().is_some_and(|run| current.len() >= run.data_dirs as usize);
         (served, DataDirsFound { broker_served, are_complete })

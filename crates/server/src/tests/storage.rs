@@ -237,6 +237,18 @@ async fn an_older_copy_of_a_data_dir_does_not_pass_for_the_newest() {
 }
 
 #[tokio::test]
+async fn a_data_dir_from_a_run_that_restored_metadata_has_forgotten_is_not_lost() {
+    let (test, _) = restarted_after(|_, _, image| {
+        let mut me = image.broker(broker(ME)).unwrap().clone();
+        me.served_epoch = BrokerEpoch::new(me.broker_epoch.get() - 1);
+        me.broker_epoch = BrokerEpoch::new(me.broker_epoch.get() + (1 << 20));
+        image.replay(&Record::BrokerRegistered { broker: me }).unwrap();
+    })
+    .await;
+    assert!(test.partitions.lost().is_empty());
+}
+
+#[tokio::test]
 async fn lost_replicas_are_reported_as_returned_when_their_data_dir_is_back() {
     let (mut test, tp) = restarted_after(|_, tp, image| {
         let served_epoch = image.broker(broker(ME)).unwrap().broker_epoch;
