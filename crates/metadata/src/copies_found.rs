@@ -16,6 +16,9 @@
 //!    [`CopyVerdict::Returned`], with everything that it had.
 //! 3. For run 8 somebody puts a backup from run 3 in its place. The data dir says "run 3", but the broker was last
 //!    unfenced in run 7. So the copy is lost.
+//!
+//! A run may end before the controllers have heard its report. So every later start must come to the same verdict,
+//! although that run has created an empty log in the place of the lost one.
 
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{BrokerEpoch, BrokerId};
@@ -42,7 +45,9 @@ pub enum CopyFound {
 pub struct DataDirsFound {
     /// The last run in which the broker was unfenced, as the controllers know it.
     pub broker_served: BrokerEpoch,
-    /// Every data dir that was in use in that run is still there.
+    /// The last run in which the broker may have been unfenced: see [`last_possibly_served`].
+    pub served_max: BrokerEpoch,
+    /// Every data dir that was in use in the run `broker_served` is still there.
     pub are_complete: bool,
 }
 
@@ -61,7 +66,7 @@ impl DataDirsFound {
     /// Returns the verdict on the copy of `broker` in the partition `state`.
     pub fn judge(&self, broker: BrokerId, state: &PartitionState, copy: CopyFound) -> CopyVerdict {
         let counts = [&state.isr, &state.elr, &state.last_known_elr].iter().any(|copies| copies.contains(&broker));
-        match (state.lost_storage(broker), copy) {
+        match (state.lost_storage(broker), self.without_replacement(copy)) {
             (Some(lost), CopyFound::Log { data_dir_served, created_in }) => {
                 let served_max = last_possibly_served(lost.served_epoch, lost.found_in);
                 // A later log was started from scratch, in the place of the lost one.
@@ -93,14 +98,20 @@ impl DataDirsFound {
             }
         }
     }
-}
 
-impl DataDirsFound {
+    /// Returns [`CopyFound::Nothing`] for a log that was created after the broker was last unfenced. That log was never
+    /// in sync, so it is not the copy that the controllers know.
+    fn without_replacement(&self, copy: CopyFound) -> CopyFound {
+        let is_later = matches!(copy, CopyFound::Log { created_in: Some(run), .. } if run > self.served_max);
+        // A broker that was never unfenced had no copy to replace.
+        if is_later && self.broker_served != BrokerEpoch::NONE { CopyFound::Nothing } else { copy }
+    }
+
     /// Orders two copies of `broker` in the partition `state` that are in two data dirs. The greater one counts. A copy
     /// that returns ranks highest, because nothing has replaced it yet. Otherwise the copy whose data dir was in
     /// use later ranks higher.
     pub fn rank(&self, broker: BrokerId, state: &PartitionState, copy: CopyFound) -> impl Ord + use<> {
-        let served = match copy {
+        let served = match self.without_replacement(copy) {
             CopyFound::Nothing => None,
             CopyFound::Log { data_dir_served, .. } => Some(data_dir_served),
         };
@@ -129,7 +140,22 @@ mod tests {
         let mut state = PartitionState::new(vec![ME], vec![ME]);
         let lost = lost_after.map(|epoch| LostStorage { served_epoch: run(epoch), found_in: run(epoch + 1) });
         state.update_condition(ME, |condition| condition.lost = lost);
-        DataDirsFound { broker_served: run(broker_served), are_complete: true }.judge(ME, &state, copy)
+        dirs(broker_served).judge(ME, &state, copy)
+    }
+
+    fn dirs(broker_served: i64) -> DataDirsFound {
+        DataDirsFound { broker_served: run(broker_served), served_max: run(broker_served), are_complete: true }
+    }
+
+    #[test]
+    fn a_log_from_a_run_that_was_never_unfenced_is_not_the_copy() {
+        assert_eq!(verdict(5, None, log(5, 5)), CopyVerdict::AsKnown);
+        assert_eq!(verdict(5, None, log(5, 6)), CopyVerdict::Lost);
+        let state = PartitionState::new(vec![ME], vec![ME]);
+        assert!(dirs(5).rank(ME, &state, log(5, 2)) > dirs(5).rank(ME, &state, log(5, 6)), "the original counts");
+        let restored = DataDirsFound { served_max: last_possibly_served(run(5), run(7 + (1 << 20))), ..dirs(5) };
+        assert_eq!(restored.judge(ME, &state, log(9, 9)), CopyVerdict::AsKnown, "the metadata has forgotten run 9");
+        assert_eq!(restored.judge(ME, &state, log(9, 6 + (1 << 20))), CopyVerdict::Lost);
     }
 
     #[test]
@@ -138,7 +164,7 @@ mod tests {
         assert_eq!(verdict(5, None, log(3, 2)), CopyVerdict::Lost, "an older copy of the directory");
         assert_eq!(verdict(5, None, CopyFound::Nothing), CopyVerdict::Lost, "its files were removed");
         let state = PartitionState::new(vec![ME, BrokerId::new(2)], vec![BrokerId::new(2)]);
-        let found = DataDirsFound { broker_served: run(5), are_complete: true };
+        let found = dirs(5);
         assert_eq!(found.judge(ME, &state, CopyFound::Nothing), CopyVerdict::AsKnown, "nobody counts on it");
         assert_eq!(found.judge(ME, &state, log(3, 2)), CopyVerdict::Lost, "an older log must not be continued");
     }
@@ -150,8 +176,8 @@ mod tests {
         assert_eq!(verdict(6, Some(5), log(6, 6)), CopyVerdict::AsKnown, "the one that was started from scratch");
         assert_eq!(
             verdict(5, Some(5), log(5, 6)),
-            CopyVerdict::AsKnown,
-            "started from scratch in a run that was never in use"
+            CopyVerdict::Lost,
+            "the disk is back with a log from a run that was never unfenced"
         );
         assert_eq!(verdict(6, Some(5), log(5, -1)), CopyVerdict::Returned, "created before runs were written down");
         let unknown = CopyFound::Log { data_dir_served: run(5), created_in: None };

@@ -210,13 +210,23 @@ impl Partitions {
             return Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), UNDECIDED);
         }
         let log_config = self.log_config.clone().with_topic(config);
-        let opened = dir.data_dir.open_log_in_epoch(tp, leader_epoch, log_config, self.context.clock.timestamp()).await;
+        // Until the controllers know of a loss, only the origin of the new log tells the next start of it.
+        let is_lost = self.copies.lock().lost.contains(&tp);
+        let claimed = if is_lost { dir.data_dir.claim_durably(tp, leader_epoch).await } else { Ok(()) };
+        let opened = match claimed {
+            Ok(()) => {
+                dir.data_dir.open_log_in_epoch(tp, leader_epoch, log_config, self.context.clock.timestamp()).await
+            }
+            Err(error) => Err(error),
+        };
         let flusher = dir.flusher.lock();
         let unusable = |why: &str| Partition::unusable(tp, Arc::clone(&self.context), Arc::clone(&dir.data_dir), why);
         match (opened, &*flusher) {
             (Ok((log, report)), Some(flusher)) => {
                 log_recovery_report(tp, &report);
-                self.note_log_at_start(tp, Some(&report));
+                if !report.created {
+                    self.note_log_at_start(tp, report.origin);
+                }
                 self.origins.lock().insert(tp, report.origin.unwrap_or(LogOrigin::OLDEST));
                 if log.doubt().is_some() {
                     self.doubtful.lock().insert(tp);
@@ -229,8 +239,8 @@ impl Partitions {
                     partition = %tp, %error,
                     "the log of this partition can't be opened, so this replica is offline"
                 );
-                self.note_log_at_start(tp, None);
                 let mut origin = dir.data_dir.origin(tp);
+                self.note_log_at_start(tp, origin);
                 if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
                     self.reopen_later(tp);
                 } else {

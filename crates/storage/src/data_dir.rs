@@ -8,6 +8,8 @@
 //! - Its clean-shutdown marker is removed durably before anything else changes.
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
 //! - A partition that moves between two data dirs is there once after a crash ([`copies`]).
+//! - A partition's directory without a log is removed at the start. So a log that replaces lost files always has the
+//!   [`LogOrigin`] of the run that created it.
 //! - Directories that are not known are never touched (T43).
 
 mod copies;
@@ -30,7 +32,7 @@ use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
 use crate::journal::Journal;
 use crate::log::{Log, LogOpenOptions};
-use crate::log_directory::{self, LogOrigin};
+use crate::log_directory::{self, DirectoryContent, DirectoryOwner, LogOrigin};
 use crate::recovery::RecoveryReport;
 use crate::slot_file::SlotFile;
 use crate::status::DirStatus;
@@ -90,7 +92,7 @@ pub struct OpenedDataDir {
     /// The broker epoch of the run that closed the data dir cleanly. `None` after an unclean stop, and for a new data
     /// dir.
     pub was_clean: Option<BrokerEpoch>,
-    /// The partitions that have a directory in the data dir.
+    /// The partitions that have a log in the data dir.
     pub partitions: Vec<TopicPartition>,
     /// Partitions with a complete copy from another data dir, which may still have the original. They become a part of
     /// `partitions` by [`finish_interrupted_copies`].
@@ -331,6 +333,16 @@ impl DataDir {
         opened.unwrap_or_else(|source| Err(OpenError::Io { path, source }))
     }
 
+    /// Creates a partition's directory with a durable [`LogOrigin`], ahead of [`DataDir::open_log_in_epoch`]. A
+    /// directory that has an origin keeps it.
+    pub async fn claim_durably(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) -> Result<(), OpenError> {
+        let (disk, dir) = (self.disk.clone(), self.partition_path(partition));
+        let origin = self.current_run.get().map(|run| LogOrigin { run: *run, leader_epoch });
+        let owner = DirectoryOwner { partition, origin };
+        let claimed = disk::run_on(&*self.disk, move || log_directory::claim_durably(&*disk, &dir, owner)).await;
+        claimed.unwrap_or_else(|source| Err(OpenError::Io { path: self.partition_path(partition), source }))
+    }
+
     /// Opens a log that this process has closed in order a moment ago. Blocks.
     pub(crate) fn open_closed_log(
         &self,
@@ -416,7 +428,8 @@ struct Directories {
 }
 
 impl Directories {
-    /// Lists the directories in the data dir `path`, and removes those of interrupted deletions and copies.
+    /// Lists the directories in the data dir `path`, and removes those of interrupted deletions and copies, and those
+    /// without a log.
     fn sort_out(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         let (mut found, mut unneeded) = (Self::default(), Vec::new());
         for entry in disk.read_dir(path)?.into_iter().filter(|entry| entry.is_dir) {
@@ -426,7 +439,18 @@ impl Directories {
             } else if let Some(partition) = entry.name.strip_suffix(COPIED_SUFFIX).and_then(parse_partition) {
                 found.copied.push(partition);
             } else if let Some(partition) = parse_partition(&entry.name) {
-                found.partitions.push(partition);
+                let directory = path.join(&entry.name);
+                match log_directory::content(disk, &directory) {
+                    Ok(DirectoryContent::NoRecords) => unneeded.push(directory),
+                    Ok(DirectoryContent::MaybeRecords) => {
+                        let aside = set_directory_aside(disk, path, partition, &directory)?;
+                        tracing::warn!(path = %aside.display(), "a partition's directory without a log was set aside");
+                        found.set_aside.insert(aside);
+                    }
+                    Err(error) if disk::is_shortage(&error) => return Err(error),
+                    // Opening the log reports why its directory can't be read.
+                    Ok(DirectoryContent::Log) | Err(_) => found.partitions.push(partition),
+                }
             } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
                 let aside = path.join(&entry.name);
                 tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
@@ -475,10 +499,13 @@ fn set_directory_aside(
 /// `P.deleted`, and removes it. Without the sync, a power loss after that could bring `P` back, with any part of its
 /// files.
 fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io::Result<()> {
-    if !directories.is_empty() {
-        disk.sync_dir_blocking(path)?;
+    if directories.is_empty() {
+        return Ok(());
     }
-    directories.iter().try_for_each(|directory| disk.remove_dir_all(directory))
+    disk.sync_dir_blocking(path)?;
+    directories.iter().try_for_each(|directory| disk.remove_dir_all(directory))?;
+    // A new directory may get one of these names, and a power loss must not bring the old one back in its place.
+    disk.sync_dir_blocking(path)
 }
 
 /// Parses the name of a partition's directory, which is exactly `<topic id>-<partition>`.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, TopicPartition};
 
+use crate::checkpoint::CheckpointFile;
 use crate::disk::{self, Disk, OpenMode};
 use crate::error::OpenError;
 use crate::log::remove_files;
@@ -89,6 +90,38 @@ pub(crate) fn claim_directory(
     }
     let found = String::from_utf8_lossy(&found).trim().to_owned();
     Err(OpenError::WrongPartition { path: dir.to_owned(), expected: owner.partition, found })
+}
+
+/// Creates the directory and claims it, so that its origin is on the disk before any other file in it.
+pub(crate) fn claim_durably(disk: &dyn Disk, dir: &Path, owner: DirectoryOwner) -> Result<(), OpenError> {
+    let io = |source| OpenError::Io { path: dir.to_owned(), source };
+    disk.create_dir_all(dir).map_err(io)?;
+    claim_directory(disk, dir, owner)?;
+    disk.open(&dir.join(TOPIC_ID_FILE), OpenMode::ReadWrite).and_then(|file| file.sync_blocking()).map_err(io)?;
+    disk.sync_dir_blocking(dir).map_err(io)
+}
+
+/// What a partition's directory contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DirectoryContent {
+    /// A segment or a checkpoint.
+    Log,
+    /// No log, but something that may hold records, such as a segment that somebody has renamed.
+    MaybeRecords,
+    NoRecords,
+}
+
+/// Returns what a partition's directory contains, and changes nothing.
+pub(crate) fn content(disk: &dyn Disk, dir: &Path) -> io::Result<DirectoryContent> {
+    let entries = disk.read_dir(dir)?;
+    let has_segment = entries.iter().any(|entry| base_offset(&entry.name, segment::EXTENSION).is_some());
+    Ok(if has_segment || CheckpointFile::load(disk, dir)?.is_some() {
+        DirectoryContent::Log
+    } else if entries.iter().any(|entry| entry.is_dir || entry.name.contains(".log")) {
+        DirectoryContent::MaybeRecords
+    } else {
+        DirectoryContent::NoRecords
+    })
 }
 
 fn is_origin_byte(byte: u8) -> bool {

@@ -11,7 +11,7 @@ use highwater_metadata::{
     Availability, ClusterImage, CopyFound, CopyVerdict, DataDirsFound, LogPresence, LostStorage, PartitionState,
     ReplicaReport, last_possibly_served,
 };
-use highwater_storage::{DataDir, DataDirError, RecoveryReport, ServiceRun, run_on};
+use highwater_storage::{DataDir, DataDirError, LogOrigin, ServiceRun, run_on};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, LeaderEpoch, TopicConfig, TopicPartition};
@@ -45,12 +45,10 @@ pub(super) struct CopyReport {
 }
 
 impl Partitions {
-    /// Notes that a log was on the disk at the start. `report` is `None` if it could not be opened.
-    pub(super) fn note_log_at_start(&self, tp: TopicPartition, report: Option<&RecoveryReport>) {
-        if let Some(found) = &mut *self.found_at_start.lock()
-            && report.is_none_or(|report| !report.created)
-        {
-            found.logs.insert(tp, report.and_then(|report| report.origin).map(|origin| origin.run));
+    /// Notes that a log was on the disk at the start, whether it could be opened or not.
+    pub(super) fn note_log_at_start(&self, tp: TopicPartition, origin: Option<LogOrigin>) {
+        if let Some(found) = &mut *self.found_at_start.lock() {
+            found.logs.insert(tp, origin.map(|origin| origin.run));
         }
     }
 
@@ -72,7 +70,7 @@ impl Partitions {
         let served: Vec<ServiceRun> = self.dirs.iter().map(|dir| dir.data_dir.last_in_use(served_max)).collect();
         let current: Vec<&ServiceRun> = served.iter().filter(|run| run.broker_epoch == broker_served).collect();
         let are_complete = current.first().is_some_and(|run| current.len() >= run.data_dirs as usize);
-        (served, DataDirsFound { broker_served, are_complete })
+        (served, DataDirsFound { broker_served, served_max, are_complete })
     }
 
     /// Compares each copy that the metadata assigns to this broker with what is on its disks.

@@ -230,6 +230,32 @@ async fn an_empty_partition_directory_does_not_pass_for_a_copy() {
 }
 
 #[tokio::test]
+async fn a_loss_that_the_controllers_have_not_heard_is_reported_by_the_next_run() {
+    for keeps_directory in [false, true] {
+        let (test, tp) = restarted_after(|disk, tp, image| {
+            let disk = disk.mount();
+            let directory = PathBuf::from(format!("/data/{tp}"));
+            if keeps_directory {
+                for file in disk.read_dir(&directory).unwrap().into_iter().filter(|file| file.name != "topic-id") {
+                    disk.remove_file(&directory.join(file.name)).unwrap();
+                }
+            } else {
+                disk.remove_dir_all(&directory).unwrap();
+            }
+            next_run(image);
+        })
+        .await;
+        assert_eq!(test.partitions.lost(), [tp].into());
+        let mut image = test.image.clone();
+        let mut me = image.broker(broker(ME)).unwrap().clone();
+        me.broker_epoch = me.broker_epoch.next();
+        image.replay(&Record::BrokerRegistered { broker: me }).unwrap();
+        let test = restart(test.kill().await, image).await;
+        assert_eq!(test.partitions.lost(), [tp].into(), "keeps_directory: {keeps_directory}");
+    }
+}
+
+#[tokio::test]
 async fn an_older_copy_of_a_data_dir_does_not_pass_for_the_newest() {
     let (test, tp) = restarted_after(|_, _, image| served_since(image)).await;
     assert_eq!(test.partitions.lost(), [tp].into());
