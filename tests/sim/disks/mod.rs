@@ -60,6 +60,8 @@ struct WatchedPartition {
     /// metadata does not tell which replicas have the records.
     restored_after: Option<LeaderEpoch>,
     departures: BTreeMap<BrokerId, Departure>,
+    /// The brokers that have got a withheld log back, each with its broker epoch at that time.
+    remounted: BTreeMap<BrokerId, BrokerEpoch>,
 }
 
 /// The moment at which a broker ceased to be a replica.
@@ -178,6 +180,10 @@ impl DiskWatch {
             .iter_mut()
             .filter_map(|(tp, watched)| watched.ledger.repair(is_withheld).then_some(*tp))
             .collect();
+        let broker_epoch = self.epoch_of(broker);
+        for partition in &returned {
+            self.partitions.entry(*partition).or_default().remounted.insert(broker, broker_epoch);
+        }
         self.harm(
             broker,
             Harm::Destroyed,
@@ -235,7 +241,7 @@ impl DiskWatch {
         let elected = after.leader.filter(|id| restored.is_some() || !watched.ledger.isr().contains(id));
         if watched.restored_after.is_none() {
             if elected.is_some() {
-                self.excuse_loss(partition, &mut watched);
+                self.excuse_loss(partition, after, &mut watched);
             }
             if let Some(before) = before.filter(|_| restored.is_none()) {
                 self.note_moves(partition, &mut watched, before, after);
@@ -250,9 +256,11 @@ impl DiskWatch {
     }
 
     /// Tells the oracle which records an election may give up, if any.
-    fn excuse_loss(&self, partition: TopicPartition, watched: &mut WatchedPartition) {
+    fn excuse_loss(&self, partition: TopicPartition, state: &PartitionState, watched: &mut WatchedPartition) {
         let topic = self.topic(partition);
-        let Some(loss) = watched.ledger.excused_loss(topic.config().unclean_election == UncleanElection::None) else {
+        let mut ledger = watched.ledger.clone();
+        self.unreachable_logs(partition, state, watched).into_iter().for_each(|log| ledger.on_impairment(log));
+        let Some(loss) = ledger.excused_loss(topic.config().unclean_election == UncleanElection::None) else {
             return;
         };
         watched.given_up = Some(watched.given_up.map_or(loss.from, |from| from.min(loss.from)));
@@ -260,6 +268,31 @@ impl DiskWatch {
         let partition = PartitionName::new(topic.name.as_str(), partition.partition.get());
         self.history
             .record_at(self.now, Event::Destroyed { partition, from: loss.from, by_power_loss: loss.by_power_loss });
+    }
+
+    /// Returns the logs that an unclean election does not wait for, as withheld ones: their brokers are fenced, and the
+    /// controllers count their storage as lost because of a fault. Such a log is a backup, or is on a disk that is
+    /// mounted again without the knowledge of the controllers.
+    fn unreachable_logs(
+        &self,
+        partition: TopicPartition,
+        state: &PartitionState,
+        watched: &WatchedPartition,
+    ) -> Vec<Impairment> {
+        let unreachable = |id: &BrokerId| {
+            let known = self.image.broker(*id).filter(|known| known.fenced && state.lost_storage(*id).is_some())?;
+            let is_destroyed = |one: &Impairment| one.broker == *id && one.harm == Harm::Destroyed;
+            let is_explained = watched.ledger.impairments().iter().any(is_destroyed)
+                || watched.remounted.get(id).is_some_and(|epoch| known.served_epoch <= *epoch);
+            is_explained.then(|| Impairment {
+                broker: *id,
+                harm: Harm::Withheld,
+                had: self.log(*id, partition).last_end(),
+                kept: Offset::ZERO,
+                broker_epoch: known.broker_epoch,
+            })
+        };
+        watched.ledger.holders().iter().filter_map(unreachable).collect()
     }
 
     /// Notes what was on the disks when replicas were added or left.
