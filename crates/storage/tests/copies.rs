@@ -314,6 +314,8 @@ fn an_older_copy_beside_the_log_is_set_aside() {
     let directory = |suffix: &str| format!("/b/{}{suffix}", partition());
     for suffix in ["", ".copied"] {
         hardware.mount().create_dir_all(Path::new(&directory(suffix))).unwrap();
+        let segment = Path::new(&directory(suffix)).join(format!("{:020}.log", 0));
+        hardware.mount().open(&segment, highwater_storage::OpenMode::Create).unwrap();
     }
     let opened = open_dirs(&hardware).unwrap();
     assert_eq!(opened[1].1.partitions, [partition()]);

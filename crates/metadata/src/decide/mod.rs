@@ -10,8 +10,6 @@ mod reassign;
 mod restored;
 mod topics;
 
-pub use restored::last_possibly_served;
-
 use std::collections::BTreeMap;
 
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, FeatureLevel, TimestampMs, TopicPartition};
@@ -28,6 +26,7 @@ use crate::record::Record;
 
 pub use cut::{Unreachable, cut_off_partitions};
 pub use leaders::{PreferredReturns, next_preferred_returns};
+pub use restored::last_possibly_served;
 pub use topics::{PARTITIONS_PER_TOPIC_MAX, REPLICATION_FACTOR_MAX};
 
 /// The result of a command. If it has no records, nothing changes.
