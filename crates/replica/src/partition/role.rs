@@ -99,6 +99,7 @@ impl LockedState {
         // A replica that has left keeps its log until the others have fsynced the same records.
         let has_left = |broker| !view.replicas.contains(broker) && !mutation::is_on(Mutation::MoveEndsBeforeFsync);
         let has_one_left = self.role.view().is_some_and(|before| before.replicas.iter().any(has_left));
+        self.note_whether_left(partition, view);
         self.role.set_view(Some(view.clone()));
         self.note_whether_needed(partition);
         if has_one_left || view.must_sync_to_join(partition.context.me) {

@@ -14,6 +14,8 @@ pub(super) struct RoleState {
     /// Time until which this replica stays online although its disk is stalled, because the other replicas could
     /// not take writes without it.
     online_until: Duration,
+    /// True if this replica has left the partition to others because its disk is full, and has not returned since.
+    has_left_full_disk: bool,
 }
 
 #[derive(Default)]
@@ -85,6 +87,14 @@ impl RoleState {
     /// Keeps the replica online until the time `until`, although its disk is stalled.
     pub fn stay_online(&mut self, until: Duration) {
         self.online_until = until;
+    }
+
+    pub fn has_left_full_disk(&self) -> bool {
+        self.has_left_full_disk
+    }
+
+    pub fn set_left_full_disk(&mut self, has_left: bool) {
+        self.has_left_full_disk = has_left;
     }
 
     pub fn stays_online(&self, now: Duration) -> bool {

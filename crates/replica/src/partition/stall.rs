@@ -23,16 +23,34 @@ const NEEDED_FOR: Duration = Duration::from_secs(30);
 impl LockedState {
     /// Returns why this replica should give up its roles, or `None` if it should not.
     pub(super) fn step_back_reason(&self, partition: &Partition) -> Option<&'static str> {
-        let dir = partition.dir();
-        let status = dir.status();
-        let leaves_full_disk = |view: &PartitionView| {
-            view.can_leave_while_full(partition.context.me, self.config.min_insync_effective(view.replication_factor))
-        };
-        if status.is_short_of_space() && self.role.view().is_some_and(leaves_full_disk) {
+        if self.leaves_full_disk(partition) {
             return Some("the disk is full");
         }
         let is_needed = self.role.stays_online(partition.context.clock.now());
-        (status.is_stalled() && !is_needed && self.is_spared(partition)).then_some("the disk does not respond")
+        let is_stalled = partition.dir().status().is_stalled();
+        (is_stalled && !is_needed && self.is_spared(partition)).then_some("the disk does not respond")
+    }
+
+    fn leaves_full_disk(&self, partition: &Partition) -> bool {
+        let can_leave = |view: &PartitionView| {
+            view.can_leave_while_full(partition.context.me, self.config.min_insync_effective(view.replication_factor))
+        };
+        partition.dir().status().is_short_of_space()
+            && (self.role.has_left_full_disk() || self.role.view().is_some_and(can_leave))
+    }
+
+    /// Called with each decision of the controller, before `next` replaces the previous one. A replica that has left
+    /// because its disk is full stays unusable until there is space or nobody leads, even if it is elected. Elections
+    /// depend on the reports, so a report that changed with each election would cause the next one.
+    ///
+    /// Example: the disks of brokers 1 and 2 are full, and both have every committed record.
+    /// 1. Both report that they are unusable. The controller gets the report of broker 1 first, and elects broker 2.
+    /// 2. If broker 2 now withdrew its report because it is needed, the controller would first get the old report, and
+    ///    elect broker 1 if that was usable again. The two would swap the leadership with each round trip.
+    /// 3. Instead both remain unusable, and the leader stays. It serves reads, and takes writes once there is space.
+    pub(super) fn note_whether_left(&mut self, partition: &Partition, next: &PartitionView) {
+        let has_left = next.leader.is_some() && self.leaves_full_disk(partition);
+        self.role.set_left_full_disk(has_left);
     }
 
     /// Called with each decision of the controller. If the others can't do without this replica, it stays online

@@ -99,6 +99,18 @@ async fn a_replica_on_a_full_disk_is_reported_as_unusable_if_another_replica_can
 }
 
 #[tokio::test]
+async fn an_election_does_not_make_a_replica_on_a_full_disk_usable_again() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[2, ME], &[]).await, 0);
+    test.disk.set_capacity(test.disk.used_bytes());
+    eventually(|| !test.partitions.unusable().is_empty()).await;
+    for leader in [ME, 2, ME] {
+        test.change(tp, |state| (state.leader, state.isr) = (Some(broker(leader)), vec![broker(leader)])).await;
+        assert_eq!(test.partitions.unusable(), [tp].into(), "broker {leader} leads");
+    }
+}
+
+#[tokio::test]
 async fn a_broker_that_starts_on_a_full_disk_reports_its_replicas_before_it_can_lead() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[2, ME], &[]).await, 0);
