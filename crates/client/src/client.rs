@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Env;
-use highwater_types::{BrokerId, HostPort, TopicName};
+use highwater_types::{BrokerId, HostPort, PartitionId, TopicName};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -218,7 +218,8 @@ impl ClientBuilder {
     }
 
     /// Sets how long the client waits at most for an unknown topic to appear, before it reports the topic as missing.
-    /// It reports that sooner if all brokers respond that they don't know the topic. Default: 2 s.
+    /// It reports that sooner if all brokers respond that they don't know the topic. The same holds for a
+    /// partition that a record or an assignment names. Default: 2 s.
     #[must_use]
     pub fn topic_wait(mut self, wait: Duration) -> Self {
         self.topic_wait = wait;
@@ -343,12 +344,24 @@ impl ClientInner {
     /// `topic_wait` at most.
     pub async fn topic(&self, name: &str) -> Option<Arc<TopicMetadata>> {
         TopicName::new(name).ok()?;
+        self.wait_for_partition(name, PartitionId::new(0)).await
+    }
+
+    /// Returns the topic like [`topic`](Self::topic), and waits in the same way for `partition`, which may have been
+    /// added a moment ago. The returned topic lacks the partition if it did not appear.
+    pub async fn topic_with(&self, name: &str, partition: PartitionId) -> Option<Arc<TopicMetadata>> {
+        let topic = self.topic(name).await?;
+        Some(self.wait_for_partition(name, partition).await.unwrap_or(topic))
+    }
+
+    async fn wait_for_partition(&self, name: &str, partition: PartitionId) -> Option<Arc<TopicMetadata>> {
         let deadline = from_now(self.topic_wait);
-        let known = |image: &ClusterMetadata| image.topic(name).is_some_and(|topic| !topic.partitions.is_empty());
+        let known =
+            |image: &ClusterMetadata| image.topic(name).is_some_and(|topic| topic.partition(partition).is_some());
         let image = tokio::select! {
             biased;
             image = timeout_at(deadline, self.image_when(known)) => image.ok()?,
-            () = self.missing_topics.wait_until_certain(self, name) => return None,
+            () = self.missing_topics.wait_until_certain(self, name, partition) => return None,
         };
         image.topic(name).map(Arc::clone)
     }

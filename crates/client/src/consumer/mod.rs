@@ -88,16 +88,12 @@ impl Consumer {
         let mut starts = Vec::new();
         for (name, partition, at) in partitions {
             let name = name.as_ref();
-            let topic = match topics.get(name) {
+            let partition = partition.into().0;
+            let topic = match topics.get(name).filter(|topic| topic.partition(partition).is_some()) {
                 Some(topic) => Arc::clone(topic),
-                None => start::find_topic(&self.shared.client, name).await?,
+                None => start::find_topic_with(&self.shared.client, name, partition).await?,
             };
             topics.insert(name.to_owned(), Arc::clone(&topic));
-            let partition = partition.into().0;
-            if topic.partition(partition).is_none() {
-                let partitions = topic.partitions.len() as u32;
-                return Err(ConsumeError::UnknownPartition { topic: name.to_owned(), partition, partitions });
-            }
             starts.push(StartPoint { topic, partition, at });
         }
         self.replace_assignment(starts).await

@@ -30,10 +30,25 @@ impl StartPoint {
 
 /// Returns the topic. Fails if it does not appear within the time that the client waits for unknown topics.
 pub(crate) async fn find_topic(client: &Arc<ClientInner>, name: &str) -> Result<Arc<TopicMetadata>, ConsumeError> {
-    client.topic(name).await.ok_or_else(|| ConsumeError::UnknownTopic {
-        topic: name.to_owned(),
-        message: client.unknown_topic_message(name),
-    })
+    client.topic(name).await.ok_or_else(|| unknown_topic(client, name))
+}
+
+/// Returns the topic like [`find_topic`]. Also fails if `partition` does not appear in time.
+pub(crate) async fn find_topic_with(
+    client: &Arc<ClientInner>,
+    name: &str,
+    partition: PartitionId,
+) -> Result<Arc<TopicMetadata>, ConsumeError> {
+    let topic = client.topic_with(name, partition).await.ok_or_else(|| unknown_topic(client, name))?;
+    if topic.partition(partition).is_none() {
+        let partitions = topic.partitions.len() as u32;
+        return Err(ConsumeError::UnknownPartition { topic: name.to_owned(), partition, partitions });
+    }
+    Ok(topic)
+}
+
+fn unknown_topic(client: &Arc<ClientInner>, name: &str) -> ConsumeError {
+    ConsumeError::UnknownTopic { topic: name.to_owned(), message: client.unknown_topic_message(name) }
 }
 
 /// Returns the time `age` ago, by this machine's clock.

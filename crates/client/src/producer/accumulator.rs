@@ -63,8 +63,9 @@ pub(crate) struct BrokerQueue {
 /// The result of appending a record.
 pub(crate) enum AppendResult {
     Accepted(Delivery),
-    /// The topic is new to this producer: fetch its metadata, and append the record again.
-    TopicUnknown(ProducerRecord),
+    /// The topic, or the partition that the record names, is new to this producer: wait for its metadata, and append the
+    /// record again.
+    NeedsMetadata(ProducerRecord),
     Rejected(ProduceError),
 }
 
@@ -329,7 +330,11 @@ impl Accumulator {
 
     /// Adds a topic, unless it is known already.
     pub fn add_topic(&mut self, topic: &Arc<TopicMetadata>, config: &ProducerConfig) {
-        if self.by_name.get(&topic.name).is_some_and(|index| self.topics[*index].topic.id == topic.id) {
+        let known = self.by_name.get(&topic.name).copied().filter(|index| self.topics[*index].topic.id == topic.id);
+        if let Some(index) = known {
+            if topic.partitions.len() > self.topics[index].queues.len() {
+                self.apply_topic(index, topic, config);
+            }
             return;
         }
         self.by_name.insert(topic.name.clone(), self.topics.len());

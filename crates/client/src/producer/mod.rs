@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_protocol::MESSAGE_SIZE_MAX;
-use highwater_types::{ErrorCode, TopicName};
+use highwater_types::{ErrorCode, PartitionId, TopicName};
 use tokio::sync::TryAcquireError;
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -96,8 +96,8 @@ impl Producer {
 
     /// Accepts a record for sending, and returns a [`Delivery`] that resolves to the outcome.
     ///
-    /// Waits while the buffer is full, and for the metadata of a topic that is new to this producer, but not until the
-    /// record is sent. Dropping the future before it is ready accepts nothing.
+    /// Waits while the buffer is full, and for the metadata of a topic or partition that is new to this producer, but
+    /// not until the record is sent. Dropping the future before it is ready accepts nothing.
     ///
     /// Fails, with nothing accepted, if the topic or partition does not exist, the record is too large, the buffer
     /// stays full for the delivery timeout, or the producer is closed.
@@ -140,7 +140,7 @@ impl Producer {
                 shared.buffer.add_permits(bytes);
                 Err(error)
             }
-            AppendResult::TopicUnknown(record) => Box::pin(self.send_to_new_topic(record, bytes)).await,
+            AppendResult::NeedsMetadata(record) => Box::pin(self.accept_with_metadata(record, bytes)).await,
         }
     }
 
@@ -228,7 +228,7 @@ impl Producer {
     }
 
     /// Waits for the topic's metadata, and appends the record. `bytes` of the buffer are reserved for it already.
-    async fn send_to_new_topic(&self, mut record: ProducerRecord, bytes: usize) -> Result<Delivery, ProduceError> {
+    async fn accept_with_metadata(&self, mut record: ProducerRecord, bytes: usize) -> Result<Delivery, ProduceError> {
         let shared = &*self.handle.shared;
         let reservation = Reservation { shared, bytes };
         let name = record.topic.clone();
@@ -236,11 +236,16 @@ impl Producer {
         if let Err(error) = TopicName::new(name) {
             return Err(ProduceError::unsent(name, ErrorCode::InvalidTopicName, error.to_string()));
         }
+        let partition = record.partition.unwrap_or(PartitionId::new(0));
         loop {
-            let Some(topic) = shared.client.topic(name).await else {
+            let Some(topic) = shared.client.topic_with(name, partition).await else {
                 let why = shared.client.unknown_topic_message(name);
                 return Err(ProduceError::unsent(name, ErrorCode::UnknownTopic, why));
             };
+            if topic.partition(partition).is_none() {
+                let why = unknown_partition_message(topic.partitions.len(), partition);
+                return Err(ProduceError::unsent(name, ErrorCode::UnknownPartition, why));
+            }
             shared.add_topic(&topic);
             match shared.append(record, bytes) {
                 AppendResult::Accepted(delivery) => {
@@ -249,7 +254,7 @@ impl Producer {
                 }
                 AppendResult::Rejected(error) => return Err(error),
                 // The topic was deleted in between: look it up again.
-                AppendResult::TopicUnknown(back) => record = back,
+                AppendResult::NeedsMetadata(back) => record = back,
             }
         }
     }
@@ -265,6 +270,10 @@ impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         self.shared.buffer.add_permits(self.bytes);
     }
+}
+
+fn unknown_partition_message(count: usize, partition: PartitionId) -> String {
+    format!("it has {count} partitions, numbered from 0; there is no partition {partition}")
 }
 
 fn closed_error(shared: &ProducerShared, topic: &str) -> ProduceError {

@@ -397,6 +397,25 @@ async fn linger_gathers_records_and_flush_does_not_wait_for_it() {
 }
 
 #[tokio::test]
+async fn a_record_waits_for_a_partition_that_the_metadata_does_not_have_yet() {
+    let fake = Fake::start(1).await;
+    fake.create_topic("t", &[1]);
+    let client = fake.builder().topic_wait(Duration::MAX).build().await.unwrap();
+    let producer = client.producer(quick()).unwrap();
+    soon(soon(producer.send(record("a"))).await.unwrap()).await.unwrap();
+    fake.lock().topics.get_mut("t").unwrap().partitions.push(highwater_protocol::v1::PartitionInfo {
+        partition: 1,
+        leader: Some(1),
+        leader_epoch: 5,
+        ..Default::default()
+    });
+    let mut sent = std::pin::pin!(producer.send(record("b").partition(1)));
+    assert!(sent.as_mut().now_or_never().is_none());
+    fake.publish();
+    soon(soon(sent).await.unwrap()).await.unwrap();
+}
+
+#[tokio::test]
 async fn invalid_records_are_rejected_and_write_nothing() {
     let fake = Fake::start(1).await;
     fake.create_topic("t", &[1, 1]);

@@ -14,7 +14,7 @@ use crate::producer::batch::Batch;
 use crate::producer::delivery::Completion;
 use crate::producer::sequences::ProducerMode;
 use crate::producer::topic::TopicQueues;
-use crate::producer::{ProducerConfig, ProducerRecord};
+use crate::producer::{ProducerConfig, ProducerRecord, unknown_partition_message};
 
 impl Accumulator {
     /// Appends a record to the open batch of its partition. `reserved` is its share of the buffer, in bytes.
@@ -33,8 +33,11 @@ impl Accumulator {
         if let Some(error) = self.abort_only_error() {
             return reject(name, error);
         }
-        let Some(&index) = self.by_name.get(name) else { return AppendResult::TopicUnknown(record) };
+        let Some(&index) = self.by_name.get(name) else { return AppendResult::NeedsMetadata(record) };
         let topic = &mut self.topics[index];
+        if record.partition.is_some_and(|partition| partition.get() as usize >= topic.queues.len()) {
+            return AppendResult::NeedsMetadata(record);
+        }
         let partition = topic.choose_partition(&record, &config.partitioning, entropy);
         if let Err(error) = check_record(topic, partition, &record, reserved, config) {
             return reject(name, error);
@@ -87,8 +90,7 @@ fn check_record(
 ) -> Result<(), Rejection> {
     let count = topic.queues.len();
     if partition.get() as usize >= count {
-        let why = format!("it has {count} partitions, numbered from 0; there is no partition {partition}");
-        return Err((ErrorCode::UnknownPartition, why.into()));
+        return Err((ErrorCode::UnknownPartition, unknown_partition_message(count, partition).into()));
     }
     if topic.keys_required && record.key.is_none() {
         let why =
