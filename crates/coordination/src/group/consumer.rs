@@ -1,6 +1,6 @@
 //! Members that use the protocol of KIP-848. They join, stay in the group and leave it by heartbeats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +79,12 @@ impl GroupShard {
         let Some(known) = after.members.get(&member).cloned() else {
             return Err(Error::UnknownMember { group: id, member });
         };
-        let next = after.reconcile(&member, &known, request.owned.as_ref());
+        let mut next = after.reconcile(&member, &known, request.owned.as_ref());
+        if joins {
+            // A member that joins need not confirm that it gave up partitions which it does not own. Otherwise it would
+            // stay in epoch 0, and its next heartbeat would count as another join.
+            next = after.reconcile(&member, &next, Some(request.owned.as_ref().unwrap_or(&BTreeSet::new())));
+        }
         let told = before.members.get(&member).map(|member| (member.epoch, member.assignment()));
         // The member is told its assignment again if it states another epoch than the current one: the last response
         // may have been lost.

@@ -318,6 +318,23 @@ fn a_static_member_that_returns_in_time_gets_its_partitions_back_and_no_others_m
 }
 
 #[test]
+fn a_member_that_joins_again_enters_the_group_epoch_although_its_target_has_shrunk() {
+    for is_static in [false, true] {
+        let mut world = World::new();
+        let instance = is_static.then(|| InstanceId::new("a").unwrap());
+        world.beat(Heartbeat { instance: instance.clone(), ..joining(1) }).unwrap();
+        if is_static {
+            world.beat(Heartbeat { instance: instance.clone(), ..beat(1, -2) }).unwrap();
+        }
+        let mut two = Client::join(&mut world, 2);
+        let number = if is_static { 3 } else { 1 };
+        let back = world.beat(Heartbeat { instance, ..joining(number) }).unwrap();
+        two.beat(&mut world).unwrap();
+        assert_eq!((back.epoch.get(), back.assignment.unwrap().len(), two.owned.len()), (two.epoch, 3, 3));
+    }
+}
+
+#[test]
 fn a_replaced_static_member_is_fenced() {
     let mut world = World::new();
     let instance = |name: &str| Some(InstanceId::new(name).unwrap());
