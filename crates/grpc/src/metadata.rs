@@ -140,7 +140,11 @@ fn watch_updates(link: ClusterLink, view: ClientView) -> impl Stream<Item = Resu
             // With other ACLs, the client may see other topics, unless it needs no ACLs.
             let has_other_acls = !Arc::ptr_eq(&step.before.access, &step.image.access);
             let needed_acls = !view.caller.is_node && !step.before.access.acls.is_empty();
-            let is_whole = is_first || (has_other_acls && (needed_acls || view.access.viewer(&view.caller).is_some()));
+            // The client may have ignored all updates so far, because it knew higher versions from before the restore.
+            let is_restored = step.before.restorations != step.image.restorations;
+            let is_whole = is_first
+                || is_restored
+                || (has_other_acls && (needed_acls || view.access.viewer(&view.caller).is_some()));
             if is_whole && let Err(error) = view.check_access() {
                 images.close();
                 return Some((Err(status_from_error(error)), (link, images, view, false)));
@@ -162,6 +166,7 @@ fn snapshot(image: &ClusterImage, view: &ClientView) -> MetadataUpdate {
         topics: image.topics.values().filter(|topic| view.wants(topic)).map(|topic| view.describe(topic)).collect(),
         removed_topics: Vec::new(),
         cluster_id: image.cluster_id.clone(),
+        restorations: Some(image.restorations),
     }
 }
 
@@ -171,6 +176,7 @@ fn changes(step: &ImageStep, view: &ClientView) -> Option<MetadataUpdate> {
     let mut update = MetadataUpdate {
         version: image.version.get(),
         cluster_id: image.cluster_id.clone(),
+        restorations: Some(image.restorations),
         ..MetadataUpdate::default()
     };
     for id in &changes.brokers {

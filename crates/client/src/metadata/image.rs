@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - The leader epoch of a partition never decreases while the topic id stays the same.
-//! - The metadata version never decreases while the cluster id stays the same.
+//! - The metadata version never decreases while the cluster id stays the same, unless the metadata was restored from a
+//!   backup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use highwater_types::{
 #[derive(Debug, Clone, Default)]
 pub struct ClusterMetadata {
     version: MetadataVersion,
+    /// How often the cluster's metadata was restored from a backup. Each restore lowers the version.
+    restorations: u32,
     cluster_id: String,
     brokers: BTreeMap<BrokerId, BrokerMetadata>,
     topics: BTreeMap<TopicName, Arc<TopicMetadata>>,
@@ -93,7 +96,7 @@ impl PartitionMetadata {
 }
 
 impl ClusterMetadata {
-    /// Returns the metadata version, which grows with each change of the cluster.
+    /// Returns the metadata version, which grows with each change of the cluster. A restore from a backup lowers it.
     pub fn version(&self) -> MetadataVersion {
         self.version
     }
@@ -129,7 +132,8 @@ impl ClusterMetadata {
         let version = MetadataVersion::new(update.version);
         let other_cluster =
             !self.cluster_id.is_empty() && !update.cluster_id.is_empty() && self.cluster_id != update.cluster_id;
-        if version < self.version && !other_cluster {
+        let restorations = update.restorations.unwrap_or(if other_cluster { 0 } else { self.restorations });
+        if (restorations, version) < (self.restorations, self.version) && !other_cluster {
             return None;
         }
         let mut next = if update.snapshot || other_cluster {
@@ -138,6 +142,7 @@ impl ClusterMetadata {
             self.clone()
         };
         next.version = version;
+        next.restorations = restorations;
         if !update.cluster_id.is_empty() {
             next.cluster_id.clone_from(&update.cluster_id);
         }
@@ -338,6 +343,15 @@ mod tests {
         assert_eq!(late.topic("t").unwrap().partitions[0].leader, Some(BrokerId::new(7)));
         let newer = late.with_update(&snapshot(3, vec![topic(1, "t", vec![partition(0, 2, 5)])])).unwrap();
         assert_eq!(newer.topic("t").unwrap().partitions[0].leader, Some(BrokerId::new(2)));
+    }
+
+    #[test]
+    fn restored_metadata_is_newer_although_its_version_is_lower() {
+        let update = |restorations, version| v1::MetadataUpdate { restorations, ..snapshot(version, vec![]) };
+        let image = ClusterMetadata::default().with_update(&update(Some(0), 50)).unwrap();
+        let image = image.with_update(&update(Some(1), 20)).unwrap();
+        assert!(image.with_update(&update(Some(0), 51)).is_none(), "a broker from before the restore");
+        assert!(image.with_update(&update(None, 19)).is_none() && image.with_update(&update(None, 21)).is_some());
     }
 
     #[test]
