@@ -157,6 +157,23 @@ impl Partition {
         })
     }
 
+    /// Returns what the log remembers of batches before its start, for a follower that has to begin there.
+    pub(crate) fn deleted_batches(&self) -> Vec<u8> {
+        self.lock().log.open().map(|log| log.deleted_batches()).unwrap_or_default()
+    }
+
+    /// Takes over the leader's [`Self::deleted_batches`], if this follower has begun an empty log at the leader's start.
+    pub(crate) fn adopt_deleted_batches(&self, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        self.with_state(|state, _| {
+            if let (Some(_), Some(log)) = (state.role.follower(), state.log.open_mut()) {
+                log.adopt_deleted_batches(bytes);
+            }
+        });
+    }
+
     /// Applies a leader's error for this partition. Returns how to go on.
     pub(crate) fn on_leader_error(&self, error: &LeaderError) -> Result<FollowerReaction, PartitionError> {
         self.with_state(|state, wakeups| {

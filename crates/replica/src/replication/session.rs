@@ -324,6 +324,7 @@ impl ReplicaFetchSession {
                         entry.response = ResponseState::Idle;
                         self.results.push(ReplicaFetchPartitionResult {
                             diverging: Some(wire::diverging_to_wire(diverging)),
+                            deleted_batches: entry.partition.deleted_batches().into(),
                             high_watermark: acknowledged.high_watermark.get(),
                             log_start_offset: acknowledged.log_start.get(),
                             ..wire::result_head(tp, &fetch)
@@ -400,8 +401,12 @@ impl ReplicaFetchSession {
     fn reject(&mut self, tp: TopicPartition, fetch: &FollowerFetch, error: &PartitionError, wants: bool) {
         let was_open = self.forget(tp);
         if wants || was_open {
+            let deleted_batches = match self.context.partitions.find(tp) {
+                Ok(partition) if error.code() == ErrorCode::OffsetOutOfRange => partition.deleted_batches().into(),
+                _ => Bytes::new(),
+            };
             let error = Some(partition_error(error, &self.context.partitions.image()).into());
-            self.results.push(ReplicaFetchPartitionResult { error, ..wire::result_head(tp, fetch) });
+            self.results.push(ReplicaFetchPartitionResult { error, deleted_batches, ..wire::result_head(tp, fetch) });
         }
     }
 
@@ -532,16 +537,25 @@ fn is_same_fetch(one: &FollowerFetch, other: &FollowerFetch) -> bool {
         == (other.leader_epoch, other.fetch_offset, other.last_fetched_epoch)
 }
 
+/// The most bytes of `deleted_batches` in one response. They must fit into a message beside the largest batch.
+const DELETED_BATCHES_BYTES_MAX: usize = 512 << 10;
+
 /// Builds a response.
 #[derive(Default)]
 struct ResponseBuilder {
     message: VectoredMessage,
     results: usize,
     record_bytes: usize,
+    deleted_batches_bytes: usize,
 }
 
 impl ResponseBuilder {
     fn add(&mut self, result: &ReplicaFetchPartitionResult, records: &[Bytes]) {
+        let total = self.deleted_batches_bytes + result.deleted_batches.len();
+        if total > DELETED_BATCHES_BYTES_MAX {
+            return self.add(&ReplicaFetchPartitionResult { deleted_batches: Bytes::new(), ..result.clone() }, records);
+        }
+        self.deleted_batches_bytes = total;
         self.results += 1;
         self.message.field_with_payload(PARTITIONS_FIELD, result, RECORDS_FIELD, records);
     }

@@ -98,6 +98,20 @@ impl Log {
         self.checked(|log| log.producers.states.expire(has_gone))
     }
 
+    /// Encodes what the log remembers of batches before its start, for [`Self::adopt_deleted_batches`] of another replica.
+    pub fn deleted_batches(&self) -> Vec<u8> {
+        self.producers.states.encode_deleted(self.start)
+    }
+
+    /// Takes over the leader's [`Self::deleted_batches`]. Does nothing unless this log is empty, and has the same start.
+    pub fn adopt_deleted_batches(&mut self, bytes: &[u8]) {
+        let start = self.start;
+        if self.check_open().is_ok() && self.end_offset() == start && self.producers.states.adopt_deleted(start, bytes)
+        {
+            self.write_producer_snapshot();
+        }
+    }
+
     /// Appends a transaction marker, as the leader. Fails if the log knows a newer epoch of the producer, or of the
     /// transaction coordinator.
     pub fn append_marker(

@@ -21,6 +21,7 @@
 //! - An aborted transaction is listed no longer than its marker is in the log. Readers skip a producer's records from
 //!   the start of a listed transaction to the next abort marker.
 
+mod deleted;
 mod invariants;
 mod snapshot;
 #[cfg(test)]

@@ -131,7 +131,7 @@ impl Snapshots {
     }
 }
 
-fn encode(epoch_before: LeaderEpoch, states: &ProducerStates) -> Vec<u8> {
+pub(super) fn encode(epoch_before: LeaderEpoch, states: &ProducerStates) -> Vec<u8> {
     let mut out = Vec::with_capacity(64 + states.producers.len() * 64 + states.aborted.len() * 32);
     out.put_u32(MAGIC);
     out.put_u16(VERSION);
@@ -172,7 +172,7 @@ fn encode(epoch_before: LeaderEpoch, states: &ProducerStates) -> Vec<u8> {
 }
 
 /// Returns `None` if the bytes are not a whole snapshot. Counts are believed only as far as bytes follow (T47).
-fn decode(bytes: &[u8]) -> Option<(LeaderEpoch, ProducerStates)> {
+pub(super) fn decode(bytes: &[u8]) -> Option<(LeaderEpoch, ProducerStates)> {
     let (body, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     if crc32c::crc32c(body).to_be_bytes() != crc {
         return None;

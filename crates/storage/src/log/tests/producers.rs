@@ -139,6 +139,27 @@ fn producer_states_survive_retention() {
 }
 
 #[test]
+fn a_new_replica_recognizes_retries_of_batches_that_the_leader_has_deleted() {
+    let mut leader = Fixture::small();
+    leader.append(numbered(1, 0, 0, 2, false));
+    leader.append(numbered(1, 0, 2, 2, false));
+    leader.commit();
+    leader.log.advance_start(Offset::new(2)).unwrap();
+    leader.commit();
+    let deleted = leader.log.deleted_batches();
+
+    let mut f = Fixture::small();
+    f.log.adopt_deleted_batches(&deleted);
+    assert!(f.log.producers().is_empty(), "the log has another start");
+    f.log.restart_at(Offset::new(2)).unwrap();
+    f.log.adopt_deleted_batches(&deleted);
+    f.restart_in_order();
+    let again = f.log.check_producer(numbered(1, 0, 0, 2, false).header());
+    assert!(matches!(again, Ok(SequenceCheck::Duplicate(_))), "{again:?}");
+    assert_eq!(f.log.check_producer(numbered(1, 0, 2, 2, false).header()), Ok(SequenceCheck::Append));
+}
+
+#[test]
 fn retention_writes_a_producer_snapshot_before_it_removes_records() {
     let mut f = Fixture::small();
     f.append(numbered(2, 0, 0, 2, false));
