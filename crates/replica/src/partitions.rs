@@ -240,7 +240,7 @@ impl Partitions {
                     "the log of this partition can't be opened, so this replica is offline"
                 );
                 let mut origin = dir.data_dir.origin(tp);
-                self.note_log_at_start(tp, origin);
+                self.note_log_at_start(tp, dir.data_dir.origin_at_start(tp));
                 if matches!(&error, OpenError::Io { source, .. } if is_shortage(source)) {
                     self.reopen_later(tp);
                 } else {

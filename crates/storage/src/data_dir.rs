@@ -13,11 +13,12 @@
 //! - Directories that are not known are never touched (T43).
 
 mod copies;
+mod directories;
 mod journal;
 mod service;
 
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -32,11 +33,11 @@ use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
 use crate::journal::Journal;
 use crate::log::{Log, LogOpenOptions};
-use crate::log_directory::{self, DirectoryContent, DirectoryOwner, LogOrigin};
+use crate::log_directory::{self, DirectoryOwner, LogOrigin};
 use crate::recovery::RecoveryReport;
 use crate::slot_file::SlotFile;
 use crate::status::DirStatus;
-use copies::{COPIED_SUFFIX, COPYING_SUFFIX};
+use directories::Directories;
 use service::Runs;
 
 pub use copies::finish_interrupted_copies;
@@ -118,6 +119,7 @@ pub struct DataDir {
     current_run: OnceLock<BrokerEpoch>,
     /// The directories that were set aside, in this run or an earlier one.
     set_aside: Mutex<BTreeSet<PathBuf>>,
+    origins_at_start: BTreeMap<TopicPartition, LogOrigin>,
     /// `None` once the lock was released.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
@@ -165,7 +167,7 @@ impl DataDir {
             disk.remove_file(&marker_path).map_err(io)?;
             disk.sync_dir_blocking(path).map_err(io)?;
         }
-        let Directories { partitions, copied, set_aside } = Directories::sort_out(&*disk, path).map_err(io)?;
+        let Directories { partitions, copied, set_aside, origins } = Directories::sort_out(&*disk, path).map_err(io)?;
         let status: Arc<DirStatus> = Arc::default();
         let previous_journal = journal::read_previous(&*disk, path, meta.format_version).map_err(io)?;
         let was_clean = marker.map(|marker| marker.broker_epoch);
@@ -183,6 +185,7 @@ impl DataDir {
             runs: Mutex::new((runs_file, runs)),
             current_run: OnceLock::new(),
             set_aside: Mutex::new(set_aside),
+            origins_at_start: origins,
             lock: Mutex::new(Some(lock)),
         };
         this.refresh_space().map_err(io)?;
@@ -366,7 +369,13 @@ impl DataDir {
 
     /// Returns when a partition's directory was created; `None`: not known.
     pub fn origin(&self, partition: TopicPartition) -> Option<LogOrigin> {
-        log_directory::origin(&*self.disk, &self.partition_path(partition), partition)
+        log_directory::origin(&*self.disk, &self.partition_path(partition), partition).ok().flatten()
+    }
+
+    /// Returns the same for the directory that the partition had when the data dir was opened. This needs no file
+    /// descriptor, and the logs may have taken them all.
+    pub fn origin_at_start(&self, partition: TopicPartition) -> Option<LogOrigin> {
+        self.origins_at_start.get(&partition).copied()
     }
 
     /// Renames a partition's directory, so that it is not found any more, and returns its new path. The partition's log
@@ -418,56 +427,6 @@ impl DataDir {
     }
 }
 
-/// The directories in a data dir.
-#[derive(Default)]
-struct Directories {
-    partitions: Vec<TopicPartition>,
-    /// See [`OpenedDataDir::copied`].
-    copied: Vec<TopicPartition>,
-    set_aside: BTreeSet<PathBuf>,
-}
-
-impl Directories {
-    /// Lists the directories in the data dir `path`, and removes those of interrupted deletions and copies, and those
-    /// without a log.
-    fn sort_out(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
-        let (mut found, mut unneeded) = (Self::default(), Vec::new());
-        for entry in disk.read_dir(path)?.into_iter().filter(|entry| entry.is_dir) {
-            let marked = [DELETED_SUFFIX, COPYING_SUFFIX].iter().find_map(|suffix| entry.name.strip_suffix(*suffix));
-            if let Some(name) = marked {
-                unneeded.extend(parse_partition(name).map(|_| path.join(&entry.name)));
-            } else if let Some(partition) = entry.name.strip_suffix(COPIED_SUFFIX).and_then(parse_partition) {
-                found.copied.push(partition);
-            } else if let Some(partition) = parse_partition(&entry.name) {
-                let directory = path.join(&entry.name);
-                match log_directory::content(disk, &directory) {
-                    Ok(DirectoryContent::NoRecords) => unneeded.push(directory),
-                    Ok(DirectoryContent::MaybeRecords) => {
-                        let aside = set_directory_aside(disk, path, partition, &directory)?;
-                        tracing::warn!(path = %aside.display(), "a partition's directory without a log was set aside");
-                        found.set_aside.insert(aside);
-                    }
-                    Err(error) if disk::is_shortage(&error) => return Err(error),
-                    // Opening the log reports why its directory can't be read.
-                    Ok(DirectoryContent::Log) | Err(_) => found.partitions.push(partition),
-                }
-            } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
-                let aside = path.join(&entry.name);
-                tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
-                found.set_aside.insert(aside);
-            } else {
-                tracing::warn!(
-                    path = %path.display(), directory = entry.name,
-                    "not a partition's directory; left alone"
-                );
-            }
-        }
-        remove_unneeded(disk, path, &unneeded)?;
-        found.partitions.sort_unstable();
-        Ok(found)
-    }
-}
-
 /// Creates a directory and those above it that are missing, and makes their names durable (T24).
 fn create_dir_all_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|ancestor| !disk.exists(ancestor)).collect();
@@ -491,28 +450,6 @@ fn set_directory_aside(
     disk.rename(directory, &aside)?;
     disk.sync_dir_blocking(dir)?;
     Ok(aside)
-}
-
-/// Removes directories that an earlier run has left in the data dir `path`. First makes their names durable.
-///
-/// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data dir. The next one finds
-/// `P.deleted`, and removes it. Without the sync, a power loss after that could bring `P` back, with any part of its
-/// files.
-fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io::Result<()> {
-    if directories.is_empty() {
-        return Ok(());
-    }
-    disk.sync_dir_blocking(path)?;
-    directories.iter().try_for_each(|directory| disk.remove_dir_all(directory))?;
-    // A new directory may get one of these names, and a power loss must not bring the old one back in its place.
-    disk.sync_dir_blocking(path)
-}
-
-/// Parses the name of a partition's directory, which is exactly `<topic id>-<partition>`.
-fn parse_partition(name: &str) -> Option<TopicPartition> {
-    let (topic, partition) = name.split_once('-')?;
-    let partition = TopicPartition::new(topic.parse().ok()?, partition.parse().ok()?);
-    (partition.to_string() == name).then_some(partition)
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(disk: &dyn Disk, path: &Path) -> Result<Option<T>, DataDirError> {

@@ -44,9 +44,9 @@ impl DirectoryOwner {
 }
 
 /// Returns when the directory was created, if the directory belongs to `partition` and still says it.
-pub(crate) fn origin(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> Option<LogOrigin> {
-    let found = disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096).ok()??;
-    parse_origin(found.strip_prefix(format!("{partition}\n").as_bytes())?)
+pub(crate) fn origin(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Result<Option<LogOrigin>> {
+    let Some(found) = disk::read_small_file(disk, &dir.join(TOPIC_ID_FILE), 4096)? else { return Ok(None) };
+    Ok(found.strip_prefix(format!("{partition}\n").as_bytes()).and_then(parse_origin))
 }
 
 /// Parses what follows the line with the partition. A missing epoch counts as older than any that was written down.

@@ -151,7 +151,7 @@ impl Partitions {
             // Both directories stay.
             let (Some(state), Some(open)) = (image.partition(tp), self.all().get(&tp).cloned()) else { continue };
             let dir = &self.dirs[index];
-            let created_in = dir.data_dir.origin(tp).map(|origin| origin.run);
+            let created_in = dir.data_dir.origin_at_start(tp).map(|origin| origin.run);
             let second = CopyFound::Log { data_dir_served: served[index].broker_epoch, created_in };
             let mut first = CopyFound::Nothing;
             found(&mut |found| first = self.copy_found(&open, served, &found.logs));

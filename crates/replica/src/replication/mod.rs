@@ -24,6 +24,7 @@ mod fetchers;
 mod following;
 mod heal;
 mod open_fetches;
+mod response_builder;
 mod service;
 mod session;
 mod wire;

@@ -30,8 +30,9 @@ use super::alarm::Alarm;
 use super::cold_reads::{ColdRead, ColdReads};
 use super::context::LeaderContext;
 use super::open_fetches::{OpenFetches, ResponseState};
+use super::response_builder::ResponseBuilder;
 use super::service::{FollowerSessions, SessionGuard};
-use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};
+use super::wire;
 use crate::partition::{Partition, PartitionChange, PartitionError, partition_error};
 
 /// Limit for the records of one partition in one response, so that other partitions get their turn.
@@ -535,44 +536,4 @@ impl ReplicaFetchSession {
 fn is_same_fetch(one: &FollowerFetch, other: &FollowerFetch) -> bool {
     (one.leader_epoch, one.fetch_offset, one.last_fetched_epoch)
         == (other.leader_epoch, other.fetch_offset, other.last_fetched_epoch)
-}
-
-/// The most bytes of `deleted_batches` in one response. They must fit into a message beside the largest batch.
-const DELETED_BATCHES_BYTES_MAX: usize = 512 << 10;
-
-/// Builds a response.
-#[derive(Default)]
-struct ResponseBuilder {
-    message: VectoredMessage,
-    results: usize,
-    record_bytes: usize,
-    deleted_batches_bytes: usize,
-}
-
-impl ResponseBuilder {
-    fn add(&mut self, result: &ReplicaFetchPartitionResult, records: &[Bytes]) {
-        let total = self.deleted_batches_bytes + result.deleted_batches.len();
-        if total > DELETED_BATCHES_BYTES_MAX {
-            return self.add(&ReplicaFetchPartitionResult { deleted_batches: Bytes::new(), ..result.clone() }, records);
-        }
-        self.deleted_batches_bytes = total;
-        self.results += 1;
-        self.message.field_with_payload(PARTITIONS_FIELD, result, RECORDS_FIELD, records);
-    }
-
-    fn add_records(
-        &mut self,
-        tp: TopicPartition,
-        fetch: &FollowerFetch,
-        positions: (highwater_types::Offset, highwater_types::Offset),
-        records: &[Bytes],
-    ) {
-        self.record_bytes += records.iter().map(Bytes::len).sum::<usize>();
-        let head = ReplicaFetchPartitionResult {
-            high_watermark: positions.0.get(),
-            log_start_offset: positions.1.get(),
-            ..wire::result_head(tp, fetch)
-        };
-        self.add(&head, records);
-    }
 }

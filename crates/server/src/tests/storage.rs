@@ -303,6 +303,26 @@ async fn lost_replicas_are_reported_as_returned_when_their_data_dir_is_back() {
     assert!(test.partitions.returned().is_empty(), "the metadata has the report");
 }
 
+#[tokio::test]
+async fn lost_replicas_return_although_the_broker_lacks_the_file_descriptors_to_open_them() {
+    let mut test = TestBroker::start().await;
+    let topic = test.create_topic(40, &[ME], &[]).await;
+    let (mut image, open_files) = (test.image.clone(), test.disk.open_files());
+    let served_epoch = image.broker(broker(ME)).unwrap().broker_epoch;
+    served_since(&mut image);
+    for tp in (0..40).map(|index| partition_of(topic, index)) {
+        let mut state = image.partition(tp).unwrap().clone();
+        (state.leader, state.isr, state.last_known_elr) = (None, Vec::new(), vec![broker(ME)]);
+        state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(served_epoch)));
+        image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
+    }
+    let disk = test.kill().await;
+    disk.set_open_files_max(open_files / 2);
+    let test = restart(disk, image).await;
+    assert!(!test.partitions.unopened().is_empty());
+    assert_eq!(test.partitions.returned().len(), 40);
+}
+
 /// Creates a broker with two copies of a partition:
 /// 1. The broker runs with the data dir `/one`, and appends "a".
 /// 2. It runs with the data dir `/two` only, and appends "b" and "c" to a new log.

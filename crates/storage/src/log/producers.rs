@@ -105,11 +105,12 @@ impl Log {
 
     /// Takes over the leader's [`Self::deleted_batches`]. Does nothing unless this log is empty, and has the same start.
     pub fn adopt_deleted_batches(&mut self, bytes: &[u8]) {
-        let start = self.start;
-        if self.check_open().is_ok() && self.end_offset() == start && self.producers.states.adopt_deleted(start, bytes)
-        {
-            self.write_producer_snapshot();
-        }
+        self.checked(|log| {
+            let is_empty = log.check_open().is_ok() && log.end_offset() == log.start;
+            if is_empty && log.producers.states.adopt_deleted(log.start, bytes) {
+                log.write_producer_snapshot();
+            }
+        });
     }
 
     /// Appends a transaction marker, as the leader. Fails if the log knows a newer epoch of the producer, or of the

@@ -89,8 +89,8 @@ impl Log {
     /// running, or if a failure has ended all writing. Also returns `None` if the leader epochs, which belong to it,
     /// can't be written for want of disk space or a file descriptor.
     pub fn begin_sync(&mut self) -> Option<SyncJob> {
-        self.begin_journal_sync().or_else(|| {
-            self.checked(|log| {
+        self.checked(|log| {
+            log.begin_journal_sync().or_else(|| {
                 let sync = log.take_unsynced()?;
                 Some(log.begin_job(SyncWork::Files(Box::new(sync))))
             })

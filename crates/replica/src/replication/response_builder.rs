@@ -1,0 +1,49 @@
+//! Encodes a leader's response to a follower, without copying the records.
+
+use bytes::Bytes;
+use highwater_protocol::internal::ReplicaFetchPartitionResult;
+use highwater_protocol::vectored::VectoredMessage;
+use highwater_replication::FollowerFetch;
+use highwater_types::{Offset, TopicPartition};
+
+use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};
+
+/// The most bytes of `deleted_batches` in one response. They must fit into a message beside the largest batch.
+const DELETED_BATCHES_BYTES_MAX: usize = 512 << 10;
+
+/// Builds a response.
+#[derive(Default)]
+pub(super) struct ResponseBuilder {
+    pub(super) message: VectoredMessage,
+    pub(super) results: usize,
+    pub(super) record_bytes: usize,
+    deleted_batches_bytes: usize,
+}
+
+impl ResponseBuilder {
+    pub(super) fn add(&mut self, result: &ReplicaFetchPartitionResult, records: &[Bytes]) {
+        let total = self.deleted_batches_bytes + result.deleted_batches.len();
+        if total > DELETED_BATCHES_BYTES_MAX {
+            return self.add(&ReplicaFetchPartitionResult { deleted_batches: Bytes::new(), ..result.clone() }, records);
+        }
+        self.deleted_batches_bytes = total;
+        self.results += 1;
+        self.message.field_with_payload(PARTITIONS_FIELD, result, RECORDS_FIELD, records);
+    }
+
+    pub(super) fn add_records(
+        &mut self,
+        tp: TopicPartition,
+        fetch: &FollowerFetch,
+        positions: (Offset, Offset),
+        records: &[Bytes],
+    ) {
+        self.record_bytes += records.iter().map(Bytes::len).sum::<usize>();
+        let head = ReplicaFetchPartitionResult {
+            high_watermark: positions.0.get(),
+            log_start_offset: positions.1.get(),
+            ..wire::result_head(tp, fetch)
+        };
+        self.add(&head, records);
+    }
+}

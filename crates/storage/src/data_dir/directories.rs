@@ -1,0 +1,100 @@
+//! Finds the logs in a data dir when it is opened, and removes what a crash has left beside them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use highwater_types::TopicPartition;
+
+use super::copies::{COPIED_SUFFIX, COPYING_SUFFIX};
+use super::{ASIDE_SUFFIX, DELETED_SUFFIX, set_directory_aside};
+use crate::disk::{self, Disk};
+use crate::log_directory::{self, DirectoryContent, LogOrigin};
+
+/// The directories in a data dir.
+#[derive(Default)]
+pub(super) struct Directories {
+    pub(super) partitions: Vec<TopicPartition>,
+    /// See [`OpenedDataDir::copied`](super::OpenedDataDir::copied).
+    pub(super) copied: Vec<TopicPartition>,
+    pub(super) set_aside: BTreeSet<PathBuf>,
+    /// When the logs were created, as far as their directories say it.
+    pub(super) origins: BTreeMap<TopicPartition, LogOrigin>,
+}
+
+impl Directories {
+    /// Lists the directories in the data dir `path`, and removes those of interrupted deletions and copies, and those
+    /// without a log.
+    pub(super) fn sort_out(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        let (mut found, mut unneeded) = (Self::default(), Vec::new());
+        for entry in disk.read_dir(path)?.into_iter().filter(|entry| entry.is_dir) {
+            let marked = [DELETED_SUFFIX, COPYING_SUFFIX].iter().find_map(|suffix| entry.name.strip_suffix(*suffix));
+            if let Some(name) = marked {
+                unneeded.extend(parse_partition(name).map(|_| path.join(&entry.name)));
+            } else if let Some(partition) = entry.name.strip_suffix(COPIED_SUFFIX).and_then(parse_partition) {
+                found.read_origin(disk, &path.join(&entry.name), partition)?;
+                found.copied.push(partition);
+            } else if let Some(partition) = parse_partition(&entry.name) {
+                let directory = path.join(&entry.name);
+                match log_directory::content(disk, &directory) {
+                    Ok(DirectoryContent::NoRecords) => unneeded.push(directory),
+                    Ok(DirectoryContent::MaybeRecords) => {
+                        let aside = set_directory_aside(disk, path, partition, &directory)?;
+                        tracing::warn!(path = %aside.display(), "a partition's directory without a log was set aside");
+                        found.set_aside.insert(aside);
+                    }
+                    Err(error) if disk::is_shortage(&error) => return Err(error),
+                    // Opening the log reports why its directory can't be read.
+                    Ok(DirectoryContent::Log) | Err(_) => {
+                        found.read_origin(disk, &directory, partition)?;
+                        found.partitions.push(partition);
+                    }
+                }
+            } else if entry.name.split_once(ASIDE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some()) {
+                let aside = path.join(&entry.name);
+                tracing::warn!(path = %aside.display(), "a log was set aside; remove it if nobody needs its records");
+                found.set_aside.insert(aside);
+            } else {
+                tracing::warn!(
+                    path = %path.display(), directory = entry.name,
+                    "not a partition's directory; left alone"
+                );
+            }
+        }
+        remove_unneeded(disk, path, &unneeded)?;
+        found.partitions.sort_unstable();
+        Ok(found)
+    }
+
+    /// A copy from another data dir comes after the log of the same partition, which counts if there is one.
+    fn read_origin(&mut self, disk: &dyn Disk, directory: &Path, partition: TopicPartition) -> io::Result<()> {
+        match log_directory::origin(disk, directory, partition) {
+            Err(error) if disk::is_shortage(&error) => return Err(error),
+            Ok(Some(origin)) => _ = self.origins.entry(partition).or_insert(origin),
+            Ok(None) | Err(_) => {}
+        }
+        Ok(())
+    }
+}
+
+/// Removes directories that an earlier run has left in the data dir `path`. First makes their names durable.
+///
+/// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data dir. The next one finds
+/// `P.deleted`, and removes it. Without the sync, a power loss after that could bring `P` back, with any part of its
+/// files.
+fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io::Result<()> {
+    if directories.is_empty() {
+        return Ok(());
+    }
+    disk.sync_dir_blocking(path)?;
+    directories.iter().try_for_each(|directory| disk.remove_dir_all(directory))?;
+    // A new directory may get one of these names, and a power loss must not bring the old one back in its place.
+    disk.sync_dir_blocking(path)
+}
+
+/// Parses the name of a partition's directory, which is exactly `<topic id>-<partition>`.
+fn parse_partition(name: &str) -> Option<TopicPartition> {
+    let (topic, partition) = name.split_once('-')?;
+    let partition = TopicPartition::new(topic.parse().ok()?, partition.parse().ok()?);
+    (partition.to_string() == name).then_some(partition)
+}
