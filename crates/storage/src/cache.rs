@@ -167,6 +167,11 @@ impl AppendCache {
         self.aged_end = log_end;
     }
 
+    /// Returns the log's end offset at the last call of [`drop_idle`](Self::drop_idle).
+    pub(crate) fn aged_end(&self) -> Offset {
+        self.aged_end
+    }
+
     pub(crate) fn clear(&mut self) {
         self.release(self.bytes);
         self.entries = VecDeque::new();

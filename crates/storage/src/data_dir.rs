@@ -170,6 +170,8 @@ impl DataDir {
         let Directories { partitions, copied, set_aside, origins } = Directories::sort_out(&*disk, path).map_err(io)?;
         let status: Arc<DirStatus> = Arc::default();
         let previous_journal = journal::read_previous(&*disk, path, meta.format_version).map_err(io)?;
+        // A log that has moved here is used before its new name is durable.
+        let journal = Journal::new(Arc::clone(&status), previous_journal, &[&partitions[..], &copied[..]].concat());
         let was_clean = marker.map(|marker| marker.broker_epoch);
         // An unreadable file proves nothing, so the data dir counts as one that was never in use.
         let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
@@ -177,7 +179,7 @@ impl DataDir {
             disk,
             path: path.to_owned(),
             meta: Mutex::new(meta),
-            journal: Arc::new(Journal::new(Arc::clone(&status), previous_journal, &partitions)),
+            journal: Arc::new(journal),
             status,
             reserve_bytes,
             was_clean: was_clean.is_some(),

@@ -24,7 +24,7 @@ use crate::time_index::{self, TimeEntry, TimeIndex};
 pub(crate) const EXTENSION: &str = "log";
 /// The number of positions that a segment remembers, at which sequential readers are likely to continue.
 const POSITIONS_MAX: usize = 8;
-/// The number of bytes to reserve first. It is small, because most partitions hold next to nothing.
+/// The number of bytes to reserve first, once a segment has as many. Most partitions hold next to nothing.
 const ALLOCATE_FIRST: u64 = 64 << 10;
 const ALLOCATE_STEP_MAX: u64 = 16 << 20;
 
@@ -279,7 +279,7 @@ impl ActiveSegment {
     /// Reserves disk space ahead, in growing steps, so that a small partition reserves little. A failure is ignored,
     /// because the write that follows reports what is wrong.
     pub(crate) fn allocate_for(&mut self, bytes: u64, segment_bytes: u64) {
-        if self.len + bytes <= self.allocated {
+        if self.len + bytes <= self.allocated.max(ALLOCATE_FIRST) {
             return;
         }
         while self.allocate_next <= bytes && self.allocate_next < ALLOCATE_STEP_MAX {

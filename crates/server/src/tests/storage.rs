@@ -393,7 +393,8 @@ fn eligible_behind_another(test: &TestBroker, tp: TopicPartition) -> ClusterImag
 
 #[tokio::test]
 async fn a_log_that_recovery_truncated_before_intact_batches_is_reported_as_doubtful() {
-    let mut test = TestBroker::start().await;
+    // A journal would repair the batch.
+    let mut test = TestBroker::start_with(SimDisk::new(1), |config| config.settings.journal_bytes = 0).await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     for value in ["a", "b", "c"] {
         assert_eq!(test.produce_to(tp, Acks::Leader, batch(&[value])).await.error, None);

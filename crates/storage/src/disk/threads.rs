@@ -64,6 +64,8 @@ impl DiskThreads {
         let mut state = self.shared.state();
         state.queue.push_back(job);
         if state.idle >= state.queue.len() {
+            // Otherwise the thread would wake up only to wait for the lock.
+            drop(state);
             self.shared.work.notify_one();
         } else if state.threads < self.threads_max {
             state.threads += 1;

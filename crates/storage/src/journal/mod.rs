@@ -58,6 +58,10 @@ pub const JOURNAL_FILE: &str = "journal";
 /// The most bytes of batches in one entry. With more, writing them twice costs as much as an fsync of the segment.
 pub(crate) const ENTRY_BYTES_MAX: u64 = 64 << 10;
 
+/// The file grows by writes of this size. Larger ones get larger folios in Linux's page cache, which make each later
+/// write of a page more expensive.
+static ZEROES: [u8; 32 << 10] = [0; _];
+
 /// The journal of one data dir; see the module. The default takes no entries.
 #[derive(Default)]
 pub struct Journal {
@@ -242,9 +246,14 @@ impl Journal {
         if !self.status.has_room(bytes) {
             return Ok(());
         }
-        match file.write_at(pages.start * PAGE_BYTES as u64, &[IoSlice::new(&vec![0; bytes as usize])]) {
+        let start = pages.start * PAGE_BYTES as u64;
+        let write = |done: u64| {
+            let zeroes = &ZEROES[..ZEROES.len().min((bytes - done) as usize)];
+            file.write_at(start + done, &[IoSlice::new(zeroes)])
+        };
+        match (0..bytes).step_by(ZEROES.len()).try_for_each(write) {
             // The logs need the space that a part of the zeroes has taken.
-            Err(error) if disk::is_disk_full(&error) => return file.truncate(pages.start * PAGE_BYTES as u64),
+            Err(error) if disk::is_disk_full(&error) => return file.truncate(start),
             written => written?,
         }
         self.status.spend(bytes);

@@ -132,6 +132,15 @@ fn a_large_append_puts_no_byte_into_the_journal() {
 }
 
 #[test]
+fn a_log_without_a_cache_uses_the_journal_as_followers_do() {
+    let mut f = Fixture::new(1, 1 << 20);
+    let config = LogConfig { cache_bytes: 0, ..f.logs[0].config().clone() };
+    f.logs[0].update_config(config);
+    f.write(0, 3);
+    assert_eq!(f.counters().entries.get(), 3);
+}
+
+#[test]
 fn a_full_journal_overwrites_nothing_that_is_pinned_and_continues_after_the_flush() {
     let mut f = Fixture::new(2, 64 << 10);
     f.write(0, 1);

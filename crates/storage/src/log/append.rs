@@ -243,7 +243,7 @@ impl Log {
             self.unsynced.active = true;
             return Err(self.handle_failed_write(error));
         }
-        self.unsynced.appended += total;
+        self.unsynced.appends.add(base_offset, &pieces, total);
         self.config.status.spend(total);
         self.bytes_since_checkpoint += total;
 

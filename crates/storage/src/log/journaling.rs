@@ -9,25 +9,60 @@ use super::sync_job::{SyncJob, SyncWork};
 use crate::journal::{ENTRY_BYTES_MAX, EntryHeader};
 use crate::log_directory::LogOrigin;
 
+/// What was appended since the last sync began.
+#[derive(Default)]
+pub(super) enum UnsyncedAppends {
+    #[default]
+    None,
+    /// Few enough for an entry. They begin at the offset `from`, and share their memory with the cache.
+    Kept { from: Offset, batches: Vec<Bytes>, bytes: u64 },
+    /// They are only in the segment, which has to be fsynced.
+    NotKept,
+}
+
+impl UnsyncedAppends {
+    /// Adds `pieces`, which are whole batches from the offset `base` on, and have `total` bytes.
+    pub(super) fn add(&mut self, base: Offset, pieces: &[Bytes], total: u64) {
+        match self {
+            Self::None if total <= ENTRY_BYTES_MAX => {
+                *self = Self::Kept { from: base, batches: pieces.to_vec(), bytes: total };
+            }
+            Self::Kept { batches, bytes, .. } if *bytes + total <= ENTRY_BYTES_MAX => {
+                batches.extend_from_slice(pieces);
+                *bytes += total;
+            }
+            Self::None | Self::Kept { .. } | Self::NotKept => *self = Self::NotKept,
+        }
+    }
+
+    /// Frees the batches, if they begin before `offset`. So a log that is seldom synced does not hold on to them.
+    pub(super) fn free_before(&mut self, offset: Offset) {
+        if matches!(self, Self::Kept { from, .. } if *from < offset) {
+            *self = Self::NotKept;
+        }
+    }
+
+    fn batches_from(&self, offset: Offset) -> Option<&[Bytes]> {
+        match self {
+            Self::Kept { from, batches, .. } if *from == offset => Some(batches),
+            Self::None | Self::Kept { .. } | Self::NotKept => None,
+        }
+    }
+}
+
 impl Log {
     /// Does the same as [`Log::begin_sync`] if an entry in the journal is all that it takes. Otherwise returns `None`.
     ///
     /// All such jobs that are begun before one of them is run share one fdatasync.
     pub fn begin_journal_sync(&mut self) -> Option<SyncJob> {
         self.checked(|log| {
-            let bytes = log.unsynced.only_appended().filter(|bytes| *bytes <= ENTRY_BYTES_MAX)?;
-            if !log.needs_sync() || log.epoch_file.is_waiting() {
+            if !log.needs_sync() || !log.unsynced.are_only_appends() || log.epoch_file.is_waiting() {
                 return None;
             }
-            let end = log.end_offset();
-            let batches = log.cache.read(log.durable, end, usize::MAX, true)?;
-            // There is more if the log was truncated during the previous sync, or recovered since.
-            if batches.iter().map(Bytes::len).sum::<usize>() as u64 != bytes {
-                return None;
-            }
-            let group = log.config.journal.add(&log.entry_header(), &batches)?;
-            log.unsynced.appended = 0;
-            log.journaled_to = Some(end);
+            let batches = log.unsynced.appends.batches_from(log.durable)?;
+            let group = log.config.journal.add(&log.entry_header(), batches)?;
+            log.unsynced.appends = UnsyncedAppends::None;
+            log.journaled_to = Some(log.end_offset());
             Some(log.begin_job(SyncWork::Journal(log.config.journal.clone(), group)))
         })
     }

@@ -370,7 +370,10 @@ impl Log {
     /// Drops the batches from memory that were there at the previous call. Call this every few seconds, so that an idle
     /// log takes no memory.
     pub fn age_cache(&mut self) {
-        self.checked(|log| log.cache.drop_idle(log.end_offset()));
+        self.checked(|log| {
+            log.unsynced.appends.free_before(log.cache.aged_end());
+            log.cache.drop_idle(log.end_offset());
+        });
     }
 
     /// Seals the active segment and starts a new one, unless the active one is empty. If disk space or file descriptors

@@ -10,6 +10,7 @@ use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use tokio::time::Instant;
 
+use super::journaling::UnsyncedAppends;
 use super::sync_job::{FileSync, PageCacheUse, SyncJob, SyncWork};
 use super::{Log, LogState};
 use crate::disk::{self, DiskFile};
@@ -26,8 +27,7 @@ const SEALED_OPEN_MAX: usize = 8;
 /// Everything that was written since the last sync began.
 #[derive(Default)]
 pub(super) struct Unsynced {
-    /// The number of bytes that were appended.
-    pub(super) appended: u64,
+    pub(super) appends: UnsyncedAppends,
     /// The active segment must be fsynced itself: it was truncated, or the log is to be flushed.
     pub(super) active: bool,
     /// The journal has records that were truncated.
@@ -46,13 +46,13 @@ pub(super) struct Unsynced {
 
 impl Unsynced {
     fn is_empty(&self) -> bool {
-        self.only_appended() == Some(0)
+        matches!(self.appends, UnsyncedAppends::None) && self.are_only_appends()
     }
 
-    /// Returns the number of appended bytes, if nothing else is unsynced.
-    pub(super) fn only_appended(&self) -> Option<u64> {
+    /// Returns whether nothing but appends is unsynced.
+    pub(super) fn are_only_appends(&self) -> bool {
         let flags = self.active || self.file_names || self.directory_name || self.epochs || self.checkpoint;
-        (!flags && self.files.is_empty() && self.closed_files.is_empty()).then_some(self.appended)
+        !flags && self.files.is_empty() && self.closed_files.is_empty()
     }
 
     pub(super) fn add_sealed(&mut self, sealed: &SealedSegment, file: Option<Arc<dyn DiskFile>>) {
