@@ -341,7 +341,9 @@ impl Recovery<'_> {
                 }
                 _ => scanner.next()?,
             };
-            if let (Scanned::End | Scanned::Bad(_), Some(replay)) = (&found, &mut replay) {
+            // A segment is complete where the next one begins. Journaled batches beyond that were truncated.
+            let is_complete = later.first() == Some(&scanner.expected_offset());
+            if !is_complete && let (Scanned::End | Scanned::Bad(_), Some(replay)) = (&found, &mut replay) {
                 let bytes = replay.fill(&*file, scanner.position(), scanner.expected_offset(), self.latest_epoch)?;
                 if bytes > 0 {
                     self.report.replayed_bytes += bytes;

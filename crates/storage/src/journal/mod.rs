@@ -22,7 +22,8 @@
 //! - J5. After a failed write or fdatasync the journal takes nothing more, and the data dir goes offline. While the
 //!   journal is full or not started, logs sync their own files.
 //! - J6. An entry is put back only into the log that it came from ([`LogOrigin`](crate::LogOrigin)), and only behind a
-//!   batch of the leader epoch that preceded it. So whatever a crash interrupts, the log is one that the replica once had.
+//!   batch of the leader epoch that preceded it, where no later segment begins. So whatever a crash interrupts, the log is
+//!   one that the replica once had.
 //!
 //! A journal is never continued. Once every log that it has entries of is recovered and flushed, it is emptied.
 

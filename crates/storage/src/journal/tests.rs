@@ -221,6 +221,21 @@ fn entries_are_not_put_behind_records_of_another_leader_epoch() {
 }
 
 #[test]
+fn truncated_records_that_were_not_voided_do_not_displace_a_later_segment() {
+    let mut f = Fixture::new(2, 1 << 20);
+    f.write(0, 5);
+    f.write(1, 1);
+    f.hardware.crash(Crash::PowerLosingAll);
+    // A journal that is kept for another log takes no void entry, and neither does a full one.
+    let mut without_second = Fixture::open(f.hardware.clone(), 1, 1 << 20);
+    without_second.logs[0].truncate_to(Offset::new(2)).unwrap();
+    without_second.logs[0].roll().unwrap();
+    without_second.write(0, 4);
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.doubts()), (vec![6, 1], vec![false; 2]));
+}
+
+#[test]
 fn a_new_log_does_not_get_the_entries_of_a_deleted_one() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);

@@ -383,6 +383,7 @@ impl Log {
             return Ok(());
         }
         let next = ActiveSegment::create(&*self.disk, &self.dir, self.active.end)?;
+        self.unsynced.file_names = true;
         self.write_producer_snapshot();
         let sealed = match self.active.seal(&*self.disk) {
             Ok(sealed) => sealed,
@@ -396,7 +397,6 @@ impl Log {
         self.unsynced.add_sealed(&sealed, Some(self.active.file.clone()));
         self.sealed.push_back(sealed);
         self.active = next;
-        self.unsynced.file_names = true;
         Ok(())
     }
 
