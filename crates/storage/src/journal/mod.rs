@@ -163,9 +163,15 @@ impl Journal {
         !leftovers.is_empty() || self.with_ring(|ring| ring.is_pinned()) == Some(true)
     }
 
-    /// Notes that the log needs none of its entries any more: it was flushed, recovered or deleted.
-    pub(crate) fn release(&self, partition: TopicPartition) {
+    /// Notes that recovery has flushed the log's entries of the previous run. A log that could not be closed in this run
+    /// keeps its pin when it is opened again, until its first sync.
+    pub(crate) fn forget_leftover(&self, partition: TopicPartition) {
         self.leftovers.lock().remove(&partition);
+    }
+
+    /// Notes that the log needs none of its entries any more: it was flushed or deleted.
+    pub(crate) fn release(&self, partition: TopicPartition) {
+        self.forget_leftover(partition);
         if self.with_ring(|ring| ring.unpin(partition)) == Some(true) {
             self.unpinned.notify_waiters();
         }

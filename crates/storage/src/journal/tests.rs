@@ -184,6 +184,15 @@ fn the_journal_is_kept_while_one_of_its_logs_is_not_opened() {
 }
 
 #[test]
+fn a_log_that_is_opened_again_without_a_close_keeps_its_pin() {
+    let mut f = Fixture::new(2, 1 << 20);
+    f.write(0, 3);
+    f.logs[0] = block_on(f.dir.open_log(partition(0), LogConfig::default(), NOW)).unwrap().0;
+    f.write(1, 1);
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [3, 1]);
+}
+
+#[test]
 fn records_whose_flush_has_failed_are_written_again_although_the_page_cache_has_them() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);

@@ -205,7 +205,7 @@ impl Log {
         }
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
-        log.config.journal.release(partition);
+        log.config.journal.forget_leftover(partition);
         Ok((log, report))
     }
 
