@@ -116,12 +116,15 @@ pub(crate) fn recover(
 
     let must_rebuild_epochs = replayed.corrupt || recovery.lacks_synced_epochs();
     reach::mark_if(must_rebuild_epochs, Mark::EpochsRebuilt);
-    let clean =
-        if options.clean && !must_rebuild_epochs { recovery.open_clean(&bases).map_err(at(dir))? } else { None };
+    // The run that shut down cleanly may not have opened this log. Then an earlier run has closed it, and a run in
+    // between may have appended records that only the journal has.
+    let leftover = config.journal.leftover(partition);
+    let is_closed = options.clean && checkpoint.closed_at.is_some_and(|end| !leftover.may_reach_beyond(end));
+    let clean = if is_closed && !must_rebuild_epochs { recovery.open_clean(&bases).map_err(at(dir))? } else { None };
     let (sealed, active) = match clean {
         Some(opened) => opened,
         None => {
-            let segments = recovery.scan_with_journal(&bases, config.journal.leftover(partition)).map_err(at(dir))?;
+            let segments = recovery.scan_with_journal(&bases, leftover).map_err(at(dir))?;
             reach::mark_if(options.clean && !recovery.report.created, Mark::CleanShutdownContradicted);
             if must_rebuild_epochs {
                 recovery.epochs = recovery.epochs_from_batches(&segments).map_err(at(dir))?;

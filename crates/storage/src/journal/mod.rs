@@ -39,9 +39,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_metrics::Counter;
-use highwater_types::TopicPartition;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
+use highwater_types::{Offset, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -89,6 +89,13 @@ pub(crate) struct Leftover {
     pub(crate) run: Option<JournaledRun>,
     /// Groups are missing that may have had entries of this log (J4).
     pub(crate) may_be_incomplete: bool,
+}
+
+impl Leftover {
+    /// Returns whether the log may have had durable records from `end` on.
+    pub(crate) fn may_reach_beyond(&self, end: Offset) -> bool {
+        self.may_be_incomplete || self.run.as_ref().is_some_and(|run| run.end() > end)
+    }
 }
 
 /// Counts what a journal has written since the process started.

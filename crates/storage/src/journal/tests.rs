@@ -184,6 +184,23 @@ fn the_journal_is_kept_while_one_of_its_logs_is_not_opened() {
 }
 
 #[test]
+fn a_clean_shutdown_without_a_log_does_not_hide_its_entries() {
+    let shut_down = |dir: &DataDir| {
+        dir.remove_journal().unwrap();
+        dir.write_clean_marker(BrokerEpoch::new(5)).unwrap();
+    };
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 1);
+    f.logs[0].flush_and_close(Offset::new(1)).unwrap();
+    shut_down(&f.dir);
+    let mut f = f.restart(Crash::Process);
+    f.write(0, 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    shut_down(&open_dir(&f.hardware));
+    assert_eq!(f.restart(Crash::Process).ends(), [4]);
+}
+
+#[test]
 fn a_log_that_is_opened_again_without_a_close_keeps_its_pin() {
     let mut f = Fixture::new(2, 1 << 20);
     f.write(0, 3);
