@@ -2,9 +2,9 @@
 //! watermark, whether the log was closed cleanly, and whether it is in doubt. Everything below the recovery point is
 //! known to be synced.
 //!
-//! The file has two slots, each with a sequence number and a CRC. It is written after every sync of the log, but not
-//! synced itself. So after `kill -9` the recovery point is exact. It is synced now and then, so that after a power loss
-//! the recovery point is not much older.
+//! The file has two slots, each with a sequence number and a CRC. It is written after every flush of the log and every
+//! few seconds, but not synced itself. So after `kill -9` the high watermark is a few seconds old at most. It is synced
+//! now and then, so that after a power loss the positions are not much older.
 //!
 //! Example: slot 0 is synced and has recovery point 100. The log is synced up to offsets 120 and 130, and both
 //! checkpoints go to slot 1. A power loss tears slot 1. Recovery starts at offset 100.
@@ -12,8 +12,8 @@
 //! **Invariants**
 //! - The slot that was last synced is never written to before the other one is synced. So a torn write can't corrupt
 //!   what was promised.
-//! - When a slot was written, the log was synced up to its recovery point. Before the log is truncated below that, a
-//!   slot with a lower recovery point is synced.
+//! - When a slot was written, the log was synced up to its recovery point. Before the log is truncated below that or
+//!   below the slot's high watermark, a slot with lower ones is synced.
 //!
 //! The file is open only while it is written. An idle partition holds no file descriptor for it.
 
@@ -45,6 +45,11 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
+    /// The end of the records that this state calls synced or committed.
+    fn promised_end(&self) -> Offset {
+        self.recovery_point.max(self.high_watermark)
+    }
+
     fn encode(&self, sequence: u64) -> [u8; SLOT_LEN] {
         let mut slot = [0; SLOT_LEN];
         let mut at = 0;
@@ -93,8 +98,8 @@ pub(crate) struct CheckpointFile {
     /// The state in the slot that was last synced.
     synced: Checkpoint,
     synced_slot: usize,
-    /// The greatest recovery point that a slot on the disk may have.
-    greatest_recovery_point: Offset,
+    /// The greatest recovery point or high watermark that a slot on the disk may have.
+    promised_end: Offset,
     /// The other slot was written to since the last sync.
     is_newer_unsynced: bool,
     /// A sync of the file is running. The slot that it covers must not change before it ends.
@@ -123,7 +128,6 @@ impl CheckpointFile {
                 file.write_at(position, &[IoSlice::new(&[0; SLOT_LEN])])?;
             }
         }
-        let greatest_recovery_point = latest.recovery_point;
         let this = Self {
             path,
             sequence,
@@ -131,7 +135,7 @@ impl CheckpointFile {
             in_file: latest,
             synced: latest,
             synced_slot,
-            greatest_recovery_point,
+            promised_end: latest.promised_end(),
             is_newer_unsynced: false,
             syncing: false,
             sync_covers_newer: false,
@@ -190,10 +194,10 @@ impl CheckpointFile {
         Ok(true)
     }
 
-    /// The greatest recovery point that the disk may have. Before the log is truncated below it, a lower one must be
-    /// written with [`Self::write_durably`].
-    pub(crate) fn greatest_recovery_point(&self) -> Offset {
-        self.greatest_recovery_point
+    /// The greatest recovery point or high watermark that the disk may have, also once a waiting state is written. Before
+    /// the log is truncated below it, lower ones must be written with [`Self::write_durably`].
+    pub(crate) fn promised_end(&self) -> Offset {
+        self.promised_end.max(self.latest.promised_end())
     }
 
     /// After any crash the recovery point is this one or a later one.
@@ -204,7 +208,7 @@ impl CheckpointFile {
     /// Writes the newest state to the slot that is not the synced one.
     fn write_slot(&mut self, file: &dyn DiskFile) -> io::Result<()> {
         self.in_file = self.latest;
-        self.greatest_recovery_point = self.greatest_recovery_point.max(self.latest.recovery_point);
+        self.promised_end = self.promised_end();
         self.sequence += 1;
         let slot = self.latest.encode(self.sequence);
         file.write_at(SLOT_POSITIONS[1 - self.synced_slot], &[IoSlice::new(&slot)])?;
@@ -246,7 +250,7 @@ impl CheckpointFile {
         } else {
             self.on_slot_synced();
         }
-        self.greatest_recovery_point = checkpoint.recovery_point;
+        self.promised_end = checkpoint.promised_end();
         Ok(())
     }
 

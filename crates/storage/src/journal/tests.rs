@@ -231,6 +231,20 @@ fn truncated_records_stay_away_once_the_truncation_is_synced() {
 }
 
 #[test]
+fn the_high_watermark_of_truncated_records_does_not_commit_those_that_replace_them() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 5);
+    f.logs[0].note_positions(Offset::new(5)).unwrap();
+    // The operating system writes the checkpoint back, whose recovery point is still 0.
+    let checkpoint = f.dir.partition_path(partition(0)).join("checkpoint");
+    f.hardware.mount().open(&checkpoint, OpenMode::ReadWrite).unwrap().sync_blocking().unwrap();
+    f.logs[0].truncate_to(Offset::new(2)).unwrap();
+    f.write(0, 3);
+    let f = f.restart(Crash::PowerLosingAll);
+    assert_eq!((f.ends(), f.logs[0].checkpointed_hw()), (vec![5], Offset::new(2)));
+}
+
+#[test]
 fn entries_are_not_put_behind_records_of_another_leader_epoch() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 5);

@@ -26,7 +26,7 @@ impl Log {
     /// 104, which only it has, are gone.
     ///
     /// This reads the batches around `offset` from the page cache. It blocks on a small fsync only if it truncates
-    /// below the recovery point, and so below the high watermark. That happens after an unclean election only.
+    /// below the high watermark of the checkpoint. That happens after an unclean election only.
     pub fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
@@ -73,13 +73,16 @@ impl Log {
 
             let settled = log.prepare_truncation(end);
             log.check_io(settled)?;
-            if end < log.checkpoint.greatest_recovery_point() {
+            if end < log.checkpoint.promised_end() {
                 reach::mark(Mark::TruncatedBelowRecoveryPoint);
                 let forgotten = log.forget_snapshots_after(end);
                 log.check_io(forgotten)?;
                 let latest = *log.checkpoint.latest();
-                let lowered =
-                    Checkpoint { recovery_point: end, high_watermark: latest.high_watermark.min(end), ..latest };
+                let lowered = Checkpoint {
+                    recovery_point: latest.recovery_point.min(end),
+                    high_watermark: latest.high_watermark.min(end),
+                    ..latest
+                };
                 let written = log.checkpoint.write_durably(&*log.disk, lowered);
                 log.check_io(written)?;
             }
