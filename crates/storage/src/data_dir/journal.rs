@@ -98,7 +98,8 @@ impl DataDir {
     }
 
     fn is_journal_needed(&self) -> bool {
-        self.journal.is_needed(|partition| self.has_partition(partition))
+        // The error that keeps a log from being opened may also hit the lookup of its directory.
+        self.journal.is_needed(|partition| !matches!(self.disk.file_id(&self.partition_path(partition)), Ok(None)))
     }
 
     fn set_format_version(&self, format_version: FormatVersion) -> Result<(), DataDirError> {

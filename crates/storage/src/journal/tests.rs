@@ -184,6 +184,20 @@ fn the_journal_is_kept_while_one_of_its_logs_is_not_opened() {
 }
 
 #[test]
+fn the_journal_is_kept_for_a_log_whose_directory_cannot_be_looked_up() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    let dir = open_dir(&f.hardware);
+    // All calls to the disk fail for a while.
+    f.hardware.end_run_after(0);
+    let _ = dir.remove_journal();
+    f.hardware.end_run_after(u64::MAX);
+    dir.maintain_journal(1 << 20);
+    assert_eq!(f.restart(Crash::PowerLosingAll).ends(), [3]);
+}
+
+#[test]
 fn a_clean_shutdown_without_a_log_does_not_hide_its_entries() {
     let shut_down = |dir: &DataDir| {
         dir.remove_journal().unwrap();
