@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::LogConfig;
 use crate::disk::{self, Disk, DiskLock, DiskSpace, FileId};
 use crate::error::OpenError;
-use crate::journal::Journal;
+use crate::journal::{JOURNAL_FILE, Journal};
 use crate::log::{Log, LogOpenOptions};
 use crate::log_directory::{self, DirectoryOwner, LogOrigin};
 use crate::recovery::RecoveryReport;
@@ -147,8 +147,10 @@ impl DataDir {
         }
         let found: Option<DataDirMeta> = read_json(&*disk, &path.join(META_FILE))?;
         let created = found.is_none();
-        let meta =
-            found.unwrap_or(DataDirMeta { format_version: FormatVersion::FIRST, broker_id: broker, cluster_id: None });
+        // The logs need their journal also if somebody has removed `meta.json`.
+        let format_version =
+            if disk.exists(&path.join(JOURNAL_FILE)) { FormatVersion::JOURNAL } else { FormatVersion::FIRST };
+        let meta = found.unwrap_or(DataDirMeta { format_version, broker_id: broker, cluster_id: None });
         if meta.broker_id != broker {
             return Err(DataDirError::Foreign {
                 path: path.to_owned(),

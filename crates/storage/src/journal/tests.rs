@@ -339,6 +339,15 @@ fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
 }
 
 #[test]
+fn the_journal_is_read_although_the_file_with_the_format_version_is_missing() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    f.hardware.mount().remove_file(Path::new("/data/meta.json")).unwrap();
+    assert_eq!(f.restart(Crash::Process).ends(), [3]);
+}
+
+#[test]
 fn a_journal_that_is_removed_takes_the_data_dir_offline() {
     let f = Fixture::new(1, 1 << 20);
     f.hardware.mount().remove_file(Path::new(JOURNAL)).unwrap();
