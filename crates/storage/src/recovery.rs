@@ -219,8 +219,10 @@ impl Recovery<'_> {
         // The journal may have entries of an earlier log of this partition.
         let leftover = if self.report.created { Leftover::default() } else { leftover };
         let origin = self.report.origin.unwrap_or(LogOrigin::OLDEST);
-        self.journaled = leftover.run.filter(|run| run.header.origin == origin);
-        let journaled_to = self.journaled.as_ref().map(JournaledRun::end);
+        // A log that has lost the file with its origin can't tell whether the entries are its own.
+        let run = leftover.run.filter(|run| run.header.origin == origin || origin == LogOrigin::OLDEST);
+        let journaled_to = run.as_ref().map(JournaledRun::end);
+        self.journaled = run.filter(|run| run.header.origin == origin);
         let segments = self.scan(bases)?;
         let end = segments.last().map_or(Offset::ZERO, |scanned| scanned.end);
         if leftover.may_be_incomplete || journaled_to > Some(end) {

@@ -339,6 +339,17 @@ fn a_missing_journal_or_segment_leaves_the_log_in_doubt() {
 }
 
 #[test]
+fn a_log_that_has_lost_its_origin_is_in_doubt_if_it_lacks_journaled_records() {
+    let mut f = Fixture::new(0, 1 << 20);
+    f.dir.begin_run(ServiceRun { broker_epoch: BrokerEpoch::new(5), data_dirs: 1 }, BrokerEpoch::NONE).unwrap();
+    f.logs.push(open_log(&f.dir, 0));
+    f.write(0, 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    f.hardware.mount().remove_file(&f.dir.partition_path(partition(0)).join("topic-id")).unwrap();
+    assert_eq!(f.restart(Crash::Process).doubts(), [true]);
+}
+
+#[test]
 fn the_journal_is_read_although_the_file_with_the_format_version_is_missing() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);
