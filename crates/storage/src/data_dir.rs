@@ -414,7 +414,7 @@ impl DataDir {
         let path = self.partition_path(partition);
         let deleted = self.path.join(format!("{partition}{DELETED_SUFFIX}"));
         let disk = self.disk.clone();
-        let (dir, journal) = (self.path.clone(), self.journal.clone());
+        let dir = self.path.clone();
         let done = disk::run_on(&*self.disk, move || {
             if disk.exists(&deleted) {
                 disk.remove_dir_all(&deleted)?;
@@ -423,10 +423,11 @@ impl DataDir {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 renamed => renamed.and_then(|()| disk.sync_dir_blocking(&dir))?,
             }
-            journal.release(partition);
             remove_directory(&*disk, &deleted)
         });
         let done = done.await.and_then(|done| done);
+        // Also after an error: nothing flushes this log any more, so its pin would keep the journal full.
+        self.journal.release(partition);
         done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
     }
 }

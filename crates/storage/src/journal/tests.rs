@@ -302,6 +302,15 @@ fn a_new_log_does_not_get_the_entries_of_a_deleted_one() {
 }
 
 #[test]
+fn a_log_whose_deletion_fails_does_not_pin_the_journal() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.hardware.fail_dir_syncs(Some(Path::new("/data")));
+    assert!(block_on(f.dir.delete_partition(partition(0))).is_err());
+    assert_eq!(f.dir.journal().pinned_bytes(), Some(0));
+}
+
+#[test]
 fn a_log_whose_start_has_passed_its_flushed_offset_keeps_its_records() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 5);
