@@ -1,8 +1,8 @@
 //! The file that holds the leader epochs of a log.
 //!
 //! It is itself a log of small records, each with a CRC. So a new epoch costs one small write under the partition's
-//! lock, and no fsync. The file is synced together with the batches of the epoch, before their offsets count as
-//! durable.
+//! lock, and no fsync. The file is synced together with the segment that has the batches of the epoch, before the
+//! recovery point passes them.
 //!
 //! Nothing is written when the log start offset moves past an epoch, because the checkpoint has the start offset.
 //!

@@ -344,6 +344,9 @@ impl Recovery<'_> {
                     reach::mark(Mark::TruncatedBatchReturned);
                     Scanned::Bad(Fault::Epoch { latest: self.latest_epoch, found: header.leader_epoch })
                 }
+                Scanned::Batch { header, .. } if replay.as_ref().is_some_and(|replay| replay.is_foreign(&header)) => {
+                    Scanned::Bad(Fault::Foreign)
+                }
                 _ => scanner.next()?,
             };
             // A segment is complete where the next one begins. Journaled batches beyond that were truncated.

@@ -29,6 +29,8 @@ pub enum Fault {
     Past { limit: Offset, found: Offset },
     #[error("the batch has leader epoch {found}, older than {latest} before it")]
     Epoch { latest: LeaderEpoch, found: LeaderEpoch },
+    #[error("the batch has another leader epoch than those from the journal before it")]
+    Foreign,
     #[error("the batch's CRC-32C is wrong")]
     Crc,
 }

@@ -15,7 +15,7 @@
 //! - J1. Every batch between a log's flushed and durable offset is in a synced group that the log pins. Pinned pages are
 //!   not overwritten.
 //! - J2. An entry begins at its log's durable offset, and is only made if appends are all that the log has to sync. So a
-//!   new segment, a new leader epoch or a truncation is synced in the log's own files before the next entry.
+//!   new segment or a truncation is synced in the log's own files before the next entry.
 //! - J3. A recovery point never passes the flushed offset, unless it is the log's start.
 //! - J4. A group counts if all its pages are intact. Only the newest group can be torn, and nobody was told about that one.
 //!   If an older one is missing that a log pinned, any log of the data dir may lack records, and is in doubt.

@@ -39,6 +39,10 @@ impl JournaledRun {
         self.batches[self.batches.len() - 1].header().next_offset()
     }
 
+    pub(crate) fn last_epoch(&self) -> LeaderEpoch {
+        self.batches[self.batches.len() - 1].header().leader_epoch
+    }
+
     /// Returns the batches that continue a log which ends at `end` with a batch of `last_epoch`. Empty if the run was
     /// written behind other records (J6). [`LeaderEpoch::NONE`] stands for a batch before the log's start.
     pub(crate) fn continuation(&self, end: Offset, last_epoch: LeaderEpoch) -> &[Batch] {
@@ -48,9 +52,8 @@ impl JournaledRun {
     }
 
     fn is_continued_by(&self, next: &Self) -> bool {
-        let last_epoch = self.batches[self.batches.len() - 1].header().leader_epoch;
         (self.header.origin, self.header.segment, self.end()) == (next.header.origin, next.header.segment, next.start())
-            && may_be_same(next.header.previous_epoch, last_epoch)
+            && may_be_same(next.header.previous_epoch, self.last_epoch())
     }
 }
 

@@ -40,10 +40,14 @@ fn open_log(dir: &Arc<DataDir>, index: usize) -> Log {
 }
 
 fn append(log: &mut Log, bytes: usize) {
+    append_in(log, LeaderEpoch::FIRST, bytes);
+}
+
+fn append_in(log: &mut Log, epoch: LeaderEpoch, bytes: usize) {
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.append(NOW, None, Some(&vec![b'x'; bytes]), &[]).unwrap();
     let batches = split(builder.build().unwrap()).unwrap();
-    log.append_leader(&batches, LeaderEpoch::FIRST, TimestampType::CreateTime, NOW).unwrap();
+    log.append_leader(&batches, epoch, TimestampType::CreateTime, NOW).unwrap();
 }
 
 fn sync(log: &mut Log) {
@@ -287,6 +291,33 @@ fn truncated_records_that_were_not_voided_do_not_displace_a_later_segment() {
     without_second.write(0, 4);
     let f = f.restart(Crash::PowerLosingAll);
     assert_eq!((f.ends(), f.doubts()), (vec![6, 1], vec![false; 2]));
+}
+
+#[test]
+fn records_of_another_leader_epoch_do_not_stay_behind_replayed_ones() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 2);
+    let bytes = f.logs[0].size_bytes() as usize;
+    f.logs[0].truncate_to(Offset::ZERO).unwrap();
+    (0..3).for_each(|_| append_in(&mut f.logs[0], LeaderEpoch::FIRST.next(), 100));
+    // Of the three new records only the last has reached the disk.
+    let segment = f.hardware.mount().open(&f.segment(0), OpenMode::ReadWrite).unwrap();
+    segment.write_at(0, &[IoSlice::new(&vec![0; bytes])]).unwrap();
+    f.hardware.crash(Crash::Process);
+    let (log, _) = block_on(open_dir(&f.hardware).open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    assert_eq!((log.end_offset().get(), log.epochs().latest()), (2, Some(LeaderEpoch::FIRST)));
+}
+
+#[test]
+fn a_new_leader_epoch_needs_no_sync_of_the_files_of_its_log() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 2);
+    append_in(&mut f.logs[0], LeaderEpoch::FIRST.next(), 100);
+    sync(&mut f.logs[0]);
+    assert_eq!(f.counters().entries.get(), 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    let (log, _) = block_on(open_dir(&f.hardware).open_log(partition(0), LogConfig::default(), NOW)).unwrap();
+    assert_eq!(log.epochs().epoch_at(Offset::new(2)), Some(LeaderEpoch::FIRST.next()));
 }
 
 #[test]

@@ -46,12 +46,12 @@ pub(super) struct Unsynced {
 
 impl Unsynced {
     fn is_empty(&self) -> bool {
-        matches!(self.appends, UnsyncedAppends::None) && self.are_only_appends()
+        matches!(self.appends, UnsyncedAppends::None) && !self.epochs && self.are_only_appends()
     }
 
-    /// Returns whether nothing but appends is unsynced.
+    /// Returns whether nothing but appends is unsynced, apart from leader epochs: recovery takes those from the batches.
     pub(super) fn are_only_appends(&self) -> bool {
-        let flags = self.active || self.file_names || self.directory_name || self.epochs || self.checkpoint;
+        let flags = self.active || self.file_names || self.directory_name || self.checkpoint;
         !flags && self.files.is_empty() && self.closed_files.is_empty()
     }
 

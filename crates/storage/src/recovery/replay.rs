@@ -31,6 +31,15 @@ impl Replay {
         Self { unflushed: from..run.end(), run, passed: None, is_written: false }
     }
 
+    /// Returns whether an intact batch behind the replayed ones may have been written behind others.
+    ///
+    /// Example: offsets 100 to 104 of epoch 3 are journaled and truncated, and offsets 100 to 109 of epoch 4 are appended.
+    /// A power loss leaves only 105 to 109 in the segment. If all records have the same size, they fit behind the replayed
+    /// ones, and no leader would notice the difference. They were never synced, or there would have been nothing to replay.
+    pub(super) fn is_foreign(&self, header: &BatchHeader) -> bool {
+        self.is_written && header.base_offset == self.run.end() && header.leader_epoch != self.run.last_epoch()
+    }
+
     /// Notes that the scan has found an intact batch.
     pub(super) fn on_batch(&mut self, header: &BatchHeader, position: u64) {
         if self.unflushed.contains(&header.base_offset) {
