@@ -9,6 +9,7 @@ use highwater_client::{
     Client, CommitError, ConsumeError, ConsumerRecord, GroupCommitter, GroupConfig, Offset, OffsetToCommit,
     PartitionId, RebalanceListener, StartAt, TopicName, async_trait,
 };
+use highwater_types::ErrorCode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -131,6 +132,8 @@ pub async fn all_have_left(client: &Client, group: &str, patience: Duration) -> 
         let found = match client.admin().describe_group(group).await {
             Ok(group) if group.members.is_empty() => return Ok(()),
             Ok(group) => format!("{} member(s) are left", group.members.len()),
+            // Faults may have destroyed the group. The oracle judges whether that is excused.
+            Err(error) if error.code() == ErrorCode::GroupIdNotFound => return Ok(()),
             Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
