@@ -185,7 +185,7 @@ settings! {
         sync_time_max_ms: u64 = 2_500, allowed 1..;
 
         /// Size of the journal of each data directory, in which small appends to all its logs share one fsync. It takes at
-        /// most 5 % of the disk. 0: no journal, so that each log is fsynced by itself.
+        /// most 5 % of the disk. With less than 64KiB there is none, and each log is fsynced by itself.
         journal_bytes: u64 = 256 << 20;
 
         /// Maximum number of logs in one data directory that are fsynced concurrently.

@@ -18,11 +18,13 @@
 //! The file is open only while it is written. An idle partition holds no file descriptor for it.
 
 use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use highwater_types::Offset;
 
 use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors};
+use crate::journal::JournalId;
 
 pub(crate) const FILE_NAME: &str = "checkpoint";
 const MAGIC: u32 = 0x4857_4350;
@@ -42,6 +44,8 @@ pub struct Checkpoint {
     /// Recovery truncated the log at this offset although intact batches followed, and the controller does not know yet
     /// ([`crate::Log::doubt`]).
     pub doubt: Option<Offset>,
+    /// The journal that may have records which the segments lack.
+    pub journal: Option<JournalId>,
 }
 
 impl Checkpoint {
@@ -64,6 +68,7 @@ impl Checkpoint {
         }
         put(&self.closed_at.map_or(-1, Offset::get).to_be_bytes());
         put(&self.doubt.map_or(-1, Offset::get).to_be_bytes());
+        put(&self.journal.map_or(0, |id| id.0.get()).to_be_bytes());
         let crc = crc32c::crc32c(&slot[..SLOT_LEN - 4]);
         slot[SLOT_LEN - 4..].copy_from_slice(&crc.to_be_bytes());
         slot
@@ -83,6 +88,7 @@ impl Checkpoint {
             high_watermark: offset(3)?,
             closed_at: offset(4),
             doubt: offset(5),
+            journal: NonZeroU64::new(number(6)? as u64).map(JournalId),
         };
         Some((number(0)? as u64, checkpoint))
     }
@@ -198,6 +204,11 @@ impl CheckpointFile {
     /// the log is truncated below it, lower ones must be written with [`Self::write_durably`].
     pub(crate) fn promised_end(&self) -> Offset {
         self.promised_end.max(self.latest.promised_end())
+    }
+
+    /// Returns whether the checkpoint names this journal after any crash.
+    pub(crate) fn names_journal(&self, id: JournalId) -> bool {
+        [self.synced, self.in_file, self.latest].iter().all(|state| state.journal == Some(id))
     }
 
     /// After any crash the recovery point is this one or a later one.

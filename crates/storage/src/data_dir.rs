@@ -59,6 +59,9 @@ struct DataDirMeta {
     broker_id: BrokerId,
     /// The id of the cluster. It is known once the broker has registered for the first time.
     cluster_id: Option<String>,
+    /// The number of journals that were started in the data dir.
+    #[serde(default)]
+    journals: u32,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,6 +88,8 @@ pub enum DataDirError {
     Corrupt { path: PathBuf, what: String },
     #[error("the data dir {path} is offline: {why}", path = path.display())]
     Offline { path: PathBuf, why: Arc<str> },
+    #[error("the log {partition} in {path} is not closed, and needs the journal", path = path.display())]
+    JournalInUse { path: PathBuf, partition: TopicPartition },
 }
 
 /// The state in which a data dir was found when it was opened.
@@ -150,7 +155,7 @@ impl DataDir {
         // The logs need their journal also if somebody has removed `meta.json`.
         let format_version =
             if disk.exists(&path.join(JOURNAL_FILE)) { FormatVersion::JOURNAL } else { FormatVersion::FIRST };
-        let meta = found.unwrap_or(DataDirMeta { format_version, broker_id: broker, cluster_id: None });
+        let meta = found.unwrap_or(DataDirMeta { format_version, broker_id: broker, cluster_id: None, journals: 0 });
         if meta.broker_id != broker {
             return Err(DataDirError::Foreign {
                 path: path.to_owned(),
@@ -171,9 +176,9 @@ impl DataDir {
         }
         let Directories { partitions, copied, set_aside, origins } = Directories::sort_out(&*disk, path).map_err(io)?;
         let status: Arc<DirStatus> = Arc::default();
-        let previous_journal = journal::read_previous(&*disk, path, meta.format_version).map_err(io)?;
+        let previous_journal = journal::read_previous(&*disk, path).map_err(io)?;
         // A log that has moved here is used before its new name is durable.
-        let journal = Journal::new(Arc::clone(&status), previous_journal, &[&partitions[..], &copied[..]].concat());
+        let journal = Journal::new(Arc::clone(&status), previous_journal, partitions.iter().chain(&copied).copied());
         let was_clean = marker.map(|marker| marker.broker_epoch);
         // An unreadable file proves nothing, so the data dir counts as one that was never in use.
         let runs: Runs = runs.and_then(|runs| serde_json::from_slice(&runs).ok()).unwrap_or_default();
@@ -391,7 +396,7 @@ impl DataDir {
         let done = disk::run_on(&*self.disk, move || set_directory_aside(&*disk, &dir, partition, &path));
         let done = done.await.and_then(|done| done);
         let aside = done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })?;
-        self.journal.release(partition);
+        self.journal.remove_user(partition);
         self.set_aside.lock().insert(aside.clone());
         Ok(aside)
     }
@@ -427,7 +432,7 @@ impl DataDir {
         });
         let done = done.await.and_then(|done| done);
         // Also after an error: nothing flushes this log any more, so its pin would keep the journal full.
-        self.journal.release(partition);
+        self.journal.remove_user(partition);
         done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
     }
 }

@@ -14,7 +14,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::epoch_file::EpochFile;
 pub use crate::index::OffsetEntry;
 use crate::index::OffsetIndex;
-pub use crate::journal::{EntryHeader, JournalContent, JournaledRun};
+pub use crate::journal::{EntryHeader, JournalContent, JournalId, JournaledRun};
 use crate::log_directory::{TOPIC_ID_FILE, segment_paths};
 pub use crate::scan::Fault;
 use crate::scan::{Scanned, Scanner};

@@ -40,7 +40,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, is_disk_full};
 use crate::epoch_file::EpochFile;
 use crate::error::{CorruptRange, OpenError};
 use crate::index;
-use crate::journal::{JournaledRun, Leftover};
+use crate::journal::JournaledRun;
 use crate::log::{LogOpenOptions, RecoveredLog, remove_files};
 use crate::log_directory::{DirectoryOwner, LogOrigin, claim_directory, segment_base_offsets};
 use crate::scan::{Fault, Scanned, Scanner, for_each_header};
@@ -116,15 +116,12 @@ pub(crate) fn recover(
 
     let must_rebuild_epochs = replayed.corrupt || recovery.lacks_synced_epochs();
     reach::mark_if(must_rebuild_epochs, Mark::EpochsRebuilt);
-    // The run that shut down cleanly may not have opened this log. Then an earlier run has closed it, and a run in
-    // between may have appended records that only the journal has.
-    let leftover = config.journal.leftover(partition);
-    let is_closed = options.clean && checkpoint.closed_at.is_some_and(|end| !leftover.may_reach_beyond(end));
-    let clean = if is_closed && !must_rebuild_epochs { recovery.open_clean(&bases).map_err(at(dir))? } else { None };
+    let clean =
+        if options.clean && !must_rebuild_epochs { recovery.open_clean(&bases).map_err(at(dir))? } else { None };
     let (sealed, active) = match clean {
         Some(opened) => opened,
         None => {
-            let segments = recovery.scan_with_journal(&bases, leftover).map_err(at(dir))?;
+            let segments = recovery.scan_with_journal(&bases, partition, found.is_some()).map_err(at(dir))?;
             reach::mark_if(options.clean && !recovery.report.created, Mark::CleanShutdownContradicted);
             if must_rebuild_epochs {
                 recovery.epochs = recovery.epochs_from_batches(&segments).map_err(at(dir))?;
@@ -214,10 +211,22 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Scans the log. It is in doubt afterwards if the journal may have had records that it lacks.
-    fn scan_with_journal(&mut self, bases: &[Offset], leftover: Leftover) -> io::Result<Vec<ScannedSegment>> {
+    /// Scans the log, and flushes what it has in the journal of the previous run. The log is in doubt afterwards if that
+    /// journal may have had records that it lacks.
+    fn scan_with_journal(
+        &mut self,
+        bases: &[Offset],
+        partition: TopicPartition,
+        has_checkpoint: bool,
+    ) -> io::Result<Vec<ScannedSegment>> {
+        let named = self.checkpoint.journal;
+        let needs_previous =
+            if has_checkpoint { named.is_some() && named != self.config.journal.id() } else { !bases.is_empty() };
+        if !needs_previous {
+            return self.scan(bases);
+        }
+        let leftover = self.config.journal.leftover(partition, named);
         // The journal may have entries of an earlier log of this partition.
-        let leftover = if self.report.created { Leftover::default() } else { leftover };
         let origin = self.report.origin.unwrap_or(LogOrigin::OLDEST);
         // A log that has lost the file with its origin can't tell whether the entries are its own.
         let run = leftover.run.filter(|run| run.header.origin == origin || origin == LogOrigin::OLDEST);
@@ -227,7 +236,15 @@ impl Recovery<'_> {
         let end = segments.last().map_or(Offset::ZERO, |scanned| scanned.end);
         if leftover.may_be_incomplete || journaled_to > Some(end) {
             reach::mark(Mark::JournalLeavesDoubt);
+            tracing::error!(
+                %partition, %end,
+                "the journal is corrupt or missing, or is not the one that this log has used. So the log may lack its \
+                 newest records: it does not lead while a complete replica may return, and fetches what it lacks"
+            );
             self.write_doubt(end)?;
+        }
+        if self.checkpoint.journal.take().is_some() {
+            self.checkpoint_file.write_durably(self.disk, self.checkpoint)?;
         }
         Ok(segments)
     }

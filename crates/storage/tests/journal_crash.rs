@@ -278,13 +278,14 @@ proptest! {
         position in any::<u32>(),
     ) {
         let mut world = World::new(0);
+        (0..LOGS).for_each(|index| world.sync(index).unwrap());
         writes.into_iter().for_each(|(index, bytes)| world.apply(index, &Op::Write(bytes)).unwrap());
         // Corruption of the newest group can't be told from a torn write. So this one is not acknowledged.
         let bytes = world.dir.journal().counters().bytes.get();
         world.append(0, 10).unwrap();
         block_on(world.replicas[0].job.take().unwrap().0.run()).unwrap();
         prop_assume!(bytes > 0 && world.dir.journal().counters().bytes.get() > bytes);
-        world.hardware.flip_bit(Path::new("/data/journal"), u64::from(position) % bytes, 0).unwrap();
+        world.hardware.flip_bit(Path::new("/data/journal"), 4096 + u64::from(position) % bytes, 0).unwrap();
         world.crash(Crash::PowerLosingAll, 0);
         world.check(true);
     }

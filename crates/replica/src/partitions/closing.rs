@@ -50,7 +50,10 @@ impl Partitions {
         let closed: Vec<_> = stream::iter(closes).buffer_unordered(self.open_parallel_max).collect().await;
         let dir = Arc::clone(data_dir);
         if let Err(error) = run_step(data_dir, move || dir.remove_journal()).await {
-            tracing::warn!(error, "the journal could not be removed: the next start reads it");
+            tracing::warn!(
+                error,
+                "the journal stays: the next start reads it, and version 0.1.0 rejects this data dir"
+            );
         }
         if closed.iter().any(Result::is_err) || broker_epoch == BrokerEpoch::NONE {
             return;

@@ -3,6 +3,9 @@
 //! The file is a ring of pages. Pages are numbered from 0 without an end, and each begins with a header of its own. So
 //! the bytes of a record are never where a reader looks for a header, whatever a producer sends.
 
+use std::num::NonZeroU64;
+use std::path::Path;
+
 use bytes::{Buf, BufMut, Bytes};
 use highwater_types::{BrokerEpoch, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 
@@ -10,13 +13,26 @@ use crate::log_directory::LogOrigin;
 
 /// A group begins with a page of its own, so that no synced page is written again.
 pub(crate) const PAGE_BYTES: usize = 4096;
-const PAGE_HEADER_BYTES: usize = 32;
+const PAGE_HEADER_BYTES: usize = 40;
 const PAGE_PAYLOAD_BYTES: usize = PAGE_BYTES - PAGE_HEADER_BYTES;
 pub(super) const ENTRY_HEADER_BYTES: usize = 48;
+
+/// Tells the journal of one run in one data dir from all others that a log may meet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JournalId(pub(crate) NonZeroU64);
+
+impl JournalId {
+    /// Returns the id of the journal with this number, counted in the data dir at `path`.
+    pub(crate) fn new(path: &Path, number: u32) -> Self {
+        let of_path = u64::from(crc32c::crc32c(path.as_os_str().as_encoded_bytes()));
+        Self(NonZeroU64::new(of_path << 32 | u64::from(number)).unwrap_or(NonZeroU64::MAX))
+    }
+}
 
 /// What every page of a group says about that group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GroupHeader {
+    pub(super) journal: JournalId,
     /// The number of the group's first page. All earlier pages were synced before this one was written.
     pub(super) first_page: u64,
     /// No log needs a page before this one.
@@ -37,6 +53,7 @@ pub(super) fn encode_group(header: GroupHeader, entries: &[u8]) -> Vec<u8> {
         let start = pages.len();
         pages.put_u32(0);
         pages.put_u64(number);
+        pages.put_u64(header.journal.0.get());
         pages.put_u64(header.first_page);
         pages.put_u64(header.needed_from);
         pages.put_u32(header.entry_bytes);
@@ -46,6 +63,12 @@ pub(super) fn encode_group(header: GroupHeader, entries: &[u8]) -> Vec<u8> {
         pages[start..start + 4].copy_from_slice(&crc.to_be_bytes());
     }
     pages
+}
+
+/// Returns page 0 of a new journal. It has the id, and an entry that belongs to no log.
+pub(super) fn first_page(journal: JournalId) -> Vec<u8> {
+    let header = GroupHeader { journal, first_page: 0, needed_from: 0, entry_bytes: ENTRY_HEADER_BYTES as u32 };
+    encode_group(header, &[0; ENTRY_HEADER_BYTES])
 }
 
 /// An intact page.
@@ -63,7 +86,9 @@ pub(super) fn decode_page(page: &[u8]) -> Option<Page<'_>> {
         return None;
     }
     let number = rest.get_u64();
-    let group = GroupHeader { first_page: rest.get_u64(), needed_from: rest.get_u64(), entry_bytes: rest.get_u32() };
+    let journal = JournalId(NonZeroU64::new(rest.get_u64())?);
+    let group =
+        GroupHeader { journal, first_page: rest.get_u64(), needed_from: rest.get_u64(), entry_bytes: rest.get_u32() };
     let is_in_group = number.checked_sub(group.first_page)? < pages_for(group.entry_bytes as usize);
     (is_in_group && group.needed_from <= group.first_page).then_some(Page { number, group, payload: rest })
 }

@@ -18,14 +18,16 @@
 //!   new segment or a truncation is synced in the log's own files before the next entry.
 //! - J3. A recovery point never passes the flushed offset, unless it is the log's start.
 //! - J4. A group counts if all its pages are intact. Only the newest group can be torn, and nobody was told about that one.
-//!   If an older one is missing that a log pinned, any log of the data dir may lack records, and is in doubt.
+//!   If an older one is missing that a log pinned, any log that uses the journal may lack records, and is in doubt.
 //! - J5. After a failed write or fdatasync the journal takes nothing more, and the data dir goes offline. While the
 //!   journal is full or not started, logs sync their own files.
 //! - J6. An entry is put back only into the log that it came from ([`LogOrigin`](crate::LogOrigin)), and only behind a
 //!   batch of the leader epoch that preceded it, where no later segment begins. So whatever a crash interrupts, the log is
 //!   one that the replica once had.
+//! - J7. A log's synced checkpoint names the journal before the log's first entry, and until the log is closed or
+//!   recovered. So a log that meets another journal or none is in doubt: its directory was moved, or the file was replaced.
 //!
-//! A journal is never continued. Once every log that it has entries of is recovered and flushed, it is emptied.
+//! A journal is never continued. Once no log names it any more, it is replaced by an empty one with another id.
 
 mod format;
 mod read;
@@ -33,22 +35,22 @@ mod ring;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_metrics::Counter;
+use highwater_types::TopicPartition;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{Offset, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::disk::{self, DiskFile};
 use crate::status::DirStatus;
-pub use format::EntryHeader;
 pub(crate) use format::PAGE_BYTES;
+pub use format::{EntryHeader, JournalId};
 pub(crate) use read::read_journal;
 pub use read::{JournalContent, JournaledRun};
 pub(crate) use ring::{GroupId, PAGES_MIN};
@@ -67,8 +69,10 @@ static ZEROES: [u8; 32 << 10] = [0; _];
 #[derive(Default)]
 pub struct Journal {
     status: Arc<DirStatus>,
-    /// What the journal of the previous run has for the logs that were not opened yet.
-    leftovers: Mutex<BTreeMap<TopicPartition, Leftover>>,
+    /// The journal of the previous run, without the entries of logs that were recovered since.
+    previous: Mutex<JournalContent>,
+    /// The logs whose checkpoints may name that journal or the running one.
+    users: Mutex<BTreeSet<TopicPartition>>,
     /// `None` until the journal is started, and after it was stopped.
     running: Mutex<Option<Running>>,
     /// Held while the file is written or synced.
@@ -83,19 +87,12 @@ struct Running {
     ring: Ring,
 }
 
-/// What recovery has to know of the journal of the previous run, for one log.
-#[derive(Clone, Default)]
+/// What the journal that a log's checkpoint names has for that log.
+#[derive(Default)]
 pub(crate) struct Leftover {
     pub(crate) run: Option<JournaledRun>,
-    /// Groups are missing that may have had entries of this log (J4).
+    /// That journal is missing (J7), or groups of it are (J4).
     pub(crate) may_be_incomplete: bool,
-}
-
-impl Leftover {
-    /// Returns whether the log may have had durable records from `end` on.
-    pub(crate) fn may_reach_beyond(&self, end: Offset) -> bool {
-        self.may_be_incomplete || self.run.as_ref().is_some_and(|run| run.end() > end)
-    }
 }
 
 /// Counts what a journal has written since the process started.
@@ -112,12 +109,13 @@ pub struct JournalCounters {
 
 impl Journal {
     /// Creates a journal that is not started. `found` is that of the previous run, and `logs` are those of the data dir.
-    pub(crate) fn new(status: Arc<DirStatus>, mut found: JournalContent, logs: &[TopicPartition]) -> Self {
-        let leftovers = logs.iter().filter_map(|partition| {
-            let leftover = Leftover { run: found.runs.remove(partition), may_be_incomplete: found.is_corrupt };
-            (leftover.run.is_some() || leftover.may_be_incomplete).then_some((*partition, leftover))
-        });
-        Self { status, leftovers: Mutex::new(leftovers.collect()), ..Self::default() }
+    pub(crate) fn new(
+        status: Arc<DirStatus>,
+        found: JournalContent,
+        logs: impl Iterator<Item = TopicPartition>,
+    ) -> Self {
+        let users = logs.filter(|_| found.id.is_some()).collect();
+        Self { status, previous: Mutex::new(found), users: Mutex::new(users), ..Self::default() }
     }
 
     pub fn counters(&self) -> &JournalCounters {
@@ -159,37 +157,63 @@ impl Journal {
         self.running.lock().as_mut().map(|running| work(&mut running.ring))
     }
 
-    pub(crate) fn leftover(&self, partition: TopicPartition) -> Leftover {
-        self.leftovers.lock().get(&partition).cloned().unwrap_or_default()
+    /// Returns the id of the running journal.
+    pub(crate) fn id(&self) -> Option<JournalId> {
+        self.with_ring(|ring| ring.id)
     }
 
-    /// Returns whether a log that still `exists` needs the journal, that of the previous run or the running one.
-    pub(crate) fn is_needed(&self, exists: impl Fn(TopicPartition) -> bool) -> bool {
-        let mut leftovers = self.leftovers.lock();
-        leftovers.retain(|partition, _| exists(*partition));
-        !leftovers.is_empty() || self.with_ring(|ring| ring.is_pinned()) == Some(true)
+    /// Returns what recovery needs for a log that names the journal `id`. With `None`, the log has lost its checkpoint.
+    pub(crate) fn leftover(&self, partition: TopicPartition, id: Option<JournalId>) -> Leftover {
+        let previous = self.previous.lock();
+        if id.is_some() && id != previous.id {
+            return Leftover { run: None, may_be_incomplete: true };
+        }
+        Leftover { run: previous.runs.get(&partition).cloned(), may_be_incomplete: previous.is_corrupt }
     }
 
-    /// Notes that recovery has flushed the log's entries of the previous run. A log that could not be closed in this run
-    /// keeps its pin when it is opened again, until its first sync.
-    pub(crate) fn forget_leftover(&self, partition: TopicPartition) {
-        self.leftovers.lock().remove(&partition);
+    /// Returns a log that still `exists` and may name this journal or that of the previous run.
+    pub(crate) fn any_user(&self, exists: impl Fn(TopicPartition) -> bool) -> Option<TopicPartition> {
+        let mut users = self.users.lock();
+        while users.first().is_some_and(|partition| !exists(*partition)) {
+            users.pop_first();
+        }
+        users.first().copied()
     }
 
-    /// Notes that the log needs none of its entries any more: it was flushed or deleted.
-    pub(crate) fn release(&self, partition: TopicPartition) {
-        self.forget_leftover(partition);
+    /// Notes that the log is about to name the running journal.
+    pub(crate) fn add_user(&self, partition: TopicPartition) {
+        self.users.lock().insert(partition);
+    }
+
+    /// Notes that the log names no journal any more: it was recovered, closed or deleted.
+    pub(crate) fn remove_user(&self, partition: TopicPartition) {
+        self.users.lock().remove(&partition);
+        self.previous.lock().runs.remove(&partition);
+        self.unpin(partition);
+    }
+
+    /// Notes that the log was flushed, and needs none of its entries any more.
+    pub(crate) fn unpin(&self, partition: TopicPartition) {
         if self.with_ring(|ring| ring.unpin(partition)) == Some(true) {
             self.unpinned.notify_waiters();
         }
     }
 
-    /// Takes entries from now on. `file` must be durably empty. It grows to `pages` pages.
-    pub(crate) fn start(&self, file: Arc<dyn DiskFile>, pages: u64) {
-        *self.running.lock() = Some(Running { file, ring: Ring::new(pages) });
+    /// Durably replaces the content of `file` by an empty journal. Blocks.
+    pub(crate) fn format(file: &dyn DiskFile, id: JournalId) -> io::Result<()> {
+        // Pages of the old journal must not come back beside the new ones.
+        file.truncate(0).and_then(|()| file.sync_blocking())?;
+        file.write_at(0, &[IoSlice::new(&format::first_page(id))])?;
+        file.sync_blocking()
     }
 
-    /// Takes no more entries. The journal must not be [needed](Self::is_needed).
+    /// Takes entries from now on, in a `file` that was just [formatted](Self::format). It grows to `pages` pages.
+    pub(crate) fn start(&self, file: Arc<dyn DiskFile>, id: JournalId, pages: u64) {
+        *self.previous.lock() = JournalContent::default();
+        *self.running.lock() = Some(Running { file, ring: Ring::new(id, pages) });
+    }
+
+    /// Takes no more entries. The journal must have no users.
     pub(crate) fn stop(&self) {
         *self.running.lock() = None;
     }
@@ -244,12 +268,14 @@ impl Journal {
         Ok(())
     }
 
-    /// Extends the file if that is due and no group is being written. After a full disk no group does that.
-    pub(crate) fn extend_if_idle(&self) -> io::Result<()> {
-        match (self.writing.try_lock(), self.file()) {
-            (Ok(_writing), Some(file)) => self.extend(&*file),
-            _ => Ok(()),
+    /// Fails if somebody has shortened the file, and extends it if that is due: after a full disk no group does that. Does
+    /// nothing while a group is being written.
+    pub(crate) fn check_length(&self) -> io::Result<()> {
+        let (Ok(_writing), Some(file)) = (self.writing.try_lock(), self.file()) else { return Ok(()) };
+        if Some(file.len()?) < self.with_ring(|ring| ring.allocated_bytes()) {
+            return Err(io::Error::other("the journal was truncated"));
         }
+        self.extend(&*file)
     }
 
     /// Writes zeroes ahead of the groups, until the file has its full size. So a group never fails for want of space,

@@ -8,7 +8,7 @@ use highwater_record::{Batch, split};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 
-use super::format::{self, EntryHeader, GroupHeader, PAGE_BYTES};
+use super::format::{self, EntryHeader, GroupHeader, JournalId, PAGE_BYTES};
 use crate::disk::DiskFile;
 
 const PAGES_PER_READ: usize = 256;
@@ -16,6 +16,8 @@ const PAGES_PER_READ: usize = 256;
 /// The batches that logs may need from a journal.
 #[derive(Debug, Default)]
 pub struct JournalContent {
+    /// `None` if no page is intact.
+    pub id: Option<JournalId>,
     pub runs: BTreeMap<TopicPartition, JournaledRun>,
     /// Pages that were synced and pinned are corrupt or missing. Any log may have had entries there.
     pub is_corrupt: bool,
@@ -66,6 +68,7 @@ pub(crate) fn read_journal(file: &dyn DiskFile) -> io::Result<JournalContent> {
     let pages = find_pages(file)?;
     let mut content = JournalContent::default();
     let Some((_, (_, newest))) = pages.last_key_value() else { return Ok(content) };
+    content.id = Some(newest.journal);
     let mut expected = newest.needed_from;
     for (number, (_, group)) in pages.range(expected..).filter(|(number, (_, group))| **number == group.first_page) {
         if let Some(entries) = read_group(file, &pages, *group)? {

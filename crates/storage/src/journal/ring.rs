@@ -7,7 +7,7 @@ use bytes::Bytes;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{TopicPartition, invariant};
 
-use super::format::{self, ENTRY_HEADER_BYTES, EntryHeader, GroupHeader, PAGE_BYTES};
+use super::format::{self, ENTRY_HEADER_BYTES, EntryHeader, GroupHeader, JournalId, PAGE_BYTES};
 
 /// The size of the smallest journal: 64 KiB.
 pub(crate) const PAGES_MIN: u64 = 16;
@@ -33,6 +33,7 @@ pub(super) struct SealedGroup {
 
 /// The state of a running journal. Page `n` is at position `n % capacity` of the file.
 pub(super) struct Ring {
+    pub(super) id: JournalId,
     capacity: u64,
     /// The number of pages that the file has.
     allocated: u64,
@@ -47,13 +48,15 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    pub(super) fn new(capacity: u64) -> Self {
+    /// Creates the state of a file that has only its synced page 0.
+    pub(super) fn new(id: JournalId, capacity: u64) -> Self {
         invariant!(capacity >= PAGES_MIN, "a journal of {capacity} pages");
         Self {
+            id,
             capacity,
-            allocated: 0,
-            synced_to: 0,
-            next: 0,
+            allocated: 1,
+            synced_to: 1,
+            next: 1,
             gathered: Vec::new(),
             pins: BTreeMap::new(),
             pins_by_page: BTreeSet::new(),
@@ -68,8 +71,8 @@ impl Ring {
         self.next - self.needed_from()
     }
 
-    pub(super) fn is_pinned(&self) -> bool {
-        !self.pins.is_empty()
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        self.allocated * PAGE_BYTES as u64
     }
 
     /// Adds an entry to the gathering group, if it fits. Its log pins that group, unless it pins an older one.
@@ -137,7 +140,7 @@ impl Ring {
         );
         let index = first_page % self.capacity;
         Some(SealedGroup {
-            header: GroupHeader { first_page, needed_from, entry_bytes: entries.len() as u32 },
+            header: GroupHeader { journal: self.id, first_page, needed_from, entry_bytes: entries.len() as u32 },
             entries,
             position: index * PAGE_BYTES as u64,
             bytes_to_end: (self.capacity - index) as usize * PAGE_BYTES,

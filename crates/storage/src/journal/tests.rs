@@ -34,9 +34,13 @@ fn open_dir(hardware: &SimDisk) -> Arc<DataDir> {
 
 fn open_log(dir: &Arc<DataDir>, index: usize) -> Log {
     let mut log = block_on(dir.open_log(partition(index), LogConfig::default(), NOW)).unwrap().0;
-    log.begin_epoch(LeaderEpoch::FIRST).unwrap();
-    sync(&mut log);
+    lead(&mut log);
     log
+}
+
+fn lead(log: &mut Log) {
+    log.begin_epoch(LeaderEpoch::FIRST).unwrap();
+    sync(log);
 }
 
 fn append(log: &mut Log, bytes: usize) {
@@ -65,8 +69,10 @@ impl Fixture {
 
     fn open(hardware: SimDisk, logs: usize, journal_bytes: u64) -> Self {
         let dir = open_dir(&hardware);
-        let logs = (0..logs).map(|index| open_log(&dir, index)).collect();
+        let open = |index| block_on(dir.open_log(partition(index), LogConfig::default(), NOW)).unwrap().0;
+        let mut logs: Vec<Log> = (0..logs).map(open).collect();
         dir.maintain_journal(journal_bytes);
+        logs.iter_mut().for_each(lead);
         Self { hardware, journal_bytes, dir, logs }
     }
 
@@ -204,7 +210,7 @@ fn the_journal_is_kept_for_a_log_whose_directory_cannot_be_looked_up() {
 #[test]
 fn a_clean_shutdown_without_a_log_does_not_hide_its_entries() {
     let shut_down = |dir: &DataDir| {
-        dir.remove_journal().unwrap();
+        let _ = dir.remove_journal();
         dir.write_clean_marker(BrokerEpoch::new(5)).unwrap();
     };
     let mut f = Fixture::new(1, 1 << 20);
@@ -356,7 +362,7 @@ fn a_log_whose_start_has_passed_its_flushed_offset_keeps_its_records() {
 
 #[test]
 fn a_corrupt_group_leaves_all_logs_in_doubt_unless_it_is_the_newest() {
-    for (page, ends, is_in_doubt) in [(1, [0, 0], true), (3, [3, 0], false)] {
+    for (page, ends, is_in_doubt) in [(2, [0, 0], true), (4, [3, 0], false)] {
         let mut f = Fixture::new(2, 1 << 20);
         f.write(0, 4);
         f.hardware.flip_bit(Path::new(JOURNAL), page * PAGE_BYTES as u64 + 100, 0).unwrap();
@@ -399,11 +405,45 @@ fn the_journal_is_read_although_the_file_with_the_format_version_is_missing() {
 }
 
 #[test]
-fn a_journal_that_is_removed_takes_the_data_dir_offline() {
-    let f = Fixture::new(1, 1 << 20);
-    f.hardware.mount().remove_file(Path::new(JOURNAL)).unwrap();
-    f.dir.maintain_journal(1 << 20);
-    assert!(f.dir.status().offline_reason().is_some_and(|why| why.contains("journal was removed")));
+fn a_log_that_meets_another_journal_than_its_own_is_in_doubt() {
+    let read =
+        |f: &Fixture| crate::read_small_file(&*f.hardware.mount(), Path::new(JOURNAL), 1 << 20).unwrap().unwrap();
+    let earlier_run = read(&Fixture::new(1, 1 << 20));
+    for other in [Vec::new(), vec![0; 1 << 16], vec![7; 1 << 16], earlier_run] {
+        let mut f = Fixture::new(1, 1 << 20).restart(Crash::Process);
+        f.write(0, 3);
+        f.hardware.crash(Crash::PowerLosingAll);
+        crate::replace_file(&*f.hardware.mount(), Path::new(JOURNAL), &other).unwrap();
+        assert_eq!(f.restart(Crash::Process).restart(Crash::PowerLosingAll).doubts(), [true]);
+    }
+}
+
+#[test]
+fn a_log_that_was_away_when_its_journal_was_replaced_is_in_doubt() {
+    let mut f = Fixture::new(1, 1 << 20);
+    f.write(0, 3);
+    f.hardware.crash(Crash::PowerLosingAll);
+    let (place, away) = (f.dir.partition_path(partition(0)), Path::new("/away"));
+    f.hardware.mount().rename(&place, away).unwrap();
+    drop(Fixture::open(f.hardware.clone(), 0, 1 << 20));
+    f.hardware.mount().rename(away, &place).unwrap();
+    assert_eq!(f.restart(Crash::Process).doubts(), [true]);
+}
+
+#[test]
+fn a_journal_that_is_removed_or_truncated_takes_the_data_dir_offline() {
+    for fault in ["removed", "truncated"] {
+        let f = Fixture::new(1, 1 << 20);
+        let (disk, path) = (f.hardware.mount(), Path::new(JOURNAL));
+        let done = if fault == "removed" {
+            disk.remove_file(path)
+        } else {
+            disk.open(path, OpenMode::ReadWrite).unwrap().truncate(0)
+        };
+        done.unwrap();
+        f.dir.maintain_journal(1 << 20);
+        assert!(f.dir.status().offline_reason().is_some_and(|why| why.contains(fault)));
+    }
 }
 
 #[test]
@@ -435,7 +475,7 @@ fn a_journal_that_cannot_grow_leaves_the_syncs_to_the_logs_until_there_is_space(
 fn a_data_dir_has_the_format_of_the_first_release_whenever_it_has_no_journal() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);
-    f.dir.remove_journal().unwrap();
+    assert!(f.dir.remove_journal().is_err());
     assert_eq!(f.format_version(), 2, "the log still needs the journal");
     f.logs[0].flush_and_close(Offset::new(3)).unwrap();
     f.dir.remove_journal().unwrap();
@@ -462,7 +502,7 @@ proptest! {
         let file = SimDisk::new(1).mount().open(Path::new("/journal"), OpenMode::Create).unwrap();
         for (first_page, needed_from, entry_bytes, entries) in groups {
             let entry_bytes = entry_bytes.unwrap_or(entries.len() as u32);
-            let header = GroupHeader { first_page: base + first_page, needed_from, entry_bytes };
+            let header = GroupHeader { journal: JournalId::new(Path::new("/"), 1), first_page: base + first_page, needed_from, entry_bytes };
             file.write_at(file.len().unwrap(), &[IoSlice::new(&encode_group(header, &entries))]).unwrap();
         }
         read_journal(&*file).unwrap();

@@ -71,6 +71,7 @@ impl Log {
             high_watermark: self.high_watermark,
             closed_at: (self.state == LogState::Closed).then_some(self.active.end),
             doubt: self.doubt,
+            journal: self.journal_use.id,
         }
     }
 

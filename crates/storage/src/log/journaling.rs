@@ -6,8 +6,22 @@ use highwater_types::{LeaderEpoch, Offset};
 
 use super::Log;
 use super::sync_job::{SyncJob, SyncWork};
-use crate::journal::{ENTRY_BYTES_MAX, EntryHeader};
+use crate::journal::{ENTRY_BYTES_MAX, EntryHeader, JournalId};
 use crate::log_directory::LogOrigin;
+
+/// What a log has in the journal.
+pub(super) struct JournalUse {
+    /// The journal that the log's checkpoints name (J7).
+    pub(super) id: Option<JournalId>,
+    /// The end of the log's newest entry, unless that was voided.
+    end: Option<Offset>,
+}
+
+impl JournalUse {
+    pub(super) fn new(id: Option<JournalId>) -> Self {
+        Self { id, end: None }
+    }
+}
 
 /// What was appended since the last sync began.
 #[derive(Default)]
@@ -59,18 +73,30 @@ impl Log {
             if !log.needs_sync() || !log.unsynced.are_only_appends() || log.epoch_file.is_waiting() {
                 return None;
             }
+            log.journal_use.id.filter(|id| log.checkpoint.names_journal(*id))?;
             let batches = log.unsynced.appends.batches_from(log.durable)?;
             let group = log.config.journal.add(&log.entry_header(), batches)?;
             log.unsynced.appends = UnsyncedAppends::None;
-            log.journaled_to = Some(log.end_offset());
+            log.journal_use.end = Some(log.end_offset());
             Some(log.begin_job(SyncWork::Journal(log.config.journal.clone(), group)))
         })
+    }
+
+    /// Writes the id of the running journal to the checkpoint, unless it is there. Once that is synced, the log can use
+    /// the journal. An error ends writing to the log.
+    pub(super) fn name_journal(&mut self) {
+        let Some(id) = self.config.journal.id().filter(|id| !self.checkpoint.names_journal(*id)) else { return };
+        if self.needs_sync() && self.check_open().is_ok() {
+            self.config.journal.add_user(self.partition);
+            self.journal_use.id = Some(id);
+            let _ = self.write_checkpoint_to_sync();
+        }
     }
 
     /// Lets the next sync fsync the log's segments, if records are durable only in the journal. The log does not pin
     /// the journal after that.
     pub fn request_flush(&mut self) {
-        self.checked(|log| log.unsynced.active |= log.journaled_to > Some(log.flushed));
+        self.checked(|log| log.unsynced.active |= log.journal_use.end > Some(log.flushed));
     }
 
     /// Returns the header of an entry that begins at the durable offset.
@@ -86,7 +112,7 @@ impl Log {
     /// Notes that the records from `end` on were removed. If the journal has some of them, the next sync voids the log's
     /// entries, so that recovery does not bring them back.
     pub(super) fn void_entries_beyond(&mut self, end: Offset) {
-        if self.journaled_to.take_if(|journaled_to| *journaled_to > end).is_some() {
+        if self.journal_use.end.take_if(|journaled_to| *journaled_to > end).is_some() {
             reach::mark(Mark::JournaledRecordsTruncated);
             self.unsynced.active = true;
             self.unsynced.void_entries = true;

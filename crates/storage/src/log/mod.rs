@@ -57,6 +57,7 @@ use crate::log_directory::LogOrigin;
 use crate::recovery::{self, RecoveryReport};
 use crate::segment::{ActiveSegment, SealedSegment};
 use compact::CompactionState;
+use journaling::JournalUse;
 use producers::LogProducers;
 use sync::Unsynced;
 use sync_job::PendingRemovals;
@@ -98,8 +99,7 @@ pub struct Log {
     durable: Offset,
     /// All records below this offset are in synced segments.
     flushed: Offset,
-    /// The end of the log's newest entry in the journal, unless that was voided.
-    journaled_to: Option<Offset>,
+    journal_use: JournalUse,
     high_watermark: Offset,
     epochs: Arc<EpochHistory>,
     epoch_file: EpochFile,
@@ -173,7 +173,7 @@ impl Log {
             durable_start: if report.clean { recovered.start } else { Offset::ZERO },
             durable: recovered.durable,
             flushed: recovered.durable,
-            journaled_to: None,
+            journal_use: JournalUse::new(recovered.checkpoint.latest().journal),
             high_watermark: recovered.high_watermark,
             epochs: Arc::new(recovered.epochs),
             epoch_file: recovered.epoch_file,
@@ -205,7 +205,10 @@ impl Log {
         }
         log.check_segments(0..log.sealed.len());
         log.check_invariants();
-        log.config.journal.forget_leftover(partition);
+        // A log that could not be closed in this run still names the running journal, and keeps its pin.
+        if log.journal_use.id.is_none() {
+            log.config.journal.remove_user(partition);
+        }
         Ok((log, report))
     }
 

@@ -91,6 +91,7 @@ impl Log {
     pub fn begin_sync(&mut self) -> Option<SyncJob> {
         self.checked(|log| {
             log.begin_journal_sync().or_else(|| {
+                log.name_journal();
                 let sync = log.take_unsynced()?;
                 Some(log.begin_job(SyncWork::Files(Box::new(sync))))
             })
@@ -172,7 +173,7 @@ impl Log {
             log.durable = log.durable.max(job.end.min(cut_to));
             let SyncWork::Files(sync) = job.work else { return log.durable };
             log.flushed = log.durable;
-            log.config.journal.release(log.partition);
+            log.config.journal.unpin(log.partition);
             log.names_are_durable |= sync.covers_names;
             let mut written = match sync.start {
                 Some(start) => {
@@ -247,11 +248,17 @@ impl Log {
             log.check_io(trimmed)?;
             log.write_producer_snapshot();
             log.state = LogState::Closed;
+            log.journal_use.id = None;
             let [_, offsets, times] = log.active.segment.paths();
             log.unsynced.closed_files.extend([offsets, times]);
             log.write_checkpoint_to_sync()?;
             log.unsynced.active = true;
-            log.sync_now()
+            log.sync_now()?;
+            // Without a file descriptor the checkpoint may still name the journal.
+            if !log.checkpoint.is_newer_unsynced() {
+                log.config.journal.remove_user(log.partition);
+            }
+            Ok(())
         })
     }
 

@@ -167,6 +167,7 @@ impl Log {
             high_watermark: offset,
             closed_at: None,
             doubt: self.doubt,
+            journal: self.journal_use.id,
         };
         self.checkpoint.write_durably(&*self.disk, state)?;
         self.sync_names_if_needed()?;

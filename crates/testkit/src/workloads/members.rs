@@ -133,7 +133,7 @@ pub async fn all_have_left(client: &Client, group: &str, patience: Duration) -> 
             Ok(group) if group.members.is_empty() => return Ok(()),
             Ok(group) => format!("{} member(s) are left", group.members.len()),
             // Faults may have destroyed the group. The oracle judges whether that is excused.
-            Err(error) if error.code() == ErrorCode::GroupIdNotFound => return Ok(()),
+            Err(error) if error.code == ErrorCode::GroupIdNotFound => return Ok(()),
             Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {

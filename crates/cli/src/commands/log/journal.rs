@@ -33,7 +33,7 @@ pub(super) fn dump(path: &Path, is_json: bool, out: &mut impl Write) -> Outcome 
         }
     }
     out.flush()?;
-    if content.is_corrupt {
+    if content.is_corrupt || content.id.is_none() {
         return Err(Failure::verification(
             "pages of the journal are corrupt, unless a running broker has overwritten them meanwhile; after a crash \
              its logs may lack their newest records, and fetch them from other replicas",
