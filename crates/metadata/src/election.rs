@@ -388,6 +388,8 @@ fn every_log_is_gone(state: &PartitionState) -> bool {
 ///    committed in epoch 0. By offset alone broker 1 would win, and replace what was written in epoch 1.
 /// 6. The report says that offsets 100 to 499 of broker 1 are given up.
 ///
+/// In step 4, a broker that can't open its log is waited for like a fenced one. It may only lack file descriptors.
+///
 /// With the policy `proactive` the election does not wait for brokers that are away. If broker 1 is back first, it is
 /// elected at once, and the report names broker 2 as not heard.
 fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) -> Option<UncleanReport> {
@@ -395,7 +397,8 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
         return None;
     }
     let policy = effective_policy(offline, rules.config.unclean_election);
-    let may_have_more = |b: &BrokerId| offline.lost_storage(*b).is_none() && !(rules.active)(*b);
+    let is_away = |b: BrokerId| !(rules.active)(b) || offline.is_unopened(b);
+    let may_have_more = |b: &BrokerId| offline.lost_storage(*b).is_none() && is_away(*b);
     if policy != UncleanElection::Proactive && offline.last_known_elr.iter().any(may_have_more) {
         reach::mark(Mark::UncleanElectionWaits);
         return None;
@@ -427,6 +430,9 @@ fn choose_unclean_leader(offline: &PartitionState, rules: &ElectionRules<'_>) ->
 /// Example: the policy is `proactive`, the disk of broker 1 has failed, and broker 2 leads. Broker 2 restarts. Broker 1
 /// is not elected meanwhile, because broker 2 has an intact log, and returns in seconds.
 ///
+/// With the policy `balanced`, a corrupt replica that once had every committed record stays a candidate if all intact
+/// ones have lost their logs. Otherwise an empty log would win, and one corrupt batch would cost all records.
+///
 /// A corrupt replica whose log can't even be opened can't say where it ends. With the policy `proactive`, or if an
 /// operator asks for the election, it is not waited for, as with a broker that is away. Example: an operator asks for
 /// the election while the disk of broker 2 can't be read, and a segment of broker 3 is corrupt. Broker 3 is elected as
@@ -453,7 +459,8 @@ fn unclean_candidates(
     let may_return = offline.replicas.iter().any(|b| is_intact(b) && has_log(b));
     let must_wait = policy != UncleanElection::None && !offline.unclean_asked && may_return;
     if must_wait || candidates.iter().any(is_intact) {
-        candidates.retain(is_intact);
+        let is_last_log = |b: BrokerId| policy == UncleanElection::Balanced && !may_return && had_every_record(b);
+        candidates.retain(|b| is_intact(b) || is_last_log(*b));
     }
     if policy == UncleanElection::Proactive {
         candidates.retain(|b| !offline.is_unopened(*b));

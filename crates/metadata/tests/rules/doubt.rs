@@ -209,6 +209,35 @@ fn an_unclean_election_does_not_wait_for_a_log_that_can_t_be_opened() {
 }
 
 #[test]
+fn an_election_waits_for_a_log_of_the_last_known_elr_that_can_t_be_opened() {
+    for policy in ["none", "balanced"] {
+        let mut cluster = after_power_loss(&[("unclean.leader.election", policy)]);
+        cluster.restart_in_doubt(1);
+        cluster.restart_in_doubt(2);
+        cluster.report_unopened(2);
+        cluster.report_end(1, 0, 5);
+        assert_eq!(cluster.leader(), None, "policy {policy}: 2 may have more");
+        cluster.report_copy(2, false, false, false);
+        cluster.report_end(2, 0, 7);
+        assert_eq!(cluster.leader(), Some(2), "policy {policy}");
+    }
+}
+
+#[test]
+fn an_empty_replica_does_not_win_a_balanced_election_against_the_last_log_if_that_is_corrupt() {
+    let mut cluster = after_power_loss(&[("unclean.leader.election", "balanced")]);
+    cluster.restart_lost(3);
+    cluster.restart_lost(1);
+    cluster.restart_in_doubt(2);
+    cluster.report_copy(2, true, false, false);
+    cluster.report_end(1, 0, 0);
+    cluster.report_end(3, 0, 0);
+    assert_eq!(cluster.leader(), None, "2 has not said where it ends");
+    cluster.report_end(2, 0, 7);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
 fn an_operator_can_replace_a_leader_whose_log_can_t_be_opened() {
     let mut cluster = Cluster::with_topic(2, &[("min.insync.replicas", "1")]);
     cluster.set_isr(&[1]);
