@@ -28,8 +28,8 @@ pub enum CoordinatorType {
 #[derive(Clone)]
 pub struct Cluster(Arc<Inner>);
 
-/// The place of a shared connection. It is locked while the connection is opened, so that only one is.
-type Slot = Arc<tokio::sync::Mutex<Option<Connection>>>;
+/// The outcome of the last attempt to open a shared connection. It is locked during an attempt, so that only one runs.
+type Slot = Arc<tokio::sync::Mutex<Option<Result<Connection, Error>>>>;
 
 struct Inner {
     env: Env,
@@ -51,13 +51,20 @@ impl Cluster {
     }
 
     /// Returns the shared connection to an address. Opens a new one if the last is not usable.
+    ///
+    /// Concurrent callers share one attempt, also if it fails. Otherwise the sixth caller would wait for six timeouts
+    /// of a host that does not respond.
     pub async fn connection(&self, address: &HostPort) -> Result<Connection, Error> {
         let slot = Arc::clone(self.0.connections.lock().entry(address.clone()).or_default());
+        let has_waited = slot.try_lock().is_err();
         let mut slot = slot.lock().await;
-        slot.take_if(|connection| !connection.is_usable());
+        slot.take_if(|outcome| match outcome {
+            Ok(connection) => !connection.is_usable(),
+            Err(_) => !has_waited,
+        });
         match &*slot {
-            Some(connection) => Ok(connection.clone()),
-            None => Ok(slot.insert(self.open(address).await?).clone()),
+            Some(outcome) => outcome.clone(),
+            None => slot.insert(self.open(address).await).clone(),
         }
     }
 
@@ -82,7 +89,7 @@ impl Cluster {
     /// Addresses to which a connection is being opened, or could not be opened, come last.
     pub async fn any(&self) -> Result<Connection, Error> {
         let slots: Vec<Slot> = self.0.connections.lock().values().cloned().collect();
-        let open = slots.iter().filter_map(|slot| slot.try_lock().ok()?.clone());
+        let open = slots.iter().filter_map(|slot| slot.try_lock().ok()?.clone()?.ok());
         let idle = open.filter(|connection| connection.is_usable() && connection.in_flight() == 0);
         if let Some(connection) = self.rotated(idle.collect()).pop() {
             return Ok(connection);
@@ -102,7 +109,7 @@ impl Cluster {
     }
 
     fn is_in_doubt(&self, address: &HostPort) -> bool {
-        let is_connected = |slot: &Slot| slot.try_lock().is_ok_and(|slot| slot.is_some());
+        let is_connected = |slot: &Slot| slot.try_lock().is_ok_and(|slot| matches!(*slot, Some(Ok(_))));
         self.0.connections.lock().get(address).is_some_and(|slot| !is_connected(slot))
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net};
-use highwater_kafka_client::{Config, Connection, Error, ErrorKind, text};
+use highwater_kafka_client::{Cluster, Config, Connection, Error, ErrorKind, text};
 use highwater_types::HostPort;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::*;
@@ -127,4 +127,20 @@ async fn dropping_the_last_handle_closes_the_socket() {
     let (connection, mut broker) = connect(Config::new("test")).await;
     drop(connection);
     assert_eq!(broker.0.read(&mut [0]).await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_callers_share_a_failed_attempt_to_connect() {
+    let (near, _silent) = tokio::io::duplex(BUFFER_BYTES);
+    let net = Arc::new(OneConnection(Mutex::new(Some(near))));
+    let cluster = Cluster::new(Env { net: net.clone(), ..Env::real() }, Vec::new(), Config::new("test"));
+    let address = HostPort::new("broker", 9092);
+    let (first, second) = tokio::join!(cluster.connection(&address), cluster.connection(&address));
+    assert!(first.is_err() && second.is_err());
+
+    let (near, far) = tokio::io::duplex(BUFFER_BYTES);
+    *net.0.lock() = Some(near);
+    let mut broker = Broker(far);
+    let (later, ()) = tokio::join!(cluster.connection(&address), broker.negotiate());
+    assert!(later.is_ok(), "a later caller tries again");
 }
