@@ -47,6 +47,8 @@ struct WatchedBroker {
     ended_at: Option<Duration>,
     /// When a fault last took records from its disk.
     harmed_at: Option<Duration>,
+    /// Whether files were removed under its latest process.
+    has_lost_files: bool,
 }
 
 #[derive(Default)]
@@ -77,7 +79,14 @@ impl DiskWatch {
         let brokers = nodes.iter().filter_map(|(host, node)| {
             let (disk, switch) = (node.disk()?.clone(), node.switch.clone());
             disk.watch_discards(checks::may_discard_records);
-            let broker = WatchedBroker { disk, switch, started_at: Duration::ZERO, ended_at: None, harmed_at: None };
+            let broker = WatchedBroker {
+                disk,
+                switch,
+                started_at: Duration::ZERO,
+                ended_at: None,
+                harmed_at: None,
+                has_lost_files: false,
+            };
             Some((broker_of(host)?, broker))
         });
         Rc::new(RefCell::new(Self {
@@ -94,6 +103,7 @@ impl DiskWatch {
     pub fn advance(&mut self, now: Duration, change: Option<&MetadataChange>) -> bool {
         self.now = now;
         if let Some(change) = change {
+            self.note_registrations(&change.after);
             self.image = Arc::clone(&change.after);
             self.partitions.retain(|partition, _| change.after.partition(*partition).is_some());
             change.partitions().for_each(|(partition, before, after)| self.on_decided(partition, before, after));
@@ -105,6 +115,7 @@ impl DiskWatch {
     pub fn on_process_start(&mut self, host: &str) {
         if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
             (broker.started_at, broker.ended_at) = (self.now, None);
+            broker.has_lost_files = false;
         }
     }
 
@@ -168,6 +179,7 @@ impl DiskWatch {
         }
         if let Some(watched) = self.brokers.get_mut(&broker).filter(|_| is_harmed) {
             watched.harmed_at = Some(self.now);
+            watched.has_lost_files |= harm == Harm::FilesRemoved;
         }
     }
 
@@ -232,6 +244,16 @@ impl DiskWatch {
             || watched.ledger.is_without_copy()
             || watched.ledger.holders().iter().any(is_gone)
             || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone))
+    }
+
+    /// Tells the ledgers of processes that have lost files before their registration, which `next` shows.
+    fn note_registrations(&mut self, next: &ClusterImage) {
+        for (id, _) in self.brokers.iter().filter(|(_, broker)| broker.has_lost_files) {
+            let Some(epoch) = next.broker(*id).map(|known| known.broker_epoch) else { continue };
+            if epoch != self.epoch_of(*id) {
+                self.partitions.values_mut().for_each(|watched| watched.ledger.on_registered_without_files(*id, epoch));
+            }
+        }
     }
 
     fn on_decided(&mut self, partition: TopicPartition, before: Option<&PartitionState>, after: &PartitionState) {

@@ -85,6 +85,16 @@ impl ImpairmentLedger {
         self.holders = isr.iter().chain(eligible).copied().collect();
     }
 
+    /// Notes that the process under which files were removed has registered since, in `broker_epoch`. It is not a later
+    /// process, although the fault has happened in an earlier epoch.
+    pub fn on_registered_without_files(&mut self, broker: BrokerId, broker_epoch: BrokerEpoch) {
+        for impairment in &mut self.impairments {
+            if impairment.broker == broker && impairment.harm == Harm::FilesRemoved {
+                impairment.broker_epoch = broker_epoch;
+            }
+        }
+    }
+
     /// Notes that the whole ISR has fsynced the committed records below `offset`. Replicas that join it later have to
     /// fsync them first.
     pub fn on_fsynced(&mut self, offset: Offset) {
@@ -189,6 +199,15 @@ mod tests {
             ledger.on_decided(&[ONE], &[TWO], |_| BrokerEpoch::new(epoch));
             assert_eq!(lost_from(&ledger), lost);
         }
+    }
+
+    #[test]
+    fn a_process_that_registers_after_its_files_were_removed_is_not_a_later_one() {
+        let mut ledger = impaired(&[(ONE, Harm::FilesRemoved, 0)]);
+        ledger.on_decided(&[], &[ONE, TWO], |_| BrokerEpoch::new(1));
+        ledger.on_registered_without_files(ONE, BrokerEpoch::new(2));
+        ledger.on_decided(&[ONE], &[TWO], |_| BrokerEpoch::new(2));
+        assert!(ledger.is_impaired(ONE));
     }
 
     #[test]
