@@ -49,6 +49,8 @@ struct WatchedBroker {
     harmed_at: Option<Duration>,
     /// Whether files were removed under its latest process.
     has_lost_files: bool,
+    /// Whether it runs on empty mount points. What it fetches there is lost when its disk is mounted again.
+    is_unmounted: bool,
 }
 
 #[derive(Default)]
@@ -86,6 +88,7 @@ impl DiskWatch {
                 ended_at: None,
                 harmed_at: None,
                 has_lost_files: false,
+                is_unmounted: false,
             };
             Some((broker_of(host)?, broker))
         });
@@ -132,6 +135,7 @@ impl DiskWatch {
 
     /// Returns whether the partitions that `is_hit` selects survive the loss of their logs on `broker`. With
     /// `may_be_fenced`, also if the ISR shrinks to `min.insync.replicas` before the controllers know of that loss.
+    /// A broker whose disk is not mounted is no substitute, even if it is in sync again.
     pub fn can_spare(
         &mut self,
         broker: BrokerId,
@@ -142,7 +146,12 @@ impl DiskWatch {
         hit.into_iter().all(|partition| {
             self.note_repairs(partition);
             let min_insync = self.topic(partition).config().min_insync_replicas as usize;
-            self.partitions[&partition].ledger.can_spare(broker, if may_be_fenced { min_insync } else { usize::MAX })
+            let mut ledger = self.partitions[&partition].ledger.clone();
+            for (id, _) in self.brokers.iter().filter(|(_, other)| other.is_unmounted) {
+                let (had, kept, broker_epoch) = (Offset::ZERO, Offset::ZERO, self.epoch_of(*id));
+                ledger.on_impairment(Impairment { broker: *id, harm: Harm::Withheld, had, kept, broker_epoch });
+            }
+            ledger.can_spare(broker, if may_be_fenced { min_insync } else { usize::MAX })
         })
     }
 
@@ -183,9 +192,16 @@ impl DiskWatch {
         }
     }
 
+    /// Lets `unmount` hide data dirs of `broker`, which have the partitions that `is_hit` selects.
+    pub fn unmount(&mut self, broker: BrokerId, is_hit: impl Fn(TopicPartition) -> bool, unmount: impl FnOnce()) {
+        self.harm(broker, Harm::Withheld, is_hit, unmount);
+        self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = true);
+    }
+
     /// Lets `remount` give `broker` its disk back. Logs that were withheld count again. Those that `is_replaced` selects
     /// and that have joined the ISR in the meantime are replaced by older ones.
     pub fn remount(&mut self, broker: BrokerId, is_replaced: impl Fn(TopicPartition) -> bool, remount: impl FnOnce()) {
+        self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = false);
         let is_withheld = |impairment: &Impairment| impairment.broker == broker && impairment.harm == Harm::Withheld;
         let returned: Vec<TopicPartition> = self
             .partitions

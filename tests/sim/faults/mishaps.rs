@@ -185,7 +185,7 @@ impl Mishaps {
         let withheld = partitions_in(&disk, data_dirs.iter().copied());
         let is_whole = hidden.len() == self.world.swarm.data_dirs;
         let is_hit = |partition| is_whole || withheld.contains(&partition);
-        self.watch.borrow_mut().harm(id, Harm::Withheld, is_hit, || exchange(&disk, &hidden));
+        self.watch.borrow_mut().unmount(id, is_hit, || exchange(&disk, &hidden));
         self.displaced.insert(id, Displaced::Unmounted(hidden));
         Ok(())
     }
