@@ -149,6 +149,7 @@ impl Workloads {
         if self.has(Workload::Subscribers) {
             for first_reader in numbers::SUBSCRIBERS {
                 let subscriber = Subscriber {
+                    client: client.clone(),
                     net: self.world.env(CLIENT).net,
                     brokers: broker_addresses(),
                     history: history(),

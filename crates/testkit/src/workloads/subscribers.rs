@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream;
+use highwater_client::{Client, OffsetAt};
 use highwater_env::{Net, channel};
+use highwater_protocol::error_from_status;
 use highwater_protocol::v1::{
     self, AssignmentChangeKind, records_client::RecordsClient, subscribe_request::Request, subscribe_response::Response,
 };
@@ -21,10 +23,21 @@ use crate::history::{Event, History, PartitionName, checksum, record_id};
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The number of records that a broker may send ahead.
 const CREDIT: u64 = 100;
+/// Offsets can be reset only once the other subscribers have left too. A subscriber tries that this many times.
+const RESETS_MAX: usize = 20;
+
+/// The ends of a stream that need more than another subscription.
+enum StreamEnd {
+    Stopped,
+    /// The cluster has lost records that the group has read. The oracle decides whether that was allowed.
+    LogTruncated,
+}
 
 /// A thin client that subscribes to a topic.
 pub struct Subscriber {
     pub net: Arc<dyn Net>,
+    /// Only for resetting the group's offsets, as its administrator would.
+    pub client: Client,
     /// Host and port of some brokers.
     pub brokers: Vec<(String, u16)>,
     pub history: History,
@@ -40,15 +53,38 @@ impl Subscriber {
     pub async fn subscribe(self, mut stopping: watch::Receiver<bool>) {
         for turn in 0_u32.. {
             let (host, port) = &self.brokers[turn as usize % self.brokers.len()];
-            let over = self.run_stream(host, *port, self.first_reader + turn, stopping.clone()).await;
-            if over.is_some() || !sleep_unless_stopped(&mut stopping, PAUSE).await {
+            let end = self.run_stream(host, *port, self.first_reader + turn, stopping.clone()).await;
+            match end {
+                Some(StreamEnd::Stopped) => return,
+                Some(StreamEnd::LogTruncated) => self.rewind_group(&mut stopping).await,
+                None => {}
+            }
+            if !sleep_unless_stopped(&mut stopping, PAUSE).await {
                 return;
             }
         }
     }
 
-    /// Runs one stream as `reader`. Returns `Some` if it was told to stop, and `None` if the stream failed.
-    async fn run_stream(&self, host: &str, port: u16, reader: u32, mut stopping: watch::Receiver<bool>) -> Option<()> {
+    /// Tries to reset the group to the beginning of the topic. Every stream would fail at the committed offset again.
+    async fn rewind_group(&self, stopping: &mut watch::Receiver<bool>) {
+        let admin = self.client.admin();
+        for _ in 0..RESETS_MAX {
+            let reset = admin.reset_group_offsets(&self.group, &self.topic, &[], OffsetAt::Earliest);
+            let is_done = matches!(timeout(SILENCE_MAX, reset).await, Ok(Ok(_)));
+            if is_done || !sleep_unless_stopped(stopping, PAUSE).await {
+                return;
+            }
+        }
+    }
+
+    /// Runs one stream as `reader`. Returns `None` if it has failed, and the next one may succeed.
+    async fn run_stream(
+        &self,
+        host: &str,
+        port: u16,
+        reader: u32,
+        mut stopping: watch::Receiver<bool>,
+    ) -> Option<StreamEnd> {
         let (requests, to_send) = mpsc::channel(100);
         let ask = async |request| requests.send(v1::SubscribeRequest { request: Some(request) }).await.ok();
         ask(Request::Join(v1::SubscribeJoin {
@@ -64,8 +100,15 @@ impl Subscriber {
         loop {
             let response = tokio::select! {
                 biased;
-                _ = stopping.wait_for(|stop| *stop) => return Some(()),
-                response = timeout(SILENCE_MAX, responses.message()) => response.ok()?.ok()??,
+                _ = stopping.wait_for(|stop| *stop) => return Some(StreamEnd::Stopped),
+                response = timeout(SILENCE_MAX, responses.message()) => response.ok()?,
+            };
+            let response = match response {
+                Ok(response) => response?,
+                Err(status) => {
+                    let is_truncated = error_from_status(&status).code() == v1::ErrorCode::LogTruncated;
+                    return is_truncated.then_some(StreamEnd::LogTruncated);
+                }
             };
             match response.response? {
                 Response::Delivery(delivery) => {
