@@ -111,7 +111,7 @@ impl<S: Shard> ShardDriver<S> {
     }
 
     /// Runs the shard for the calls in a queue. Responds to every call, also while no shard is loaded.
-    pub(super) async fn run(self, mut calls: mpsc::Receiver<QueuedCall<S>>) {
+    pub(super) async fn run(mut self, mut calls: mpsc::Receiver<QueuedCall<S>>) {
         while let Some(loaded) = self.reject_calls_until(&mut calls, self.load()).await {
             match loaded {
                 Ok((shard, end)) => {
@@ -147,8 +147,19 @@ impl<S: Shard> ShardDriver<S> {
                     );
                     self.phase.send_replace(ShardPhase::Rejecting(error.to_string().into()));
                     self.reject_calls_until(&mut calls, tokio::time::sleep(RETRY_PAUSE)).await;
+                    self.follow_reopened_partition();
                 }
             }
+        }
+    }
+
+    /// Switches to the broker's current replica. When a log is opened again, for example after a lack of file
+    /// descriptors, a new [`Partition`] replaces the unusable one within the same leader epoch.
+    fn follow_reopened_partition(&mut self) {
+        if let Ok(current) = self.context.partitions.find(self.partition.tp())
+            && !Arc::ptr_eq(&current, &self.partition)
+        {
+            *self = Self::new(Arc::clone(&self.context), current, self.epoch, self.phase.clone(), self.unload.clone());
         }
     }
 

@@ -38,7 +38,10 @@ struct TestCoordinator {
 impl TestCoordinator {
     /// Creates the partition on brokers 1 (the leader) and 2. Records are committed when broker 2 acknowledges them.
     async fn start() -> Self {
-        let mut broker = TestReplicas::start().await;
+        Self::create_on(TestReplicas::start().await).await
+    }
+
+    async fn create_on(mut broker: TestReplicas) -> Self {
         let id = TopicId::from_u128(0xc0);
         let replicas = vec![BrokerId::new(1), BrokerId::new(2)];
         let configs = [("durability".to_owned(), "replicated".to_owned())].into();
@@ -143,6 +146,21 @@ async fn responses_and_actions_are_held_back_until_their_state_is_committed_read
     assert_eq!(soon(test.actions.recv()).await.unwrap().action, "set a");
     // Everything is committed, so a read returns at once.
     assert_eq!(soon(test.get("a")).await.unwrap(), Ok(Some("1".into())));
+    test.end().await;
+}
+
+#[tokio::test]
+async fn a_shard_is_loaded_once_its_log_can_be_opened() {
+    let broker = TestReplicas::start().await;
+    broker.disk.set_capacity(broker.disk.used_bytes());
+    let test = TestCoordinator::create_on(broker).await;
+    settle().await;
+    assert_eq!(test.broker.partitions.unopened(), [test.tp].into());
+    test.broker.disk.set_capacity(u64::MAX);
+    eventually(|| test.broker.partitions.may_reopen()).await;
+    test.broker.partitions.reopen().await;
+    test.wait_until_loaded().await;
+    test.set_and_commit("a", "1").await;
     test.end().await;
 }
 
