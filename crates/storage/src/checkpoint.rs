@@ -249,6 +249,11 @@ impl CheckpointFile {
         self.write_waiting(disk).map(drop)
     }
 
+    /// Must be called when that sync is given up although no fsync has failed. The newer slot still counts as unsynced.
+    pub(crate) fn on_sync_abandoned(&mut self) {
+        self.syncing = false;
+    }
+
     /// Writes a state and syncs it, blocking. If another sync is running, it covers the same slot.
     pub(crate) fn write_durably(&mut self, disk: &dyn Disk, checkpoint: Checkpoint) -> io::Result<()> {
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;

@@ -24,7 +24,7 @@ impl JournalUse {
 }
 
 /// What was appended since the last sync began.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) enum UnsyncedAppends {
     #[default]
     None,

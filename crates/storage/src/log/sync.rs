@@ -25,7 +25,7 @@ use crate::time_index;
 const SEALED_OPEN_MAX: usize = 8;
 
 /// Everything that was written since the last sync began.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Unsynced {
     pub(super) appends: UnsyncedAppends,
     /// The active segment must be fsynced itself: it was truncated, or the log is to be flushed.
@@ -233,8 +233,10 @@ impl Log {
             log.note_high_watermark(high_watermark);
             log.save_indexes()?;
             log.sync_now()?;
-            let settled = log.settle_compaction();
-            log.check_io(settled)?;
+            match log.settle_compaction() {
+                Err(error) if disk::is_out_of_descriptors(&error) => return Err(LogError::Io(error)),
+                settled => log.check_io(settled)?,
+            }
             if log.flushed < log.end_offset() {
                 if !log.is_syncing() {
                     // The disk has not failed, so the data dir stays in use.
@@ -272,10 +274,19 @@ impl Log {
     }
 
     /// Syncs all files while the log is locked. Only for moments at which nobody else waits for the lock.
+    ///
+    /// Without a free file descriptor it fails, and leaves the work to the next sync. No fsync has failed then, so the
+    /// log stays usable.
     pub(super) fn sync_now(&mut self) -> Result<(), LogError> {
         self.request_flush();
+        let before = Unsynced { epochs: self.unsynced.epochs || self.epoch_file.is_waiting(), ..self.unsynced.clone() };
         let Some(sync) = self.take_unsynced() else { return Ok(()) };
         let result = sync.run_blocking();
+        if result.as_ref().is_err_and(disk::is_out_of_descriptors) {
+            self.unsynced = before;
+            self.checkpoint.on_sync_abandoned();
+            return result.map_err(LogError::Io);
+        }
         let job = self.begin_job(SyncWork::Files(Box::new(sync)));
         if let Err(error) = result {
             self.fail_sync(job, &error);

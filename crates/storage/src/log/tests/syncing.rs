@@ -131,6 +131,21 @@ fn many_unsynced_segments_hold_few_file_descriptors() {
     assert_eq!(f.offsets().len(), 300, "what was opened again for the sync is synced");
 }
 
+#[test]
+fn a_log_that_can_t_be_closed_for_lack_of_file_descriptors_stays_usable() {
+    let mut f = Fixture::small();
+    f.fill(10);
+    let end = f.log.end_offset();
+    f.hardware.set_open_files_max(0);
+    assert!(f.log.flush_and_close(end).is_err());
+    f.log.undo_close();
+    assert!(!f.log.is_failed() && f.log.needs_sync());
+    f.hardware.set_open_files_max(usize::MAX);
+    f.sync();
+    f.reopen(Crash::PowerLosingAll);
+    assert_eq!(f.log.end_offset(), end);
+}
+
 #[tokio::test(start_paused = true)]
 async fn without_free_file_descriptors_appends_succeed_and_syncs_wait() {
     let mut f = Fixture::small();
