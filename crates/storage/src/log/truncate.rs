@@ -40,8 +40,10 @@ impl Log {
             if offset < log.start {
                 return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
             }
-            let settled = log.settle_compaction();
-            log.check_io(settled)?;
+            match log.settle_compaction() {
+                Err(error) if disk::is_out_of_descriptors(&error) => return Err(LogError::Io(error)),
+                settled => log.check_io(settled)?,
+            }
             let target = log.segment_at(offset);
             log.cancel_heal_from(target.base());
             let file = if target.base() == log.active.base() {
