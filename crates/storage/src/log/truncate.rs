@@ -56,6 +56,13 @@ impl Log {
                 Err(error) if disk::is_out_of_descriptors(&error) => return Err(LogError::Io(error)),
                 file => log.check_io(file)?,
             };
+            // Later steps open indexes, the checkpoint and the producers' snapshot, one at a time, and can't be undone.
+            // So the truncation begins only while a file descriptor is free.
+            if let Err(error) = log.disk.open(log.checkpoint.path(), OpenMode::Read)
+                && disk::is_out_of_descriptors(&error)
+            {
+                return Err(LogError::Io(error));
+            }
             let loaded = if target.base() == log.active.base() {
                 Ok(None)
             } else {
