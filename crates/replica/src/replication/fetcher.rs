@@ -15,6 +15,7 @@ use highwater_protocol::internal::{
 use highwater_protocol::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, topic_id_bytes};
 use highwater_record::split;
 use highwater_replication::{FetchPosition, FollowerReaction};
+use highwater_storage::{LogError, is_out_of_descriptors};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, RequestError, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -381,6 +382,10 @@ impl Fetcher {
                     following.disk_full = true;
                     self.followed.to_acknowledge.insert(tp);
                 }
+                self.retry_later(tp);
+            }
+            // A lack of file descriptors passes. If it has ended all writing to the log, the next attempt says so.
+            _ if matches!(error, PartitionError::Log(LogError::Io(source)) if is_out_of_descriptors(source)) => {
                 self.retry_later(tp);
             }
             // The controllers know of the failed storage. Only a restart of the broker helps.
