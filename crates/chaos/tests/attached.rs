@@ -81,6 +81,7 @@ fn bootstrap_says_what_is_wrong_with_its_arguments_or_the_connection() {
         ("--bootstrap 127.0.0.1:1 --nodes a --kill true --start true", 2, "must have {node}"),
         ("--bootstrap 127.0.0.1:1 --nodes a", 2, "--nodes needs --kill"),
         ("--bootstrap 127.0.0.1:1 --faults kill", 2, "cannot be used with"),
+        ("--bootstrap 127.0.0.1:1 --topic-config retention.ms=1", 2, "the workloads choose retention.ms"),
         ("--tls", 2, "--bootstrap"),
     ] {
         let chaos = Command::new(BINARY).args(args.split(' ')).output().expect("the binary starts");

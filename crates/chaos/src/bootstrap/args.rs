@@ -32,8 +32,8 @@ pub struct BootstrapArgs {
     /// The replication factor of the topics. [default: 3, or the number of brokers if that is less]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100), value_name = "NUMBER")]
     pub replicas: Option<u32>,
-    /// A config of all topics; can be given several times.
-    #[arg(long, value_parser = parse_setting, value_name = "NAME=VALUE")]
+    /// A config of all topics; can be given several times. The workloads choose the cleanup policy and the retention.
+    #[arg(long, value_parser = parse_topic_config, value_name = "NAME=VALUE")]
     pub topic_config: Vec<(String, String)>,
     /// The nodes that faults hit, separated by commas, by the names that the commands need. Without them there are no
     /// faults.
@@ -84,6 +84,14 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     } else {
         Err("must have 1 to 100 letters, digits, '.', '_' or '-'".to_owned())
     }
+}
+
+fn parse_topic_config(text: &str) -> Result<(String, String), String> {
+    let (name, value) = parse_setting(text)?;
+    if ["cleanup.policy", "retention.ms", "retention.bytes"].contains(&name.as_str()) {
+        return Err(format!("the workloads choose {name} themselves; see --workloads kafka-retention,kafka-table"));
+    }
+    Ok((name, value))
 }
 
 fn parse_command(text: &str) -> Result<String, String> {

@@ -10,14 +10,19 @@ use futures::future::join_all;
 use highwater_env::{Entropy, SeededEntropy};
 use highwater_testkit::History;
 use highwater_testkit::workloads::sleep_unless_stopped;
-use tokio::process::Command;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::{Child, Command};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
+
+use super::unless_set;
 
 /// The place of a node's name in a command.
 pub const NODE: &str = "{node}";
 /// The timeout of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time that the command for a fault still gets once the faults are to stop.
+const STOP_GRACE: Duration = Duration::from_secs(3);
 
 /// The commands, each with the one that undoes it.
 #[derive(Debug, Clone)]
@@ -65,13 +70,14 @@ impl FaultCommands {
     }
 
     /// Injects the faults of `seed` for `length`, or until told to stop. No fault is left when it returns, unless the
-    /// error says so.
+    /// error says so. `hurrying` kills a running command for a fault at once.
     pub async fn inject(
         &self,
         seed: u64,
         length: Duration,
         history: &History,
         mut stopping: watch::Receiver<bool>,
+        hurrying: &watch::Receiver<bool>,
     ) -> Result<(), String> {
         let (random, end) = (SeededEntropy::new(seed), Instant::now() + length);
         let left = || end.saturating_duration_since(Instant::now());
@@ -80,11 +86,12 @@ impl FaultCommands {
             if !sleep_unless_stopped(&mut stopping, quiet.min(left())).await || left().is_zero() {
                 return Ok(());
             }
-            let injected = join_all(faults.iter().map(|[fault, _]| fault.run(history))).await;
+            let injected =
+                join_all(faults.iter().map(|[fault, _]| fault.run(history, interrupted(&stopping, hurrying)))).await;
             if injected.iter().all(Result::is_ok) {
                 sleep_unless_stopped(&mut stopping, lasts.min(left())).await;
             }
-            let undone = join_all(faults.iter().map(|[_, undo]| undo.run(history))).await;
+            let undone = join_all(faults.iter().map(|[_, undo]| undo.run(history, std::future::pending()))).await;
             let not_undone =
                 undone.into_iter().filter_map(Result::err).map(|why| format!("{why}; the node may be down"));
             let errors: Vec<String> = injected.into_iter().filter_map(Result::err).chain(not_undone).collect();
@@ -95,28 +102,53 @@ impl FaultCommands {
     }
 }
 
+/// Waits until a running command for a fault has to give way to the one that undoes it.
+async fn interrupted(stopping: &watch::Receiver<bool>, hurrying: &watch::Receiver<bool>) {
+    unless_set(stopping, std::future::pending::<()>()).await;
+    unless_set(hurrying, sleep(STOP_GRACE)).await;
+}
+
+/// The shell of a command. If it is dropped while it runs, it is killed with all processes of its group.
+struct Shell(Child);
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        // A child whose end was awaited has no id.
+        if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
 impl Action {
-    async fn run(&self, history: &History) -> Result<(), String> {
+    async fn run(&self, history: &History, interrupted: impl Future<Output = ()>) -> Result<(), String> {
         super::say(&format!("{:8.2} s  {}", history.now().as_secs_f64(), self.name));
         history.fault(&self.name);
-        let ended = run_shell(&self.command).await.unwrap_or_else(|error| Err(format!("could not be run: {error}")));
+        let ended = run_shell(&self.command, interrupted)
+            .await
+            .unwrap_or_else(|error| Err(format!("could not be run: {error}")));
         ended.map_err(|why| format!("{}: the command `{}` {why}", self.name, self.command))
     }
 }
 
 /// The inner error says how the command has failed, and has the end of its output.
-async fn run_shell(command: &str) -> std::io::Result<Result<(), String>> {
+async fn run_shell(command: &str, interrupted: impl Future<Output = ()>) -> std::io::Result<Result<(), String>> {
     // A node that the command starts may keep the output open, so that can't be a pipe. It also inherits the process
     // group, which must not get the Ctrl-C of this program.
     let mut output = tempfile::tempfile()?;
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
-    let mut child = shell.process_group(0).kill_on_drop(true).spawn()?;
-    let how = match timeout(COMMAND_TIMEOUT, child.wait()).await.ok().transpose()? {
-        Some(status) if status.success() => return Ok(Ok(())),
-        Some(status) => format!("ended with {status}"),
-        None => format!("did not end within {COMMAND_TIMEOUT:?}"),
+    let mut child = Shell(shell.process_group(0).spawn()?);
+    let how = tokio::select! {
+        biased;
+        status = child.0.wait() => match status? {
+            status if status.success() => return Ok(Ok(())),
+            status => format!("ended with {status}"),
+        },
+        () = sleep(COMMAND_TIMEOUT) => format!("did not end within {COMMAND_TIMEOUT:?}"),
+        () = interrupted => "was interrupted".to_owned(),
     };
+    drop(child);
     let start = output.metadata()?.len().saturating_sub(2_000);
     output.seek(std::io::SeekFrom::Start(start))?;
     let mut tail = Vec::new();
@@ -155,18 +187,22 @@ mod tests {
             let down = dir.path().join("down");
             let commands = commands(&format!("touch {down:?}; {kill}"), &format!("rm {down:?}"), 1);
             let (history, (stop, stopping)) = (History::new(), watch::channel(false));
+            let (_hurry, hurrying) = watch::channel(false);
             let stop_at_first_fault = async {
                 while history.is_empty() {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
                 stop.send_replace(true);
             };
-            let (result, ()) =
-                tokio::join!(commands.inject(1, Duration::from_secs(3_600), &history, stopping), stop_at_first_fault);
+            let (result, ()) = tokio::join!(
+                commands.inject(1, Duration::from_secs(3_600), &history, stopping, &hurrying),
+                stop_at_first_fault
+            );
             assert!(history.len() == 2 && !down.exists());
             result
         };
-        let (stopped, failed) = tokio::join!(run("true"), run("echo no such node; exit 7"));
+        let (stopped, failed, hung) = tokio::join!(run("true"), run("echo no such node; exit 7"), run("sleep 600"));
+        assert!(hung.is_err_and(|why| why.ends_with("was interrupted")));
         assert_eq!(stopped, Ok(()));
         assert!(failed.is_err_and(|why| why.ends_with("exit status: 7: no such node")));
     }

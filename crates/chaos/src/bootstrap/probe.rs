@@ -28,11 +28,10 @@ pub async fn connect_to_all(context: &Context) -> Outcome<Vec<Connection>> {
 }
 
 fn advice(error: &Error, has_user: bool) -> &'static str {
-    match error.kind {
-        ErrorKind::Closed(_) | ErrorKind::Malformed(_) if has_user => {
-            "; if the listener uses TLS, add --tls or --tls-ca"
-        }
-        ErrorKind::Closed(_) | ErrorKind::Malformed(_) => "; the listener may need --tls, --tls-ca or --user",
+    match &error.kind {
+        ErrorKind::Malformed(why) if why.contains("TLS") => "; add --tls or --tls-ca",
+        ErrorKind::Closed(_) if has_user => "; if the listener uses TLS, add --tls or --tls-ca",
+        ErrorKind::Closed(_) => "; the listener may need --tls, --tls-ca or --user",
         ErrorKind::Authentication(_) => "; check --user, its password and --sasl-mechanism",
         _ => "",
     }

@@ -10,6 +10,8 @@ use serde::Serialize;
 
 /// The text shows this many anomalies of one kind in a round. JSON has all.
 const SHOWN_MAX: usize = 10;
+/// A fault counts as noticed if writes have waited for this many seconds.
+const NOTICED_STALL: f64 = 1.0;
 
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
@@ -18,6 +20,10 @@ pub struct Report {
     /// The checks that were left out, each with its reason.
     pub left_out: Vec<String>,
     pub rounds: Vec<Round>,
+    /// Why the run could not be finished.
+    pub error: Option<String>,
+    /// Why the run may prove less than it seems to.
+    pub hint: Option<&'static str>,
 }
 
 /// Times are in seconds since the start of the round, as in its history.
@@ -31,6 +37,8 @@ pub struct Round {
     pub transactions_committed: u64,
     /// Accepted commits of offsets, by members and in transactions.
     pub offset_commits: u64,
+    /// The longest time in which a partition acknowledged nothing although records waited.
+    pub longest_stall: f64,
     /// The commands that were run, each with its time.
     pub faults: Vec<(f64, String)>,
     pub anomalies: Vec<Anomaly>,
@@ -54,6 +62,7 @@ impl Round {
             Event::Fault { what } => Some((timed.at.as_secs_f64(), what.clone())),
             _ => None,
         });
+        let longest_stall = checked.longest_stall().map_or(0.0, |stall| stall.lasted.as_secs_f64());
         let anomalies = checked.violations.into_iter().map(|violation| Anomaly {
             kind: format!("{:?}", violation.anomaly),
             guarantee: violation.promise.to_string(),
@@ -69,6 +78,7 @@ impl Round {
             read: checked.read,
             transactions_committed: checked.transactions[0],
             offset_commits: events.iter().filter(is_commit).count() as u64,
+            longest_stall,
             faults: faults.collect(),
             anomalies: anomalies.collect(),
             history: None,
@@ -98,6 +108,19 @@ impl Round {
 }
 
 impl Report {
+    /// Completes the report after the last round. A run that has checked no round always has an error.
+    pub fn finish(&mut self, errors: &[String]) {
+        if !errors.is_empty() {
+            self.error = Some(errors.join("\n"));
+        } else if self.rounds.is_empty() {
+            self.error = Some("the run was stopped before its first round; nothing is checked".to_owned());
+        }
+        let has_faults = self.rounds.iter().any(|round| !round.faults.is_empty());
+        let was_noticed = self.anomalies() > 0 || self.rounds.iter().any(|round| round.longest_stall >= NOTICED_STALL);
+        self.hint = (has_faults && !was_noticed)
+            .then_some("no fault has delayed a write by a second; check that the commands really hit the nodes");
+    }
+
     pub fn anomalies(&self) -> usize {
         self.rounds.iter().map(|round| round.anomalies.len()).sum()
     }
@@ -123,6 +146,36 @@ impl fmt::Display for Report {
             ("commits of offsets", sum(|round| round.offset_commits)),
         ];
         lines.iter().try_for_each(|(name, count)| writeln!(f, "{name:<24}{count}"))?;
-        write!(f, "{:<24}{}", "anomalies", self.anomalies())
+        if self.rounds.is_empty() {
+            write!(f, "{:<24}not checked", "anomalies")?;
+        } else {
+            let unfinished = if self.error.is_some() { ", but the run could not be finished" } else { "" };
+            write!(f, "{:<24}{}{unfinished}", "anomalies", self.anomalies())?;
+        }
+        self.hint.iter().try_for_each(|hint| write!(f, "\nhint: {hint}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_without_a_round_does_not_pass() {
+        let mut report = Report::default();
+        report.finish(&[]);
+        assert!(report.error.is_some() && report.to_string().ends_with("not checked"));
+    }
+
+    #[test]
+    fn faults_that_delay_no_write_get_a_hint() {
+        let has_hint = |longest_stall| {
+            let faults = vec![(1.0, "kill a".to_owned())];
+            let round = Round { longest_stall, faults, ..Round::new(1, &[], oracle::Report::default()) };
+            let mut report = Report { rounds: vec![round], ..Report::default() };
+            report.finish(&[]);
+            report.hint.is_some()
+        };
+        assert!(has_hint(0.1) && !has_hint(4.0));
     }
 }

@@ -279,10 +279,14 @@ impl Api {
         if R::Response::header_version(version) >= 1 {
             bytes.advance(tagged_fields_len(&bytes).map_err(|error| malformed(&error))?);
         }
-        // A broker that lacks a version of ApiVersions responds in version 0 (KIP-511).
+        // A broker that lacks a version of ApiVersions responds in version 0 (KIP-511). Only the error code matters,
+        // and some brokers send no valid list of APIs after it.
         let is_fallback = self.key == ApiKey::ApiVersions
             && bytes.starts_with(&ResponseError::UnsupportedVersion.code().to_be_bytes());
         let version = if is_fallback { 0 } else { version };
+        if is_fallback && self.response.check_with_limit(0, &bytes, RESPONSE_ELEMENTS_MAX).is_err() {
+            bytes = Bytes::from(vec![bytes[0], bytes[1], 0, 0, 0, 0]);
+        }
         self.response.check_with_limit(version, &bytes, RESPONSE_ELEMENTS_MAX).map_err(|error| malformed(&error))?;
         R::Response::decode(&mut bytes, version).map_err(|error| malformed(&error))
     }

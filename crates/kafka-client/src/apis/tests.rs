@@ -135,3 +135,12 @@ fn each_layout_matches_the_decoder_and_the_encoder_in_all_versions() {
     ];
     assert_eq!(checked.to_vec(), APIS.iter().map(|api| api.key).collect::<Vec<_>>());
 }
+
+#[test]
+fn an_unsupported_version_of_api_versions_is_recognized_whatever_follows() {
+    let api = Api::find(ApiKey::ApiVersions as i16).expect("the client has it");
+    for body in [vec![0, 35], vec![0, 35, 1], vec![0, 35, 2, 0, 18, 0, 0, 0, 2]] {
+        let response = api.decode::<ApiVersionsRequest>(3, Bytes::from(body));
+        assert_eq!(response.map(|response| response.error_code), Ok(35));
+    }
+}

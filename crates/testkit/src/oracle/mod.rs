@@ -52,6 +52,9 @@ pub struct Expectations {
     pub settle: Duration,
     /// Log start offsets that were moved on purpose and are not in the history. Records before them may be gone.
     pub starts: BTreeMap<PartitionName, Offset>,
+    /// True if the history has every delete-records request and every topic with retention. A record before the log
+    /// start offset is then lost, unless one of those explains it.
+    pub knows_all_deletions: bool,
     /// The parts of the cluster that must work again after the last fault.
     pub recovery: Option<Recovery>,
 }
@@ -71,6 +74,7 @@ impl Default for Expectations {
             idempotent: true,
             settle: Duration::from_secs(15),
             starts: BTreeMap::new(),
+            knows_all_deletions: false,
             recovery: None,
         }
     }

@@ -23,7 +23,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         }
         let Some(known) = facts.partitions.get(ack.partition) else { continue };
         let Some(whole) = decisive_read(facts, outcome, known) else { continue };
-        let is_due = ack.at <= whole.began && ack.offset >= known.start.max(whole.from);
+        let start = if facts.expectations.knows_all_deletions { known.start } else { known.start.max(whole.from) };
+        let is_due = ack.at <= whole.began && ack.offset >= start;
         let was_given = known.by_reader.get(&whole.reader).is_some_and(|read| read.contains(&ack.offset));
         if is_due && !was_given {
             let partition = ack.partition;
@@ -188,6 +189,15 @@ mod tests {
         let too_much =
             too_much.event(Event::DeleteRecords { partition: partition(), before: Offset::new(1) }).whole_by(9, 2, 3);
         assert!(too_much.anomalies().contains(&Anomaly::Lost) || too_much.anomalies().contains(&Anomaly::Disappeared));
+    }
+
+    #[test]
+    fn a_record_before_a_log_start_that_no_client_asked_for_is_lost() {
+        let rules = super::super::Expectations { knows_all_deletions: true, ..Default::default() };
+        let written = || HistoryBuilder::default().sent(id(1, 1)).acked(id(1, 1), 0);
+        assert!(written().whole(1, 1).anomalies_under(&rules).contains(&Anomaly::Lost));
+        let deleted = written().event(Event::DeleteRecords { partition: partition(), before: Offset::new(1) });
+        assert_eq!(deleted.whole(1, 1).anomalies_under(&rules), []);
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
                     let harm = if to > from { "skips" } else { "repeats" };
                     let what = format!(
                         "reader {reader} moved from {partition}@{from} to {to} because {cause}; it {harm} records that \
-                         are in the log"
+                         no client has asked to delete"
                     );
                     violations.push(Violation::new(Anomaly::NeedlessReset, timed.at, what));
                 }

@@ -23,12 +23,17 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let found = found.filter(|seen| !facts.may_be_lost(ack.partition, ack.offset, seen));
         let instead = found.and_then(|seen| seen.id).filter(|found| found != id).or(other);
         if let Some(instead) = instead {
-            let elsewhere = facts.stored.get(id).and_then(|partitions| partitions.first());
-            let elsewhere = elsewhere
-                .map_or("nobody has seen it".to_owned(), |(partition, at)| format!("it is at {partition}@{at}"));
-            let partition = ack.partition;
-            let offset = ack.offset;
-            let what = format!("{id} was acknowledged at {partition}@{offset}, where {instead} is; {elsewhere}");
+            let (partition, offset) = (ack.partition, ack.offset);
+            let conflict = if found.is_some_and(|seen| seen.id == Some(instead)) {
+                format!("where {instead} was read")
+            } else {
+                format!("and so was {instead}")
+            };
+            let read = match facts.stored.get(id).and_then(|partitions| partitions.first()) {
+                Some((partition, at)) => format!("{id} was read at {partition}@{at}"),
+                None => format!("{id} was not the first that was read at any offset"),
+            };
+            let what = format!("{id} was acknowledged at {partition}@{offset}, {conflict}; {read}");
             violations.push(Violation::new(Anomaly::AcknowledgedElsewhere, ack.at, what));
         }
     }
@@ -203,7 +208,9 @@ mod tests {
         let moved = moved.read(id(2, 1), 0).read(id(1, 1), 1).whole(0, 2);
         assert_eq!(moved.anomalies(), [Anomaly::AcknowledgedElsewhere]);
         let twice = HistoryBuilder::default().sent(id(1, 1)).acked(id(1, 1), 0).sent(id(2, 1)).acked(id(2, 1), 0);
-        assert_eq!(twice.anomalies(), [Anomaly::AcknowledgedElsewhere]);
+        assert_eq!(twice.clone().anomalies(), [Anomaly::AcknowledgedElsewhere]);
+        let violations = twice.read(id(2, 1), 0).report().violations;
+        assert!(violations.iter().any(|violation| violation.what.contains("and so was record 1 of writer 1")));
         let before_a_loss = HistoryBuilder::default().topic(false, Removal::OnRequest).stored(id(1, 1), 0);
         let again = |made: HistoryBuilder| made.sent(id(2, 1)).acked(id(2, 1), 0).read_by(7, id(2, 1), 0).anomalies();
         assert_eq!(again(before_a_loss.clone().fault()), [Anomaly::Changed, Anomaly::AcknowledgedElsewhere]);

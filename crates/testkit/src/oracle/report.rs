@@ -70,7 +70,7 @@ pub enum Anomaly {
     NeverSent,
     /// A reader was given a record that was sent to another topic.
     Foreign,
-    /// A stock consumer has reset its position, and so skips or repeats records that are in the log.
+    /// A stock consumer has reset its position, and so skips or repeats records that should be in the log.
     NeedlessReset,
     /// A topic that is only compacted has deleted records on request.
     CompactedRecordsDeleted,

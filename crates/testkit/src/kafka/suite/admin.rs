@@ -1,9 +1,11 @@
 //! The administrative requests of the suite.
 
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt;
 use std::time::Duration;
 
-use highwater_kafka_client::{Cluster, Connection, CoordinatorType, TopicMetadata, text};
+use highwater_kafka_client::{Cluster, Connection, CoordinatorType, ErrorKind, TopicMetadata, text};
 use highwater_types::TopicId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -22,6 +24,44 @@ const TIMEOUT_MS: i32 = 4_000;
 pub struct Admin {
     pub cluster: Cluster,
     pub patience: Duration,
+    /// True if an error for which [`permanent_code`] has a code is not retried.
+    pub fails_fast: bool,
+}
+
+/// A broker's error code, with the whole message for the user.
+#[derive(Debug)]
+struct Rejection(ResponseError, String);
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.1)
+    }
+}
+
+impl Error for Rejection {}
+
+/// Returns the broker's error code if only other settings or permissions can help.
+pub fn permanent_code(error: &(dyn Error + Send + Sync + 'static)) -> Option<ResponseError> {
+    const PERMANENT: [ResponseError; 8] = [
+        ResponseError::TopicAuthorizationFailed,
+        ResponseError::GroupAuthorizationFailed,
+        ResponseError::ClusterAuthorizationFailed,
+        ResponseError::InvalidConfig,
+        ResponseError::InvalidPartitions,
+        ResponseError::InvalidTopicException,
+        ResponseError::PolicyViolation,
+        ResponseError::TopicDeletionDisabled,
+    ];
+    let code = if let Some(Rejection(code, _)) = error.downcast_ref::<Rejection>() {
+        code
+    } else if let Some(highwater_kafka_client::Error { kind: ErrorKind::Rejected(_, code), .. }) =
+        error.downcast_ref::<highwater_kafka_client::Error>()
+    {
+        code
+    } else {
+        error.downcast_ref::<ResponseError>()?
+    };
+    PERMANENT.contains(code).then_some(*code)
 }
 
 /// The offsets of all partitions of a topic, by partition.
@@ -41,10 +81,15 @@ impl Admin {
         loop {
             match attempt().await {
                 Ok(result) => return Ok(result),
-                Err(error) if Instant::now() >= deadline => {
-                    return Err(format!("could not {what} within {:?}: {error}", self.patience).into());
+                Err(error) => {
+                    if let Some(code) = permanent_code(&*error).filter(|_| self.fails_fast) {
+                        return Err(Rejection(code, format!("could not {what}: {error}")).into());
+                    }
+                    if Instant::now() >= deadline {
+                        return Err(format!("could not {what} within {:?}: {error}", self.patience).into());
+                    }
+                    sleep(PAUSE).await;
                 }
-                Err(_) => sleep(PAUSE).await,
             }
         }
     }
@@ -71,8 +116,11 @@ impl Admin {
             let response = self.controller().await?.call(|_| request.clone()).await?;
             let result = response.topics.first().ok_or("the response lacks the topic")?;
             let why = result.error_message.as_deref().unwrap_or_default();
-            accept(result.error_code, &[ResponseError::TopicAlreadyExists])
-                .map_err(|error| format!("{error}: {why}").into())
+            let created: Fallible<()> = match ResponseError::try_from_code(result.error_code) {
+                None | Some(ResponseError::TopicAlreadyExists) => Ok(()),
+                Some(code) => Err(Rejection(code, format!("{code}: {why}")).into()),
+            };
+            created
         };
         self.retry(&what, attempt).await
     }
@@ -152,5 +200,18 @@ fn accept(error_code: i16, harmless: &[ResponseError]) -> Fallible<()> {
     match ResponseError::try_from_code(error_code).filter(|error| !harmless.contains(error)) {
         Some(error) => Err(error.into()),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_config_is_permanent_and_a_lack_of_brokers_is_not() {
+        let invalid = ResponseError::InvalidConfig;
+        assert_eq!(permanent_code(&invalid), Some(invalid));
+        assert_eq!(permanent_code(&Rejection(invalid, String::new())), Some(invalid));
+        assert_eq!(permanent_code(&ResponseError::InvalidReplicationFactor), None);
     }
 }

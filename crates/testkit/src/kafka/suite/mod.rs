@@ -63,6 +63,8 @@ pub struct SuiteConfig {
     pub transaction_timeout: Duration,
     /// The time for each step before and after the load.
     pub patience: Duration,
+    /// True if the admin client does not retry errors that need other settings or permissions, such as INVALID_CONFIG.
+    pub fails_fast: bool,
     /// The suite numbers its writers, readers and members from here on. Other clients of the history need lower numbers.
     pub first_number: u32,
 }
@@ -82,6 +84,7 @@ impl SuiteConfig {
             session_timeout: Duration::from_secs(6),
             transaction_timeout: Duration::from_secs(10),
             patience: Duration::from_secs(60),
+            fails_fast: false,
             first_number: 1,
         }
     }
@@ -99,31 +102,49 @@ struct Shared {
     bootstrap: Mutex<Vec<HostPort>>,
     next_number: AtomicU32,
     signals: Mutex<Vec<ProgressSignal>>,
+    /// The topics that [`Suite::create`] has certainly not created.
+    uncreated: Mutex<BTreeSet<Arc<str>>>,
 }
 
 impl Suite {
     /// Prepares a run. It does not connect yet.
     pub fn new(context: Context, config: SuiteConfig) -> Self {
-        let admin = Admin { cluster: connect(&context, &config, Flavor::Java, "admin"), patience: config.patience };
+        let cluster = connect(&context, &config, Flavor::Java, "admin");
+        let admin = Admin { cluster, patience: config.patience, fails_fast: config.fails_fast };
         let next_number = AtomicU32::new(config.first_number);
         let bootstrap = Mutex::new(context.bootstrap.clone());
-        Self(Arc::new(Shared { context, config, admin, bootstrap, next_number, signals: Mutex::default() }))
+        Self(Arc::new(Shared {
+            context,
+            config,
+            admin,
+            bootstrap,
+            next_number,
+            signals: Mutex::default(),
+            uncreated: Mutex::default(),
+        }))
     }
 
     /// Creates the topics, describes them in the history, and waits until all partitions have a leader.
     ///
     /// # Errors
-    /// If that takes longer than `patience`, or if a topic exists already. [`Self::remove`] would delete that topic.
+    /// If that takes longer than `patience`, or if a topic exists already.
     pub async fn create(&self) -> Fallible<()> {
         let Shared { admin, context, .. } = &*self.0;
         let topics = self.topics();
+        self.0.uncreated.lock().extend(self.topic_names());
         for TopicPlan { name, .. } in &topics {
             if admin.retry("get metadata", || admin.describe(name)).await?.is_ok() {
                 return Err(format!("topic {name} exists already; delete it, or use another prefix").into());
             }
         }
         for topic in &topics {
-            self.0.create_topic(topic).await?;
+            self.0.uncreated.lock().remove(&topic.name);
+            if let Err(error) = self.0.create_topic(topic).await {
+                if admin::permanent_code(&*error).is_some() {
+                    self.0.uncreated.lock().insert(Arc::clone(&topic.name));
+                }
+                return Err(error);
+            }
             let TopicPlan { name, removal, dense, .. } = topic;
             context.history.record(Event::Topic {
                 topic: Arc::clone(name),
@@ -169,16 +190,25 @@ impl Suite {
         self.0.signals.lock().clone()
     }
 
-    /// Deletes the groups and topics of the workloads.
+    /// Deletes the groups and topics of the workloads. After a failed [`Self::create`], those are only its topics.
     ///
     /// # Errors
     /// If one of them is still there after `patience`. The others are deleted all the same.
     pub async fn remove(&self) -> Fallible<()> {
-        let Shared { admin, config, .. } = &*self.0;
-        let groups = config.workloads.iter().filter(|workload| workload.has_group());
+        self.remove_within(self.0.config.patience).await
+    }
+
+    /// Like [`Self::remove`], with another `patience`.
+    pub async fn remove_within(&self, patience: Duration) -> Fallible<()> {
+        let Shared { admin, config, uncreated, .. } = &*self.0;
+        let admin = Admin { cluster: admin.cluster.clone(), patience, fails_fast: admin.fails_fast };
+        let uncreated = uncreated.lock().clone();
+        let groups = config.workloads.iter().filter(|workload| workload.has_group() && uncreated.is_empty());
         let groups: Vec<_> = groups.map(|workload| workload.topic(&config.prefix)).collect();
+        let mut topics = self.topic_names();
+        topics.retain(|topic| !uncreated.contains(topic));
         let of_groups = join_all(groups.iter().map(|group| admin.delete_group(group))).await;
-        let of_topics = join_all(self.topics().iter().map(|topic| admin.delete_topic(&topic.name))).await;
+        let of_topics = join_all(topics.iter().map(|topic| admin.delete_topic(topic))).await;
         of_groups.into_iter().chain(of_topics).collect()
     }
 

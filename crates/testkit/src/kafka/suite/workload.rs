@@ -89,6 +89,11 @@ impl Workload {
         format!("{prefix}{}", self.name().trim_start_matches("kafka-")).into()
     }
 
+    /// Returns whether the workload sets this topic config itself, whatever the caller asks for.
+    pub fn sets_config(self, name: &str) -> bool {
+        self.topics("").iter().flat_map(|topic| topic.configs).any(|(key, _)| *key == name)
+    }
+
     pub(super) fn has_group(self) -> bool {
         use Workload::*;
         matches!(self, ClassicGroup | ConsumerGroup | ClassicPipeline | ConsumerPipeline | Offsets)
