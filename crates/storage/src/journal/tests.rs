@@ -423,7 +423,7 @@ fn a_log_that_was_away_when_its_journal_was_replaced_is_in_doubt() {
     let mut f = Fixture::new(1, 1 << 20);
     f.write(0, 3);
     f.hardware.crash(Crash::PowerLosingAll);
-    let (place, away) = (f.dir.partition_path(partition(0)), Path::new("/away"));
+    let (place, away) = (f.dir.partition_path(partition(0)), Path::new("/data/away"));
     f.hardware.mount().rename(&place, away).unwrap();
     drop(Fixture::open(f.hardware.clone(), 0, 1 << 20));
     f.hardware.mount().rename(away, &place).unwrap();

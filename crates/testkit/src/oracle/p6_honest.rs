@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(moved.anomalies(), [Anomaly::AcknowledgedElsewhere]);
         let twice = HistoryBuilder::default().sent(id(1, 1)).acked(id(1, 1), 0).sent(id(2, 1)).acked(id(2, 1), 0);
         assert_eq!(twice.clone().anomalies(), [Anomaly::AcknowledgedElsewhere]);
-        let violations = twice.read(id(2, 1), 0).report().violations;
+        let violations = twice.clone().read(id(2, 1), 0).report().violations;
         assert!(violations.iter().any(|violation| violation.what.contains("and so was record 1 of writer 1")));
         let before_a_loss = HistoryBuilder::default().topic(false, Removal::OnRequest).stored(id(1, 1), 0);
         let again = |made: HistoryBuilder| made.sent(id(2, 1)).acked(id(2, 1), 0).read_by(7, id(2, 1), 0).anomalies();
