@@ -136,12 +136,19 @@ impl From<ClusterError> for Failure {
     }
 }
 
+/// Prints a line of progress. Unlike `eprintln!`, it does not panic if the terminal or the pipe is gone, which would
+/// leave the faults in place.
+fn say(line: &str) {
+    use std::io::Write as _;
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
 #[tokio::main]
 async fn main() -> ExitCode {
     match Chaos::parse().run().await {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure(code, why)) => {
-            eprintln!("error: {why}");
+            say(&format!("error: {why}"));
             ExitCode::from(code)
         }
     }

@@ -135,7 +135,10 @@ impl Action {
 async fn run_shell(command: &str, interrupted: impl Future<Output = ()>) -> std::io::Result<Result<(), String>> {
     // A node that the command starts may keep the output open, so that can't be a pipe. It also inherits the process
     // group, which must not get the Ctrl-C of this program.
-    let mut output = tempfile::tempfile()?;
+    let mut output = tempfile::tempfile().map_err(|error| {
+        let directory = std::env::temp_dir();
+        std::io::Error::other(format!("can't create a file for its output in {}: {error}", directory.display()))
+    })?;
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
     let mut child = Shell(shell.process_group(0).spawn()?);

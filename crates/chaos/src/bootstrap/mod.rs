@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub use self::args::BootstrapArgs;
 use self::faults::FaultCommands;
 use self::report::{Report, Round};
-use crate::{Chaos, Failure, Outcome, ROUND_MIN};
+use crate::{Chaos, Failure, Outcome, ROUND_MIN, say};
 
 /// The exit code of a run that found no anomaly, and could not be finished.
 const UNFINISHED: u8 = 4;
@@ -77,13 +77,6 @@ impl Interrupts {
     }
 }
 
-/// Prints a line of progress. Unlike `eprintln!`, it does not panic if the terminal or the pipe is gone, which would
-/// leave the faults in place.
-fn say(line: &str) {
-    use std::io::Write as _;
-    let _ = writeln!(std::io::stderr(), "{line}");
-}
-
 struct Run {
     context: Context,
     /// The settings of each round, apart from the seed and the random part of the prefix.
@@ -113,7 +106,14 @@ pub async fn run(chaos: &Chaos, seed: u64) -> Outcome {
     report.finish(&errors);
     chaos.output.print(&report)?;
     match report.rounds.iter().find(|round| !round.anomalies.is_empty()) {
-        None => report.error.clone().map_or(Ok(()), |why| Err(Failure(UNFINISHED, why))),
+        None => match &report.error {
+            Some(why) if why.contains("TopicAuthorizationFailed") => {
+                let advice = "the user needs Create, Describe, Write, Read and Delete on the topics with the prefix";
+                Err(Failure(UNFINISHED, format!("{why}\n{advice} {}", run.suite.prefix)))
+            }
+            Some(why) => Err(Failure(UNFINISHED, why.clone())),
+            None => Ok(()),
+        },
         Some(Round { seed, .. }) => {
             let found = report.anomalies();
             errors.push(format!("{found} anomalies; --seed {seed} repeats the faults of the first round with one"));

@@ -100,7 +100,11 @@ impl Admin {
     }
 
     async fn controller(&self) -> Fallible<Connection> {
-        let controller = self.cluster.metadata(&[""; 0]).await?.controller.ok_or("no broker is the controller")?;
+        let metadata = self.cluster.metadata(&[""; 0]).await?;
+        let controller = metadata.controller.ok_or("no broker is the controller")?;
+        if metadata.brokers.iter().all(|broker| broker.id != controller) {
+            return Err(format!("the cluster names {controller} as its controller, and lists no such broker").into());
+        }
         Ok(self.cluster.broker(controller).await?)
     }
 
