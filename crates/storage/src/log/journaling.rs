@@ -89,6 +89,8 @@ impl Log {
         if self.needs_sync() && self.check_open().is_ok() {
             self.config.journal.add_user(self.partition);
             self.journal_use.id = Some(id);
+            // Entries are worthless without the records before them, which an operator may just have copied here.
+            self.unsynced.active = true;
             let _ = self.write_checkpoint_to_sync();
         }
     }
