@@ -7,7 +7,7 @@
 mod checks;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -66,6 +66,8 @@ struct WatchedPartition {
     departures: BTreeMap<BrokerId, Departure>,
     /// The brokers that have got a withheld log back, each with its broker epoch at that time.
     remounted: BTreeMap<BrokerId, BrokerEpoch>,
+    /// The holders that have restarted before they could create their log, until they join the ISR again.
+    uncreated: BTreeSet<BrokerId>,
 }
 
 /// The moment at which a broker ceased to be a replica.
@@ -119,6 +121,9 @@ impl DiskWatch {
         if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
             (broker.started_at, broker.ended_at) = (self.now, None);
             broker.has_lost_files = false;
+        }
+        if let Some(id) = broker_of(host).filter(|id| self.brokers.contains_key(id)) {
+            self.note_uncreated_logs(id);
         }
     }
 
@@ -256,10 +261,34 @@ impl DiskWatch {
         // After an unclean stop nobody can tell whether such a log has lost its page cache.
         let is_in_doubt =
             config.durability == Durability::Replicated && config.unclean_election == UncleanElection::None;
+        // Nobody can tell a log that was never created from one that was removed with its records.
+        let mut ledger = watched.ledger.clone();
+        for id in &watched.uncreated {
+            let (had, kept, broker_epoch) = (Offset::ZERO, Offset::ZERO, self.epoch_of(*id));
+            ledger.on_impairment(Impairment { broker: *id, harm: Harm::Destroyed, had, kept, broker_epoch });
+        }
         is_in_doubt
-            || watched.ledger.is_without_copy()
+            || ledger.is_without_copy()
             || watched.ledger.holders().iter().any(is_gone)
             || (watched.restored_after.is_some() && self.brokers.keys().any(is_gone))
+    }
+
+    /// Notes the partitions of which a starting broker is a holder without a segment, although no fault has taken one.
+    /// That excuses no loss.
+    fn note_uncreated_logs(&mut self, broker: BrokerId) {
+        let disk = &self.brokers[&broker].disk;
+        let has_segment =
+            |directory: &PathBuf| disk.names_in(directory, View::Cached).iter().any(|name| name.ends_with(".log"));
+        let is_uncreated = |partition: &TopicPartition| {
+            let ledger = &self.partitions[partition].ledger;
+            ledger.holders().contains(&broker)
+                && !ledger.is_impaired(broker)
+                && !self.directories(broker, *partition, View::Cached, &["", "copied"]).iter().any(has_segment)
+        };
+        let uncreated: Vec<TopicPartition> = self.partitions.keys().copied().filter(is_uncreated).collect();
+        for partition in uncreated {
+            self.partitions.entry(partition).or_default().uncreated.insert(broker);
+        }
     }
 
     /// Tells the ledgers of processes that have lost files before their registration, which `next` shows.
@@ -284,6 +313,7 @@ impl DiskWatch {
             if let Some(before) = before.filter(|_| restored.is_none()) {
                 self.note_moves(partition, &mut watched, before, after);
             }
+            watched.uncreated.retain(|id| !after.isr.contains(id) || watched.ledger.isr().contains(id));
             let eligible = [&after.elr[..], &after.last_known_elr[..]].concat();
             watched.ledger.on_decided(&after.isr, &eligible, |id| self.epoch_of(id));
         }
