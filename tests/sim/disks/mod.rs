@@ -68,6 +68,8 @@ struct WatchedPartition {
     remounted: BTreeMap<BrokerId, BrokerEpoch>,
     /// The holders that have restarted before they could create their log, until they join the ISR again.
     uncreated: BTreeSet<BrokerId>,
+    /// The batches in whose leader epoch a bit has flipped, each with its wrong epoch.
+    flipped_epochs: Vec<(BrokerId, (Offset, LeaderEpoch))>,
 }
 
 /// The moment at which a broker ceased to be a replica.
@@ -189,6 +191,9 @@ impl DiskWatch {
                 let watched = self.partitions.entry(partition).or_default();
                 watched.committed = watched.committed.max(before.committed_end());
                 watched.ledger.on_impairment(Impairment { broker, harm, had, kept, broker_epoch });
+                if harm == Harm::Corrupt {
+                    watched.flipped_epochs.extend(after.first_other_epoch(&before).map(|batch| (broker, batch)));
+                }
             }
         }
         if let Some(watched) = self.brokers.get_mut(&broker).filter(|_| is_harmed) {
@@ -388,8 +393,13 @@ impl DiskWatch {
     /// Forgets the impairment that running brokers have repaired.
     fn note_repairs(&mut self, partition: TopicPartition) {
         let Some(mut watched) = self.partitions.remove(&partition) else { return };
+        watched
+            .flipped_epochs
+            .retain(|(id, (offset, epoch))| self.segments(*id, partition).epoch_at(*offset) == Some(*epoch));
+        let has_flipped_epoch = |broker: BrokerId| watched.flipped_epochs.iter().any(|(id, _)| *id == broker);
         watched.ledger.repair(|impairment| {
             matches!(impairment.harm, Harm::FilesRemoved | Harm::Corrupt)
+                && !has_flipped_epoch(impairment.broker)
                 && self.segments(impairment.broker, partition).end() >= impairment.had
         });
         self.partitions.insert(partition, watched);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use highwater_record::{Batch, BatchHeader, EndTransactionMarker, Record, TransactionResult};
 use highwater_storage::sim::Files;
-use highwater_types::{Offset, ProducerId, TopicPartition};
+use highwater_types::{LeaderEpoch, Offset, ProducerId, TopicPartition};
 
 use super::journal_image::journaled_batches;
 
@@ -84,6 +84,18 @@ impl LogImage {
             other.batch_at(own.last_offset()).is_none_or(|theirs| theirs.leader_epoch == own.leader_epoch)
         };
         self.prefix().take_while(agrees).last().map_or(self.start, BatchHeader::next_offset)
+    }
+
+    /// The leader epoch of the batch that has `offset`.
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.batch_at(offset).map(|header| header.leader_epoch)
+    }
+
+    /// Returns the base offset and the leader epoch of the first batch that has another epoch in `other`. No CRC covers
+    /// the epoch, so a batch with a flipped bit in it looks intact.
+    pub fn first_other_epoch(&self, other: &Self) -> Option<(Offset, LeaderEpoch)> {
+        let mut epochs = self.batches.iter().map(Batch::header).map(|own| (own.base_offset, own.leader_epoch));
+        epochs.find(|(offset, own)| other.epoch_at(*offset).is_some_and(|theirs| theirs != *own))
     }
 
     /// Returns the first offset of the first committed batch below `before` that none of the `others` has. A log that
@@ -183,7 +195,7 @@ fn checkpoint(file: &[u8]) -> Option<(Offset, Offset)> {
 #[cfg(test)]
 mod tests {
     use highwater_record::{BatchBuilder, Compression, stamp};
-    use highwater_types::{LeaderEpoch, TimestampMs};
+    use highwater_types::TimestampMs;
 
     use super::*;
 
@@ -217,6 +229,14 @@ mod tests {
         segment[in_second] ^= 1;
         let log = LogImage::parse(files);
         assert_eq!([log.end(), log.committed_end(), log.last_end()], [1, 1, 3].map(Offset::new));
+    }
+
+    #[test]
+    fn a_flipped_leader_epoch_shows_only_beside_the_earlier_log() {
+        let (before, flipped) = (log(0, 3, &[1, 1, 1]), log(0, 3, &[1, 5, 1]));
+        assert_eq!(flipped.end(), before.end());
+        assert_eq!(flipped.first_other_epoch(&before), Some((Offset::new(1), LeaderEpoch::new(5))));
+        assert_eq!(before.first_other_epoch(&log(0, 1, &[1])), None);
     }
 
     #[test]
