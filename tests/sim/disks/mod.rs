@@ -230,6 +230,15 @@ impl DiskWatch {
         );
     }
 
+    /// Exchanges the contents of two brokers' disks. The watch follows the contents, so that it does not take the logs
+    /// of one broker for those of the other.
+    pub fn swap_disks(&mut self, one: BrokerId, other: BrokerId) {
+        let (one_disk, other_disk) = (self.brokers[&one].disk.clone(), self.brokers[&other].disk.clone());
+        one_disk.swap_with(&other_disk);
+        self.brokers.entry(one).and_modify(|watched| watched.disk = other_disk);
+        self.brokers.entry(other).and_modify(|watched| watched.disk = one_disk);
+    }
+
     /// Notes that the controllers go on with older metadata.
     pub fn on_restore(&mut self) {
         for (partition, state) in Arc::clone(&self.image).partitions() {

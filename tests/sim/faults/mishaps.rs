@@ -113,7 +113,7 @@ impl Mishaps {
         match self.displaced.remove(&id).ok_or("it has its own disks")? {
             Displaced::SwappedWith(other) => {
                 self.displaced.remove(&other);
-                disk.swap_with(&self.disk(other));
+                self.watch.borrow_mut().swap_disks(id, other);
             }
             Displaced::Unmounted(hidden) => {
                 let replaced = partitions_in(&disk, hidden.iter().map(|(data_dir, _)| *data_dir));
@@ -201,7 +201,7 @@ impl Mishaps {
             self.watch.borrow_mut().harm(id, Harm::Withheld, |_| false, || {});
             self.displaced.insert(id, Displaced::SwappedWith(partner));
         }
-        one_disk.swap_with(&other_disk);
+        self.watch.borrow_mut().swap_disks(one, other);
         Ok(())
     }
 
