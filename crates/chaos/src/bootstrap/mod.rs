@@ -116,7 +116,7 @@ pub async fn run(chaos: &Chaos, seed: u64) -> Outcome {
         },
         Some(Round { seed, .. }) => {
             let found = report.anomalies();
-            errors.push(format!("{found} anomalies; --seed {seed} repeats the faults of the first round with one"));
+            errors.push(format!("anomalies: {found}; --seed {seed} repeats the faults of the first round with one"));
             Err(Failure(1, errors.join("\n")))
         }
     }
