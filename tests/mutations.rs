@@ -65,9 +65,9 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
     use Mutation as M;
     Some(match mutation {
         M::EmptyReplicaIsCandidate => return None,
-        // The faults from the field. Random seeds must find them without any help.
-        M::EmptyMemberIdUnfenced
-        | M::FollowerEpochsForConsumers
+        M::EmptyMemberIdUnfenced => setup("members", "kafka-classic-pipeline"),
+        // The other faults from the field. Random seeds must find them without any help.
+        M::FollowerEpochsForConsumers
         | M::LaterBatchOvertakes
         | M::OldDiskContinuesItsLog
         | M::RestoreAsksOnlyNamedReplicas
@@ -90,7 +90,8 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::LastSegmentNotCopied => scenario("log-moves", "none", ANY),
         M::DirectoryNotSynced => setup("power", "none"),
         M::JournalAckedBeforeSync | M::JournalReusedEarly => setup("all", "drawn"),
-        M::RecoveryPointPassesFlushed => setup("power", "none"),
+        // The load lasts beyond the first regular checkpoint.
+        M::RecoveryPointPassesFlushed => Setup { minutes: "1.2", ..scenario("power,configs,disk", "table", &[15]) },
         M::ReadAboveHighWatermark => setup("crash,network", "none"),
         M::DuplicateStoredAgain | M::DuplicateGetsNewOffset => setup("crash,network", "none"),
         M::FollowersLearnNoProducers => setup("crash", "none"),
