@@ -226,7 +226,7 @@ impl Log {
     }
 
     /// Syncs everything, and marks the log as closed cleanly. It takes no more writes after that. Blocks, so call it at
-    /// shutdown or inside [`Disk::execute`]. No sync job may be running.
+    /// shutdown or inside `Disk::execute`. No sync job may be running.
     pub fn flush_and_close(&mut self, high_watermark: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;
