@@ -431,7 +431,7 @@ impl DataDir {
             remove_directory(&*disk, &deleted)
         });
         let done = done.await.and_then(|done| done);
-        // Also after an error: nothing flushes this log any more, so its pin would keep the journal full.
+        // The log's pin is removed even after an error. Nothing flushes the log now, so the journal would stay full.
         self.journal.remove_user(partition);
         done.map_err(|source| DataDirError::Io { path: self.partition_path(partition), source })
     }

@@ -101,7 +101,7 @@ pub(crate) fn claim_durably(disk: &dyn Disk, dir: &Path, owner: DirectoryOwner) 
     disk.sync_dir_blocking(dir).map_err(io)
 }
 
-/// What a partition's directory contains.
+/// The content of a partition's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirectoryContent {
     /// A segment or a checkpoint.

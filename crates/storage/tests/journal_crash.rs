@@ -65,7 +65,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What was written to a log, and what of it the log has promised.
+/// The records that were written to a log, and those of them that the log has promised.
 #[derive(Default)]
 struct Model {
     /// The batches that the log should have, by base offset.
@@ -238,7 +238,7 @@ impl World {
             }
             model.now = found.into_iter().map(|batch| (batch.header().base_offset, batch.into_bytes())).collect();
             model.durable = log.durable_offset();
-            // What the crash has taken is truncated, and a leader continues in a new epoch.
+            // The records lost in the crash are truncated, and a leader continues in a new epoch.
             model.has_unsynced_truncation = true;
             model.epoch += 1;
         }

@@ -47,9 +47,9 @@ struct WatchedBroker {
     ended_at: Option<Duration>,
     /// When a fault last took records from its disk.
     harmed_at: Option<Duration>,
-    /// Whether files were removed under its latest process.
+    /// Files were removed under the broker's latest process.
     has_lost_files: bool,
-    /// Whether it runs on empty mount points. What it fetches there is lost when its disk is mounted again.
+    /// The broker runs on empty mount points. Records that it fetches there are lost when its disk is mounted again.
     is_unmounted: bool,
 }
 
@@ -433,7 +433,7 @@ impl DiskWatch {
             .with_positions_of(&self.log(broker, partition))
     }
 
-    /// That log without what only the journal has. A running broker reads nothing else.
+    /// Returns the broker's log without the batches that only the journal has. A running broker reads nothing else.
     fn segments(&self, broker: BrokerId, partition: TopicPartition) -> LogImage {
         let directories = self.directories(broker, partition, View::Cached, &["", "copied"]);
         let disk = &self.brokers[&broker].disk;

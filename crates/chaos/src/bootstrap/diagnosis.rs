@@ -1,4 +1,4 @@
-//! What the history of a running round says about whether it is worth waiting for.
+//! Decides from the history of a running round whether the round is worth waiting for.
 
 use std::collections::BTreeSet;
 

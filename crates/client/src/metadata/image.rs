@@ -19,7 +19,7 @@ use highwater_types::{
 #[derive(Debug, Clone, Default)]
 pub struct ClusterMetadata {
     version: MetadataVersion,
-    /// How often the cluster's metadata was restored from a backup. Each restore lowers the version.
+    /// The number of restores of the cluster's metadata from a backup. Each restore lowers the version.
     restorations: u32,
     cluster_id: String,
     brokers: BTreeMap<BrokerId, BrokerMetadata>,

@@ -43,7 +43,7 @@ pub struct ReadBounds<'a> {
     pub at_least_one: bool,
     /// The brokers near the reader. `None`: only the leader serves the read.
     pub nearby: Option<&'a NearbyBrokers>,
-    /// Also return records above the high watermark. Only for a follower that repairs its log.
+    /// The response includes records above the high watermark. Only for a follower that repairs its log.
     pub to_log_end: bool,
 }
 

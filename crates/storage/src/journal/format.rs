@@ -29,7 +29,7 @@ impl JournalId {
     }
 }
 
-/// What every page of a group says about that group.
+/// The description of a group, which each of its pages repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GroupHeader {
     pub(super) journal: JournalId,

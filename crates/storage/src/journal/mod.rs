@@ -87,11 +87,11 @@ struct Running {
     ring: Ring,
 }
 
-/// What the journal that a log's checkpoint names has for that log.
+/// A log's entries in the journal that its checkpoint names.
 #[derive(Default)]
 pub(crate) struct Leftover {
     pub(crate) run: Option<JournaledRun>,
-    /// That journal is missing (J7), or groups of it are (J4).
+    /// The named journal is missing (J7), or some of its groups are (J4).
     pub(crate) may_be_incomplete: bool,
 }
 

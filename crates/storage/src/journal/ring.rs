@@ -15,7 +15,7 @@ pub(crate) const PAGES_MIN: u64 = 16;
 const GROUP_PAGES_MAX: u64 = 1024;
 /// The most pages by which the file grows at a time: 1 MiB. They delay the fdatasync of one group.
 const GROWTH_PAGES_MAX: u64 = 256;
-/// How often in one round through the ring it is checked whether logs are overdue.
+/// The number of checks for overdue logs in one round through the ring.
 const CHECKS_PER_ROUND: u64 = 16;
 
 /// Identifies a group: the number of its first page.

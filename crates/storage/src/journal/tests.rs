@@ -306,7 +306,7 @@ fn records_of_another_leader_epoch_do_not_stay_behind_replayed_ones() {
     let bytes = f.logs[0].size_bytes() as usize;
     f.logs[0].truncate_to(Offset::ZERO).unwrap();
     (0..3).for_each(|_| append_in(&mut f.logs[0], LeaderEpoch::FIRST.next(), 100));
-    // Of the three new records only the last has reached the disk.
+    // The disk has only the last of the three new records.
     let segment = f.hardware.mount().open(&f.segment(0), OpenMode::ReadWrite).unwrap();
     segment.write_at(0, &[IoSlice::new(&vec![0; bytes])]).unwrap();
     f.hardware.crash(Crash::Process);

@@ -9,7 +9,7 @@ use super::sync_job::{SyncJob, SyncWork};
 use crate::journal::{ENTRY_BYTES_MAX, EntryHeader, JournalId};
 use crate::log_directory::LogOrigin;
 
-/// What a log has in the journal.
+/// A log's use of the journal.
 pub(super) struct JournalUse {
     /// The journal that the log's checkpoints name (J7).
     pub(super) id: Option<JournalId>,
@@ -23,14 +23,14 @@ impl JournalUse {
     }
 }
 
-/// What was appended since the last sync began.
+/// The batches that were appended since the last sync began.
 #[derive(Clone, Default)]
 pub(super) enum UnsyncedAppends {
     #[default]
     None,
     /// Few enough for an entry. They begin at the offset `from`, and share their memory with the cache.
     Kept { from: Offset, batches: Vec<Bytes>, bytes: u64 },
-    /// They are only in the segment, which has to be fsynced.
+    /// The batches are only in the segment, which has to be fsynced.
     NotKept,
 }
 

@@ -20,13 +20,13 @@ const OPENED_AT_ONCE_MAX: usize = 16;
 /// failed sync would end the log. Replicas on other disks take over meanwhile (T58).
 const DESCRIPTOR_RETRY_PERIOD: Duration = Duration::from_millis(20);
 
-/// What becomes of the records of a log in the operating system's page cache, once they are on the disk.
+/// The policy for a log's synced records in the operating system's page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PageCacheUse {
-    /// They stay until the system needs the memory. For logs that are read soon.
+    /// The records stay until the system needs the memory. For logs that are read soon.
     #[default]
     Keep,
-    /// They are dropped, so that the next writes use the same memory again. For logs that nobody reads, such as those
+    /// The records are evicted, so that the next writes reuse their memory. For logs that nobody reads, such as those
     /// of most followers. On virtual machines, memory that was never used before is several times as expensive.
     EvictSynced,
 }
