@@ -2,7 +2,7 @@
 
 use highwater_types::invariant;
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::replica_condition::{Availability, LostStorage, ReplicaCondition, ReplicaConditions, is_default};
@@ -226,6 +226,12 @@ impl PartitionState {
     /// Returns the loss of the replica's storage, if it has not ended.
     pub fn lost_storage(&self, broker: BrokerId) -> Option<LostStorage> {
         self.condition(broker).lost
+    }
+
+    /// Returns the replicas whose log is lost, but can come back with a data dir that is missing now.
+    pub fn missing_replicas(&self) -> Vec<BrokerId> {
+        let may_return = |lost: LostStorage| lost.served_epoch != BrokerEpoch::NONE;
+        self.replicas.iter().copied().filter(|broker| self.lost_storage(*broker).is_some_and(may_return)).collect()
     }
 
     /// Returns the brokers that the [`LogSearch`] still waits for; empty if there is no search.

@@ -484,6 +484,7 @@ fn partition_view(state: &PartitionState) -> PartitionView {
         isr: state.isr.clone(),
         elr: state.elr.clone(),
         unusable: state.unusable_replicas(),
+        missing: state.missing_replicas(),
         leader: state.leader,
         leader_epoch: state.leader_epoch,
         partition_epoch: state.partition_epoch,

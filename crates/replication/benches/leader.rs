@@ -35,6 +35,7 @@ impl Bench {
             leader_epoch: EPOCH,
             partition_epoch: PartitionEpoch::new(0),
             unusable: Vec::new(),
+            missing: Vec::new(),
             recovering: false,
         };
         let alive: BTreeMap<_, _> = ids.iter().map(|id| (*id, BrokerEpoch::new(1))).collect();

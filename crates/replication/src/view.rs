@@ -15,6 +15,9 @@ pub struct PartitionView {
     pub elr: Vec<BrokerId>,
     /// Replicas that have reported that their disk can't serve the partition. They can't join the ISR.
     pub unusable: Vec<BrokerId>,
+    /// Replicas whose brokers run without the data dir that had their log. They fetch into a new log, but the old one
+    /// returns if the disk is mounted again.
+    pub missing: Vec<BrokerId>,
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,

@@ -39,7 +39,7 @@ pub struct Checkpoint {
     /// Everything below this offset was on the disk when the checkpoint was written.
     pub recovery_point: Offset,
     pub high_watermark: Offset,
-    /// The log's end offset when it was closed cleanly; `None` while it is open.
+    /// The log's end offset when it was closed cleanly; `None` while it is open, or if it has corrupt ranges.
     pub closed_at: Option<Offset>,
     /// Recovery truncated the log at this offset although intact batches followed, and the controller does not know yet
     /// ([`crate::Log::doubt`]).

@@ -38,12 +38,16 @@ impl Partition {
     ///    offsets exists.
     /// 3. Broker 1 puts one empty batch with the offsets 10 to 19 in their place. The followers copy it, and go on at
     ///    20.
+    ///
+    /// If broker 3 runs without the disk that had its log, that disk may still have the records. Broker 1 then waits
+    /// for it, unless the policy is `proactive`. Once the disk is back, broker 3 leads, and broker 1 is healed from it.
     pub fn fillers_if_only_copy(&self, range: CorruptRange, epoch: LeaderEpoch, noted: Duration) -> Option<Vec<Batch>> {
         let state = self.lock();
-        state
-            .role
-            .leader()
-            .filter(|leader| leader.leader_epoch() == epoch && leader.is_only_copy_from(range.start, noted))?;
+        let waits_for_disks = state.config.unclean_election != UncleanElection::Proactive;
+        let leader = state.role.leader().filter(|leader| leader.leader_epoch() == epoch)?;
+        if !leader.is_only_copy_from(range.start, noted, waits_for_disks) {
+            return None;
+        }
         reach::mark(Mark::CorruptRecordsGivenUp);
         Some(state.log.open()?.fillers_for(range)).filter(|fillers| !fillers.is_empty())
     }

@@ -77,6 +77,10 @@ impl Partition {
                     return Ok(FoundOffset { offset: None, timestamp: TimestampMs::NONE, leader_epoch });
                 }
                 Err(ReadError::Gone) if searches < SEARCHES_MAX => self.pause_for_missing_file().await,
+                Err(ReadError::Corrupt(range)) => {
+                    self.note_corruption(range);
+                    return Err(PartitionError::Corrupt(range));
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -74,6 +74,11 @@ async fn give_up_lost_range(partition: &Arc<Partition>, noted: &mut CorruptionOf
     let since = match noted.get(&tp) {
         Some((known, in_epoch, since)) if (known.start, *in_epoch) == (range.start, epoch) => *since,
         _ => {
+            tracing::warn!(
+                partition = %tp, %range,
+                "these records are corrupt on the leader, and are given up if no other replica has them. A replica's \
+                 missing data dir is waited for: if it is gone for good, set unclean.leader.election to proactive"
+            );
             noted.insert(tp, (range, epoch, now));
             return;
         }

@@ -363,8 +363,17 @@ impl Leader {
     ///
     /// That is so if every other replica has fetched after `since`, in this epoch, and stated a log end of at most
     /// `offset`. Returns false for a partition with a single replica.
-    pub fn is_only_copy_from(&self, offset: Offset, since: Duration) -> bool {
-        !self.followers.is_empty() && self.followers.values().all(|progress| progress.has_nothing_from(offset, since))
+    ///
+    /// A fetch says nothing about a data dir that is missing. With `waits_for_disks`, such a dir counts as a possible
+    /// copy. A broker is unfenced only after it has reported its missing logs, so the fetch must be from a process that
+    /// this leader knows as unfenced.
+    pub fn is_only_copy_from(&self, offset: Offset, since: Duration, waits_for_disks: bool) -> bool {
+        let has_no_copy = |(broker, progress): (&BrokerId, &FollowerProgress)| {
+            self.alive.get(broker) == Some(&progress.broker_epoch())
+                && !(waits_for_disks && self.view.missing.contains(broker))
+                && progress.has_nothing_from(offset, since)
+        };
+        !self.followers.is_empty() && self.followers.iter().all(has_no_copy)
     }
     /// Returns the progress of each replica, this leader included.
     pub fn progress(&self) -> Vec<ReplicaProgress> {

@@ -39,6 +39,7 @@ impl Controller {
             leader_epoch: LeaderEpoch::FIRST,
             partition_epoch: PartitionEpoch::FIRST,
             unusable: Vec::new(),
+            missing: Vec::new(),
             recovering: false,
         };
         let mut this = Self {

@@ -45,6 +45,7 @@ impl Controller {
             leader_epoch: LeaderEpoch::new(0),
             partition_epoch: PartitionEpoch::new(0),
             unusable: Vec::new(),
+            missing: Vec::new(),
             recovering: false,
         };
         let next_broker_epoch = 1 + i64::try_from(replicas.len()).unwrap();

@@ -65,11 +65,13 @@ impl Log {
 
     pub(super) fn state_to_checkpoint(&self) -> Checkpoint {
         let synced = if mutation::is_on(Mutation::RecoveryPointPassesFlushed) { self.durable } else { self.flushed };
+        // The corrupt ranges are not stored. Without a scan at the next start, a log with gaps would count as intact.
+        let needs_no_scan = self.state == LogState::Closed && self.corruption.is_empty();
         Checkpoint {
             start_offset: self.start,
             recovery_point: synced.min(self.high_watermark.max(self.compaction.recovery_point_min())).max(self.start),
             high_watermark: self.high_watermark,
-            closed_at: (self.state == LogState::Closed).then_some(self.active.end),
+            closed_at: needs_no_scan.then_some(self.active.end),
             doubt: self.doubt,
             journal: self.journal_use.id,
         }

@@ -1,7 +1,6 @@
 //! Searches for the record with the newest timestamp. The result is exact, although timestamps may decrease within a
 //! log, and although the newest record of a segment may lie where the reader must not see it.
 
-use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,11 +8,11 @@ use highwater_record::Batch;
 use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
-use super::read::{DECOMPRESSED_BYTES_MAX, SegmentSearch, TimestampFound, search_segment};
+use super::read::{DECOMPRESSED_BYTES_MAX, SearchError, TimestampFound, next_visible_batch, search_segment};
 use crate::disk::{self, Disk};
-use crate::error::ReadError;
+use crate::error::{CorruptRange, ReadError};
 use crate::index::{self, OffsetIndex};
-use crate::scan::{Scanned, Scanner};
+use crate::scan::Scanner;
 use crate::segment::{BatchPosition, SealedSegment};
 use crate::time_index::{self, TimeIndex};
 
@@ -57,12 +56,17 @@ pub struct NewestSearch {
     segments: Vec<(SealedSegment, Option<Option<NewestByIndex>>)>,
     start: Offset,
     below: Offset,
+    /// The first known corrupt range before the limit.
+    corruption: Option<CorruptRange>,
 }
 
 impl NewestSearch {
     /// Returns the record with the greatest timestamp from the log's start up to the limit. If several have it, returns
-    /// the first of them.
+    /// the first of them. Fails if some of these records are corrupt, because they may be the newest.
     pub async fn run(self) -> Result<Option<TimestampFound>, ReadError> {
+        if let Some(range) = self.corruption {
+            return Err(ReadError::Corrupt(range));
+        }
         let mut best = None;
         for (sealed, indexed) in self.segments {
             // No record of the segment is newer than this, so perhaps the segment need not be read.
@@ -76,11 +80,8 @@ impl NewestSearch {
             let below = self.below;
             let found =
                 disk::run_on(&*self.disk, move || newest_in_segment(&*disk, &sealed, indexed, first, below)).await;
-            match found.and_then(|found| found) {
-                Ok(found) => best = newer_of(best, found),
-                Err(source) if source.kind() == io::ErrorKind::NotFound => return Err(ReadError::Gone),
-                Err(source) => return Err(ReadError::Io { path, source }),
-            }
+            let found = found.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_file(path))?;
+            best = newer_of(best, found);
         }
         Ok(best)
     }
@@ -98,7 +99,7 @@ fn newest_in_segment(
     indexed: Option<Option<NewestByIndex>>,
     first: Offset,
     below: Offset,
-) -> io::Result<Option<TimestampFound>> {
+) -> Result<Option<TimestampFound>, SearchError> {
     let indexed = match indexed {
         Some(indexed) => indexed,
         None => {
@@ -111,11 +112,9 @@ fn newest_in_segment(
     let mut scan_from = (sealed.base(), 0);
     if let Some(indexed) = indexed {
         let end = indexed.end.min(below);
-        // The record that the index refers to may lie before the log's start. It may have been removed by compaction,
-        // or be corrupt. Then the whole segment is scanned.
-        if let SegmentSearch::Found(one) =
-            search_segment(disk, sealed, Some(indexed.search_from), indexed.newest, first, end)?
-        {
+        // The record that the index refers to may lie before the log's start. It may have been removed by compaction.
+        // Then the whole segment is scanned.
+        if let Some(one) = search_segment(disk, sealed, Some(indexed.search_from), indexed.newest, first, end)? {
             found = Some(one);
             scan_from = indexed.scan_from;
         }
@@ -126,35 +125,24 @@ fn newest_in_segment(
     Ok(newer_of(found, newest_by_scan(disk, sealed, scan_from, first, below)?))
 }
 
-/// Finds the newest record from the batch at `from` on, by looking at every header.
+/// Finds the newest record from the batch at `from` on, by looking at every batch.
 fn newest_by_scan(
     disk: &dyn Disk,
     sealed: &SealedSegment,
     from: BatchPosition,
     first: Offset,
     below: Offset,
-) -> io::Result<Option<TimestampFound>> {
+) -> Result<Option<TimestampFound>, SearchError> {
     let file = sealed.segment.file(disk)?;
-    let mut scanner = Scanner::new(&*file, from.1, from.0, sealed.len).with_end_offset(Some(sealed.end)).headers_only();
+    let mut scanner = Scanner::new(&*file, from.1, from.0, sealed.len).with_end_offset(Some(sealed.end));
     let mut best: Option<TimestampFound> = None;
-    loop {
-        match scanner.next()? {
-            Scanned::End => return Ok(best),
-            // Corruption is reported by reads. This search only passes over it, to find what follows.
-            Scanned::Bad(_) => match scanner.find_next_good_batch(sealed.end)? {
-                Some((position, offset)) => scanner.seek(position, offset),
-                None => return Ok(best),
-            },
-            Scanned::Batch { header, .. } if header.base_offset >= below => return Ok(best),
-            Scanned::Batch { header, position } => {
-                let can_be_newer = best.is_none_or(|best| header.max_timestamp > best.timestamp);
-                if can_be_newer && header.next_offset() > first && header.record_count > 0 {
-                    let bytes = scanner.batch_bytes(position, &header)?;
-                    best = newer_of(best, newest_in_batch(bytes, first, below));
-                }
-            }
+    while let Some((header, position)) = next_visible_batch(&mut scanner, sealed.end, first..below)? {
+        if header.record_count > 0 && best.is_none_or(|best| header.max_timestamp > best.timestamp) {
+            let bytes = scanner.batch_bytes(position, &header)?;
+            best = newer_of(best, newest_in_batch(bytes, first, below));
         }
     }
+    Ok(best)
 }
 
 fn newest_in_batch(bytes: Bytes, first: Offset, below: Offset) -> Option<TimestampFound> {
@@ -182,6 +170,7 @@ impl Log {
             })
             .collect();
         segments.sort_by_key(|(sealed, _)| (std::cmp::Reverse(sealed.max_timestamp), sealed.base()));
-        NewestSearch { disk: Arc::clone(&self.disk), segments, start, below }
+        let corruption = self.corruption().filter(|range| range.start < below);
+        NewestSearch { disk: Arc::clone(&self.disk), segments, start, below, corruption }
     }
 }

@@ -2,6 +2,8 @@
 //! outside it.
 
 use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -250,10 +252,15 @@ pub struct TimestampSearch {
     timestamp: TimestampMs,
     start: Offset,
     below: Offset,
+    /// The first known corrupt range before the requested limit. The search ends there.
+    corruption: Option<CorruptRange>,
 }
 
 impl TimestampSearch {
     /// Returns the first record whose timestamp is the requested one or later, from the log's start up to the limit.
+    ///
+    /// Fails if corrupt records come before it. Their timestamps are not known, and a consumer that began behind them
+    /// would skip records without an error.
     pub async fn run(self) -> Result<Option<TimestampFound>, ReadError> {
         let disk = self.disk.clone();
         for (sealed, start) in self.segments {
@@ -264,24 +271,61 @@ impl TimestampSearch {
             let reader = disk.clone();
             let search =
                 disk::run_on(&*disk, move || search_segment(&*reader, &sealed, start, timestamp, first, below)).await;
-            match search.and_then(|found| found) {
-                Ok(SegmentSearch::Found(found)) => return Ok(Some(found)),
-                Ok(SegmentSearch::PastLimit) => return Ok(None),
-                Ok(SegmentSearch::NotHere) => {}
-                Err(source) if source.kind() == io::ErrorKind::NotFound => return Err(ReadError::Gone),
-                Err(source) => return Err(ReadError::Io { path, source }),
+            let found = search.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_file(path))?;
+            if found.is_some() {
+                return Ok(found);
             }
         }
-        Ok(None)
+        self.corruption.map_or(Ok(None), |range| Err(ReadError::Corrupt(range)))
     }
 }
 
-/// The result of a search in one segment. `PastLimit`: the search has reached the limit, so later segments need not be
-/// searched.
-pub(super) enum SegmentSearch {
-    Found(TimestampFound),
-    NotHere,
-    PastLimit,
+/// Why the search in one segment failed.
+pub(super) enum SearchError {
+    Corrupt(CorruptRange),
+    Io(io::Error),
+}
+
+impl From<io::Error> for SearchError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl SearchError {
+    pub(super) fn in_file(self, path: PathBuf) -> ReadError {
+        match self {
+            Self::Corrupt(range) => ReadError::Corrupt(range),
+            Self::Io(source) if source.kind() == io::ErrorKind::NotFound => ReadError::Gone,
+            Self::Io(source) => ReadError::Io { path, source },
+        }
+    }
+}
+
+/// Returns the next batch that has some of the `visible` offsets, with its position. `end` is the segment's end offset.
+/// Fails at corruption among these offsets.
+pub(super) fn next_visible_batch(
+    scanner: &mut Scanner<'_>,
+    end: Offset,
+    visible: Range<Offset>,
+) -> Result<Option<(BatchHeader, u64)>, SearchError> {
+    while scanner.expected_offset() < visible.end.min(end) {
+        let start = scanner.expected_offset();
+        let next_good = match scanner.next()? {
+            Scanned::Batch { header, .. } if header.next_offset() <= visible.start => continue,
+            Scanned::Batch { header, position } => return Ok(Some((header, position))),
+            Scanned::End => None,
+            Scanned::Bad(_) => scanner.find_next_good_batch(end)?,
+        };
+        match next_good {
+            Some((position, offset)) if offset <= visible.start => scanner.seek(position, offset),
+            _ => {
+                let end = next_good.map_or(end, |(_, offset)| offset).max(start.next());
+                return Err(SearchError::Corrupt(CorruptRange { start, end }));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Finds the first record of a segment whose timestamp is `timestamp` or later, from offset `first` on and below
@@ -293,7 +337,7 @@ pub(super) fn search_segment(
     timestamp: TimestampMs,
     first: Offset,
     below: Offset,
-) -> io::Result<SegmentSearch> {
+) -> Result<Option<TimestampFound>, SearchError> {
     let segment = &sealed.segment;
     let file = segment.file(disk)?;
     let candidate = match start {
@@ -306,32 +350,15 @@ pub(super) fn search_segment(
     };
     let start = locate_batch(&*file, (segment.base, sealed.end), sealed.len, &[candidate], candidate.0)?
         .unwrap_or_else(|stop| stop);
-    let mut scanner =
-        Scanner::new(&*file, start.1, start.0, sealed.len).with_end_offset(Some(sealed.end)).headers_only();
-    loop {
-        let (header, position) = match scanner.next()? {
-            Scanned::Batch { header, position } => (header, position),
-            Scanned::End => return Ok(SegmentSearch::NotHere),
-            // Corruption is reported by reads. This search only passes over it, to find what follows.
-            Scanned::Bad(_) => match scanner.find_next_good_batch(sealed.end)? {
-                Some((position, offset)) => {
-                    scanner.seek(position, offset);
-                    continue;
-                }
-                None => return Ok(SegmentSearch::NotHere),
-            },
-        };
-        if header.base_offset >= below {
-            return Ok(SegmentSearch::PastLimit);
-        }
-        if header.max_timestamp < timestamp || header.next_offset() <= first {
-            continue;
-        }
-        let bytes = scanner.batch_bytes(position, &header)?;
-        if let Some(found) = find_in_batch(bytes, &header, timestamp, first) {
-            return Ok(if found.offset < below { SegmentSearch::Found(found) } else { SegmentSearch::PastLimit });
+    let mut scanner = Scanner::new(&*file, start.1, start.0, sealed.len).with_end_offset(Some(sealed.end));
+    while let Some((header, position)) = next_visible_batch(&mut scanner, sealed.end, first..below)? {
+        if header.max_timestamp >= timestamp
+            && let Some(found) = find_in_batch(scanner.batch_bytes(position, &header)?, &header, timestamp, first)
+        {
+            return Ok(Some(found).filter(|found| found.offset < below));
         }
     }
+    Ok(None)
 }
 
 fn find_in_batch(bytes: Bytes, header: &BatchHeader, timestamp: TimestampMs, first: Offset) -> Option<TimestampFound> {
@@ -402,6 +429,8 @@ impl Log {
 
     /// Plans a search for the first record below offset `below` whose timestamp is `timestamp` or later.
     pub fn offset_for_timestamp(&self, timestamp: TimestampMs, below: Offset) -> TimestampSearch {
+        let corruption = self.corruption().filter(|range| range.start < below);
+        let below = corruption.map_or(below, |range| range.start);
         let active = self.segment_at(self.end_offset());
         let all = self.sealed.iter().chain(std::iter::once(&active));
         let may_hold = all.filter(|sealed| {
@@ -413,6 +442,13 @@ impl Log {
             let from = || self.active.index.times.search_start(base, timestamp).max(self.start);
             (sealed.clone(), is_active.then(|| self.active.index.offsets.floor(base, from())))
         });
-        TimestampSearch { disk: self.disk.clone(), segments: segments.collect(), timestamp, start: self.start, below }
+        TimestampSearch {
+            disk: self.disk.clone(),
+            segments: segments.collect(),
+            timestamp,
+            start: self.start,
+            below,
+            corruption,
+        }
     }
 }

@@ -166,6 +166,52 @@ fn a_corrupt_range_can_be_healed_in_parts() {
 }
 
 #[test]
+fn missing_records_are_still_known_after_a_clean_restart() {
+    let (mut f, _) = committed();
+    f.hardware.crash(Crash::Process);
+    f.hardware.mount().remove_file(&f.path(12, "log")).unwrap();
+    f.reopen(Crash::Process);
+    for _ in 0..2 {
+        f.restart_in_order();
+        assert_eq!(f.log.corrupt_ranges(), [range(12, 18)]);
+    }
+}
+
+/// Returns the offset of the first record from `time` on, or the corrupt range at which the search has failed.
+fn search(f: &Fixture, time: i64) -> Result<Option<i64>, CorruptRange> {
+    match block_on(f.log.offset_for_timestamp(ms(time), f.log.end_offset()).run()) {
+        Ok(found) => Ok(found.map(|found| found.offset.get())),
+        Err(ReadError::Corrupt(range)) => Err(range),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn searches_do_not_skip_missing_records() {
+    let (mut f, all) = committed();
+    f.hardware.crash(Crash::Process);
+    f.hardware.mount().remove_file(&f.path(12, "log")).unwrap();
+    f.reopen(Crash::Process);
+    assert_eq!((search(&f, 5_000), search(&f, 7_000)), (Ok(Some(10)), Err(range(12, 18))));
+    assert!(matches!(block_on(f.log.newest_record(offset(18)).run()), Err(ReadError::Corrupt(_))));
+    f.heal_all(&all);
+    assert_eq!(search(&f, 7_000), Ok(Some(14)));
+}
+
+#[test]
+fn searches_report_the_corruption_that_they_find() {
+    // These bytes are in the base offset, in the greatest timestamp and in a record of the batch at offset 6.
+    for byte in [7, 35, 200] {
+        let (mut f, _) = committed();
+        f.hardware.flip_bit(&f.path(6, "log"), byte, 7).unwrap();
+        assert_eq!(search(&f, 3_000), Err(range(6, 8)), "byte {byte}");
+        assert!(matches!(block_on(f.log.newest_record(offset(8)).run()), Err(ReadError::Corrupt(_))), "byte {byte}");
+        f.log.advance_start(offset(8)).unwrap();
+        assert_eq!(search(&f, 3_000), Ok(Some(8)), "byte {byte}: deleted records do not matter");
+    }
+}
+
+#[test]
 fn healing_with_batches_of_another_size_rewrites_the_segment() {
     let (mut f, all) = committed();
     f.hardware.flip_bit(&f.path(6, "log"), 200, 0).unwrap();
