@@ -84,7 +84,7 @@ quickstart: release
 # Run the code blocks of the README and of the guides
 [group("release binary")]
 code-blocks: release
-    cargo build --workspace --locked --example readme
+    cargo build --workspace --locked --example readme --example queue
     timeout 600 python3 tests/docs/run.py "{{ binary }}"
 
 # Test docker-compose.yml under faults; skipped if no Docker engine runs

@@ -404,7 +404,8 @@ fn every_public_method_that_changes_a_log_a_leader_or_a_follower_checks_the_inva
 #[test]
 fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let documented: BTreeSet<String> = [("internals/traps.md", "- **T"), ("concepts/guarantees.md", "## P")]
+    let guarantees = "concepts/guarantees.md";
+    let documented: BTreeSet<String> = [("internals/traps.md", "- **T"), (guarantees, "## P"), (guarantees, "### Q")]
         .iter()
         .flat_map(|(page, beginning)| {
             let text = std::fs::read_to_string(root.join("docs").join(page)).expect("a page of docs/");
@@ -436,7 +437,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 fn references(word: &str) -> Vec<String> {
     let is_name = word.contains('_');
     let reference = |part: &str| {
-        let kind = part.chars().next().filter(|kind| if is_name { "p" } else { "TP" }.contains(*kind))?;
+        let kind = part.chars().next().filter(|kind| if is_name { "pq" } else { "TPQ" }.contains(*kind))?;
         let number: u32 = part[1..].parse().ok()?;
         // P50 and P99 are percentiles.
         (kind.eq_ignore_ascii_case(&'t') || number < 10).then(|| part.to_ascii_uppercase())

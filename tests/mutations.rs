@@ -128,6 +128,15 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::LostDiskNeverReturns => setup("unmounted", "none"),
         M::DenyIgnored | M::StaleDecisions | M::NodeIdNotCompared => scenario("none", "permissions", ANY),
         M::EpochsNotTruncated => scenario("stale-epoch-cache", "acks", &[6, 10, 4, 8, 9, 12]),
+        M::AcknowledgedBeforeSave | M::DueTimesNotSaved | M::FinishedBeforeDeadLetter => {
+            setup("crash,network,restart", "queue,ordered-queue")
+        }
+        M::ShareOwnerNotChecked => setup("network,hang,moves", "queue,ordered-queue"),
+        M::ShareUpdateNumberReused => setup("crash,restart", "queue,ordered-queue"),
+        M::ShareLocksNotSaved | M::ShareStartNotStored => setup("moves,restart", "queue,ordered-queue"),
+        M::DisconnectReleasesOrdered => setup("members", "ordered-queue"),
+        M::ShareStateNotTruncated => setup("power", "fast-queue"),
+        M::AbortedRecordsShared => scenario("none", "queue,ordered-queue", ANY),
     })
 }
 
@@ -196,6 +205,7 @@ fn parse_end(output: &Output, text: &str) -> End {
         let word = inner.split([' ', '(']).next().unwrap_or_default();
         match indent {
             1 if matches!(word, "P1" | "P2" | "P3" | "P4" | "P5" | "P6" | "P7") => promise = Some(word),
+            1 if matches!(word, "Q1" | "Q2" | "Q3" | "Q4" | "Q5" | "Q6" | "Q7") => promise = Some(word),
             1 if word == "liveness" => promise = Some("L"),
             1 if word == "metadata" => promise = Some("M"),
             2 if inner.contains(" (at ") => {

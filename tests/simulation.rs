@@ -41,12 +41,24 @@ fn the_guarantees_hold_while_brokers_are_added_drained_and_removed() {
     assert_passed(&simulate(&[&run[..], &["--faults", "scaling,crash,network"]].concat()));
 }
 
+#[test]
+fn q1_to_q7_the_guarantees_of_queues_hold_while_leaders_change_and_workers_die() {
+    let run = ["--seed", "5", "--workloads", "queue,ordered-queue", "--minutes", "0.2"];
+    assert_passed(&simulate(&[&run[..], &["--faults", "crash,network,moves,members"]].concat()));
+}
+
+#[test]
+fn the_guarantees_of_queues_hold_while_their_topics_lose_records() {
+    let run = ["--seed", "1", "--workloads", "pruned-queue,fast-queue", "--minutes", "0.2"];
+    assert_passed(&simulate(&[&run[..], &["--faults", "power"]].concat()));
+}
+
 /// A failure can only be studied if its seed gives the same history again.
 #[test]
 fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {
     let dir = TempDir::new().expect("a temporary directory");
-    let seeds =
-        std::env::var("HIGHWATER_SIM_SEED").map_or_else(|_| vec!["11".to_owned(), "12".to_owned()], |s| vec![s]);
+    // Seed 3 has queues.
+    let seeds = std::env::var("HIGHWATER_SIM_SEED").map_or_else(|_| vec!["11".to_owned(), "3".to_owned()], |s| vec![s]);
     for seed in seeds {
         let twice = ["first", "second"].map(|name| {
             let file = dir.path().join(name);

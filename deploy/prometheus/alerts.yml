@@ -71,11 +71,21 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations: {summary: "a consumer group does not get on ({{ $labels.code }}); highwater explain names it"}
+      - alert: HighwaterQueueStalled
+        expr: sum by (code) (highwater_findings{code=~"queue_falls_behind|queue_window_full|dead_letters_rejected"}) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "records of a queue wait ({{ $labels.code }}); highwater explain names it"}
+      - alert: HighwaterQueueLocksExpire
+        expr: sum by (code) (highwater_findings{code=~"queue_locks_expire"}) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations: {summary: "workers of a queue crash or are too slow, and records may be processed twice; highwater explain names it"}
       - alert: HighwaterRecordsUnread
-        expr: sum by (code) (highwater_findings{code=~"records_expiring|records_lost_unread|offset_beyond_end"}) > 0
+        expr: sum by (code) (highwater_findings{code=~"records_expiring|records_lost_unread|offset_beyond_end|queue_records_deleted"}) > 0
         for: 1m
         labels: {severity: ticket}
-        annotations: {summary: "a consumer group has missed records, or will soon ({{ $labels.code }}); highwater explain names it"}
+        annotations: {summary: "a consumer group or a queue has missed records, or will soon ({{ $labels.code }}); highwater explain names it"}
       - alert: HighwaterClientsSuffer
         expr: sum by (code) (highwater_findings{code=~"requests_rejected|produce_slow|limit_near"}) > 0
         for: 10m

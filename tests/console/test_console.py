@@ -39,6 +39,8 @@ PAGES = [
     ("record", "/topics/orders/records/0/0", "Record 0 of partition 0"),
     ("groups", "/groups", "billing"),
     ("group", "/group?id=billing", "Reset offsets"),
+    ("queues", "/queues", "mail"),
+    ("queue", "/queue?id=mail", "highwater queue redrive mail"),
     ("brokers", "/brokers", "Broker 3"),
     ("broker", "/brokers/1", "What fills them"),
     ("events", "/events", "orders"),
@@ -70,6 +72,7 @@ def fill(cluster, registry):
     cluster.run("produce", "orders", "--format", "json", stdin="".join(json.dumps(line) + "\n" for line in lines))
     cluster.run("produce", "payments", "--key", "customer-7", "--value", "{}")
     cluster.run("consume", "orders", "--group", "billing", "--max", "120")
+    fill_queue(cluster)
     cluster.run("user", "create", "alice", stdin="correct-horse\n")
     cluster.run("quota", "set", "--for-user", "alice", "producer_byte_rate=10MiB")
     # Avro with 8-byte keys, Protobuf, and a record whose schema the registry does not have.
@@ -79,6 +82,26 @@ def fill(cluster, registry):
     cluster.run(*produce, "--value-schema", "invoices-value", "--format", "json", stdin="".join(json.dumps(line) + "\n" for line in invoices))
     cluster.run(*produce, "--value-schema", "id:2", "--value", '{"carrier":"Post","parcels":3}')
     cluster.run(*produce, "--format", "json", stdin='{"value":{"hex":"00000000630e"}}\n')
+
+
+def fill_queue(cluster):
+    """Creates a queue with one dead letter and one delayed record."""
+    cluster.run("topic", "create", "letters", "--partitions", "1")
+    cluster.run("queue", "create", "mail", "--topic", "letters", "--ordered", "--dead-letters", "dlq.mail")
+    cluster.run("produce", "letters", "--key", "later", "--value", "remind", "--deliver-in", "1h")
+    cluster.run("produce", "letters", "--key", HOSTILE, "--value", "poison")
+    cluster.run("queue", "work", "mail", "--max", "1", "--", "sh", "-c", "exit 65")
+
+
+def check_queue(browser, cluster):
+    """The pages of groups and topics lead to a queue, and its page leads to its unfinished records."""
+    for path in ["/groups", "/topics/letters"]:
+        browser.open(cluster.url + path)
+        assert browser.find("#queue-mail a").get_attribute("href") == cluster.url + "/queue?id=mail", path
+    browser.open(cluster.url + "/group?id=mail")
+    browser.wait_for("the delayed record", lambda text: "due in 5" in text)
+    browser.find("a[href='/topics/letters/records/0/0']").click()
+    browser.wait_for("its value", lambda text: "remind" in text)
 
 
 def check_page(browser, url, expected):
@@ -288,6 +311,7 @@ def main():
             check_all(browser, cluster, PAGES, "full", screenshots)
             check_without_scripts(browser, cluster)
             check_updates(browser, cluster)
+            check_queue(browser, cluster)
             check_settings(browser, cluster)
             check_search_command(browser, cluster)
             check_download(cluster)

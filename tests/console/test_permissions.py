@@ -45,6 +45,7 @@ super_users = ["User:admin"]
 RECORD_PAGES = ["/topics/orders/records", "/topics/orders/records/0/0", "/topics/orders/records.jsonl"]
 CLUSTER_PAGES = ["/brokers", "/brokers/1", "/events", "/clients", "/users", "/acls"]
 GROUP_PAGE = "/group?id=billing"
+QUEUE_PAGE = "/queue?id=mail"
 RESET_PREVIEW = "/group/reset?id=billing&topic=orders&to=beginning"
 RESET_FORM = {"id": "billing", "topic": "orders", "offsets": "0:0"}
 ACL = {"permission": "Allow", "principal": "User:new", "operation": "Read", "resource": "Topic", "name": "orders", "pattern": "Literal"}
@@ -154,7 +155,7 @@ def fill(server):
 
 
 def check_unauthenticated(server):
-    server.expect(401, None, ["/", "/topics", GROUP_PAGE, *RECORD_PAGES, *CLUSTER_PAGES])
+    server.expect(401, None, ["/", "/topics", GROUP_PAGE, QUEUE_PAGE, *RECORD_PAGES, *CLUSTER_PAGES])
     server.expect(401, None, ["/group/reset"], RESET_FORM)
     assert server.request("reader", "/topics", password="wrong")[0] == 401
     assert server.request("nobody", "/topics")[0] == 401
@@ -177,6 +178,29 @@ def check_operator(server):
     assert "security.super_users" not in server.request("operator", "/brokers/1")[1]
     server.run("acl create --allow User:operator --operation describe-configs --cluster")
     server.wait_for_text("operator", "/brokers/1", "security.super_users")
+
+
+def check_queue(server):
+    """Each part of a queue's page needs a permission of its own."""
+    server.run("topic create letters --partitions 1")
+    server.run("queue create mail --topic letters --dead-letters dlq.mail")
+    server.run("produce letters --key private-key --value poison")
+    server.run("queue alter mail --attempts 1")
+    server.run("queue work mail --max 1 -- false")
+    server.wait_for_text("operator", "/queues", QUEUE_PAGE)
+    assert QUEUE_PAGE not in server.request("viewer", "/queues")[1] + server.request("viewer", "/groups")[1]
+    for user in ["operator", "viewer"]:
+        server.expect(403, user, [QUEUE_PAGE, "/group?id=mail"])
+    steps = [
+        ("describe --group mail", "The queue has"),
+        ("describe --topic letters", "/topics/letters"),
+        ("read --topic dlq.mail", "private-key"),
+        ("describe-configs --group mail", "share.ordering"),
+    ]
+    for number, (permission, shown) in enumerate(steps):
+        server.run(f"acl create --allow User:viewer --operation {permission}")
+        page = server.wait_for_text("viewer", QUEUE_PAGE, shown)
+        assert not any(hidden in page for _, hidden in steps[number + 1 :]), f"after {permission}: {page}"
 
 
 def check_reader(server):
@@ -238,7 +262,7 @@ def main():
     with tempfile.TemporaryDirectory(prefix="highwater-console-") as directory:
         with contextlib.closing(Server(str(Path(sys.argv[1]).resolve()), Path(directory))) as server:
             fill(server)
-            for check in (check_unauthenticated, check_viewer, check_operator, check_reader, check_changes, check_transactions, check_read_only):
+            for check in (check_unauthenticated, check_viewer, check_operator, check_queue, check_reader, check_changes, check_transactions, check_read_only):
                 check(server)
     print("each user sees and changes what the ACLs allow")
 

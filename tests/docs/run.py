@@ -27,9 +27,17 @@ ROOT = Path(__file__).resolve().parents[2]
 # The pages of one list share a directory and what runs in it. Each list begins with a new directory, and with free ports.
 PAGES = [
     ["README.md"],
-    ["docs/getting-started/first-cluster.md", "docs/guides/command-line.md", "docs/guides/thin-clients.md"],
+    [
+        "docs/getting-started/first-cluster.md",
+        "docs/guides/command-line.md",
+        "docs/guides/thin-clients.md",
+        "docs/guides/rust-workers.md",
+        "docs/guides/queues.md",
+    ],
     ["docs/guides/security.md", "docs/guides/cluster-tls.md"],
 ]
+# The example in crates/client/examples that a page shows, and a text that it must print.
+EXAMPLES = {"README.md": ("readme", "stored in partition"), "docs/guides/rust-workers.md": ("queue", "delivery 1")}
 BLOCK = re.compile(r"(?:^<!-- (?P<mark>.+?) -->\n)?^```(?P<language>\w*)\n(?P<code>.*?)^```$", re.MULTILINE | re.DOTALL)
 NOT_RUN, BESIDE = "not run: ", "run beside the blocks after it, once it says: "
 BLOCK_TIME_MAX_S = 120
@@ -133,22 +141,24 @@ class Place:
         path.chmod(0o755)
 
 
-def run_example(place, manifest, code):
-    """Runs the example of the client. It must be the same as the example in the sources, and its dependencies must resolve."""
-    example = ROOT / "crates/client/examples/readme.rs"
+def run_example(place, page, manifest, code):
+    """Runs an example of the client. It must be the same as the example in the sources, and a manifest must resolve."""
+    name, says = EXAMPLES[page]
+    example = ROOT / f"crates/client/examples/{name}.rs"
     if example.read_text().split("\n", 1)[1] != code:
         raise Failed(f"it is not what {example.relative_to(ROOT)} has after its first line")
-    application = place.directory.parent / "application"
-    (application / "src").mkdir(parents=True)
-    (application / "src/main.rs").write_text(code)
-    (application / "Cargo.toml").write_text(f'[package]\nname = "application"\nedition = "2024"\n\n{manifest}')
-    shutil.copy(ROOT / "Cargo.lock", application)
-    cargo(application, "tree", "--offline")
-    messages = cargo(ROOT, "build", "--workspace", "--example", "readme", "--message-format=json")
+    if manifest:
+        application = place.directory.parent / "application"
+        (application / "src").mkdir(parents=True)
+        (application / "src/main.rs").write_text(code)
+        (application / "Cargo.toml").write_text(f'[package]\nname = "application"\nedition = "2024"\n\n{manifest}')
+        shutil.copy(ROOT / "Cargo.lock", application)
+        cargo(application, "tree", "--offline")
+    messages = cargo(ROOT, "build", "--workspace", "--example", name, "--message-format=json")
     built = [json.loads(line) for line in messages.splitlines()]
-    (binary,) = [it["executable"] for it in built if it.get("target", {}).get("name") == "readme" and it.get("executable")]
+    (binary,) = [it["executable"] for it in built if it.get("target", {}).get("name") == name and it.get("executable")]
     ran = subprocess.run([binary], capture_output=True, text=True, timeout=BLOCK_TIME_MAX_S)
-    if ran.returncode != 0 or "stored in partition" not in ran.stdout:
+    if ran.returncode != 0 or says not in ran.stdout:
         raise Failed(f"exit code {ran.returncode}: {ran.stdout}{ran.stderr}")
 
 
@@ -194,7 +204,7 @@ def run_page(place, page, beside):
                 elif language == "toml":
                     manifest = code
                 elif language == "rust":
-                    run_example(place, manifest, code)
+                    run_example(place, page, manifest, code)
                 elif language in SESSIONS and not mark:
                     if language not in sessions:
                         sessions[language] = Session(SESSIONS[language], place)

@@ -1,4 +1,4 @@
-"""Transactions and subscriptions by pattern, of a user who has authenticated and has only some permissions."""
+"""Transactions, subscriptions by pattern and share groups, of a user who has authenticated and has only some permissions."""
 
 import asyncio
 import functools
@@ -12,6 +12,7 @@ from confluent_kafka.admin import AclOperation, ResourceType
 from clients import Confluent, Record
 from cluster import SOON_S, until
 from jvm import JARS
+from test_queues import configure
 from test_security import python_settings, run_java, secured, topic  # noqa: F401 (fixtures)
 
 TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
@@ -128,3 +129,23 @@ def test_a_pattern_matches_only_topics_that_the_user_may_see(secured, topic, nam
     secured.allow(ResourceType.GROUP, f"group-{topic}", AclOperation.READ)
     config = secured.by_password("SCRAM-SHA-512", encrypted=True)
     assert SUBSCRIPTIONS[name](config, f"^{topic}.*", f"group-{topic}") == [topic]
+
+
+def test_a_share_consumer_needs_the_permission_to_read_its_topic(secured, topic):
+    Confluent("").produce(topic, [Record(b"value")], **secured.as_admin())
+    configure(secured.as_admin(), topic, {})
+    secured.allow(ResourceType.GROUP, topic, AclOperation.READ)
+    secured.allow(ResourceType.TOPIC, topic, AclOperation.DESCRIBE)
+
+    def poll():
+        """Returns a value, the number of an error, or None."""
+        try:
+            return next((it.error().code() if it.error() else it.value() for it in consumer.poll(0.1)), None)
+        except confluent_kafka.KafkaException as failure:
+            return failure.args[0].code()
+
+    with confluent_kafka.ShareConsumer({**secured.by_certificate("alice"), "group.id": topic}) as consumer:
+        consumer.subscribe([topic])
+        assert until("an error", poll) == confluent_kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED
+        secured.allow(ResourceType.TOPIC, topic, AclOperation.READ)
+        until("the record", lambda: poll() == b"value")

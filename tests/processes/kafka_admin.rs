@@ -25,6 +25,7 @@ use crate::kafka::{Kafka, batch, name, produce, produce_to};
 const TIMEOUT_MS: i32 = 20_000;
 const TOPIC_KIND: i8 = 2;
 const BROKER_KIND: i8 = 4;
+const GROUP_KIND: i8 = 32;
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -321,6 +322,43 @@ async fn configs_are_described_and_changed_in_every_version() {
         let is_plain = config[0].synonyms.is_empty() && (version < 3 || config[0].documentation.is_none());
         assert!(is_plain, "version {version}: what was not asked for");
     }
+    check_group_configs(&mut kafka).await;
+}
+
+/// Sets, describes, lists and removes the configs of a group that does not exist.
+async fn check_group_configs(kafka: &mut Kafka) {
+    let set = |key: &str, value: &str| {
+        let change = Change::default().with_name(text(key)).with_value(Some(text(value)));
+        let resource = ChangedResource::default().with_resource_type(GROUP_KIND).with_resource_name(text("billing"));
+        IncrementalAlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![change])])
+    };
+    assert_eq!(kafka.call(1, &set("share.ordering", "key")).await.responses[0].error_code, 0);
+    let rejected = kafka.call(1, &set("consumer.session.timeout.ms", "50000")).await;
+    assert_eq!(rejected.responses[0].error_code, ResponseError::InvalidConfig.code());
+    let described = configs(kafka, GROUP_KIND, "billing").await;
+    let config = |key: &str| {
+        described.iter().find(|config| &*config.name == key).map(|found| (found.value.as_deref(), found.config_source))
+    };
+    assert_eq!(config("share.ordering"), Some((Some("key"), 8)));
+    assert_eq!(config("share.delivery.count.limit"), Some((Some("5"), 5)));
+    assert_eq!(config("share.session.timeout.ms"), Some((None, 5)));
+
+    let list = async |kafka: &mut Kafka, version, kinds: &[i8]| {
+        let listed =
+            kafka.call(version, &ListConfigResourcesRequest::default().with_resource_types(kinds.to_vec())).await;
+        let names = listed.config_resources.iter().map(|resource| resource.resource_name.to_string());
+        (listed.error_code, names.collect::<Vec<_>>())
+    };
+    assert_eq!(list(kafka, 1, &[GROUP_KIND]).await, (0, vec!["billing".to_owned()]));
+    let (_, all) = list(kafka, 1, &[]).await;
+    assert!(["billing", "1", TOPIC].iter().all(|expected| all.iter().any(|name| name == expected)), "{all:?}");
+    assert_eq!(list(kafka, 1, &[3]).await.0, ResponseError::UnsupportedVersion.code());
+    assert_eq!(list(kafka, 0, &[]).await, (0, Vec::new()), "version 0 lists subscriptions to client metrics");
+
+    let no_configs = AlterConfigsResource::default().with_resource_type(GROUP_KIND).with_resource_name(text("billing"));
+    let replaced = kafka.call(2, &AlterConfigsRequest::default().with_resources(vec![no_configs])).await;
+    assert_eq!(replaced.responses[0].error_code, 0);
+    assert_eq!(list(kafka, 1, &[GROUP_KIND]).await, (0, Vec::new()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

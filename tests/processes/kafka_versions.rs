@@ -45,7 +45,8 @@ async fn versions(kafka: &mut Kafka) -> Versions {
 /// Sends an empty request in each version of an API. The response must be a complete response of that version.
 async fn ask_each<R: Request + Default>(kafka: &mut Kafka, versions: &Versions, asked: &mut BTreeSet<i16>) {
     let (first, last) = versions[&R::KEY];
-    for version in first..=last {
+    // `kafka_share.rs` sends the versions that the `kafka-protocol` crate lacks.
+    for version in first..=last.min(R::VERSIONS.max) {
         _ = kafka.call(version, &R::default()).await;
     }
     asked.insert(R::KEY);
@@ -113,7 +114,15 @@ async fn every_version_that_a_broker_lists_gets_a_response() {
         ListTransactionsRequest,
         ConsumerGroupHeartbeatRequest,
         ConsumerGroupDescribeRequest,
+        ListConfigResourcesRequest,
         DescribeTopicPartitionsRequest,
+        ShareGroupHeartbeatRequest,
+        ShareGroupDescribeRequest,
+        ShareFetchRequest,
+        ShareAcknowledgeRequest,
+        DescribeShareGroupOffsetsRequest,
+        AlterShareGroupOffsetsRequest,
+        DeleteShareGroupOffsetsRequest,
     );
     assert_eq!(asked, versions.keys().copied().collect());
 }

@@ -32,7 +32,9 @@ fn the_quick_start_works_with_a_users_own_file() {
         let addresses = said.lines().find_map(|line| line.trim().split_once(wanted)).expect(wanted).1;
         assert_eq!(addresses.split(',').filter(|part| part.starts_with("127.0.0.1:")).count(), count, "{addresses}");
     }
-    for wanted in ["5,000 records", "kill -9", "stalled for", "every acknowledged record came back", "leads now"] {
+    for wanted in
+        ["5,000 records", "kill -9", "stalled for", "every acknowledged record came back", "leads now", "32 workers"]
+    {
         assert!(said.contains(wanted), "{wanted:?} is missing in:\n{said}");
     }
 }

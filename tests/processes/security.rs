@@ -15,10 +15,11 @@ use highwater_protocol::internal::controller_client::ControllerClient;
 use highwater_protocol::internal::controller_message::Message as ToBroker;
 use highwater_protocol::internal::raft_client::RaftClient;
 use highwater_protocol::internal::replication_client::ReplicationClient;
+use highwater_protocol::internal::share_partitions_client::SharePartitionsClient;
 use highwater_protocol::internal::transaction_markers_client::TransactionMarkersClient;
 use highwater_protocol::internal::{
     AlterPartitionsRequest, BrokerMessage, ExecuteRequest, RaftMessage, RegisterBroker, ReplicaFetchPartition,
-    ReplicaFetchRequest, ReplicaFetchResponse, WriteMarkersRequest,
+    ReplicaFetchRequest, ReplicaFetchResponse, SaveSharePartitionRequest, WriteMarkersRequest,
 };
 use highwater_protocol::{error_from_status, topic_id_bytes, v1};
 use highwater_testkit::local_cluster::free_port;
@@ -224,19 +225,23 @@ impl SecureCluster {
 }
 
 /// Calls each service that only nodes may call. Each call gets a response, or does harm, if it reaches its service.
-async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str, Result<(), Status>); 4] {
+async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str, Result<(), Status>); 5] {
     let channel = channel(net, "127.0.0.1", port);
     let calls = async {
         let fetch = ReplicaFetchRequest { broker_id: 2, broker_epoch: 1, ..ReplicaFetchRequest::default() };
         let replicate = ReplicationClient::new(channel.clone()).replicate(stream::iter([fetch])).await;
         let markers = WriteMarkersRequest::default();
         let write_markers = TransactionMarkersClient::new(channel.clone()).write_markers(markers).await;
+        let save = SharePartitionsClient::new(channel.clone())
+            .save_share_partition(SaveSharePartitionRequest::default())
+            .await;
         let command = serde_json::json!({ "admin": { "type": "delete_topic", "name": TOPIC } }).to_string().into();
         let execute = ControllerClient::new(channel.clone()).execute(ExecuteRequest { command }).await;
         let vote = RaftClient::new(channel.clone()).vote(RaftMessage::default()).await;
         [
             ("Replication", replicate.map(drop)),
             ("TransactionMarkers", write_markers.map(drop)),
+            ("SharePartitions", save.map(drop)),
             ("Controller", execute.map(drop)),
             ("Raft", vote.map(drop)),
         ]

@@ -48,7 +48,8 @@ pub struct Args {
     /// none, or a list of transactions, zombies, pipeline, table, trims, lives, growth, thin, seeks, acks, retention,
     /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends, kafka-transactions,
     /// kafka-trims, kafka-retention, kafka-table, kafka-lives, kafka-classic-group, kafka-consumer-group,
-    /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets.
+    /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets, and in both protocols queue, ordered-queue,
+    /// pruned-queue, fast-queue.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
     /// Injects only these faults of the seed, by the numbers that its story gives them. Without numbers, none.

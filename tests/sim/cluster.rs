@@ -132,6 +132,8 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         node.switch.end_use();
     }
     let (plain, swarm) = (BrokerConfig::default(), &world.swarm);
+    let has_retention =
+        !mix.is_disjoint(&[Workload::Retention, Workload::KafkaRetention, Workload::PrunedQueue].into());
     let settings = BrokerSettings {
         id: BrokerId::new(id),
         listen: HostPort::new(host.clone(), PORT),
@@ -144,11 +146,7 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         checkpoint_interval_ms: swarm.checkpoint_interval_ms.unwrap_or(plain.settings.checkpoint_interval_ms),
         offsets_topic_partitions: swarm.internal_partitions.unwrap_or(plain.settings.offsets_topic_partitions),
         transaction_topic_partitions: swarm.internal_partitions.unwrap_or(plain.settings.transaction_topic_partitions),
-        retention_interval_ms: if mix.contains(&Workload::Retention) || mix.contains(&Workload::KafkaRetention) {
-            RETENTION_INTERVAL_MS
-        } else {
-            plain.settings.retention_interval_ms
-        },
+        retention_interval_ms: if has_retention { RETENTION_INTERVAL_MS } else { plain.settings.retention_interval_ms },
         ..plain.settings
     };
     let security = if mix.contains(&Workload::Permissions) { permissions::security() } else { plain.security };

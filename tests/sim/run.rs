@@ -161,6 +161,9 @@ fn record_fault(history: &History, at: Duration, fault: &Fault, wrong_clocks: &m
     if *fault == Fault::RestoreMetadata {
         history.record_at(at, Event::MetadataRestored);
     }
+    if may_set_cluster_time_back(fault) {
+        history.record_at(at, Event::ClusterTimeInDoubt);
+    }
     if let Fault::Clock { host, ms } = fault {
         if *ms == 0 {
             wrong_clocks.remove(host)
@@ -172,6 +175,18 @@ fn record_fault(history: &History, at: Duration, fault: &Fault, wrong_clocks: &m
         if wrong_clocks.len() > 1 || workloads::hosts().contains(host) {
             history.record_at(at, Event::ClockWrong { node: host.clone() });
         }
+    }
+}
+
+/// Returns whether the fault changes the clock of a node, or begins or ends a delay of heartbeats.
+fn may_set_cluster_time_back(fault: &Fault) -> bool {
+    let is_node = |host: &String| !workloads::hosts().contains(host);
+    match fault {
+        Fault::Clock { host, .. } | Fault::Hang { host } | Fault::Resume { host } => is_node(host),
+        Fault::Hold { a, b } | Fault::Release { a, b } | Fault::Delay { a, b, .. } | Fault::NoDelay { a, b } => {
+            is_node(a) && is_node(b)
+        }
+        _ => false,
     }
 }
 

@@ -23,6 +23,7 @@ from grpc_status import rpc_status
 from grpc_tools import protoc
 
 import logins
+import work
 
 PROTO = Path(__file__).resolve().parents[2] / "proto"
 STATES_WITHIN_S = 20
@@ -407,6 +408,7 @@ def main():
             stubs = [records_pb2_grpc.RecordsStub(channel) for channel in channels]
             for topic, partitions in (("plain", 1), ("keyed", 6), ("streamed", 3), ("numbered", 1), ("read", 1), ("grouped", 4)):
                 create_topic(channels[0], topic, partitions)
+            create_topic(channels[0], "jobs", 1)
             create_topic(channels[0], "compacted", 1, cleanup_policy="compact")
             for name, check in (
                 ("by reflection and health", lambda: check_by_reflection(cluster.brokers[0])),
@@ -416,6 +418,7 @@ def main():
                 ("publisher", lambda: check_publisher(stubs)),
                 ("read", lambda: check_read(stubs)),
                 ("subscribe", lambda: check_subscribe(stubs)),
+                ("work", lambda: work.check_work(channels[0], stubs)),
             ):
                 check()
                 print(f"{time.monotonic() - started:5.1f} s: {name}: passed", flush=True)

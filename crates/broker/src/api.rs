@@ -17,6 +17,7 @@ use crate::metrics::BrokerMetrics;
 use crate::quotas::QuotaMeter;
 use crate::records::RecordRequests;
 use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests};
+use crate::share::ShareRequests;
 
 /// Everything that a protocol in another crate needs to serve its clients. Cheap to clone.
 #[derive(Clone)]
@@ -27,6 +28,8 @@ pub struct BrokerApi {
     pub partitions: Arc<Partitions>,
     /// Requests that write and read records.
     pub records: Arc<RecordRequests>,
+    /// The sessions of the workers of queues.
+    pub shares: Arc<ShareRequests>,
     /// The link to the controllers: registration and metadata.
     pub link: ClusterLink,
     /// Requests about topics, brokers and controllers.

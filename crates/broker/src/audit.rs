@@ -8,6 +8,7 @@
 
 mod limiter;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -196,15 +197,14 @@ impl Description {
                 assignments,
                 ..
             } => {
-                let set = set_configs.iter().map(|(key, value)| format!("{key}={value}"));
-                let unset = unset_configs.iter().map(|key| format!("{key} unset"));
+                let configs = describe_configs(set_configs, unset_configs);
                 let lists = list_changes.iter().map(|ListChange { key, items, add }| {
                     let sign = if *add { '+' } else { '-' };
                     format!("{key}{sign}={items}")
                 });
                 let total = (*partitions != 0).then(|| format!("{partitions} partitions"));
                 let placed = (!assignments.is_empty()).then(|| format!("{} partitions more", assignments.len()));
-                let changes: Vec<String> = set.chain(unset).chain(lists).chain(total).chain(placed).collect();
+                let changes: Vec<String> = configs.chain(lists).chain(total).chain(placed).collect();
                 ("alter topic", name.clone(), changes.join(", "))
             }
             AdminCommand::ElectLeaders { election, partitions } => {
@@ -236,12 +236,7 @@ impl Description {
                 ("delete ACLs", list(filters, "; ", describe_filter), String::new())
             }
             AdminCommand::AlterCredentials { changes } => {
-                // The credential itself is a secret.
-                let describe = |CredentialChange { user, mechanism, credential }: &CredentialChange| {
-                    let change = if credential.is_some() { "set" } else { "removed" };
-                    format!("{user}: {mechanism} {change}")
-                };
-                ("alter users", list(changes, "; ", describe), String::new())
+                ("alter users", list(changes, "; ", describe_credential), String::new())
             }
             AdminCommand::AlterQuotas { changes, .. } => {
                 ("alter quotas", list(changes, "; ", describe_quota), String::new())
@@ -249,6 +244,10 @@ impl Description {
             AdminCommand::AlterMoveThrottles { changes } => {
                 ("alter throttles", list(changes, "; ", describe_throttle), String::new())
             }
+            AdminCommand::AlterGroupConfigs { group, set, unset, .. } => {
+                ("alter group configs", group.to_string(), list(describe_configs(set, unset), ", ", String::from))
+            }
+            AdminCommand::EnableQueues => ("enable queues", "the cluster".to_owned(), String::new()),
         };
         Some(Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) })
     }
@@ -262,6 +261,16 @@ fn list<T>(items: impl IntoIterator<Item = T>, separator: &str, describe: impl F
 /// An election without partitions is for all topics.
 fn or_all_topics(partitions: String) -> String {
     if partitions.is_empty() { "all topics".to_owned() } else { partitions }
+}
+
+fn describe_configs(set: &BTreeMap<String, String>, unset: &BTreeSet<String>) -> impl Iterator<Item = String> {
+    set.iter().map(|(key, value)| format!("{key}={value}")).chain(unset.iter().map(|key| format!("{key} unset")))
+}
+
+/// Leaves out the credential itself, which is a secret.
+fn describe_credential(CredentialChange { user, mechanism, credential }: &CredentialChange) -> String {
+    let change = if credential.is_some() { "set" } else { "removed" };
+    format!("{user}: {mechanism} {change}")
 }
 
 fn describe_filter(filter: &AclFilter) -> String {
@@ -318,10 +327,8 @@ pub(crate) fn partition_offsets(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
     use highwater_security::{QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism};
-    use highwater_types::{PartitionId, TopicId};
+    use highwater_types::{GroupId, PartitionId, TopicId};
 
     use super::*;
 
@@ -365,6 +372,16 @@ mod tests {
             "broker 1 leader.replication.throttled.rate=5; all brokers leader.replication.throttled.rate removed";
         let throttles = AdminCommand::AlterMoveThrottles { changes };
         assert_eq!(describe(&throttles), Some(("alter throttles", text.to_owned(), None)));
+    }
+
+    #[test]
+    fn a_change_of_group_configs_is_described_by_its_keys_and_values() {
+        let group = GroupId::new("billing").unwrap();
+        let set = BTreeMap::from([("share.ordering".to_owned(), "key".to_owned())]);
+        let unset = BTreeSet::from(["share.isolation.level".to_owned()]);
+        let described = describe(&AdminCommand::AlterGroupConfigs { group, set, unset, validate_only: false });
+        let details = "share.ordering=key, share.isolation.level unset".to_owned();
+        assert_eq!(described, Some(("alter group configs", "billing".to_owned(), Some(details))));
     }
 
     #[test]

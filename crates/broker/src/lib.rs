@@ -4,6 +4,7 @@
 //! `highwater-kafka`, and reach this crate through a [`BrokerApi`]. The rules of groups and transactions are in the
 //! pure crate `highwater-coordination`.
 //! - [`produce`] and [`fetch`]: requests for records.
+//! - [`share`]: delivers records to the workers of queues.
 //! - [`requests`]: all other requests of clients.
 //! - [`authentication`], [`access`], `audit` and [`quotas`]: who a client is, what it may do, and how much.
 //! - [`coordinator`] and `transaction`: the coordinators of groups and transactions, and their work at other brokers.
@@ -31,6 +32,7 @@ pub mod quotas;
 mod records;
 pub mod requests;
 mod scrape;
+pub mod share;
 mod tasks;
 mod transaction;
 

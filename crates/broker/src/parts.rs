@@ -28,6 +28,7 @@ use crate::quotas::QuotaMeter;
 use crate::records::RecordRequests;
 use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, OtherBrokers, SelfReport};
 use crate::scrape::BrokerScrape;
+use crate::share::{NodeCalls, ShareRequests};
 use crate::tasks::{
     carry_proposals, confirm_moves, follow_access, follow_metadata, measure, ping_brokers, report_disks, report_traffic,
 };
@@ -56,6 +57,8 @@ pub struct JoinedBroker {
     pub scrape: BrokerScrape,
     /// Writes the transaction markers that other brokers send.
     pub coordinators: Arc<Coordinators>,
+    /// Responds to other brokers about queues.
+    pub share_calls: NodeCalls,
     /// Describes this broker to other brokers.
     pub own_report: Arc<dyn SelfReport>,
 }
@@ -150,11 +153,14 @@ impl BrokerParts {
             env.entropy.clone(),
         );
         let authentication = Authentication::new(access.clone(), config.security.clone(), tokens, env);
+        let (records, entropy, limits) = (self.records.clone(), env.entropy.clone(), config.limits.clone());
+        let shares = ShareRequests::new(records, link.clone(), clock.clone(), tasks.clone(), entropy, limits);
         let api = BrokerApi {
             config: config.clone(),
             clock: clock.clone(),
             partitions: partitions.clone(),
             records: self.records.clone(),
+            shares: shares.clone(),
             link: link.clone(),
             admin: Arc::new(admin),
             coordinator: Arc::new(coordinator),
@@ -176,11 +182,14 @@ impl BrokerParts {
             replica_metrics: self.replicas.metrics.clone(),
             connections: self.connections.metrics.clone(),
             group_topics: Arc::default(),
+            queue_metrics: Arc::default(),
+            shares: api.shares.clone(),
             link: link.clone(),
             coordinators: coordinators.clone(),
             insight,
         };
-        Ok(JoinedBroker { api, scrape, coordinators, own_report })
+        let share_calls = NodeCalls { shares, coordinators: coordinators.clone() };
+        Ok(JoinedBroker { api, scrape, coordinators, share_calls, own_report })
     }
 
     /// Lets the replicas follow the metadata and their leaders, and report to the controllers. Returns the verifier

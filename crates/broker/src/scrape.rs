@@ -1,6 +1,7 @@
 //! Writes the metrics page of a broker, from its counters and its current state.
 
 mod groups;
+mod queues;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +15,12 @@ use highwater_transport::{Budget, ConnectionMetrics, TooSlow};
 use highwater_types::{ErrorCode, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TopicId};
 
 use self::groups::{GroupTopics, TopicProgress};
+use self::queues::QueueMetrics;
 use crate::controller_link::ClusterLink;
 use crate::coordinator::Coordinators;
 use crate::metrics::{Api, BrokerMetrics};
 use crate::requests::InsightRequests;
+use crate::share::ShareRequests;
 
 /// Timeout for a coordinator to count its groups or transactions. A busy coordinator is left out of the page.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,6 +37,8 @@ pub struct BrokerScrape {
     pub(crate) replica_metrics: Arc<ReplicaMetrics>,
     pub(crate) connections: Arc<ConnectionMetrics>,
     pub(crate) group_topics: Arc<GroupTopics>,
+    pub(crate) queue_metrics: Arc<QueueMetrics>,
+    pub(crate) shares: Arc<ShareRequests>,
     pub(crate) link: ClusterLink,
     pub(crate) coordinators: Arc<Coordinators>,
     pub(crate) insight: Arc<InsightRequests>,
@@ -54,6 +59,7 @@ impl BrokerScrape {
         self.cluster(page);
         self.groups(page).await;
         self.lags(page).await;
+        self.queues(page).await;
         self.transactions(metrics, page).await;
         self.findings(page).await;
     }
@@ -221,6 +227,14 @@ impl BrokerScrape {
             }
         }
         add(Topics::OTHERS, Topics::OTHERS, others);
+    }
+
+    async fn queues(&self, page: &mut Page) {
+        let coordinated = self.coordinators.all_queues().await;
+        let image = self.partitions.image();
+        self.queue_metrics.write_gauges(&coordinated, &image, page);
+        self.queue_metrics.write_counters(|| self.shares.totals(), &image, page);
+        page.add(&f::QUEUE_SESSIONS, &[], self.shares.session_count());
     }
 
     /// Writes how many findings there are of each kind. They are about the whole cluster, so only one broker writes them:

@@ -4,21 +4,27 @@
 //! - [`RecordFormat`] prints records. [`json_record`] reads those that were printed as JSON.
 //! - [`StartPosition`] is a position as users write it, such as `-1h`.
 //! - [`plan_reset`] finds the offsets at which a group would continue, and [`apply_reset`] commits them.
+//!   [`plan_queue_reset`] and [`apply_queue_reset`] do the same for a queue.
+//! - [`DeadLetter`] says which record a queue has given up on, and [`Redrive`] delivers such records again.
 
+mod dead_letter;
 mod decoded_record;
 mod parse_record;
 mod record_format;
 mod record_json;
+mod redrive;
 mod reset;
 mod scan;
 mod search;
 mod start_position;
 
+pub use dead_letter::DeadLetter;
 pub use decoded_record::{DecodedRecord, RecordDecoder};
 pub use parse_record::{RecordContent, json_record, key_from_field, split_key_value};
 pub use record_format::RecordFormat;
 pub use record_json::json_bytes;
-pub use reset::{PlannedReset, ResetError, ResetTo, apply_reset, plan_reset};
+pub use redrive::{MissingOriginal, MissingReason, Redrive, RedriveError, RedriveReport, dead_letters_to_redrive};
+pub use reset::{PlannedReset, ResetError, ResetTo, apply_queue_reset, apply_reset, plan_queue_reset, plan_reset};
 pub use scan::{NamedPartition, OffsetRange, Order, ScanLimits, ScanResult, offset_ranges, scan};
 pub use search::{RecordFilter, RecordSearch};
 pub use start_position::{START_POSITIONS, StartPosition};

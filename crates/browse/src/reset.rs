@@ -1,9 +1,11 @@
-//! Resets of the offsets that a group has committed: first a plan, which can be shown, and then the change.
+//! Resets of the offsets that a group has committed, and of the start offsets of a queue: first a plan, which can be
+//! shown, and then the change.
 
 use std::collections::BTreeMap;
 
 use highwater_client::{
-    Admin, AdminError, IsolationLevel, LeaderEpoch, Offset, OffsetAt, OffsetToCommit, PartitionId, Position, StartAt,
+    Admin, AdminError, IsolationLevel, LeaderEpoch, Offset, OffsetAt, OffsetToCommit, PartitionId, Position,
+    QueuePartition, StartAt, TopicName,
 };
 
 use crate::scan::{OffsetRange, offset_ranges};
@@ -20,7 +22,7 @@ pub enum ResetTo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlannedReset {
     pub partition: PartitionId,
-    /// The offset that is committed now, if any.
+    /// The offset that is committed now, or the start offset of a queue. `None`: there is none.
     pub before: Option<Offset>,
     pub after: Offset,
 }
@@ -76,7 +78,38 @@ pub async fn plan_reset(
     partitions: &[PartitionId],
     to: ResetTo,
 ) -> Result<Vec<PlannedReset>, ResetError> {
-    let mut current = fetch_offsets(admin, group, topic).await?;
+    let committed = committed_offsets(admin, group, topic).await?;
+    plan_changes(admin, group, topic, &committed, partitions, to).await
+}
+
+/// Returns the offsets at which a queue would begin again in the topic. Changes nothing. `partitions`: empty for all.
+///
+/// `current` is the result of [`Admin::describe_queue`], or empty for a queue that does not exist yet.
+pub async fn plan_queue_reset(
+    admin: &Admin,
+    group: &str,
+    topic: &str,
+    current: &[QueuePartition],
+    partitions: &[PartitionId],
+    to: StartAt,
+) -> Result<Vec<PlannedReset>, ResetError> {
+    let of_topic = current.iter().filter(|partition| partition.topic.as_str() == topic);
+    let starts = of_topic.map(|partition| (partition.partition, partition.status.start_offset)).collect();
+    plan_changes(admin, group, topic, &starts, partitions, ResetTo::At(to)).await
+}
+
+/// Plans the change from the offsets in `before` to `to`.
+async fn plan_changes(
+    admin: &Admin,
+    group: &str,
+    topic: &str,
+    before: &BTreeMap<PartitionId, Offset>,
+    partitions: &[PartitionId],
+    to: ResetTo,
+) -> Result<Vec<PlannedReset>, ResetError> {
+    let ranges = offset_ranges(admin, topic, IsolationLevel::ReadUncommitted).await?;
+    let partition = |(id, range)| (id, PartitionOffsets { range, committed: before.get(&id).copied() });
+    let mut current: BTreeMap<PartitionId, PartitionOffsets> = ranges.into_iter().map(partition).collect();
     if let Some(missing) = partitions.iter().find(|id| !current.contains_key(id)) {
         let count = current.len();
         return Err(ResetError::NoPartition { topic: topic.to_owned(), partition: *missing, count });
@@ -135,18 +168,25 @@ pub async fn apply_reset(
     admin.alter_group_offsets(group, &offsets).await
 }
 
-/// Fetches the current offsets of all partitions of the topic.
-async fn fetch_offsets(
+/// Stores the planned start offsets of a queue, and creates the queue if it does not exist. Fails while it has members.
+pub async fn apply_queue_reset(
+    admin: &Admin,
+    group: &str,
+    topic: &TopicName,
+    planned: &[PlannedReset],
+) -> Result<(), AdminError> {
+    let offsets: Vec<_> = planned.iter().map(|reset| (topic.clone(), reset.partition, reset.after)).collect();
+    admin.reset_queue_offsets(group, &offsets).await
+}
+
+/// Fetches the offsets that a consumer group has committed in the topic.
+pub(crate) async fn committed_offsets(
     admin: &Admin,
     group: &str,
     topic: &str,
-) -> Result<BTreeMap<PartitionId, PartitionOffsets>, AdminError> {
+) -> Result<BTreeMap<PartitionId, Offset>, AdminError> {
     let committed = admin.group_offsets(group).await?.into_iter().filter(|offset| offset.topic.as_str() == topic);
-    let committed: BTreeMap<PartitionId, Offset> =
-        committed.map(|committed| (committed.partition, committed.position.offset)).collect();
-    let ranges = offset_ranges(admin, topic, IsolationLevel::ReadUncommitted).await?;
-    let partition = |(id, range)| (id, PartitionOffsets { range, committed: committed.get(&id).copied() });
-    Ok(ranges.into_iter().map(partition).collect())
+    Ok(committed.map(|committed| (committed.partition, committed.position.offset)).collect())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::{Args as _, Command, FromArgMatches as _};
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
-use highwater_client::Client;
+use highwater_client::{Client, GroupListing, GroupProtocol};
 use highwater_types::is_internal_topic;
 use highwater_types::shell::quote;
 
@@ -45,7 +45,12 @@ pub fn topics() -> ArgValueCandidates {
 
 /// Completes the id of a consumer group.
 pub fn groups() -> ArgValueCandidates {
-    ArgValueCandidates::new(|| to_candidates(group_names()))
+    ArgValueCandidates::new(|| to_candidates(group_names(|_| true)))
+}
+
+/// Completes the id of a queue.
+pub fn queues() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| to_candidates(group_names(|group| group.protocol == GroupProtocol::Share)))
 }
 
 /// Completes the arguments of `highwater explain`: a topic, or the word `group` or `broker` and a name.
@@ -55,7 +60,7 @@ pub fn subjects() -> ArgValueCompleter {
         let words: Vec<String> = typed_words().filter(|word| !word.is_empty()).collect();
         let word_before = words.iter().rev().nth(usize::from(!current.is_empty()));
         let mut found = match word_before.map(String::as_str) {
-            Some("group") => group_names(),
+            Some("group") => group_names(|_| true),
             Some("broker") => Vec::new(),
             _ => topic_names().into_iter().chain(["broker", "group"].map(str::to_owned)).collect(),
         };
@@ -76,10 +81,10 @@ fn topic_names() -> Vec<String> {
     })
 }
 
-fn group_names() -> Vec<String> {
+fn group_names(is_wanted: fn(&GroupListing) -> bool) -> Vec<String> {
     ask_cluster(async |client: Client| {
         let groups = client.admin().list_groups().await.ok()?;
-        Some(groups.into_iter().map(|group| group.group_id).filter(|id| is_plain(id)).collect())
+        Some(groups.into_iter().filter(is_wanted).map(|group| group.group_id).filter(|id| is_plain(id)).collect())
     })
 }
 

@@ -10,6 +10,7 @@ use highwater_types::{BrokerId, ErrorCode, Outcome, PartitionId};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Response, Status};
 use v1::coordinator_client::CoordinatorClient;
+use v1::queues_client::QueuesClient;
 
 use crate::AdminError;
 use crate::client::ClientInner;
@@ -194,6 +195,10 @@ async fn try_broker<T>(
 
 pub(crate) fn coordinator_client(channel: BrokerChannel) -> CoordinatorClient<BrokerChannel> {
     CoordinatorClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX)
+}
+
+pub(crate) fn queues_client(channel: BrokerChannel) -> QueuesClient<BrokerChannel> {
+    QueuesClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX)
 }
 
 /// Returns the brokers that may respond: the unfenced ones, or all of them if every broker is fenced.

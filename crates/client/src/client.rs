@@ -21,7 +21,8 @@ use crate::missing_topics::MissingTopics;
 use crate::rejection_log::RejectionLog;
 use crate::{
     Admin, ConnectError, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, InvalidSetting, Producer,
-    ProducerConfig, TransactionError, TransactionalConfig, TransactionalProducer, bootstrap, metadata,
+    ProducerConfig, QueueConfig, QueueWorker, TransactionError, TransactionalConfig, TransactionalProducer, bootstrap,
+    metadata,
 };
 
 /// A new client logs a warning once no broker has responded for this long.
@@ -130,6 +131,12 @@ impl Client {
     /// be used.
     pub fn group_consumer(&self, config: GroupConfig) -> Result<GroupConsumer, InvalidSetting> {
         GroupConsumer::new(Arc::clone(&self.inner), config)
+    }
+
+    /// Creates a worker of a queue, which joins its group and fetches in the background. Fails if a setting can't be
+    /// used.
+    pub fn queue_worker(&self, config: QueueConfig) -> Result<QueueWorker, InvalidSetting> {
+        QueueWorker::new(Arc::clone(&self.inner), config)
     }
 
     /// Returns a client for administration: topics, groups, transactions and the cluster itself.

@@ -12,15 +12,17 @@ use highwater_types::{BrokerId, ErrorCode, Outcome};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 use v1::coordinator_client::CoordinatorClient;
+use v1::queues_client::QueuesClient;
 
 use crate::AdminError;
-use crate::call::{call_any_broker, call_broker_once, coordinator_client};
+use crate::call::{call_any_broker, call_broker_once, coordinator_client, queues_client};
 use crate::client::ClientInner;
 use crate::connector::BrokerChannel;
 
-/// The coordinator of one group or transactional id, wherever it is.
-pub(crate) struct Coordinator {
+/// The coordinator of one group or transactional id, wherever it is. `S` is the client of the gRPC service to call.
+pub(crate) struct Coordinator<S = CoordinatorClient<BrokerChannel>> {
     client: Arc<ClientInner>,
+    service: fn(BrokerChannel) -> S,
     kind: v1::CoordinatorKind,
     key: String,
     broker: Mutex<Option<BrokerId>>,
@@ -28,21 +30,29 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     pub fn for_group(client: &Arc<ClientInner>, group: &str) -> Self {
-        Self::new(client, v1::CoordinatorKind::Group, group)
+        Self::new(client, v1::CoordinatorKind::Group, group, coordinator_client)
     }
 
     pub fn for_transactional_id(client: &Arc<ClientInner>, transactional_id: &str) -> Self {
-        Self::new(client, v1::CoordinatorKind::Transaction, transactional_id)
+        Self::new(client, v1::CoordinatorKind::Transaction, transactional_id, coordinator_client)
     }
+}
 
-    fn new(client: &Arc<ClientInner>, kind: v1::CoordinatorKind, key: &str) -> Self {
-        Self { client: Arc::clone(client), kind, key: key.to_owned(), broker: Mutex::new(None) }
+impl Coordinator<QueuesClient<BrokerChannel>> {
+    pub fn for_queue(client: &Arc<ClientInner>, group: &str) -> Self {
+        Self::new(client, v1::CoordinatorKind::Group, group, queues_client)
+    }
+}
+
+impl<S> Coordinator<S> {
+    fn new(client: &Arc<ClientInner>, kind: v1::CoordinatorKind, key: &str, service: fn(BrokerChannel) -> S) -> Self {
+        Self { client: Arc::clone(client), service, kind, key: key.to_owned(), broker: Mutex::new(None) }
     }
 
     /// Makes one attempt. If the coordinator may have moved, the next call looks for it again.
     pub async fn call_once<T, F, Fut>(&self, what: &str, deadline: Instant, send: F) -> Result<T, AdminError>
     where
-        F: FnOnce(CoordinatorClient<BrokerChannel>) -> Fut,
+        F: FnOnce(S) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let broker = self.find_broker(what, deadline).await?;
@@ -51,7 +61,7 @@ impl Coordinator {
             let why = format!("the address of broker {broker}, which is the coordinator, is not known yet");
             return Err(AdminError::new(what, ErrorCode::CoordinatorNotAvailable, why));
         };
-        let response = call_broker_once(&self.client, what, broker, deadline, send(coordinator_client(channel))).await;
+        let response = call_broker_once(&self.client, what, broker, deadline, send((self.service)(channel))).await;
         if let Err(error) = &response
             && may_have_moved(error.code)
         {
@@ -74,7 +84,7 @@ impl Coordinator {
         send: F,
     ) -> Result<T, AdminError>
     where
-        F: Fn(CoordinatorClient<BrokerChannel>) -> Fut,
+        F: Fn(S) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
@@ -105,7 +115,7 @@ impl Coordinator {
     /// Calls the coordinator with a request that changes nothing. It is repeated after any retriable error.
     pub async fn call_read_only<T, F, Fut>(&self, what: &str, deadline: Instant, send: F) -> Result<T, AdminError>
     where
-        F: Fn(CoordinatorClient<BrokerChannel>) -> Fut,
+        F: Fn(S) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         self.call(what, deadline, |_| true, send).await.map_err(AdminError::without_effect)

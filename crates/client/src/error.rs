@@ -353,6 +353,28 @@ impl CommitError {
     }
 }
 
+/// Why the acknowledgement of a queue's record was not confirmed. Unless it has taken effect, the record is delivered
+/// again or has used up its deliveries.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the acknowledgement is not confirmed: {message} ({code}){}", outcome_text(*outcome))]
+#[non_exhaustive]
+pub struct AcknowledgeError {
+    /// The kind of failure. [`ErrorCode::InvalidRecordState`]: the worker has no lock on the record any more.
+    pub code: ErrorCode,
+    /// The failure in words, with what to do.
+    pub message: Arc<str>,
+    /// [`Outcome::NotApplied`]: the acknowledgement has no effect, and never will. [`Outcome::Unknown`]: it may have
+    /// taken effect, or may still do so.
+    pub outcome: Outcome,
+}
+
+impl AcknowledgeError {
+    /// Returns an error whose outcome is [`Outcome::NotApplied`].
+    pub(crate) fn new(code: ErrorCode, message: impl Into<Arc<str>>) -> Self {
+        Self { code, message: message.into(), outcome: Outcome::NotApplied }
+    }
+}
+
 /// Why a transaction, or its producer, failed. After a [fatal](Self::is_fatal) error, create a new producer.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]

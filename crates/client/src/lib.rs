@@ -8,6 +8,8 @@
 //! - [`Consumer`] reads the partitions that the application assigns to it. It fetches ahead, and reports a truncated
 //!   log.
 //! - [`GroupConsumer`] is a member of a consumer group, whose coordinator divides the partitions among the members.
+//! - [`QueueWorker`] is a member of a queue, which Kafka calls a share group. It locks single records, and accepts,
+//!   releases or rejects each [`QueueDelivery`].
 //! - [`Admin`] manages topics, groups, transactions, users, their permissions ([`Acl`]) and the cluster. It also
 //!   explains what is wrong ([`Admin::explain`]).
 //!
@@ -43,16 +45,17 @@ mod metadata;
 mod missing_topics;
 mod offsets;
 mod producer;
+mod queue;
 mod rejection_log;
 mod setters;
 
 pub use admin::{
     Activity, Admin, BrokerActivity, BrokerCheck, BrokerStatus, ClientActivity, ClusterCheck, ClusterDescription,
     ClusterEvent, ControllerCheck, ControllerDescription, DataDirCheck, DataDirContents, EventFilter, Explanation,
-    Finding, GroupActivity, GroupDescription, GroupListing, GroupProtocol, HangingTransaction, MemberDescription,
-    MovePlan, MovingPartition, NewTopic, PartitionDescription, PartitionLag, ProducerDescription, QuotaDescription,
-    ReplicaLocation, ReplicaMove, ReplicaProgress, Severity, Subject, TopicActivity, TopicAlteration, TopicConfigEntry,
-    TransactionDescription, UserDescription,
+    Finding, GroupActivity, GroupAlteration, GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol,
+    HangingTransaction, MemberDescription, MovePlan, MovingPartition, NewTopic, PartitionDescription, PartitionLag,
+    ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, ReplicaProgress, Severity,
+    Subject, TopicActivity, TopicAlteration, TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -61,13 +64,15 @@ pub use consumer::{
     GroupMetadata, NoListener, OffsetReset, OffsetToCommit, Position, RebalanceListener, StartAt, Subscription,
 };
 pub use error::{
-    AdminError, CommitError, ConnectError, ConsumeError, FlushError, InvalidSetting, ProduceError, TransactionError,
+    AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, FlushError, InvalidSetting, ProduceError,
+    TransactionError,
 };
 pub use highwater_record::{Compression, Header};
 pub use highwater_security::{
     Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, ClientIdentity, Operation, PatternFilter, PatternType,
     Permission, Principal, PrincipalError, QuotaEntity, QuotaError, QuotaKey, ResourceType, ScramMechanism,
 };
+pub use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 pub use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt, Outcome,
     PartitionId, TimestampMs, TopicId, TopicName, TopicPartition,
@@ -78,4 +83,5 @@ pub use producer::{
     Acks, Delivery, PartitionNumber, Partitioner, Partitioning, Placement, Producer, ProducerConfig, ProducerRecord,
     RecordMetadata, TopicRef, Transaction, TransactionalConfig, TransactionalProducer,
 };
+pub use queue::{Confirmation, QueueConfig, QueueDelivery, QueueWorker};
 pub use tonic::async_trait;

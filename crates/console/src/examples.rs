@@ -8,9 +8,10 @@ use bytes::Bytes;
 use highwater_client::ConsumerRecord;
 use highwater_findings::{
     BrokerReport, ClusterReport, ControllerReport, DataDirReport, GroupPartition, GroupReport, GroupState,
-    TopicActivity,
+    QueuePartition, QueueReport, TopicActivity,
 };
 use highwater_metadata::{BrokerState, ClusterImage, PartitionState, Record, TopicState};
+use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::{
     BrokerEpoch, BrokerId, ControllerId, GroupId, HostPort, IncarnationId, LeaderEpoch, Offset, PartitionId,
     TimestampMs, TopicId, TopicName, TopicPartition,
@@ -27,6 +28,7 @@ pub fn empty() -> ClusterReport {
         controllers: Vec::new(),
         brokers: BTreeMap::new(),
         groups: Vec::new(),
+        queues: Vec::new(),
     }
 }
 
@@ -94,6 +96,43 @@ pub fn busy() -> ClusterReport {
             changes: Vec::new(),
         }],
         ..empty()
+    }
+}
+
+/// The queue `mail`, which has records in each state in partition 2 of `orders`.
+pub fn queue() -> QueueReport {
+    let record = |offset, state| UnfinishedRecord { offset: Offset::new(offset), delivery_count: 1, state };
+    let status = QueueStatus {
+        start_offset: Offset::new(40),
+        read_offset: Offset::new(60),
+        high_watermark: Some(Offset::new(160)),
+        ready: 5,
+        locked: 1,
+        delayed: 2,
+        blocked: 3,
+        oldest: vec![
+            record(40, RecordState::Locked { member: "m-1".to_owned() }),
+            record(41, RecordState::Delayed { until: TimestampMs::new(600_000) }),
+        ],
+        longest_key_queue: Some((Offset::new(41), 3)),
+        counters: QueueCounters { dead_letters: 4, ..QueueCounters::default() },
+        ..QueueStatus::default()
+    };
+    let partition = TopicPartition::new(TopicId::from_u128(1), PartitionId::new(2));
+    QueueReport {
+        group: GroupId::new("mail").unwrap(),
+        coordinator: BrokerId::new(1),
+        workers: 1,
+        partitions: vec![QueuePartition {
+            partition,
+            status,
+            full_for: None,
+            dead_letters_fail_for: None,
+            deleted: None,
+        }],
+        recent: QueueCounters::default(),
+        recent_time: Duration::ZERO,
+        behind: None,
     }
 }
 

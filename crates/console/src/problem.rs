@@ -58,6 +58,11 @@ impl Problem {
         Self::later("The broker of this process starts or stops. Try again in a moment.")
     }
 
+    /// Returns the reason, for a page that can do without the part that has failed.
+    pub fn into_message(self) -> String {
+        self.message
+    }
+
     fn from_code(code: ErrorCode, message: impl Into<String>) -> Self {
         use ErrorCode as E;
         match code {

@@ -35,6 +35,10 @@ impl InMemoryLog {
         self.end
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     pub fn push(&mut self, entry: LogEntry) {
         self.entries.push((self.end, entry));
         self.end = self.end.plus(1);

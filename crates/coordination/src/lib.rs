@@ -8,6 +8,8 @@
 //! [`Shard::replay`], on a live coordinator and after a restart alike. Everything else (timers, requests that wait for
 //! a response) is rebuilt by [`Shard::loaded`].
 //!
+//! [`share`] has the state machine by which the leader of a partition delivers its records to a share group.
+//!
 //! The crate is pure: it has no clock, no randomness and no I/O.
 
 pub mod assignor;
@@ -16,6 +18,7 @@ mod compacted_log;
 pub mod group;
 mod name_pattern;
 mod shard;
+pub mod share;
 mod topics;
 pub mod transaction;
 

@@ -3,6 +3,9 @@
 use highwater_types::shell::quote;
 use highwater_types::{BrokerId, ControllerId, GroupId, HostPort, Offset, PartitionId, TopicName};
 
+/// The topic config that a dead-letter topic needs.
+const ACCEPTS_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
+
 /// Shows all nodes, and their disks.
 pub const DESCRIBE_CLUSTER: &str = "highwater cluster describe";
 /// Shows what has happened.
@@ -78,6 +81,26 @@ pub fn describe_group(group: &GroupId) -> String {
 /// Deletes a group and its offsets.
 pub fn delete_group(group: &GroupId) -> String {
     format!("highwater group delete {}", quote(group.as_str()))
+}
+
+/// Shows the workers of a queue, and its unfinished records.
+pub fn describe_queue(group: &GroupId) -> String {
+    format!("highwater queue describe {}", quote(group.as_str()))
+}
+
+/// Deletes a queue.
+pub fn delete_queue(group: &GroupId) -> String {
+    format!("highwater queue delete {}", quote(group.as_str()))
+}
+
+/// Creates a topic to which queues may write dead letters.
+pub fn create_dead_letter_topic(topic: &TopicName) -> String {
+    format!("{} --config {ACCEPTS_DEAD_LETTERS}=true", create_topic(topic))
+}
+
+/// Lets queues write dead letters to a topic.
+pub fn accept_dead_letters(topic: &TopicName) -> String {
+    set_config(topic, ACCEPTS_DEAD_LETTERS, true)
 }
 
 /// Prints one record.

@@ -1,8 +1,9 @@
 //! Facts about a subject, also if nothing is wrong with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_metadata::{BrokerState, BrokerStatus, FenceCause, TopicState};
+use highwater_types::share::ShareOrdering;
 use highwater_types::units::{format_bytes, format_duration, format_thousands};
 use highwater_types::words::printable;
 use highwater_types::{BrokerId, ControllerId, GroupId, PartitionId, TopicId, TopicName, utc};
@@ -10,7 +11,7 @@ use highwater_types::{BrokerId, ControllerId, GroupId, PartitionId, TopicId, Top
 use crate::absence::Causes;
 use crate::finding::Subject;
 use crate::lag::Trend;
-use crate::report::{BrokerReport, ClusterReport, DataDirReport, GroupReport, GroupState, TopicActivity};
+use crate::report::{BrokerReport, ClusterReport, DataDirReport, GroupReport, GroupState, QueueReport, TopicActivity};
 use crate::rules::fence_causes;
 use crate::scan::{PartitionOfTopic, Scan};
 use crate::summary::client_topics;
@@ -27,7 +28,10 @@ pub fn facts(report: &ClusterReport, subject: &Subject) -> Vec<String> {
         Subject::Broker(id) => broker_facts(report, *id),
         Subject::Topic(name) => topic_facts(report, name),
         Subject::Partition(name, id) => vec![partition_fact(report, name, *id)],
-        Subject::Group(id) => group_facts(report, id),
+        Subject::Group(id) => match report.queue(id.as_str()) {
+            Some(queue) => queue_facts(report, queue),
+            None => group_facts(report, id),
+        },
     };
     facts.iter().map(|fact| printable(fact)).collect()
 }
@@ -94,6 +98,10 @@ fn topic_facts(report: &ClusterReport, name: &TopicName) -> Vec<String> {
         traffic_fact(&activity),
     ];
     facts.extend(reader_facts(report, topic.id));
+    let queues = report.queues.iter().filter(|queue| queue.topics().contains(&topic.id)).take(READERS_MAX);
+    facts.extend(
+        queues.map(|queue| format!("Queue `{}` reads it with {}.", queue.group, count(queue.workers, "worker"))),
+    );
     facts
 }
 
@@ -164,18 +172,57 @@ fn group_facts(report: &ClusterReport, id: &GroupId) -> Vec<String> {
         GroupState::Rebalancing => format!("has {members}, which are agreeing on who reads what"),
         GroupState::Stable => format!("has {members}, and each knows what it has to read"),
     };
-    let topics = group.topics();
-    let names = topics.iter().filter_map(|topic| Some(format!("`{}`", report.image.topic(*topic)?.name)));
-    let names = if topics.is_empty() { "nothing yet".to_owned() } else { list(names) };
     let commit = match group.last_commit {
         Some(at) => format!("Its last commit was at {}.", utc::format_with_age(at, report.now)),
         None => "It has committed nothing.".to_owned(),
     };
     vec![
         format!("Group `{id}` {state}."),
-        format!("It reads {names}, and broker {} coordinates it.", group.coordinator),
+        topics_fact(report, &group.topics(), group.coordinator),
         lag_fact(report, group),
         commit,
+    ]
+}
+
+fn topics_fact(report: &ClusterReport, topics: &BTreeSet<TopicId>, coordinator: BrokerId) -> String {
+    let names = topics.iter().filter_map(|topic| Some(format!("`{}`", report.image.topic(*topic)?.name)));
+    let names = if topics.is_empty() { "nothing yet".to_owned() } else { list(names) };
+    format!("It reads {names}, and broker {coordinator} coordinates it.")
+}
+
+fn queue_facts(report: &ClusterReport, queue: &QueueReport) -> Vec<String> {
+    let order = match report.image.share_config(&queue.group).ordering {
+        ShareOrdering::None => "keeps no order",
+        ShareOrdering::Key => "keeps the order of each key",
+    };
+    let records = match queue.lag() {
+        None => "Its lag is not known, because the leader of a partition does not respond.".to_owned(),
+        Some(0) => "It has no unfinished records.".to_owned(),
+        Some(lag) => {
+            let states = [
+                (queue.sum(|status| status.ready), "ready"),
+                (queue.sum(|status| status.locked), "locked"),
+                (queue.sum(|status| status.delayed), "delayed"),
+                (queue.sum(|status| status.blocked), "behind their keys"),
+                (queue.sum(|status| status.unread().unwrap_or(0)), "not read yet"),
+            ];
+            let dead = Some((queue.sum(|status| status.dead_letters_pending), "waiting for their dead letters"));
+            let states = states.into_iter().chain(dead.filter(|(records, _)| *records > 0));
+            let states = list(states.map(|(records, state)| format!("{} {state}", format_thousands(records))));
+            format!("It has {}: {states}.", count(lag, "unfinished record"))
+        }
+    };
+    vec![
+        format!("Queue `{}` has {}, and {order}.", queue.group, count(queue.workers, "worker")),
+        topics_fact(report, &queue.topics(), queue.coordinator),
+        records,
+        format!(
+            "In the last {}, its workers accepted {}, released {} and rejected {}.",
+            format_duration(queue.recent_time),
+            count(queue.recent.accepted, "record"),
+            format_thousands(queue.recent.released),
+            format_thousands(queue.recent.rejected)
+        ),
     ]
 }
 

@@ -165,6 +165,20 @@ finding_kinds! {
     GROUP_FALLS_BEHIND = Risk, "group_falls_behind",
         "A consumer group reads more slowly than producers write. It will not catch up.",
         "Follow the finding: it names a hot key, a slow member or a quota if there is one.";
+    DEAD_LETTERS_REJECTED = Risk, "dead_letters_rejected",
+        "A queue can't write to its dead-letter topic. The records wait, and in an ordered queue they hold back their keys.",
+        "Create the topic with `errors.deadletterqueue.group.enable=true`, or repair it.";
+    QUEUE_WINDOW_FULL = Risk, "queue_window_full",
+        "A queue reads no further in a partition, because too many earlier records wait for one key or for their \
+         delivery time. Later records are not delivered, although workers may be idle.",
+        "Follow the finding: it names the first record of the key, or the delay.";
+    QUEUE_FALLS_BEHIND = Risk, "queue_falls_behind",
+        "The workers of a queue finish fewer records than producers write, or records wait and the queue has no workers. \
+         Delayed records do not count.",
+        "Start more workers. Delete the queue if nobody needs it any more.";
+    QUEUE_RECORDS_DELETED = Risk, "queue_records_deleted",
+        "Records were deleted in the last 24 hours before a queue had finished them. Compacted topics do not count.",
+        "Write the records again, if their producers still have them. Keep records for longer.";
     LEARNER_UNREACHABLE = Risk, "learner_unreachable",
         "A controller that does not vote does not respond. Nothing depends on it.",
         "Start it again, or remove it.";
@@ -210,6 +224,10 @@ finding_kinds! {
         "A consumer group has no members any more, and new records wait for it. A group that has run once for less than 5 \
          minutes, and whose members have left cleanly, does not count.",
         "Start its members. Delete the group if nobody needs it any more.";
+    QUEUE_LOCKS_EXPIRE = Notice, "queue_locks_expire",
+        "The locks of at least 5 % of a queue's deliveries have expired in the last minutes. Workers crash or are too slow, \
+         and records may be processed twice.",
+        "Let workers fetch fewer records or renew their locks, or raise `share.record.lock.duration.ms`.";
     ACCESS_CONTROL_OFF = Notice, "access_control_off",
         "The cluster has users, but no ACL and no super users. Every client that can connect may do everything.",
         "Set `security.super_users` on all brokers, and create ACLs for the other users.";

@@ -23,6 +23,16 @@ pub(crate) enum Trend {
     Unknown,
 }
 
+impl Trend {
+    /// Returns the trend of a lag that shrinks by `closing` records in a second.
+    pub fn of(lag: u64, closing: f64) -> Self {
+        match Duration::try_from_secs_f64(lag as f64 / closing) {
+            Ok(time) if closing > 0.0 && time <= CATCH_UP_MAX => Self::CatchesUp(time),
+            _ => Self::StaysBehind,
+        }
+    }
+}
+
 /// Returns the lag of a group that goes on at `next`, in a log whose high watermark is `end`. `None`: the partition's
 /// leader did not respond, or `next` is beyond the end. Such a group has not read everything, so its lag is not 0.
 pub fn lag_between(next: Option<Offset>, end: Option<Offset>) -> Option<u64> {
@@ -69,11 +79,7 @@ impl GroupReport {
     }
 
     pub(crate) fn trend(&self) -> Trend {
-        let Some(closing) = self.catch_up_rate else { return Trend::Unknown };
-        match Duration::try_from_secs_f64(self.known_lag() as f64 / closing) {
-            Ok(time) if closing > 0.0 && time <= CATCH_UP_MAX => Trend::CatchesUp(time),
-            _ => Trend::StaysBehind,
-        }
+        self.catch_up_rate.map_or(Trend::Unknown, |closing| Trend::of(self.known_lag(), closing))
     }
 
     /// Returns whether the lag is only what the members have read and not committed yet.

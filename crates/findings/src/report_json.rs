@@ -3,7 +3,7 @@
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::report::{BrokerReport, GroupReport, Inspected, Inspection};
+use crate::report::{BrokerReport, CoordinatedGroups, GroupReport, Inspected, Inspection, QueueReport};
 
 /// A report that one broker sends to another.
 pub trait JsonReport: Serialize + DeserializeOwned {
@@ -17,9 +17,19 @@ pub trait JsonReport: Serialize + DeserializeOwned {
 }
 
 impl JsonReport for BrokerReport {}
+impl JsonReport for highwater_types::share::QueueStatus {}
 impl JsonReport for Vec<GroupReport> {}
+impl JsonReport for Vec<QueueReport> {}
 impl JsonReport for Vec<Inspection> {}
 impl JsonReport for Vec<Option<Inspected>> {}
+
+impl CoordinatedGroups {
+    /// Parses the two lists of another broker. `queues` has no bytes if that broker is of a release without queues.
+    pub fn from_json(groups: &[u8], queues: &[u8]) -> serde_json::Result<Self> {
+        let queues = if queues.is_empty() { Vec::new() } else { Vec::from_json(queues)? };
+        Ok(Self { groups: Vec::from_json(groups)?, queues })
+    }
+}
 
 /// Parses a rate. JSON has `null` for a number that is not finite. That counts as 0, so that the report is still read.
 pub(crate) fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
@@ -172,6 +182,28 @@ mod tests {
         added.iter().for_each(|field| drop(json.as_object_mut().unwrap().remove(*field).unwrap()));
         let expected = BrokerReport { links: BTreeMap::new(), ..broker_report() };
         assert_eq!(BrokerReport::from_json(json.to_string().as_bytes()).unwrap(), expected);
+    }
+
+    #[test]
+    fn queues_are_described_without_any_loss_and_an_earlier_release_has_none() {
+        assert_eq!(CoordinatedGroups::from_json(b"[]", b"").unwrap(), CoordinatedGroups::default());
+        let counters = highwater_types::share::QueueCounters { delivered: 4, ..Default::default() };
+        let queues = vec![QueueReport {
+            group: GroupId::new("g").unwrap(),
+            coordinator: BrokerId::new(2),
+            workers: 3,
+            partitions: vec![QueuePartition {
+                partition: partition(),
+                status: highwater_types::share::QueueStatus { ready: 5, counters, ..Default::default() },
+                full_for: Some(Duration::from_secs(6)),
+                dead_letters_fail_for: None,
+                deleted: Some(DeletedRecords { records: 7, noticed_at: TimestampMs::new(8) }),
+            }],
+            recent: counters,
+            recent_time: Duration::from_secs(9),
+            behind: Some(QueueBehind { time: Duration::from_secs(10), catch_up_rate: -0.5 }),
+        }];
+        assert_eq!(CoordinatedGroups::from_json(b"[]", &queues.to_json()).unwrap().queues, queues);
     }
 
     #[test]

@@ -67,6 +67,7 @@ fn brokers_of(topic: &TopicName, report: &ClusterReport) -> BTreeSet<BrokerId> {
 /// Returns the topics that the group depends on.
 fn topics_of(group: &GroupId, report: &ClusterReport) -> BTreeSet<TopicName> {
     let read = report.groups.iter().filter(|other| other.group == *group).flat_map(|group| group.topics());
+    let read = read.chain(report.queue(group.as_str()).into_iter().flat_map(|queue| queue.topics()));
     let names = read.filter_map(|topic| Some(report.image.topic(topic)?.name.clone()));
     names.chain(TopicName::new(GROUPS_TOPIC)).collect()
 }

@@ -1,4 +1,4 @@
-//! `docs/reference/findings.md` is generated from the table of findings.
+//! `docs/reference/findings.md` is generated from the table of findings, and the alerts use its codes.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -49,5 +49,17 @@ fn the_documentation_has_all_findings_as_the_table_says() {
     if std::fs::read_to_string(&path).unwrap_or_default() != page {
         std::fs::write(&path, page).unwrap();
         panic!("docs/reference/findings.md was out of date. It is rewritten: commit it, and run the test again.");
+    }
+}
+
+#[test]
+fn the_alerts_name_only_findings_that_exist() {
+    let alerts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/prometheus/alerts.yml");
+    let alerts = std::fs::read_to_string(alerts).unwrap();
+    let patterns = alerts.split("code=~\"").skip(1).filter_map(|rest| rest.split('"').next());
+    let codes: Vec<&str> = patterns.flat_map(|pattern| pattern.split('|')).collect();
+    assert!(!codes.is_empty());
+    for code in codes {
+        assert!(FINDING_KINDS.iter().any(|kind| kind.code == code), "there is no finding {code}");
     }
 }

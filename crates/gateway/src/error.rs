@@ -1,8 +1,8 @@
 //! Converts errors of the client library into the errors that thin clients are given.
 
 use highwater_client::{
-    AdminError, CommitError, ConnectError, ConsumeError, ErrorCode, InvalidSetting, Outcome, ProduceError,
-    TransactionError,
+    AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, ErrorCode, InvalidSetting, Outcome,
+    ProduceError, TransactionError,
 };
 use highwater_protocol::{status_from_error, v1};
 use tonic::Status;
@@ -67,6 +67,14 @@ impl IntoError for CommitError {
         error.retriable = self.is_retriable();
         error.outcome_unknown = self.outcome == Outcome::Unknown;
         error
+    }
+}
+
+/// A delivery is acknowledged once, and the worker has retried already. So the client can't repeat the request.
+impl IntoError for AcknowledgeError {
+    fn into_error(self) -> v1::Error {
+        let outcome_unknown = self.outcome == Outcome::Unknown;
+        v1::Error { retriable: false, outcome_unknown, ..v1::Error::new(self.code, self.to_string()) }
     }
 }
 

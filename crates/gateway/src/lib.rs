@@ -18,6 +18,7 @@ mod subscribe;
 mod thin_client;
 mod trace_context;
 mod wire;
+mod work;
 
 use std::sync::Arc;
 

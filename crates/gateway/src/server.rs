@@ -25,7 +25,7 @@ use v1::records_server::{Records as _, RecordsServer};
 
 use crate::service::Service;
 
-/// The largest request of `Read` and `Subscribe`, in bytes. These have only names, positions and offsets.
+/// The largest request of `Read`, `Subscribe` and `Work`, in bytes. These have only names, positions and offsets.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone)]

@@ -12,17 +12,20 @@ use highwater_protocol::v1::records_server::Records;
 use highwater_security::{Operation, QuotaKey};
 use highwater_types::ErrorCode;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::error::{ending, status};
+use crate::error::{ending, invalid, status};
 use crate::publish::{self, Accepted, Publishing};
 use crate::read::Reading;
 use crate::responses::{Responses, responses};
 use crate::state::GatewayState;
 use crate::subscribe;
 use crate::thin_client::ThinClient;
-use crate::trace_context;
+use crate::{trace_context, work};
+
+/// The request that joins a group may take this long to arrive.
+const JOIN_WAIT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Service {
     state: Arc<GatewayState>,
@@ -113,6 +116,22 @@ impl Records for Service {
         tokio::spawn(Box::pin(subscribe::subscribe(state, thin_client, request.into_inner(), responses)));
         Ok(Response::new(Box::pin(out)))
     }
+
+    type WorkStream = ResponseStream<v1::WorkResponse>;
+
+    async fn work(&self, request: Request<Streaming<v1::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
+        self.state.check_serving().map_err(status)?;
+        let (responses, out) = responses();
+        let thin_client = self.state.thin_client(&request);
+        tokio::spawn(Box::pin(work::work(Arc::clone(&self.state), thin_client, request.into_inner(), responses)));
+        Ok(Response::new(Box::pin(out)))
+    }
+}
+
+/// Returns the first request of a stream that joins a group. Fails if it does not arrive in time.
+pub(crate) async fn first_request<T>(requests: &mut Streaming<T>) -> Result<Option<T>, Status> {
+    let late = |_| status(invalid(format!("no request arrived within {JOIN_WAIT:?}; the first one joins")));
+    timeout(JOIN_WAIT, requests.message()).await.map_err(late)?
 }
 
 /// A message that the task that reads requests passes to the task that responds to them. The last step is the end of

@@ -157,6 +157,7 @@ mod tests {
             active_controller: Some(ControllerId::new(1)),
             controllers: (1..=4).map(controller).collect(),
             groups: Vec::new(),
+            queues: Vec::new(),
         }
     }
 

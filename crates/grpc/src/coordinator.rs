@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_broker::requests::{
-    AddPartitions, CommitOffsets, CoordinatorRequests, EndTransaction, FetchOffsets, FoundCoordinator,
+    AddPartitions, Caller, CommitOffsets, CoordinatorRequests, EndTransaction, FetchOffsets, FoundCoordinator,
     InitTransactionalProducer, names,
 };
 use highwater_coordination::ProducerIdentity;
-use highwater_coordination::group::{Heartbeat, SubscriptionChange};
+use highwater_coordination::group::{Heartbeat, HeartbeatReply, SubscriptionChange};
 use highwater_protocol::status_from_error;
 use highwater_protocol::v1::coordinator_server::Coordinator;
 use highwater_protocol::v1::*;
@@ -51,6 +51,53 @@ fn decode_commit(
         instance: names::instance_id(instance)?,
         offsets: offsets.into_iter().map(wire::offset_to_commit).collect::<Result<_, _>>()?,
     })
+}
+
+/// Decodes the heartbeat of a consumer group or a share group. Also returns whose permissions count: a node may send
+/// it for a thin client.
+pub(super) fn decode_heartbeat(
+    mut caller: Caller,
+    request: GroupHeartbeatRequest,
+) -> Result<(Caller, Heartbeat), RequestError> {
+    if caller.is_node && !request.principal.is_empty() {
+        caller = caller.acting_for(wire::client_identity(&request.principal, &request.client_host)?);
+    }
+    let owned = request.owned.map(|owned| wire::partitions(&owned.partitions)).transpose()?;
+    let subscription = |subscription: GroupSubscription| SubscriptionChange {
+        topics: Some(subscription.topics.into_iter().collect()),
+        pattern: Some(subscription.topic_pattern),
+    };
+    let timeout = Some(request.rebalance_timeout_ms).filter(|ms| *ms > 0);
+    let heartbeat = Heartbeat {
+        group: names::group_id(&request.group_id)?,
+        member: names::member_id(&request.member_id)?,
+        epoch: MemberEpoch::new(request.member_epoch),
+        number: request.number,
+        instance: names::instance_id(&request.instance_id)?,
+        rack: non_empty(request.rack_id),
+        rebalance_timeout: timeout.map(|ms| Duration::from_millis(ms.into())),
+        subscription: request.subscription.map(subscription).unwrap_or_default(),
+        assignor: non_empty(request.assignor),
+        owned: owned.map(|owned| owned.into_iter().collect()),
+        client_id: request.client_id,
+        // A node states the address of the thin client that it acts for.
+        client_host: caller
+            .address
+            .filter(|_| !caller.is_node)
+            .map_or(request.client_host, |address| address.to_canonical().to_string()),
+        viewer: None,
+    };
+    Ok((caller, heartbeat))
+}
+
+pub(super) fn encode_heartbeat(response: HeartbeatReply) -> GroupHeartbeatResponse {
+    GroupHeartbeatResponse {
+        member_id: response.member.to_string(),
+        member_epoch: response.epoch.get(),
+        heartbeat_interval_ms: u32::try_from(response.heartbeat_interval.as_millis()).unwrap_or(u32::MAX),
+        session_timeout_ms: u32::try_from(response.session_timeout.as_millis()).unwrap_or(u32::MAX),
+        assignment: response.assignment.as_ref().map(wire::assignment),
+    }
 }
 
 impl CoordinatorService {
@@ -102,44 +149,8 @@ impl CoordinatorService {
     }
 
     async fn heartbeat(&self, request: Request<GroupHeartbeatRequest>) -> Result<GroupHeartbeatResponse, RequestError> {
-        let mut caller = caller_of(&request);
-        let request = request.into_inner();
-        if caller.is_node && !request.principal.is_empty() {
-            caller = caller.acting_for(wire::client_identity(&request.principal, &request.client_host)?);
-        }
-        let owned = request.owned.map(|owned| wire::partitions(&owned.partitions)).transpose()?;
-        let subscription = |subscription: GroupSubscription| SubscriptionChange {
-            topics: Some(subscription.topics.into_iter().collect()),
-            pattern: Some(subscription.topic_pattern),
-        };
-        let timeout = Some(request.rebalance_timeout_ms).filter(|ms| *ms > 0);
-        let heartbeat = Heartbeat {
-            group: names::group_id(&request.group_id)?,
-            member: names::member_id(&request.member_id)?,
-            epoch: MemberEpoch::new(request.member_epoch),
-            number: request.number,
-            instance: names::instance_id(&request.instance_id)?,
-            rack: non_empty(request.rack_id),
-            rebalance_timeout: timeout.map(|ms| Duration::from_millis(ms.into())),
-            subscription: request.subscription.map(subscription).unwrap_or_default(),
-            assignor: non_empty(request.assignor),
-            owned: owned.map(|owned| owned.into_iter().collect()),
-            client_id: request.client_id,
-            // A node states the address of the thin client that it acts for.
-            client_host: caller
-                .address
-                .filter(|_| !caller.is_node)
-                .map_or(request.client_host, |address| address.to_canonical().to_string()),
-            viewer: None,
-        };
-        let response = self.requests.group_heartbeat(&caller, heartbeat).await?;
-        Ok(GroupHeartbeatResponse {
-            member_id: response.member.to_string(),
-            member_epoch: response.epoch.get(),
-            heartbeat_interval_ms: u32::try_from(response.heartbeat_interval.as_millis()).unwrap_or(u32::MAX),
-            session_timeout_ms: u32::try_from(response.session_timeout.as_millis()).unwrap_or(u32::MAX),
-            assignment: response.assignment.as_ref().map(wire::assignment),
-        })
+        let (caller, heartbeat) = decode_heartbeat(caller_of(&request), request.into_inner())?;
+        self.requests.group_heartbeat(&caller, heartbeat).await.map(encode_heartbeat)
     }
 
     async fn commit(&self, request: Request<CommitOffsetsRequest>) -> Result<CommitOffsetsResponse, RequestError> {

@@ -97,6 +97,7 @@ pub(super) fn listed_group(found: &ListedGroup) -> v1::ListedGroup {
     let kind = match found.kind {
         GroupKind::Consumer => v1::GroupKind::Consumer,
         GroupKind::Classic => v1::GroupKind::Classic,
+        GroupKind::Share => v1::GroupKind::Share,
     };
     v1::ListedGroup {
         group_id: found.group.to_string(),

@@ -40,7 +40,7 @@ impl NamedService for DataService {
     const NAME: &'static str = "highwater.v1.Data";
 }
 
-fn grpc<Encode, Decode>() -> Grpc<ProstCodec<Encode, Decode>>
+pub(super) fn grpc<Encode, Decode>() -> Grpc<ProstCodec<Encode, Decode>>
 where
     Encode: prost::Message + Send + 'static,
     Decode: prost::Message + Default + Send + 'static,
@@ -49,8 +49,14 @@ where
 }
 
 /// Decodes the stream of messages in a request's body.
-fn messages<T: prost::Message + Default>(request: http::Request<Body>) -> Inbound<T> {
+pub(super) fn messages<T: prost::Message + Default>(request: http::Request<Body>) -> Inbound<T> {
     Inbound::of_request(request.into_body(), MESSAGE_SIZE_MAX)
+}
+
+/// Returns the memory for responses of the connection on which `request` has come.
+pub(super) fn memory_of(request: &http::Request<Body>) -> Arc<ConnectionMemory> {
+    let connection = request.extensions().get::<ConnectionInfo>();
+    connection.map_or_else(ConnectionMemory::unlimited, |connection| Arc::clone(&connection.memory))
 }
 
 impl Service<http::Request<Body>> for DataService {
@@ -71,9 +77,7 @@ impl Service<http::Request<Body>> for DataService {
                 Ok(vectored::response(produce_session::produce(data, caller, activity, messages(request))))
             }),
             "/highwater.v1.Data/Fetch" => Box::pin(async move {
-                let connection = request.extensions().get::<ConnectionInfo>();
-                let memory =
-                    connection.map_or_else(ConnectionMemory::unlimited, |connection| Arc::clone(&connection.memory));
+                let memory = memory_of(&request);
                 let activity = data.clients.connect(&caller, &software_of(&request));
                 Ok(vectored::response(fetch_session::fetch(data, caller, activity, memory, messages(request))))
             }),

@@ -40,7 +40,7 @@ const PARTITIONS_FIELD: u32 = 2;
 /// The field number of `FetchPartitionResult.records`.
 const RECORDS_FIELD: u32 = 7;
 /// The size limit of the response to a request that states none.
-const MAX_BYTES_DEFAULT: usize = 16 << 20;
+pub(super) const MAX_BYTES_DEFAULT: usize = 16 << 20;
 /// The number of responses of one stream that can be read from files at the same time.
 const READS_MAX: usize = 4;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_broker::requests::{DescribedPartition, LogDir, OtherBrokers, PartitionResults};
-use highwater_findings::{BrokerReport, GroupReport, JsonReport};
+use highwater_findings::{BrokerReport, CoordinatedGroups, JsonReport};
 use highwater_protocol::internal::reports_client::ReportsClient;
 use highwater_protocol::internal::{ReportBrokerRequest, ReportGroupsRequest};
 use highwater_protocol::v1::admin_client::AdminClient;
@@ -39,11 +39,8 @@ impl GrpcBrokers {
     }
 }
 
-/// Parses the report of another broker.
-fn parse_report<T: JsonReport>(json: &[u8]) -> Result<T, RequestError> {
-    let unreadable =
-        |error| RequestError::new(ErrorCode::Internal, format!("a broker's report can't be parsed: {error}"));
-    T::from_json(json).map_err(unreadable)
+fn unreadable_report(error: impl std::fmt::Display) -> RequestError {
+    RequestError::new(ErrorCode::Internal, format!("a broker's report can't be parsed: {error}"))
 }
 
 /// Waits for the response from the broker at `endpoint`.
@@ -119,17 +116,19 @@ impl OtherBrokers for GrpcBrokers {
     fn report(&self, broker: &HostPort) -> BoxFuture<'_, Result<BrokerReport, RequestError>> {
         let mut client = self.reports(broker);
         let endpoint = broker.clone();
-        Box::pin(
-            async move { parse_report(&reply(endpoint, client.report_broker(ReportBrokerRequest {})).await?.report) },
-        )
+        Box::pin(async move {
+            let response = reply(endpoint, client.report_broker(ReportBrokerRequest {})).await?;
+            BrokerReport::from_json(&response.report).map_err(unreadable_report)
+        })
     }
 
-    fn report_groups(&self, broker: &HostPort) -> BoxFuture<'_, Result<Vec<GroupReport>, RequestError>> {
+    fn report_groups(&self, broker: &HostPort) -> BoxFuture<'_, Result<CoordinatedGroups, RequestError>> {
         let mut client = self.reports(broker);
         let endpoint = broker.clone();
-        Box::pin(
-            async move { parse_report(&reply(endpoint, client.report_groups(ReportGroupsRequest {})).await?.groups) },
-        )
+        Box::pin(async move {
+            let response = reply(endpoint, client.report_groups(ReportGroupsRequest {})).await?;
+            CoordinatedGroups::from_json(&response.groups, &response.queues).map_err(unreadable_report)
+        })
     }
 
     fn move_log(

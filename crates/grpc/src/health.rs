@@ -5,12 +5,13 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
 /// The names that health checks can ask for. The empty name stands for the whole broker.
-const SERVICES: [&str; 6] = [
+const SERVICES: [&str; 7] = [
     "",
     "highwater.v1.Data",
     "highwater.v1.Metadata",
     "highwater.v1.Admin",
     "highwater.v1.Coordinator",
+    "highwater.v1.Queues",
     "highwater.v1.Insight",
 ];
 

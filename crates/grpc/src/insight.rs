@@ -16,7 +16,7 @@ use highwater_protocol::v1::{
     ExplainResponse, GroupActivity, ListEventsRequest, ListEventsResponse,
 };
 use highwater_types::words::find_similar;
-use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, RequestError, TimestampMs, TopicName};
+use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TimestampMs, TopicName};
 use tonic::{Request, Response, Status};
 
 use super::admin_check::status_in;
@@ -123,8 +123,8 @@ fn find_subject(report: &ClusterReport, asked: Option<Asked>) -> Result<Subject,
                 Err(RequestError::new(ErrorCode::UnknownTopic, missing("topic", &name, known)))
             }
         },
-        Some(Asked::Group(id)) => match report.groups.iter().find(|group| group.group.as_str() == id) {
-            Some(group) => Ok(Subject::Group(group.group.clone())),
+        Some(Asked::Group(id)) => match group_ids(report).find(|group| group.as_str() == id) {
+            Some(group) => Ok(Subject::Group(group.clone())),
             None => Err(missing_group(report, &id)),
         },
         Some(Asked::Broker(id)) => {
@@ -137,6 +137,11 @@ fn find_subject(report: &ClusterReport, asked: Option<Asked>) -> Result<Subject,
             Err(RequestError::new(ErrorCode::UnknownBroker, message))
         }
     }
+}
+
+/// Returns the ids of all consumer groups and queues.
+fn group_ids(report: &ClusterReport) -> impl Iterator<Item = &GroupId> {
+    report.groups.iter().map(|group| &group.group).chain(report.queues.iter().map(|queue| &queue.group))
 }
 
 /// Says that something does not exist. Suggests the most similar of the `known` names.
@@ -160,7 +165,7 @@ fn missing_group(report: &ClusterReport, id: &str) -> RequestError {
             RequestError::new(ErrorCode::CoordinatorNotAvailable, message)
         }
         _ => {
-            let known = report.groups.iter().map(|group| group.group.as_str());
+            let known = group_ids(report).map(GroupId::as_str);
             RequestError::new(ErrorCode::GroupIdNotFound, missing("group", id, known))
         }
     }

@@ -20,6 +20,8 @@ mod login;
 mod markers;
 mod metadata;
 mod produce_session;
+mod queue_wire;
+mod queues;
 mod quota_pause;
 mod reassignment_wire;
 mod reports;
@@ -27,6 +29,9 @@ mod request_memory;
 mod request_time;
 mod routes;
 mod server;
+mod share_fetch;
+mod share_partitions;
+mod share_session;
 
 pub use admin::AdminService;
 pub use data::DataService;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use highwater_broker::requests::SelfReport;
-use highwater_findings::JsonReport;
+use highwater_findings::{CoordinatedGroups, JsonReport};
 use highwater_protocol::internal::reports_server::Reports;
 use highwater_protocol::internal::{
     InspectPartitionsRequest, InspectPartitionsResponse, PingRequest, PingResponse, ReportBrokerRequest,
@@ -21,7 +21,8 @@ impl Reports for ReportsService {
     }
 
     async fn report_groups(&self, _: Request<ReportGroupsRequest>) -> Result<Response<ReportGroupsResponse>, Status> {
-        Ok(Response::new(ReportGroupsResponse { groups: self.0.groups().await.to_json().into() }))
+        let CoordinatedGroups { groups, queues } = self.0.groups().await;
+        Ok(Response::new(ReportGroupsResponse { groups: groups.to_json().into(), queues: queues.to_json().into() }))
     }
 
     async fn inspect_partitions(

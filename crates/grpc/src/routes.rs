@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use highwater_broker::{BrokerApi, BrokerParts, JoinedBroker};
 use highwater_protocol::internal::reports_server::ReportsServer;
+use highwater_protocol::internal::share_partitions_server::SharePartitionsServer;
 use highwater_protocol::internal::transaction_markers_server::TransactionMarkersServer;
 use highwater_protocol::v1::admin_server::AdminServer;
 use highwater_protocol::v1::coordinator_server::CoordinatorServer;
@@ -19,7 +20,9 @@ use super::health::Health;
 use super::insight::InsightService;
 use super::markers::MarkersService;
 use super::metadata::MetadataService;
+use super::queues::QueuesService;
 use super::reports::ReportsService;
+use super::share_partitions::SharePartitionsService;
 
 /// Returns the services for clients.
 pub fn client_routes(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Routes {
@@ -31,6 +34,10 @@ pub fn node_routes(parts: &BrokerParts, joined: &JoinedBroker, health: &Health) 
     shared_services(parts, &joined.api, health)
         .add_service(parts.replicas.replication_service(&parts.config.settings))
         .add_service(TransactionMarkersServer::new(MarkersService::new(Arc::clone(&joined.coordinators))))
+        .add_service(
+            SharePartitionsServer::new(SharePartitionsService(joined.share_calls.clone()))
+                .max_decoding_message_size(MESSAGE_SIZE_MAX),
+        )
         .add_service(ReportsServer::new(ReportsService(Arc::clone(&joined.own_report))))
 }
 
@@ -43,6 +50,7 @@ fn shared_services(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Rou
         .add_service(MetadataServer::new(MetadataService::new(link.clone(), Arc::clone(access))))
         .add_service(AdminServer::new(admin).max_decoding_message_size(MESSAGE_SIZE_MAX))
         .add_service(CoordinatorServer::new(coordinator).max_decoding_message_size(MESSAGE_SIZE_MAX))
+        .add_service(QueuesService::new(parts, api))
         .add_service(InsightServer::new(InsightService(Arc::clone(insight))))
         .add_service(health.service())
 }

@@ -193,6 +193,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             software: OnceLock::new(),
             activity: OnceLock::new(),
             throttled_until_ms: AtomicU64::new(0),
+            share_session: tokio::sync::Mutex::default(),
         }),
         reader,
         writer,

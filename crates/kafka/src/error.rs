@@ -147,6 +147,9 @@ fn from_code_of_any_responder(code: ErrorCode) -> ResponseError {
         E::PolicyViolation => K::PolicyViolation,
         // Kafka has no such error. At this one, all producers send the same batches again, in order.
         E::SequenceUnconfirmed => K::NotEnoughReplicas,
+        E::InvalidRecordState => K::InvalidRecordState,
+        E::ShareSessionNotFound => K::ShareSessionNotFound,
+        E::ShareSessionLimitReached => K::ShareSessionLimitReached,
         // `ErrorCode` is non-exhaustive. A test fails if one of its codes gets here.
         _ => K::UnknownServerError,
     }
@@ -222,7 +225,13 @@ mod tests {
             K::UnknownTopicId,
         ];
         // No request to a coordinator fails with these.
-        let of_other_requests = [K::OffsetNotAvailable, K::FetchSessionIdNotFound, K::ThrottlingQuotaExceeded];
+        let of_other_requests = [
+            K::OffsetNotAvailable,
+            K::FetchSessionIdNotFound,
+            K::ThrottlingQuotaExceeded,
+            K::ShareSessionNotFound,
+            K::ShareSessionLimitReached,
+        ];
         for code in retriable() {
             let error = from_code(Responder::Coordinator, code);
             let known = [&of_coordinators[..], &PROTOCOL_STEPS, &INTERNAL, &of_other_requests].concat();

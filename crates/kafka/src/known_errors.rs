@@ -369,7 +369,44 @@ const API_ERRORS: &[ApiErrors] = {
             ],
         ),
         any(A::ConsumerGroupDescribe),
+        any(A::ListConfigResources),
         any(A::DescribeTopicPartitions),
+        only(
+            A::ShareGroupHeartbeat,
+            CoordinatorNotAvailable,
+            &[
+                CoordinatorNotAvailable,
+                NotCoordinator,
+                CoordinatorLoadInProgress,
+                FencedMemberEpoch,
+                UnknownMemberId,
+                GroupIdNotFound,
+                GroupMaxSizeReached,
+                PolicyViolation,
+                InvalidRequest,
+                UnsupportedVersion,
+            ],
+        ),
+        any(A::ShareGroupDescribe),
+        // The errors of a fetched partition. Java tolerates a few more, such as KAFKA_STORAGE_ERROR, but then keeps
+        // asking the same broker.
+        only(A::ShareFetch, NotLeaderOrFollower, &[NotLeaderOrFollower, UnknownTopicOrPartition, UnknownTopicId]),
+        // The errors of a partition's acknowledgements, also of those in a ShareFetch request.
+        only(
+            A::ShareAcknowledge,
+            NotLeaderOrFollower,
+            &[
+                NotLeaderOrFollower,
+                UnknownTopicOrPartition,
+                UnknownTopicId,
+                RequestTimedOut,
+                InvalidRecordState,
+                InvalidRequest,
+            ],
+        ),
+        any(A::DescribeShareGroupOffsets),
+        any(A::AlterShareGroupOffsets),
+        any(A::DeleteShareGroupOffsets),
     ]
 };
 
@@ -417,67 +454,4 @@ pub(crate) fn replace_unknown(api: ApiKey, response: &mut impl CommonFields) {
 }
 
 #[cfg(test)]
-mod tests {
-    use highwater_types::ErrorCode;
-    use kafka_protocol::messages::SyncGroupResponse;
-
-    use super::*;
-    use crate::apis::APIS;
-    use crate::error::{Responder, from_code};
-
-    #[test]
-    fn the_table_has_one_row_for_each_api_in_order() {
-        let rows: Vec<_> = API_ERRORS.iter().map(|row| row.api).collect();
-        let apis: Vec<_> = APIS.iter().map(|api| api.key).collect();
-        assert_eq!(rows, apis);
-    }
-
-    /// The client retries at the replacement, too, if it should retry at the error that the broker gave.
-    #[test]
-    fn every_error_of_the_broker_becomes_one_that_clients_of_the_api_handle() {
-        for ApiErrors { api, known } in API_ERRORS {
-            let KnownErrors::Only { errors, retry } = known else { continue };
-            assert!(errors.contains(retry), "{api:?}");
-            for responder in [Responder::Coordinator, Responder::Leader, Responder::Controller] {
-                for code in ErrorCode::ALL {
-                    let original = from_code(responder, *code);
-                    let error = to_known_error(*api, original);
-                    let is_known = error == FALLBACK || NOT_AUTHORIZED.contains(&error) || errors.contains(&error);
-                    assert!(is_known, "{api:?} returns {error:?}");
-                    let clients_retry = error.is_retriable() || PROTOCOL_STEPS.contains(&error);
-                    assert!(
-                        clients_retry || !original.is_retriable(),
-                        "{code} becomes {error:?} for clients of {api:?}"
-                    );
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn each_request_that_can_create_a_group_or_a_transactional_id_reports_a_full_coordinator() {
-        use ApiKey::*;
-        let error = from_code(Responder::Coordinator, ErrorCode::CoordinatorFull);
-        for api in [JoinGroup, ConsumerGroupHeartbeat, OffsetCommit, TxnOffsetCommit, InitProducerId] {
-            assert_eq!(to_known_error(api, error), ResponseError::PolicyViolation, "{api:?}");
-        }
-    }
-
-    /// Each of the original errors ended the application of the Java consumer.
-    #[test]
-    fn errors_at_which_a_client_of_the_api_throws_are_replaced() {
-        use ResponseError::*;
-        for (api, error, expected) in [
-            (ApiKey::Fetch, LeaderNotAvailable, NotLeaderOrFollower),
-            (ApiKey::SyncGroup, CoordinatorLoadInProgress, RebalanceInProgress),
-            (ApiKey::Heartbeat, CoordinatorLoadInProgress, CoordinatorNotAvailable),
-            (ApiKey::OffsetFetch, CoordinatorNotAvailable, CoordinatorLoadInProgress),
-            (ApiKey::TxnOffsetCommit, RebalanceInProgress, CoordinatorNotAvailable),
-        ] {
-            assert_eq!(to_known_error(api, error), expected, "{api:?}");
-        }
-        let mut response = SyncGroupResponse::default().with_error_code(CoordinatorLoadInProgress.code());
-        replace_unknown(ApiKey::SyncGroup, &mut response);
-        assert_eq!(response.error_code, RebalanceInProgress.code());
-    }
-}
+mod tests;

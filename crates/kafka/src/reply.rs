@@ -100,3 +100,28 @@ impl VectoredReply {
         Ok(self.chunks)
     }
 }
+
+/// Writes an unsigned varint.
+pub(crate) fn put_varint(out: &mut BytesMut, mut value: u32) {
+    while value >= 0x80 {
+        out.put_u8(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.put_u8(value as u8);
+}
+
+/// Writes the length of an array, a string or bytes in a flexible version. Every length fits, as responses are bounded.
+pub(crate) fn put_count(out: &mut BytesMut, count: usize) {
+    put_varint(out, count as u32 + 1);
+}
+
+/// Writes a string in a flexible version. `None` stands for null.
+pub(crate) fn put_text(out: &mut BytesMut, text: Option<&str>) {
+    match text {
+        None => put_varint(out, 0),
+        Some(text) => {
+            put_count(out, text.len());
+            out.put_slice(text.as_bytes());
+        }
+    }
+}

@@ -2,15 +2,18 @@
 //! - [`Load`] sends records and measures the time until their acknowledgement.
 //! - [`fill`] writes records that [`read_to_ends`] then reads as fast as it can.
 //! - [`Arrivals`] measures the time until the records of a [`Load`] reach a consumer.
+//! - [`Workers`] work through a queue, and count the records that come twice or out of order.
 
 mod arrivals;
 mod read;
 mod send;
 mod value;
+mod workers;
 
 pub use arrivals::{Arrivals, Received};
 pub use read::{ReadTotals, fill, read_to_ends};
 pub use send::{Load, LoadTotals};
+pub use workers::{Stamps, WorkTotals, Workers, WorkersConfig};
 
 use hdrhistogram::Histogram;
 use highwater_client::{ConsumeError, FlushError, InvalidSetting, ProduceError};

@@ -11,6 +11,7 @@ use highwater_client::{
 use tokio::task::JoinSet;
 
 use crate::MeasurementError;
+use crate::value::record_key;
 
 /// Time without progress after which a reader gives up.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -27,13 +28,15 @@ pub struct ReadTotals {
     pub last_record_at: Option<Instant>,
 }
 
-/// Writes `records` records of `size` bytes, and waits until they are acknowledged.
+/// Writes `records` records of `size` bytes, and waits until they are acknowledged. `keys` is the number of different
+/// keys, if the records are to have one.
 pub fn fill(
     client: &Client,
     config: ProducerConfig,
     topic: &str,
     records: u64,
     size: usize,
+    keys: Option<u64>,
 ) -> BoxFuture<'static, Result<(), MeasurementError>> {
     let (producer, topic) = (client.producer(config), TopicRef::from(topic));
     async move {
@@ -45,7 +48,10 @@ pub fn fill(
                 let word = number.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(place as u32 % 64).to_be_bytes();
                 chunk.copy_from_slice(&word[..chunk.len()]);
             }
-            let record = ProducerRecord::new(&topic).value(Bytes::copy_from_slice(&value));
+            let mut record = ProducerRecord::new(&topic).value(Bytes::copy_from_slice(&value));
+            if let Some(keys) = keys {
+                record = record.key(record_key(number, keys));
+            }
             // `close` waits for the record below, and reports a failure.
             drop(producer.send(record).await?);
         }

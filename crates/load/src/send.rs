@@ -3,20 +3,20 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use hdrhistogram::Histogram;
 use highwater_client::{
-    Client, Delivery, FlushError, ProduceError, Producer, ProducerConfig, ProducerRecord, TopicRef,
+    Client, Delivery, FlushError, ProduceError, Producer, ProducerConfig, ProducerRecord, TimestampMs, TopicRef,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
-use crate::value::record_value;
+use crate::value::{record_key, record_value};
 use crate::{MeasurementError, new_histogram};
 
 /// The most latencies that are measured each second at a fixed rate. They are enough for the 99.9th percentile, and
@@ -39,6 +39,8 @@ pub struct Load {
     pub producers: u32,
     /// The number of different keys. `None`: records have no key.
     pub keys: Option<u64>,
+    /// Queues deliver each record only this long after it was due at the producer.
+    pub deliver_in: Option<Duration>,
     pub config: ProducerConfig,
 }
 
@@ -217,9 +219,12 @@ impl Sender {
         let stamp = due.saturating_duration_since(state.began);
         let mut record = ProducerRecord::new(&self.topic).value(record_value(stamp, number, self.load.record_size));
         if let Some(keys) = self.load.keys {
-            // Multiplying spreads consecutive records over the keys.
-            let key = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % keys;
-            record = record.key(format!("key-{key}"));
+            record = record.key(record_key(number, keys));
+        }
+        if let Some(delay) = self.load.deliver_in {
+            let since_1970 = (SystemTime::now() - due.elapsed() + delay).duration_since(SystemTime::UNIX_EPOCH);
+            let ms = since_1970.unwrap_or_default().as_micros().div_ceil(1000);
+            record = record.deliver_at(TimestampMs::new(i64::try_from(ms).unwrap_or(i64::MAX)));
         }
         let delivery = self.producer.send(record).await?;
         if due < state.warm {

@@ -22,6 +22,12 @@ pub(crate) fn record_value(stamp: Duration, number: u64, size: usize) -> Bytes {
     value.freeze()
 }
 
+/// Returns the key of the record with this number, which is one of `keys` different ones.
+pub(crate) fn record_key(number: u64, keys: u64) -> String {
+    // Multiplying spreads consecutive records over the keys.
+    format!("key-{}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % keys)
+}
+
 /// Returns the stamp of a record's value. Returns `None` if the value is too short to have one.
 pub(crate) fn read_stamp(value: &[u8]) -> Option<Duration> {
     Some(Duration::from_nanos(u64::from_be_bytes(value.get(..8)?.try_into().ok()?)))

@@ -38,7 +38,7 @@ impl Changes {
             | Record::TopicConfigured { topic, .. }
             | Record::PartitionsAdded { topic, .. } => _ = self.topics.insert(*topic),
             Record::PartitionChanged { partition, .. } => _ = self.topics.insert(partition.topic),
-            // Only controllers use counters, terms and the feature level.
+            // Counters, terms and the feature level are looked up when they are needed.
             Record::FeatureRaised { .. }
             | Record::ProducerIdsAllocated { .. }
             | Record::TermBegan { .. }
@@ -52,6 +52,7 @@ impl Changes {
             | Record::CredentialChanged(_)
             | Record::LoginSecretChosen { .. }
             | Record::QuotaChanged(_)
+            | Record::GroupConfigured { .. }
             | Record::MoveThrottleChanged(_) => {}
         }
     }

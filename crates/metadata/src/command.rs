@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism};
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MoveReason, Offset,
-    PartitionEpoch, ProducerId, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, HostPort, IncarnationId, LeaderEpoch, MoveReason,
+    Offset, PartitionEpoch, ProducerId, TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -258,6 +258,17 @@ pub enum AdminCommand {
     AlterMoveThrottles {
         changes: Vec<ThrottleChange>,
     },
+    /// Sets and unsets configs of a group, which need not exist. Either all changes apply, or none.
+    AlterGroupConfigs {
+        group: GroupId,
+        set: BTreeMap<String, String>,
+        unset: BTreeSet<String>,
+        /// Only checks the changes.
+        validate_only: bool,
+    },
+    /// Raises the feature level to [`FeatureLevel::QUEUES`], unless the cluster has it. A coordinator needs that level
+    /// before it stores a share group.
+    EnableQueues,
 }
 
 /// A change that follows from the brokers' sessions and reports, or from the membership of the controllers' quorum.
@@ -435,7 +446,8 @@ impl AdminCommand {
         match self {
             Self::CreateTopic { validate_only, .. }
             | Self::AlterTopic { validate_only, .. }
-            | Self::AlterQuotas { validate_only, .. } => *validate_only,
+            | Self::AlterQuotas { validate_only, .. }
+            | Self::AlterGroupConfigs { validate_only, .. } => *validate_only,
             Self::DeleteTopic { .. }
             | Self::DeleteTopicById { .. }
             | Self::ElectLeaders { .. }
@@ -446,7 +458,8 @@ impl AdminCommand {
             | Self::CreateAcls { .. }
             | Self::DeleteAcls { .. }
             | Self::AlterCredentials { .. }
-            | Self::AlterMoveThrottles { .. } => false,
+            | Self::AlterMoveThrottles { .. }
+            | Self::EnableQueues => false,
         }
     }
 

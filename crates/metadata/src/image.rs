@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::event::Event;
+use crate::group_configs::GroupConfigs;
 use crate::history::MetadataTerm;
 use crate::partition_state::PartitionState;
 use crate::quotas::ClientQuotas;
@@ -193,6 +194,9 @@ pub struct ClusterImage {
     pub access: Arc<Access>,
     /// The quotas of clients. A change creates a new `Arc`, as for `access`.
     pub quotas: Arc<ClientQuotas>,
+    /// The configs of groups. A change creates a new `Arc`, as for `access`.
+    #[serde(default, skip_serializing_if = "GroupConfigs::is_empty")]
+    pub group_configs: Arc<GroupConfigs>,
     /// The limits that operators have set for the rate of moves.
     pub throttles: MoveThrottles,
     /// The brokers that were removed, each with its last process. That process can't register again. A later one with

@@ -38,6 +38,7 @@ mod election;
 mod error;
 mod event;
 mod features;
+mod group_configs;
 mod history;
 mod image;
 mod local_log;
@@ -70,6 +71,7 @@ pub use disks::{BrokerDisks, ClusterDisks, DISK_USE_GOAL, DISK_USE_MAX, DataDirS
 pub use error::{CommandError, Ineligible};
 pub use event::{EVENTS_MAX, Event, EventKind, EventPartitions, FenceCause, FenceReason, IsrCause, LeaderCause};
 pub use features::UnsupportedLevel;
+pub use group_configs::{CONFIGURED_GROUPS_MAX, GroupConfigs};
 pub use history::{MetadataHistory, MetadataTerm};
 pub use image::{
     BrokerEpochCounter, BrokerState, BrokerStatus, ClusterImage, ControllerState, DEFAULT_LISTENER, JsonError,

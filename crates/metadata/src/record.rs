@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use highwater_security::Acl;
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, MetadataVersion, ProducerId, TimestampMs, TopicId,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, MetadataVersion, ProducerId, TimestampMs, TopicId,
     TopicPartition,
 };
 use serde::{Deserialize, Serialize};
@@ -126,6 +126,11 @@ pub enum Record {
     },
     QuotaChanged(QuotaChange),
     MoveThrottleChanged(ThrottleChange),
+    /// All configs that are set on the group. They replace the earlier ones, and may be none.
+    GroupConfigured {
+        group: GroupId,
+        configs: BTreeMap<String, String>,
+    },
     /// From here on, the metadata is only for nodes that support this level.
     FeatureRaised {
         #[serde(deserialize_with = "deserialize_supported")]
@@ -177,6 +182,7 @@ impl Record {
             | Self::QuotaChanged(_)
             | Self::MoveThrottleChanged(_)
             | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
+            Self::GroupConfigured { .. } => FeatureLevel::QUEUES,
         }
     }
 
@@ -231,16 +237,7 @@ impl ClusterImage {
                 self.names.insert(topic.name.clone(), topic.id);
                 self.topics.insert(topic.id, Arc::new(topic.clone()));
             }
-            Record::TopicDeleted { topic, .. } => {
-                let removed = self.topics.remove(topic);
-                let removed = removed.ok_or(ReplayError::UnknownTopic { version, topic: *topic })?;
-                self.names.remove(&removed.name);
-                let deleted = Arc::make_mut(&mut self.deleted_topics);
-                deleted.insert(version, *topic);
-                if deleted.len() > DELETED_TOPICS_MAX {
-                    deleted.pop_first();
-                }
-            }
+            Record::TopicDeleted { topic, .. } => self.remove_topic(*topic)?,
             Record::TopicConfigured { topic, configs } => self.topic_mut(*topic)?.configs.clone_from(configs),
             Record::PartitionsAdded { topic, partitions } => {
                 self.topic_mut(*topic)?.partitions.extend_from_slice(partitions);
@@ -281,6 +278,9 @@ impl ClusterImage {
             }
             Record::QuotaChanged(change) => Arc::make_mut(&mut self.quotas).apply(change),
             Record::MoveThrottleChanged(change) => self.throttles.apply(change),
+            Record::GroupConfigured { group, configs } => {
+                Arc::make_mut(&mut self.group_configs).replace(group, configs);
+            }
             Record::FeatureRaised { level } => {
                 UnsupportedLevel::check(*level)?;
                 self.feature_level = *level;
@@ -294,6 +294,18 @@ impl ClusterImage {
     /// Applies records in order. Stops at the first that does not fit.
     pub fn replay_all<'a>(&mut self, records: impl IntoIterator<Item = &'a Record>) -> Result<(), ReplayError> {
         records.into_iter().try_for_each(|record| self.replay(record))
+    }
+
+    fn remove_topic(&mut self, topic: TopicId) -> Result<(), ReplayError> {
+        let version = self.version;
+        let removed = self.topics.remove(&topic).ok_or(ReplayError::UnknownTopic { version, topic })?;
+        self.names.remove(&removed.name);
+        let deleted = Arc::make_mut(&mut self.deleted_topics);
+        deleted.insert(version, topic);
+        if deleted.len() > DELETED_TOPICS_MAX {
+            deleted.pop_first();
+        }
+        Ok(())
     }
 
     fn remove_broker(&mut self, broker: BrokerId) {

@@ -136,8 +136,8 @@ families! {
     // Coordinators.
     COORDINATORS: Gauge "highwater_coordinator_partitions" ["topic"]
         "Partitions of an internal topic whose coordinator is here and loaded.";
-    GROUPS: Gauge "highwater_groups" ["state"] "Consumer groups coordinated here.";
-    GROUP_MEMBERS: Gauge "highwater_group_members" [] "Members of the consumer groups coordinated here.";
+    GROUPS: Gauge "highwater_groups" ["state"] "Consumer groups and queues coordinated here.";
+    GROUP_MEMBERS: Gauge "highwater_group_members" [] "Members of the groups coordinated here.";
     GROUP_EPOCHS: Gauge "highwater_group_epochs" []
         "Epochs or generations of the groups coordinated here, added up: each rebalance adds 1.";
     GROUP_LAG: Gauge "highwater_group_lag" ["group", "topic"]
@@ -148,6 +148,28 @@ families! {
     TRANSACTIONS: Gauge "highwater_transactions" ["state"] "Transactional ids coordinated here.";
     TRANSACTIONS_ENDED: Counter "highwater_transactions_ended_total" ["result"]
         "Transactions that the coordinators here brought to their end, markers and all.";
+
+    // Queues. Coordinators have the gauges, and the leaders of partitions have the sessions and the counters.
+    QUEUE_LAG: Gauge "highwater_queue_lag" ["group", "topic"]
+        "Unfinished records of a queue coordinated here, including delayed ones and offsets that are not read yet.";
+    QUEUE_RECORDS: Gauge "highwater_queue_records" ["group", "topic", "state"]
+        "Unfinished records of a queue coordinated here, by state.";
+    QUEUE_FULL_WINDOWS: Gauge "highwater_queue_full_windows" ["group", "topic"]
+        "Partitions in which a queue coordinated here reads no further, because its window is full.";
+    QUEUE_WORKERS: Gauge "highwater_queue_workers" ["group"] "Members of a queue coordinated here.";
+    QUEUE_SESSIONS: Gauge "highwater_queue_sessions" [] "Open share sessions of workers at this broker.";
+    QUEUE_DELIVERIES: Counter "highwater_queue_deliveries_total" ["group", "topic"]
+        "Records delivered to workers, including redeliveries, at the leader.";
+    QUEUE_DELIVERIES_ENDED: Counter "highwater_queue_deliveries_ended_total" ["group", "topic", "result"]
+        "Deliveries that were accepted, released or rejected, or whose lock expired, at the leader.";
+    QUEUE_EXHAUSTED: Counter "highwater_queue_exhausted_records_total" ["group", "topic"]
+        "Records that have used up their deliveries, at the leader.";
+    QUEUE_DEAD_LETTERS: Counter "highwater_queue_dead_letters_total" ["group", "topic"]
+        "Dead letters written for records of a topic, at the leader.";
+    QUEUE_DELETED: Counter "highwater_queue_deleted_records_total" ["group", "topic"]
+        "Records that left the log before the queue had finished them, at the leader.";
+    QUEUE_INVALID_DELIVERY_TIMES: Counter "highwater_queue_invalid_delivery_times_total" ["group", "topic"]
+        "Records whose header highwater-deliver-at was ignored because it is not a time, at the leader.";
 
     // A broker in its cluster.
     BROKER_REGISTERED: Gauge "highwater_broker_registered" [] "1 once this broker is registered with the controllers.";

@@ -206,6 +206,8 @@ fn grpc_code(code: ErrorCode) -> Code {
         | E::FetchSessionStale
         | E::SecurityDisabled
         | E::PolicyViolation
+        | E::InvalidRecordState
+        | E::ShareSessionNotFound
         | E::NoReassignmentInProgress => Code::FailedPrecondition,
         E::LeaderNotAvailable
         | E::OffsetNotAvailable
@@ -219,7 +221,9 @@ fn grpc_code(code: ErrorCode) -> Code {
         | E::CoordinatorLoadInProgress
         | E::Unavailable => Code::Unavailable,
         E::RequestTimedOut => Code::DeadlineExceeded,
-        E::DiskFull | E::Throttled | E::GroupMaxSizeReached | E::CoordinatorFull => Code::ResourceExhausted,
+        E::DiskFull | E::Throttled | E::GroupMaxSizeReached | E::CoordinatorFull | E::ShareSessionLimitReached => {
+            Code::ResourceExhausted
+        }
         E::Conflict | E::ConcurrentTransactions | E::UnstableOffsetCommit | E::SequenceUnconfirmed => Code::Aborted,
         E::UnsupportedCompression | E::Unsupported => Code::Unimplemented,
         E::Internal => Code::Internal,

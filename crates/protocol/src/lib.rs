@@ -10,6 +10,7 @@ mod error;
 mod ids;
 mod inbound;
 mod move_reason;
+pub mod queue;
 pub mod vectored;
 
 // The modules are nested as the proto packages are, because the generated code refers to itself by such paths.

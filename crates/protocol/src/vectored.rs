@@ -96,6 +96,20 @@ impl VectoredMessage {
         }
     }
 
+    /// Adds `message` as field number `tag`, without copying its payloads.
+    pub fn nested_field(&mut self, tag: u32, message: Self) {
+        debug_assert!(message.guard.is_none(), "only the outer message has a guard");
+        let before = self.tail.len();
+        put_key(&mut self.tail, tag);
+        prost::encoding::encode_varint(message.len as u64, &mut self.tail);
+        self.len += self.tail.len() - before + message.len;
+        if !message.pieces.is_empty() {
+            self.end_piece();
+            self.pieces.extend(message.pieces);
+        }
+        self.tail.unsplit(message.tail);
+    }
+
     /// Returns the length of the message, without the gRPC prefix.
     pub fn encoded_len(&self) -> usize {
         self.len
@@ -227,6 +241,27 @@ mod tests {
         assert_eq!(u32::from_be_bytes(wire[1..5].try_into().unwrap()) as usize, len);
         assert_eq!(wire.len(), len + PREFIX_BYTES);
         assert_eq!(FetchResponse::decode(&wire[5..]).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_nested_message_decodes_with_its_payloads() {
+        use crate::v1::{AcquiredPartition, ShareFetched, ShareResponse, share_response};
+        for sizes in [&[][..], &[10], &[5000], &[10, 5000, 10]] {
+            let (mut nested, mut partitions) = (VectoredMessage::new(), Vec::new());
+            for size in sizes {
+                let (head, records) = (AcquiredPartition::default(), Bytes::from(vec![7; *size]));
+                nested.field_with_payload(1, &head, 5, std::slice::from_ref(&records));
+                partitions.push(AcquiredPartition { records, ..head });
+            }
+            let head = ShareResponse { request_id: 99, ..ShareResponse::default() };
+            let mut encoded = VectoredMessage::encode(&head);
+            encoded.nested_field(4, nested);
+            let result = Some(share_response::Result::Fetched(ShareFetched { partitions }));
+            let expected = ShareResponse { result, ..head };
+            assert_eq!(encoded.encoded_len(), expected.encoded_len());
+            let wire: Vec<u8> = encoded.into_frames().into_iter().flatten().collect();
+            assert_eq!(ShareResponse::decode(&wire[PREFIX_BYTES..]).unwrap(), expected);
+        }
     }
 
     #[test]

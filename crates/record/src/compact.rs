@@ -32,7 +32,7 @@ use crate::{Batch, BatchError, Compression, RecordProblem, Records, compression,
 pub struct Unpacked {
     header: BatchHeader,
     head: Bytes,
-    body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 impl Batch {
@@ -171,7 +171,7 @@ fn copy_record(
 }
 
 /// Writes length, record count and CRC into the header of the batch in `out`.
-fn write_length_count_and_crc(out: &mut [u8], count: i32) {
+pub(crate) fn write_length_count_and_crc(out: &mut [u8], count: i32) {
     let length = (out.len() - LENGTH_PREFIX) as i32;
     header::put(out, at::LENGTH, length.to_be_bytes());
     header::put(out, at::RECORD_COUNT, count.to_be_bytes());

@@ -412,6 +412,14 @@ settings! {
         /// existing ones keep working.
         transactional_ids_per_coordinator_max: usize = 200_000, allowed 1..;
 
+        /// Sessions of queue workers at one broker. A worker has one at each broker that leads some of its partitions.
+        /// Beyond it, new sessions are rejected.
+        share_sessions_max: usize = 10_000, allowed 1..;
+
+        /// Memory for the unfinished records of queues, once for the partitions that a broker leads and once for the
+        /// groups that it coordinates. Beyond it, queues read no further ahead than their locks need.
+        share_state_bytes_max: usize = 256 << 20, allowed 1..;
+
         /// The longest time that a request may ask to wait.
         wait_ms_max: u32 = 5 * 60 * 1000, allowed 1..;
 
@@ -460,6 +468,9 @@ settings! {
 
         /// A response gets no further records once it has this many bytes. It has at least one record.
         response_bytes: usize = 256 << 10, allowed 1..;
+
+        /// Records that one worker of a queue may hold at a time. Above this, it gets no more, whatever its credit.
+        work_records_max: usize = 1000, allowed 1..=100_000;
     }
 
     /// The web console. node.console_listen has its address.

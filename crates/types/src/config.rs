@@ -12,6 +12,9 @@ use crate::mutation::{self, Mutation};
 /// The size of the largest record batch of any topic, in bytes. Messages between nodes have room for one such batch.
 pub const BATCH_BYTES_MAX: u32 = 64 << 20;
 
+/// The topic config that lets share groups write their dead letters to the topic (KIP-1191).
+pub const ACCEPTS_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.group.enable";
+
 /// The safety with which a replica must have stored a record before it acknowledges it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -101,6 +104,8 @@ pub struct TopicConfig {
     /// The most milliseconds by which a record's timestamp may lie after the leader's time. `None`: no limit.
     pub timestamp_after_ms_max: Option<u64>,
     pub unclean_election: UncleanElection,
+    /// Share groups may write their dead letters to this topic.
+    pub accepts_dead_letters: bool,
 }
 
 impl Default for TopicConfig {
@@ -127,6 +132,7 @@ impl Default for TopicConfig {
             } else {
                 UncleanElection::None
             },
+            accepts_dead_letters: false,
         }
     }
 }
@@ -194,6 +200,8 @@ topic_config_keys! {
     "unclean.leader.election", "none", "none, balanced or proactive",
         "whether a replica that may lack committed records can lead if no other can: never (none), once the others had \
          time to return (balanced), at once (proactive)";
+    "errors.deadletterqueue.group.enable", "false", "true or false",
+        "whether queues may write their dead letters to this topic; its name must also begin with \"dlq.\"";
 }
 
 impl TopicConfig {
@@ -270,6 +278,7 @@ impl TopicConfig {
                     _ => return Err(bad()),
                 }
             }
+            ACCEPTS_DEAD_LETTERS_KEY => self.accepts_dead_letters = value.parse().map_err(|_| bad())?,
             _ => return Err(ConfigError::UnknownKey { key: key.to_owned() }),
         }
         Ok(())

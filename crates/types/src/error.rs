@@ -220,6 +220,12 @@ error_codes! {
     SequenceUnconfirmed = 87, true, NotApplied;
     /// The topic's configs forbid the request, such as the deletion of records from a topic that is only compacted.
     PolicyViolation = 88, false, NotApplied;
+    /// The member has no lock on a record that it acknowledges: the lock has expired, or was never acquired.
+    InvalidRecordState = 89, false, NotApplied;
+    /// The share session has ended, or a newer session of the member has replaced it. The client opens a new one.
+    ShareSessionNotFound = 90, true, NotApplied;
+    /// The broker has as many share sessions as `limits.share_sessions_max` allows.
+    ShareSessionLimitReached = 91, true, NotApplied;
 }
 
 impl std::fmt::Display for ErrorCode {

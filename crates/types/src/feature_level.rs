@@ -21,8 +21,10 @@ pub struct FeatureLevel(u32);
 impl FeatureLevel {
     /// The level of version 0.1.0, and of every new cluster.
     pub const INITIAL: Self = Self(1);
+    /// Group configs in the metadata, and share groups in `__consumer_offsets`.
+    pub const QUEUES: Self = Self(2);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::INITIAL;
+    pub const SUPPORTED: Self = Self::QUEUES;
 
     pub const fn new(level: u32) -> Self {
         Self(level)

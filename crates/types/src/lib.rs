@@ -21,6 +21,7 @@ mod node_name;
 mod offset;
 pub mod reach;
 mod request_error;
+pub mod share;
 pub mod shell;
 mod trace_parent;
 pub mod units;
@@ -34,8 +35,8 @@ pub use config::kafka::{
     topic_config_is_noted, topic_config_unset_by_kafka, topic_configs_from_kafka,
 };
 pub use config::{
-    BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability, TOPIC_CONFIG_KEYS, TimestampType,
-    TopicConfig, UncleanElection,
+    ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability,
+    TOPIC_CONFIG_KEYS, TimestampType, TopicConfig, UncleanElection,
 };
 pub use epoch::{
     BrokerEpoch, Generation, GroupEpoch, LeaderEpoch, MemberEpoch, MetadataVersion, PartitionEpoch, ProducerEpoch,

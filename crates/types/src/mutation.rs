@@ -199,6 +199,26 @@ mutations! {
         "delete-records is carried out for a topic whose cleanup.policy is only compact";
     LastEndedOffsetWins = "last-ended-offset-wins", "T55", "P4 P5",
         "of two transactions that commit an offset the one that ends last wins, until the compacted log is loaded";
+    AcknowledgedBeforeSave = "acknowledged-before-save", "T66", "Q2",
+        "the acknowledgement of a queue's record is confirmed before the coordinator has stored it";
+    ShareOwnerNotChecked = "share-owner-not-checked", "T67", "Q1 Q2 Q3 Q4",
+        "a coordinator stores the changes of a queue that a replaced leader sends";
+    ShareUpdateNumberReused = "share-update-number-reused", "T68", "Q1 Q2 Q3 Q4",
+        "all updates of a queue's state have the same key, so compaction keeps only the last one";
+    ShareLocksNotSaved = "share-locks-not-saved", "T69", "Q3 Q4",
+        "a new leader does not know the locks of an ordered queue";
+    DisconnectReleasesOrdered = "disconnect-releases-ordered", "T69", "Q3 Q4",
+        "a lost connection releases the records of an ordered queue";
+    ShareStartNotStored = "share-start-not-stored", "T70", "Q1",
+        "a queue's start offset is chosen again by each leader until a record is acknowledged";
+    ShareStateNotTruncated = "share-state-not-truncated", "T70", "Q1 L",
+        "a queue keeps its state for offsets that an unclean election has truncated";
+    DueTimesNotSaved = "due-times-not-saved", "T71", "Q5",
+        "a new leader does not know the back-off or the delivery time of a queue's records";
+    FinishedBeforeDeadLetter = "finished-before-dead-letter", "T71", "Q6",
+        "a rejected record is finished although its dead letter could not be written";
+    AbortedRecordsShared = "aborted-records-shared", "T32", "P4",
+        "a queue with share.isolation.level=read_committed delivers records of aborted transactions";
 }
 
 #[cfg(not(feature = "mutations"))]

@@ -625,7 +625,7 @@ public class JavaClient {
             that(found.controller().get() != null && !found.clusterId().get().isEmpty(), "who they are");
             that(found.authorizedOperations().get().size() > 3, "what may be done");
             Map<String, FinalizedVersionRange> features = admin.describeFeatures().featureMetadata().get().finalizedFeatures();
-            that(features.containsKey("transaction.version") && features.containsKey("group.version"), features);
+            that(features.keySet().containsAll(Set.of("transaction.version", "group.version", "share.version")), features);
             QuorumInfo quorum = admin.describeMetadataQuorum().quorumInfo().get();
             List<Integer> voters = quorum.voters().stream().map(QuorumInfo.ReplicaState::replicaId).collect(Collectors.toList());
             same(voters, List.of(quorum.leaderId()));

@@ -13,6 +13,7 @@ use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::v1::insight_client::InsightClient;
 use highwater_protocol::v1::metadata_client::MetadataClient;
+use highwater_protocol::v1::queues_client::QueuesClient;
 use highwater_protocol::v1::records_client::RecordsClient;
 use highwater_protocol::v1::*;
 use tonic::{Response, Status, Streaming};
@@ -116,8 +117,16 @@ fn subscribe(target: &Target) -> SubscribeRequest {
     SubscribeRequest { request: Some(subscribe_request::Request::Join(join)) }
 }
 
+/// A share group that workers really join.
+const QUEUE_WITH_WORKERS: &str = "packing";
+
+fn work(target: &Target) -> WorkRequest {
+    let join = message!(WorkJoin { group_id: QUEUE_WITH_WORKERS.into(), topics: vec![target.topic.into()] });
+    WorkRequest { request: Some(work_request::Request::Join(join)) }
+}
+
 pub(super) fn rows() -> Vec<Row> {
-    [records(), topics(), groups(), transactions(), cluster()].into_iter().flatten().collect()
+    [records(), topics(), groups(), queues(), transactions(), cluster()].into_iter().flatten().collect()
 }
 
 #[rustfmt::skip]
@@ -141,6 +150,9 @@ fn records() -> Vec<Row> {
         grpc!(RecordsClient.read, |target| message!(ReadRequest { topic: target.topic.into() }), first).needs(&[read]),
         grpc!(RecordsClient.subscribe, |target| only(subscribe(&target)), first)
             .needs(&[Requirement(Read, ResourceType::Group, GROUP_WITH_MEMBERS), read]),
+        // A worker without credit gets no response, so this stream ends after its request.
+        grpc!(RecordsClient.work, |target| stream::iter([work(&target)]), first)
+            .needs(&[Requirement(Read, ResourceType::Group, QUEUE_WITH_WORKERS), read]),
     ]
 }
 
@@ -203,6 +215,50 @@ fn groups() -> Vec<Row> {
         lag().needs(&[describe_group]),
         lag().shows(&[describe_group], Requirement::topic(Describe), "PartitionLag"),
         grpc!(CoordinatorClient.delete_group, |target| DeleteGroupRequest { group_id: GROUP.into() }).needs(&[delete]),
+    ]
+}
+
+#[rustfmt::skip]
+fn queues() -> Vec<Row> {
+    const QUEUE: &str = "invoices";
+    let on_queue = |operation| Requirement(operation, ResourceType::Group, QUEUE);
+    let reading = [on_queue(Read), Requirement::topic(Read)];
+    fn open() -> ShareRequest {
+        message!(ShareRequest { open: Some(message!(OpenShareSession { group_id: QUEUE.into(), member_id: "m".into() })) })
+    }
+    vec![
+        grpc!(QueuesClient.share_heartbeat, |target| {
+            let subscription = Some(message!(GroupSubscription { topics: vec![target.topic.into()] }));
+            let request = message!(GroupHeartbeatRequest { group_id: QUEUE.into(), member_id: "m".into() });
+            GroupHeartbeatRequest { member_epoch: 5, subscription, ..request }
+        }).needs(&[on_queue(Read), Requirement::topic(Describe)]),
+        grpc!(QueuesClient.share_fetch, |target| {
+            let partitions = vec![message!(SharePartitionToFetch { topic_id: target.id() })];
+            only(ShareRequest { fetch: Some(message!(AcquireRecords { partitions: partitions, max_records: 1 })), ..open() })
+        }, first).needs(&reading),
+        grpc!(QueuesClient.share_fetch, |target| {
+            let ranges = vec![message!(AcknowledgedRange { r#type: AcknowledgeType::Accept.into() })];
+            let acknowledgements = vec![message!(PartitionAcknowledgements { topic_id: target.id(), ranges: ranges })];
+            only(ShareRequest { acknowledgements, ..open() })
+        }, first).needs(&reading),
+        grpc!(QueuesClient.reset_queue_offsets, |target| {
+            ResetQueueOffsetsRequest { group_id: QUEUE.into(), offsets: vec![message!(QueueOffset { topic_id: target.id() })] }
+        }).needs(&reading),
+        grpc!(QueuesClient.redrive, |target| message!(RedriveRequest { group_id: QUEUE.into(), topic_id: target.id() }))
+            .needs(&reading),
+        grpc!(QueuesClient.describe_queue, |target| DescribeQueueRequest { group_id: GROUP.into() })
+            .needs(&[Requirement::group(Describe)]),
+        grpc!(QueuesClient.delete_queue_offsets, |target| {
+            DeleteQueueOffsetsRequest { group_id: GROUP.into(), topic_ids: vec![target.id()] }
+        }).needs(&[Requirement::group(Delete), Requirement::topic(Read)]),
+        grpc!(QueuesClient.describe_group_configs, |target| DescribeGroupConfigsRequest { group_id: GROUP.into() })
+            .needs(&[Requirement::group(DescribeConfigs)]),
+        grpc!(QueuesClient.alter_group_configs, |target| message!(AlterGroupConfigsRequest { group_id: GROUP.into() }))
+            .needs(&[Requirement::group(AlterConfigs)]),
+        grpc!(QueuesClient.alter_group_configs, |target| {
+            let set = [("errors.deadletterqueue.topic.name".to_owned(), "dlq.billing".to_owned())].into();
+            message!(AlterGroupConfigsRequest { group_id: GROUP.into(), set: set })
+        }).needs(&[Requirement::group(AlterConfigs), Requirement(Write, ResourceType::Topic, "dlq.billing")]),
     ]
 }
 

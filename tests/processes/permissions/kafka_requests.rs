@@ -10,11 +10,13 @@ use super::table::{Request, Row};
 use super::{GROUP, RETENTION_MS, Requirement, TRANSACTIONAL_ID, Target};
 use crate::common::TOPIC;
 use crate::kafka::{batch, fetch, name, produce_to};
+use crate::kafka_share;
 use crate::kafka_versions::{in_transaction, text};
 
 /// The types of resources that have configs.
 const TOPIC_CONFIGS: i8 = 2;
 const BROKER_CONFIGS: i8 = 4;
+const GROUP_CONFIGS: i8 = 32;
 
 /// Creates a message with these fields. The others have their defaults.
 macro_rules! message {
@@ -49,7 +51,7 @@ fn transactional_id() -> TransactionalId {
 
 pub(super) fn rows() -> Vec<Row> {
     let parts = [records(), metadata(), topics(), configs(), offsets(), groups(), transactions(), cluster(), access()];
-    parts.into_iter().flatten().collect()
+    parts.into_iter().flatten().chain(share_groups()).collect()
 }
 
 fn records() -> Vec<Row> {
@@ -159,10 +161,18 @@ fn topics() -> Vec<Row> {
 }
 
 fn configs() -> Vec<Row> {
-    let mut rows = Vec::new();
+    let list = || kafka(1, |_| ListConfigResourcesRequest::default());
+    let on_cluster = [Requirement::cluster(DescribeConfigs)];
+    let mut rows = vec![list().needs(&on_cluster), list().shows(&on_cluster, Requirement::topic(Describe), TOPIC)];
     let on_topic: fn(Operation) -> Requirement = Requirement::topic;
-    for (kind, permission) in [(TOPIC_CONFIGS, on_topic), (BROKER_CONFIGS, Requirement::cluster)] {
-        let resource = move |target: &Target| text(if kind == TOPIC_CONFIGS { target.topic } else { "1" });
+    let kinds =
+        [(TOPIC_CONFIGS, on_topic), (BROKER_CONFIGS, Requirement::cluster), (GROUP_CONFIGS, Requirement::group)];
+    for (kind, permission) in kinds {
+        let resource = move |target: &Target| match kind {
+            TOPIC_CONFIGS => text(target.topic),
+            GROUP_CONFIGS => text(GROUP),
+            _ => text("1"),
+        };
         let describe = move |target: &Target| {
             use describe_configs_request::DescribeConfigsResource;
             let one = message!(DescribeConfigsResource { resource_type: kind, resource_name: resource(target) });
@@ -251,6 +261,34 @@ fn groups() -> Vec<Row> {
         kafka(4, |_| ListGroupsRequest::default()).shows(&[], Requirement::cluster(Describe), GROUP),
         kafka(2, |_| message!(DeleteGroupsRequest { groups_names: vec![group()] }))
             .needs(&[Requirement::group(Delete)]),
+    ]
+}
+
+fn share_groups() -> Vec<Row> {
+    const QUEUE: &str = "deliveries";
+    let on_queue = |operation| Requirement(operation, highwater_client::ResourceType::Group, QUEUE);
+    let (read, describe) = (on_queue(Read), on_queue(Describe));
+    let (read_topic, describe_topic) = (Requirement::topic(Read), Requirement::topic(Describe));
+    let acknowledge = |target: Target| -> futures::future::BoxFuture<'static, String> {
+        Box::pin(async move {
+            let mut kafka = target.kafka().await;
+            kafka.call(1, &kafka_share::fetch(QUEUE, "m", 0, target.uuid()).with_max_records(0)).await;
+            let request = kafka_share::acknowledge(QUEUE, "m", 1, target.uuid(), &[(0, 0, &[1])]);
+            format!("{:?}", kafka.call(1, &request).await)
+        })
+    };
+    let offsets = |target: &Target| kafka_share::describe_offsets(QUEUE, target.topic, target.index);
+    let alter = |target: &Target| kafka_share::alter_offsets(QUEUE, target.topic, target.index, 0);
+    let delete = |target: &Target| kafka_share::delete_offsets(QUEUE, target.topic);
+    vec![
+        // This creates the group. The rows behind it need that.
+        kafka(0, alter).needs(&[read, read_topic]),
+        kafka(1, |target| kafka_share::fetch(QUEUE, "m", 0, target.uuid())).needs(&[read, read_topic]),
+        Request { api: "ShareAcknowledge".to_owned(), send: Box::new(acknowledge) }.needs(&[read, read_topic]),
+        kafka(1, |target| kafka_share::heartbeat(QUEUE, "m", 5, &[target.topic])).needs(&[read, describe_topic]),
+        kafka(1, |_| message!(ShareGroupDescribeRequest { group_ids: vec![text(QUEUE).into()] })).needs(&[describe]),
+        kafka(0, offsets).needs(&[describe, describe_topic]),
+        kafka(0, delete).needs(&[on_queue(Delete), read_topic]),
     ]
 }
 

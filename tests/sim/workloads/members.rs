@@ -1,4 +1,4 @@
-//! A group of consumers. Each is a host of its own, which may die and come back.
+//! A group of consumers. Each is a host of its own, which may die and come back. The workers of queues run there too.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use highwater_testkit::workloads::readers::unread;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::queues::Queues;
 use super::{Fallible, PARTITIONS, PATIENCE, TOPIC, boxed, connect};
 use crate::world::World;
 
@@ -28,6 +29,7 @@ pub struct Members {
     history: History,
     /// How often each host has started.
     lives: Rc<BTreeMap<String, Cell<u32>>>,
+    queues: Queues,
     stop: watch::Sender<bool>,
 }
 
@@ -41,9 +43,14 @@ pub fn hosts() -> Vec<String> {
 
 impl Members {
     /// Registers the hosts. The first member is static: it gets its partitions back if it returns in time.
-    pub fn join(sim: &mut turmoil::Sim<'_>, world: &World, history: &History) -> Self {
+    pub fn join(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, queues: &Queues) -> Self {
         let lives = (1..=MEMBERS).map(|number| (host(number), Cell::new(0))).collect();
-        let group = Self { history: history.clone(), lives: Rc::new(lives), stop: watch::Sender::new(false) };
+        let group = Self {
+            history: history.clone(),
+            lives: Rc::new(lives),
+            queues: queues.clone(),
+            stop: watch::Sender::new(false),
+        };
         for number in 1..=MEMBERS {
             let group = group.clone();
             let world = world.clone();
@@ -63,7 +70,8 @@ impl Members {
         let number = host_number * LIVES + life.get();
         let config = GroupConfig::new(GROUP).instance_id((host_number == 1).then(|| host.clone()));
         let client = connect(world, &host, PATIENCE).await?;
-        members::run_member(&client, self.history.clone(), number, TOPIC, config, self.stop.subscribe()).await;
+        let member = members::run_member(&client, self.history.clone(), number, TOPIC, config, self.stop.subscribe());
+        tokio::join!(biased; member, self.queues.work(world, &host, host_number));
         Ok(())
     }
 

@@ -55,16 +55,31 @@ pub enum Workload {
     Hasty,
     /// Members that leave their group and commit all the same.
     Leavers,
+    /// A queue without order, with workers of both protocols.
+    Queue,
+    /// A queue that keeps the order of each key.
+    OrderedQueue,
+    /// A queue from whose topic retention or compaction removes records.
+    PrunedQueue,
+    /// A queue on a topic whose replicas do not fsync.
+    FastQueue,
 }
 
 /// The workloads that run.
 pub type Mix = BTreeSet<Workload>;
+
+/// The chance of each queue, in percent. About half of all seeds have at least one.
+const QUEUE_PERCENT: u64 = 15;
 
 /// Draws the workloads from the seed, which also decides whether there are few or many. Those of Kafka's protocol are
 /// half again as likely as the others. With the clients that always run, about half of all clients then speak each protocol.
 pub fn draw(seed: u64) -> Mix {
     let dice = Dice::new(seed, "workloads");
     let percent = dice.pick(&[10, 20, 20, 40]);
-    let is_drawn = |work: &Workload| dice.chance(if work.of_suite().is_some() { percent * 3 / 2 } else { percent });
+    let queue_dice = Dice::new(seed, "queues");
+    let is_drawn = |work: &Workload| match work.queue() {
+        Some(_) => queue_dice.chance(QUEUE_PERCENT),
+        None => dice.chance(if work.of_suite().is_some() { percent * 3 / 2 } else { percent }),
+    };
     Workload::value_variants().iter().copied().filter(is_drawn).collect()
 }

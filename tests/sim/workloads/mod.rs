@@ -7,6 +7,7 @@ pub mod members;
 pub mod mix;
 pub mod permissions;
 pub mod pipelines;
+pub mod queues;
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -32,6 +33,7 @@ use crate::world::World;
 use members::Members;
 use mix::{Mix, Workload};
 use pipelines::Pipelines;
+use queues::Queues;
 
 const CLIENT: &str = "client";
 
@@ -92,6 +94,8 @@ mod numbers {
     pub const PERMISSIONS: u32 = 67;
     /// The probe uses this number and the next one.
     pub const PROBE: u32 = 71;
+    /// Each queue has two writers and two readers, from this number on.
+    pub const QUEUES: u32 = 91;
     /// These workloads use this number and as many after it as they need.
     pub const LIVES: u32 = 1_000;
     pub const ZOMBIES: u32 = 2_000;
@@ -139,6 +143,7 @@ pub struct Workloads {
     operator: Operator,
     members: Members,
     pipelines: Pipelines,
+    queues: Queues,
     stop: watch::Sender<bool>,
     is_ready: Rc<Cell<bool>>,
     signals: Rc<RefCell<Vec<ProgressSignal>>>,
@@ -147,13 +152,15 @@ pub struct Workloads {
 impl Workloads {
     /// Registers the hosts of the clients.
     pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, mix: &Mix, history: &History, operator: &Operator) -> Self {
+        let queues = Queues::draw(world, mix, history);
         let work = Self {
             world: world.clone(),
             mix: mix.clone(),
             history: history.clone(),
             operator: operator.clone(),
-            members: Members::join(sim, world, history),
+            members: Members::join(sim, world, history, &queues),
             pipelines: Pipelines::start(sim, world, mix.contains(&Workload::Pipeline)),
+            queues,
             stop: watch::Sender::new(false),
             is_ready: Rc::default(),
             signals: Rc::default(),
@@ -198,9 +205,11 @@ impl Workloads {
         self.create_topics(&client).await?;
         let suite = self.kafka_suite();
         suite.create().await?;
+        self.create_queues(&client).await?;
         self.is_ready.set(true);
-        tokio::try_join!(self.run_over_grpc(client.clone()), suite.run(self.stop.subscribe()))?;
-        self.signals.borrow_mut().extend(suite.signals());
+        let others = async { tokio::try_join!(self.run_over_grpc(client.clone()), suite.run(self.stop.subscribe())) };
+        let (_, drained) = tokio::try_join!(biased; others, self.run_queues(&client))?;
+        self.signals.borrow_mut().extend(suite.signals().into_iter().chain(drained));
         self.operator.wait_until_done(PATIENCE).await?;
         operator::wait_until_whole(&client, PATIENCE).await
     }
@@ -303,8 +312,12 @@ impl Workloads {
 
     /// Describes a topic without compaction or retention.
     fn topic(&self, name: &str) -> NewTopic {
+        self.topic_with(name, PARTITIONS)
+    }
+
+    fn topic_with(&self, name: &str, partitions: u32) -> NewTopic {
         let shape = self.world.swarm.topic(name);
-        let topic = NewTopic::new(name, PARTITIONS, shape.replicas).config("min.insync.replicas", "2");
+        let topic = NewTopic::new(name, partitions, shape.replicas).config("min.insync.replicas", "2");
         shape.configure(topic.config("segment.bytes", shape.segment_bytes.to_string()))
     }
 

@@ -251,6 +251,14 @@ impl ClientConnection {
         client.state.lock().reads.note_records(tp, self.number, offset, Instant::now());
     }
 
+    /// Notes the bytes of the records that are sent to the worker of a queue. Its offsets are not noted, because they
+    /// have no order.
+    pub fn note_acquired(&self, bytes: usize) {
+        if let Some([.., bytes_out]) = self.client.as_ref().map(|client| &client.traffic) {
+            bytes_out.add(bytes as u64);
+        }
+    }
+
     /// Notes that a produce or fetch request has failed for one partition.
     pub fn note_partition_error(&self, image: &ClusterImage, tp: TopicPartition, error: &PartitionError) {
         let (Some(client), Some(topic)) = (&self.client, image.topic(tp.topic)) else { return };

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::backlog::Backlogs;
+use super::queues::StoredRecords;
 use super::runtime::MarkerReceiver;
 use super::{CoordinatorAction, CoordinatorRuntime, ProducerIds, RuntimeConfig, call_error};
 use crate::access::AccessControl;
@@ -55,6 +56,7 @@ pub struct Coordinators {
     transaction_partitions: u32,
     groups_partitions: u32,
     pub(super) backlogs: Mutex<Backlogs>,
+    pub(super) stored_records: StoredRecords,
 }
 
 impl Coordinators {
@@ -124,6 +126,7 @@ impl Coordinators {
             uncreated_topics,
             transaction_partitions: settings.transaction_topic_partitions,
             groups_partitions: settings.offsets_topic_partitions,
+            stored_records: StoredRecords::new(broker.limits.share_state_bytes_max),
             backlogs: Mutex::new(Backlogs::new(Duration::from_millis(settings.progress_time_max_ms))),
         })
     }

@@ -25,6 +25,7 @@ mod error;
 mod lag;
 mod load;
 mod producer_ids;
+mod queues;
 mod runtime;
 mod shard_driver;
 #[cfg(test)]
@@ -39,4 +40,5 @@ pub(crate) use error::call_error;
 pub use error::{CallError, MarkerRejected};
 pub use lag::{GroupLag, PartitionLag};
 pub use producer_ids::ProducerIds;
+pub use queues::QueueProgress;
 pub use runtime::{CoordinatorAction, CoordinatorRuntime, RuntimeConfig};

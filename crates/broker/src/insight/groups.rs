@@ -5,12 +5,13 @@ use std::time::Duration;
 use highwater_findings::{GroupPartition, GroupReport, GroupState};
 use highwater_types::{BrokerId, GroupId, PUBLISHER_PREFIX, TopicPartition};
 
-use super::{BrokerSamples, Observer};
+use super::{BrokerSamples, Observer, queues};
 use crate::coordinator::{Coordinators, GroupLag, Inspect, PartitionLag};
 
-/// Takes a sample of the lag of all groups, and of the open transactions that can cause it.
+/// Takes a sample of the lag of all groups and queues, and of the open transactions that can cause it.
 pub(crate) async fn sample_lags(observer: &Observer, coordinators: &Coordinators) {
     sample(observer, &coordinators.all_inspected_lags(Inspect::Overdue).await);
+    queues::report(observer, coordinators).await;
     let coordinated = coordinators.oldest_transactions().await;
     observer.measurements.0.lock().coordinated = coordinated;
 }

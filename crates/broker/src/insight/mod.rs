@@ -12,6 +12,7 @@ mod groups;
 mod inspect;
 mod latencies;
 mod own_report;
+mod queues;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -31,6 +32,7 @@ use parking_lot::Mutex;
 use self::gaps::Gaps;
 use self::latencies::Latencies;
 use self::own_report::{read_topics, survey_replicas};
+use self::queues::QueueWatches;
 use self::traffic::{TrafficHistory, TransferredByTopic};
 use crate::access::AccessControl;
 use crate::clients::Clients;
@@ -94,6 +96,7 @@ struct BrokerSamples {
     /// The lag of the groups that this broker coordinates, and whether they have members. The time without members says
     /// nothing about their speed.
     groups: Gaps<(GroupId, bool)>,
+    queues: QueueWatches,
     /// The oldest open transactions that this broker coordinates.
     coordinated: Vec<CoordinatedTransaction>,
     /// The last round trips to each other broker, the newest first. Empty: the last ping has got no response.
@@ -115,6 +118,7 @@ impl Measurements {
             transactions: Gaps::new(RATE_SPAN, FOLLOWER_TIME_MIN),
             transaction_lengths: BTreeMap::new(),
             groups: Gaps::new(progress_time, progress_time / 2),
+            queues: QueueWatches::new(progress_time),
             coordinated: Vec::new(),
             round_trips: BTreeMap::new(),
         };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_env::Net;
 use highwater_findings::{
-    BrokerReport, ClientErrorReport, DataDirReport, GroupReport, Inspected, Inspection, LaggingReplica, LimitUse,
+    BrokerReport, ClientErrorReport, CoordinatedGroups, DataDirReport, Inspected, Inspection, LaggingReplica, LimitUse,
     OpenTransaction, TopicActivity,
 };
 use highwater_replica::partition::{LaggingFollower, OldestTransaction, Partition};
@@ -17,7 +17,7 @@ use highwater_types::{TopicId, TopicName, TopicPartition};
 
 use super::latencies::Latencies;
 use super::traffic::{TransferredByTopic, read_counters};
-use super::{BrokerSamples, Observer, groups, inspect};
+use super::{BrokerSamples, Observer, groups, inspect, queues};
 use crate::coordinator::Coordinators;
 use crate::requests::SelfReport;
 
@@ -55,8 +55,13 @@ impl SelfReport for OwnReporter {
         })
     }
 
-    fn groups(&self) -> BoxFuture<'_, Vec<GroupReport>> {
-        Box::pin(groups::report(&self.observer, &self.coordinators))
+    fn groups(&self) -> BoxFuture<'_, CoordinatedGroups> {
+        Box::pin(async {
+            let (observer, coordinators) = (&self.observer, &self.coordinators);
+            let (groups, queues) =
+                tokio::join!(groups::report(observer, coordinators), queues::report(observer, coordinators));
+            CoordinatedGroups { groups, queues }
+        })
     }
 
     fn inspect(&self, inspections: Vec<Inspection>) -> BoxFuture<'_, Vec<Option<Inspected>>> {

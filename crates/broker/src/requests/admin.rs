@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
-use highwater_findings::{BrokerReport, GroupReport};
+use highwater_findings::{BrokerReport, CoordinatedGroups};
 use highwater_metadata::{
     AdminCommand, ClusterImage, CommandResponse, ListChange, PARTITIONS_PER_TOPIC_MAX, TopicState,
 };
 use highwater_security::Operation;
 use highwater_types::{
-    BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition,
-    is_internal_topic,
+    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TopicId,
+    TopicPartition, is_internal_topic,
 };
 
 use super::{Caller, LogDir, unexpected_response};
@@ -69,7 +69,7 @@ pub trait OtherBrokers: Send + Sync + 'static {
     fn report(&self, broker: &HostPort) -> BoxFuture<'_, Result<BrokerReport, RequestError>>;
 
     /// Returns what the broker says about the groups that it coordinates.
-    fn report_groups(&self, broker: &HostPort) -> BoxFuture<'_, Result<Vec<GroupReport>, RequestError>>;
+    fn report_groups(&self, broker: &HostPort) -> BoxFuture<'_, Result<CoordinatedGroups, RequestError>>;
 
     fn move_log(
         &self,
@@ -254,7 +254,7 @@ impl AdminRequests {
         }
     }
 
-    pub async fn alter_topic(&self, caller: &Caller, change: AlterTopic) -> Result<TopicState, RequestError> {
+    pub async fn alter_topic(&self, caller: &Caller, mut change: AlterTopic) -> Result<TopicState, RequestError> {
         let adds_partitions = change.partitions != 0 || !change.new_partitions.is_empty();
         // A request without any change needs `AlterConfigs` too: it may have set a config to its only allowed value.
         if change.changes_configs() || !adds_partitions {
@@ -262,6 +262,14 @@ impl AdminRequests {
         }
         if adds_partitions {
             self.access.check_topic(caller, Operation::Alter, &change.name)?;
+        }
+        // Kafka's AlterConfigs unsets all keys that it does not list. During an upgrade, the active controller may be of
+        // version 0.2.0, and rejects this key.
+        let image = self.link.image();
+        if image.topic_by_name(&change.name).is_some_and(|topic| !topic.configs.contains_key(ACCEPTS_DEAD_LETTERS_KEY))
+            && !change.set_configs.contains_key(ACCEPTS_DEAD_LETTERS_KEY)
+        {
+            change.unset_configs.remove(ACCEPTS_DEAD_LETTERS_KEY);
         }
         let command = AdminCommand::AlterTopic {
             name: change.name,

@@ -72,7 +72,7 @@ pub struct FetchedOffsets {
 /// The result of a commit, partition by partition.
 pub type CommitResults = Vec<(TopicPartition, Result<(), RequestError>)>;
 
-fn commit_results(results: Vec<(TopicPartition, Result<(), Error>)>) -> CommitResults {
+pub(super) fn commit_results(results: Vec<(TopicPartition, Result<(), Error>)>) -> CommitResults {
     let convert = |error: Error| RequestError::new(error.code(), error.to_string());
     results.into_iter().map(|(tp, result)| (tp, result.map_err(convert))).collect()
 }
@@ -123,12 +123,7 @@ impl CoordinatorRequests {
         caller: &Caller,
         mut heartbeat: Heartbeat,
     ) -> Result<HeartbeatReply, RequestError> {
-        self.access().check_group(caller, Operation::Read, heartbeat.group.as_str())?;
-        // Invalid names are not checked against the ACLs: no topic can have one, and denials of long names would fill
-        // the log.
-        for name in heartbeat.subscription.topics.iter().flatten().filter(|name| TopicName::new(name).is_ok()) {
-            self.access().check_topic(caller, Operation::Describe, name)?;
-        }
+        self.check_heartbeat(caller, &heartbeat)?;
         self.check_partition_count(heartbeat.owned.as_ref().map_or(0, BTreeSet::len))?;
         heartbeat.viewer = self.access().viewer(caller);
         let group = heartbeat.group.clone();
@@ -136,6 +131,17 @@ impl CoordinatorRequests {
             Response::Heartbeat(response) => Ok(response),
             other => Err(unexpected_response(&other)),
         }
+    }
+
+    /// Checks that the caller may be a member of the group, and may see the topics that it names.
+    pub(super) fn check_heartbeat(&self, caller: &Caller, heartbeat: &Heartbeat) -> Result<(), RequestError> {
+        self.access().check_group(caller, Operation::Read, heartbeat.group.as_str())?;
+        // Invalid names are not checked against the ACLs: no topic can have one, and denials of long names would fill
+        // the log.
+        for name in heartbeat.subscription.topics.iter().flatten().filter(|name| TopicName::new(name).is_ok()) {
+            self.access().check_topic(caller, Operation::Describe, name)?;
+        }
+        Ok(())
     }
 
     /// Creates a unique member id that begins with the name of its client or its instance.
@@ -373,7 +379,7 @@ impl CoordinatorRequests {
             || access.allows(caller, Operation::Describe, ResourceType::Group, group)
     }
 
-    /// Describes a group and its members. Fails if a member of a KIP-848 group has partitions of a topic that the
+    /// Describes a group and its members. Fails if a member of a KIP-848 or share group has partitions of a topic that the
     /// caller may not see. In the classic protocol, the permission to see the group is enough, as in Kafka.
     pub async fn describe_group(&self, caller: &Caller, group: &GroupId) -> Result<DescribedGroup, RequestError> {
         self.access().check_group(caller, Operation::Describe, group.as_str())?;
@@ -381,7 +387,7 @@ impl CoordinatorRequests {
             Response::Group(described) => described,
             other => return Err(unexpected_response(&other)),
         };
-        if described.listed.kind == GroupKind::Consumer {
+        if described.listed.kind != GroupKind::Classic {
             let mut permissions = self.access().topics(caller, Operation::Describe);
             for member in &described.members {
                 member.assignment.iter().chain(&member.target).try_for_each(|tp| permissions.check(tp.topic))?;

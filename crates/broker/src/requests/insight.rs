@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use highwater_findings::{BrokerReport, ClusterReport, GroupReport, Inspected, Inspection};
+use highwater_findings::{
+    BrokerReport, ClusterReport, CoordinatedGroups, GroupReport, Inspected, Inspection, QueueReport,
+};
 use highwater_metadata::{BrokerState, BrokerStatus, ClusterImage};
 use highwater_security::Operation;
 use highwater_types::{BrokerId, GroupId, RequestError, TimestampMs};
@@ -40,7 +42,7 @@ pub trait SelfReport: Send + Sync + 'static {
     fn broker(&self) -> BoxFuture<'_, BrokerReport>;
 
     /// Describes the groups that the broker coordinates.
-    fn groups(&self) -> BoxFuture<'_, Vec<GroupReport>>;
+    fn groups(&self) -> BoxFuture<'_, CoordinatedGroups>;
 
     /// Describes unread records of partitions that the broker leads, in the order of the inspections. `None`: the
     /// partition can't be read here.
@@ -128,11 +130,14 @@ impl InsightRequests {
         let mut brokers = BTreeMap::new();
         // While a group moves to another coordinator, both may report it.
         let mut groups: BTreeMap<GroupId, GroupReport> = BTreeMap::new();
+        let mut queues: BTreeMap<GroupId, QueueReport> = BTreeMap::new();
         for (id, broker, of_broker) in responses {
             brokers.extend(broker.map(|broker| {
                 (id, BrokerReport { lacks_groups: broker.lacks_groups || of_broker.is_none(), ..broker })
             }));
-            groups.extend(of_broker.into_iter().flatten().map(|report| (report.group.clone(), report)));
+            let of_broker = of_broker.unwrap_or_default();
+            groups.extend(of_broker.groups.into_iter().map(|report| (report.group.clone(), report)));
+            queues.extend(of_broker.queues.into_iter().map(|report| (report.group.clone(), report)));
         }
         ClusterReport {
             now: TimestampMs::new(self.link.now_ms()),
@@ -141,11 +146,12 @@ impl InsightRequests {
             controllers: controllers.controllers,
             brokers,
             groups: groups.into_values().collect(),
+            queues: queues.into_values().collect(),
         }
     }
 
     /// Asks a broker about itself and its groups. `None`: it does not respond.
-    async fn ask(&self, broker: &BrokerState) -> (BrokerId, Option<BrokerReport>, Option<Vec<GroupReport>>) {
+    async fn ask(&self, broker: &BrokerState) -> (BrokerId, Option<BrokerReport>, Option<CoordinatedGroups>) {
         let id = broker.id;
         if id == self.link.broker() {
             let (report, groups) = tokio::join!(self.me.broker(), timeout(RESPONSE_TIMEOUT, self.me.groups()));

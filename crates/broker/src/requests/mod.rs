@@ -10,12 +10,14 @@ mod admin;
 mod cluster;
 mod cordon;
 mod deadlines;
+mod group_configs;
 mod groups;
 mod insight;
 mod local;
 pub mod names;
 mod open_produce;
 mod partition_quota;
+mod queues;
 mod reassignment;
 mod transactions;
 
@@ -36,6 +38,7 @@ pub use self::admin::{
 };
 pub use self::cluster::{BrokerLogDirs, LogDir, LogDirReplica};
 pub use self::deadlines::Deadlines;
+pub use self::group_configs::AlterGroupConfigs;
 pub use self::groups::coordinator_of;
 pub use self::groups::{CommitOffsets, CommitResults, FetchOffsets, FetchedOffsets, FoundCoordinator, JoinResult};
 pub use self::insight::{InsightRequests, SelfReport};
@@ -129,7 +132,7 @@ impl CoordinatorRequests {
 }
 
 /// Returns the error for a response from a coordinator or a controller that does not fit the request.
-fn unexpected_response(response: &impl std::fmt::Debug) -> RequestError {
+pub(crate) fn unexpected_response(response: &impl std::fmt::Debug) -> RequestError {
     RequestError::new(
         ErrorCode::Internal,
         format!("the response of a coordinator or controller does not fit the request: {response:?}"),

@@ -10,7 +10,7 @@ use highwater_types::{GroupId, TopicId};
 
 use crate::coordinator::GroupLag;
 
-const PAIRS_MAX: usize = 500;
+pub(super) const PAIRS_MAX: usize = 500;
 
 /// A consumer group and a topic that it reads.
 pub(super) type GroupTopic = (GroupId, TopicId);
@@ -51,19 +51,24 @@ pub(super) fn by_topic(lags: &[GroupLag]) -> BTreeMap<GroupTopic, TopicProgress>
 pub(crate) struct GroupTopics(Mutex<BTreeSet<GroupTopic>>);
 
 impl GroupTopics {
-    /// Removes the pairs beyond the limit from `all`, and returns their sum. A pair that has a sample of its own keeps
-    /// it as long as the pair exists.
-    pub(super) fn take_excess(&self, all: &mut BTreeMap<GroupTopic, TopicProgress>) -> TopicProgress {
+    /// Removes the pairs beyond the limit from `all`, and returns them. A pair that has a sample of its own keeps it as
+    /// long as the pair exists.
+    pub(super) fn split_excess<T>(&self, all: &mut BTreeMap<GroupTopic, T>) -> BTreeMap<GroupTopic, T> {
         let mut own = self.0.lock();
         own.retain(|pair| all.contains_key(pair));
+        let is_own =
+            |(pair, _): &(GroupTopic, T)| own.contains(pair) || (own.len() < PAIRS_MAX && own.insert(pair.clone()));
+        let (kept, excess) = std::mem::take(all).into_iter().partition(is_own);
+        *all = kept;
+        excess
+    }
+
+    /// Removes the pairs beyond the limit from `all`, and returns their sum.
+    pub(super) fn take_excess(&self, all: &mut BTreeMap<GroupTopic, TopicProgress>) -> TopicProgress {
         let mut others = TopicProgress::NONE;
-        all.retain(|pair, progress| {
-            let is_own = own.contains(pair) || (own.len() < PAIRS_MAX && own.insert(pair.clone()));
-            if !is_own {
-                others.add(Some(progress.lag.unwrap_or(0)), progress.committed);
-            }
-            is_own
-        });
+        for progress in self.split_excess(all).into_values() {
+            others.add(Some(progress.lag.unwrap_or(0)), progress.committed);
+        }
         others
     }
 }

@@ -13,6 +13,7 @@ mod coordinator;
 mod end_to_end;
 mod load;
 mod produce;
+mod queue;
 mod rebalance;
 mod report;
 mod target;
@@ -37,6 +38,7 @@ enum BenchCommand {
     Produce(produce::Produce),
     Consume(consume::Consume),
     EndToEnd(end_to_end::EndToEnd),
+    Queue(queue::Queue),
     Transaction(transaction::Transaction),
     Rebalance(rebalance::Rebalance),
     Coordinator(coordinator::Coordinator),
@@ -53,6 +55,9 @@ impl Bench {
             }
             BenchCommand::EndToEnd(it) => {
                 block_on(run_on_target(it.target_args.clone(), async |target| it.run(target).await))
+            }
+            BenchCommand::Queue(it) => {
+                block_on(run_on_target(it.target_args.clone(), async |target| Box::pin(it.run(target)).await))
             }
             BenchCommand::Transaction(it) => {
                 block_on(run_on_target(it.target_args.clone(), async |target| it.run(target).await))

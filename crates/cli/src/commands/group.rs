@@ -6,17 +6,23 @@ use clap::{Args, Subcommand};
 use highwater_client::{
     Admin, ErrorCode, GroupDescription, GroupListing, GroupProtocol, MemberDescription, PartitionId, PartitionLag,
 };
+use highwater_types::shell::quote;
 use serde::Serialize;
 
 use self::lag::LagRow;
 use crate::args::{ConfirmArgs, ConnectArgs, block_on};
+use crate::commands::queue;
 use crate::completion;
 use crate::failure::Outcome;
-use crate::output::{OutputArgs, format_facts, format_table, join_or_dash, print_line};
+use crate::output::{OutputArgs, format_facts, format_table, join_or_dash, print_line, print_message};
 
 mod reset;
 
+pub use reset::print_resets;
+
 /// List, describe and delete consumer groups; set their offsets.
+///
+/// Queues are listed too, with the protocol share. `highwater queue` has the commands for them.
 #[derive(Debug, Args)]
 pub struct Group {
     #[command(subcommand)]
@@ -48,7 +54,8 @@ struct List {
 
 /// Show a group: state, members, and for each partition its owner, committed offset, time of the last commit, and lag.
 ///
-/// Lag counts from the committed offset or, where nothing is committed, from the first record there is.
+/// Lag counts from the committed offset or, where nothing is committed, from the first record there is. A queue is shown
+/// as by `highwater queue describe`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -110,6 +117,7 @@ impl From<GroupListing> for GroupRow {
         let protocol = match group.protocol {
             GroupProtocol::Consumer => "consumer",
             GroupProtocol::Classic => "classic",
+            GroupProtocol::Share => "share",
             _ => "unknown",
         };
         Self { group: group.group_id, protocol, protocol_type: group.protocol_type, state: group.state }
@@ -134,9 +142,13 @@ impl GroupListRow {
         let groups = admin.list_groups().await?;
         // The lags need a response from every partition's leader. Without it, the groups are listed all the same.
         let mut lags = admin.group_lags().await.unwrap_or_default();
+        let queues = queue::fetch_totals(admin, &groups).await;
         let row = |group: GroupListing| {
             let lags = lags.remove(&group.group_id);
-            let lag = lags.as_ref().and_then(|lags| lag::total(lags.iter().map(|lag| lag.lag)));
+            let lag = match queues.get(&group.group_id) {
+                Some(totals) => totals.counts.lag,
+                None => lags.as_ref().and_then(|lags| lag::total(lags.iter().map(|lag| lag.lag))),
+            };
             let partition = |lag: PartitionLag| {
                 let mut row = LagRow::from(lag);
                 // This is an application's own text.
@@ -241,16 +253,19 @@ fn member_row(member: MemberDescription) -> MemberRow {
 impl Describe {
     async fn describe(self) -> Outcome {
         let admin = self.connect.connect().await?.admin();
-        let report = fetch_report(&admin, &self.group).await?;
+        let description = admin.describe_group(&self.group).await?;
+        if description.group.protocol == GroupProtocol::Share {
+            return queue::print_description(&admin, description, self.output).await;
+        }
+        let report = fetch_report(&admin, description).await?;
         let now_ms = highwater_env::Env::real().clock.now_ms();
         self.output.print(&report, |report| report_text(report, now_ms))
     }
 }
 
-async fn fetch_report(admin: &Admin, group: &str) -> Outcome<GroupOut> {
-    let GroupDescription { group: listing, epoch, assignment_epoch, assignor, coordinator, members } =
-        admin.describe_group(group).await?;
-    let partitions: Vec<LagRow> = admin.group_lag(group).await?.into_iter().map(LagRow::from).collect();
+async fn fetch_report(admin: &Admin, description: GroupDescription) -> Outcome<GroupOut> {
+    let GroupDescription { group: listing, epoch, assignment_epoch, assignor, coordinator, members } = description;
+    let partitions: Vec<LagRow> = admin.group_lag(&listing.group_id).await?.into_iter().map(LagRow::from).collect();
     Ok(GroupOut {
         meaning: state_meaning(&listing.state),
         group: listing.into(),
@@ -307,13 +322,21 @@ impl Delete {
     async fn delete(self) -> Outcome {
         let effect = format!("This deletes group {} and what it has committed.", self.group);
         self.confirm.ask(&self.connect, &effect)?;
-        let deleted = self.connect.connect().await?.admin().delete_group(&self.group).await;
-        match deleted {
+        let admin = self.connect.connect().await?.admin();
+        match admin.delete_group(&self.group).await {
             Err(error) if self.if_exists && error.code == ErrorCode::GroupIdNotFound => {
                 print_line(format!("there is no group {}", self.group))
             }
             Err(error) => Err(error.into()),
-            Ok(()) => print_line(format!("group {} deleted", self.group)),
+            Ok(()) => {
+                // Only a note depends on the configs, so it is no failure if the user may not see them.
+                let configs = admin.describe_group_configs(&self.group).await.unwrap_or_default();
+                if configs.iter().any(|config| config.overridden) {
+                    let name = quote(&self.group);
+                    print_message(format!("note: its configs stay; `highwater queue delete {name}` removes them"));
+                }
+                print_line(format!("group {} deleted", self.group))
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ mod health;
 mod kubernetes;
 mod log;
 mod produce;
+mod queue;
 mod quickstart;
 mod quota;
 mod server;
@@ -72,6 +73,7 @@ enum Command {
     Produce(produce::Produce),
     Consume(consume::Consume),
     Group(group::Group),
+    Queue(queue::Queue),
     Transaction(transaction::Transaction),
     Client(client::ClientCommands),
     User(user::User),
@@ -114,6 +116,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Produce(command) => command.run(),
         Command::Consume(command) => command.run(),
         Command::Group(command) => command.run(),
+        Command::Queue(command) => command.run(),
         Command::Transaction(command) => command.run(),
         Command::Client(command) => command.run(),
         Command::User(command) => command.run(),

@@ -5,6 +5,7 @@ mod lines;
 
 use std::io::{BufReader, IsTerminal as _, Read};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
@@ -12,9 +13,12 @@ use highwater_browse::{RecordContent, json_record, key_from_field, split_key_val
 use highwater_client::{Acks, Compression, Delivery, Producer, ProducerConfig, ProducerRecord, TopicRef};
 use highwater_schema::Encoder;
 use highwater_server::EndSignal;
+use highwater_types::share::DELIVER_AT_HEADER;
+use highwater_types::utc;
 use tokio::sync::mpsc;
 
-use crate::args::{ConnectArgs, block_on, parse_pair, parse_separator, parse_size};
+use crate::args::{ConnectArgs, block_on, parse_pair, parse_seconds, parse_separator, parse_size};
+use crate::commands::consume::now;
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_thousands, print_line, print_message};
 use crate::schema_args::SchemaArgs;
@@ -46,6 +50,7 @@ Examples:
   highwater produce orders --file orders.jsonl --schema-registry http://registry:8081 --value-schema orders-value
   highwater produce orders --key-separator : --header source=shop < orders.txt
   highwater produce orders --partition 3 --acks leader --compression zstd --report
+  highwater produce orders --key customer-7 --value remind --deliver-in 10m   # queues wait for that long
   highwater produce copy --format json   # what `highwater consume orders --until-end --format json` prints
 
 With --format json, a line such as {\"key\":\"customer-7\",\"value\":null} writes a tombstone.")]
@@ -79,6 +84,13 @@ pub struct Produce {
     /// A header of every record; can be given several times.
     #[arg(long = "header", short = 'H', value_parser = parse_pair, value_name = "NAME=VALUE")]
     headers: Vec<(String, String)>,
+    /// Queues deliver each record only this long after it is sent, as in 30s or 10m. Consumers that are not workers of a
+    /// queue get it at once. The topic's retention must be longer.
+    #[arg(long, value_parser = parse_seconds, value_name = "TIME")]
+    deliver_in: Option<Duration>,
+    /// Queues deliver the records only at this time, as in 2026-01-31T12:00:00Z, or in milliseconds since 1970.
+    #[arg(long, value_parser = utc::parse, value_name = "TIME", conflicts_with = "deliver_in")]
+    deliver_at: Option<i64>,
     /// Send all to this partition, instead of by key (or, without keys, a batch to each in turn).
     #[arg(long, short = 'p')]
     partition: Option<u32>,
@@ -149,6 +161,9 @@ impl Produce {
     async fn produce(self) -> Outcome {
         let mut end = EndSignal::new()?;
         let mut lines = self.open_input()?;
+        if let Some(at) = self.deliver_at.filter(|at| *at < now().get()) {
+            print_message(format!("warning: {} is in the past, so queues deliver at once", utc::format(at)));
+        }
         let producer = tokio::select! {
             biased;
             () = end.wait() => return Err(ended_by_signal()),
@@ -184,7 +199,7 @@ impl Produce {
     async fn create_producer(&self) -> Outcome<Producer> {
         let client = self.connect.connect().await?;
         let mut config = ProducerConfig::default().acks(self.acks).compression(self.compression);
-        config.linger = std::time::Duration::from_millis(self.linger_ms);
+        config.linger = Duration::from_millis(self.linger_ms);
         config.batch_bytes = self.batch_bytes.unwrap_or(config.batch_bytes);
         config.delivery_timeout = self.connect.timeout;
         config.request_timeout = config.request_timeout.min(self.connect.timeout);
@@ -280,7 +295,17 @@ impl Produce {
         content.key = self.key.clone().map(Bytes::from).or(content.key);
         content.partition = self.partition.or(content.partition);
         content.headers.extend(self.headers.iter().map(|(name, value)| (name.clone(), Some(value.clone().into()))));
+        if let Some(at) = self.delivery_time_ms() {
+            content.headers.retain(|(name, _)| name != DELIVER_AT_HEADER);
+            content.headers.push((DELIVER_AT_HEADER.to_owned(), Some(at.to_string().into())));
+        }
         Ok(content.encode(encoders.key.as_ref(), encoders.value.as_ref())?.into_record(topic))
+    }
+
+    /// Returns the time at which queues are to deliver a record that is sent now, if a flag sets one.
+    fn delivery_time_ms(&self) -> Option<i64> {
+        let after = |delay: Duration| now().get().saturating_add(i64::try_from(delay.as_millis()).unwrap_or(i64::MAX));
+        self.deliver_at.or(self.deliver_in.map(after))
     }
 
     /// Adds to a failure which lines are written, and with which line to go on. A failure without any written line

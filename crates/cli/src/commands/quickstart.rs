@@ -5,6 +5,7 @@
 
 mod group;
 mod input;
+mod queue;
 mod stream;
 mod summary;
 mod transaction;
@@ -37,9 +38,9 @@ const STEP_MAX: Duration = Duration::from_secs(20);
 /// partitions of 3 replicas each, and a record counts as written once at least 2 of them have it on disk. Half way
 /// through the stream, the leader of partition 0 is killed (kill -9); later it is started again. Then all is read back:
 /// every acknowledged record must be there, unchanged, and in order by key. Then a group of three processes shares the
-/// partitions and reads the stream again, one of them is killed, and the others take over from what it committed; and a
-/// transaction over all partitions is aborted, another committed. Exit code 0 says that all of this held, 4 that it did
-/// not.
+/// partitions and reads the stream again, one of them is killed, and the others take over from what it committed. The
+/// 32 workers of a queue share the same 6 partitions, and keep the order of each key. A transaction over all partitions
+/// is aborted, another committed. Exit code 0 says that all of this held, 4 that it did not.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -144,9 +145,10 @@ impl QuickstartRun {
         let streamed = self.stream_input(input, over).await?;
         let verified = self.verify_stored(input, &streamed).await?;
         let grouped = self.run_group(input).await?;
+        let queued = self.run_queue(verified.read as u64).await?;
         let transacted = self.run_transactions().await?;
         summary::print(self, input, &streamed, &verified)?;
-        summary::print_group_and_transactions(self, &grouped, &transacted)?;
+        summary::print_further_steps(self, &grouped, &queued, &transacted)?;
         match verified.broken.as_slice() {
             [] => Ok(()),
             broken => Err(Failure::verification(format!("a promise was broken: {}", broken.join("; ")))),

@@ -23,6 +23,8 @@ pub enum GroupProtocol {
     Consumer,
     /// The classic protocol, in which one of the members assigns the partitions.
     Classic,
+    /// The protocol of KIP-932: the group is a queue, whose members share partitions and lock single records.
+    Share,
 }
 
 /// A group in a list.
@@ -262,7 +264,8 @@ impl Admin {
 fn listing_from_wire(group: v1::ListedGroup) -> GroupListing {
     let protocol = match group.kind() {
         v1::GroupKind::Classic => GroupProtocol::Classic,
-        _ => GroupProtocol::Consumer,
+        v1::GroupKind::Share => GroupProtocol::Share,
+        v1::GroupKind::Consumer | v1::GroupKind::Unspecified => GroupProtocol::Consumer,
     };
     GroupListing { group_id: group.group_id, protocol, state: group.state, protocol_type: group.protocol_type }
 }

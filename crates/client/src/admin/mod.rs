@@ -11,6 +11,7 @@ mod groups;
 mod insight;
 mod lag;
 mod log_dirs;
+mod queues;
 mod reassignments;
 mod topic;
 mod transactions;
@@ -25,6 +26,7 @@ pub use insight::{
 };
 pub use lag::PartitionLag;
 pub use log_dirs::{DataDirContents, ReplicaLocation};
+pub use queues::{GroupAlteration, GroupConfigEntry, QueuePartition};
 pub use reassignments::{MovePlan, MovingPartition, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};
 

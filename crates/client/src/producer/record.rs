@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_record::HEADER_LEN;
+use highwater_types::share::DELIVER_AT_HEADER;
 use highwater_types::{Offset, PartitionId, TimestampMs, TopicName};
 
 /// The name of a topic to produce to. To send many records to one topic, create one `TopicRef` and clone it: that
@@ -114,6 +115,13 @@ impl ProducerRecord {
     pub fn null_header(mut self, name: impl Into<String>) -> Self {
         self.headers.push((Bytes::from(name.into()), None));
         self
+    }
+
+    /// Tells queues not to deliver the record before this time, by the header `highwater-deliver-at`. In an ordered
+    /// queue, later records of its key wait too. Consumers that are not workers of a queue get the record at once.
+    #[must_use]
+    pub fn deliver_at(self, time: TimestampMs) -> Self {
+        self.header(DELIVER_AT_HEADER, time.get().to_string())
     }
 
     /// Sends the record to this partition, instead of one that the partitioner chooses.

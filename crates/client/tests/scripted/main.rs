@@ -11,6 +11,7 @@ mod idempotence;
 mod insight;
 mod login;
 mod producer;
+mod queue;
 mod spans;
 mod tls;
 mod transaction;

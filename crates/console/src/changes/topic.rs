@@ -178,7 +178,9 @@ impl Change for Delete {
         let reads_it = |group: &&crate::overview::GroupSummary| {
             group.topics.contains(&topic.name) && context.sees_group(group.id.as_str())
         };
-        let groups: Vec<&str> = overview.groups.iter().filter(reads_it).map(|group| group.id.as_str()).collect();
+        let mut groups: Vec<&str> = overview.groups.iter().filter(reads_it).map(|group| group.id.as_str()).collect();
+        let queues = overview.report.queues.iter().filter(|queue| queue.topics().contains(&topic.id));
+        groups.extend(queues.map(|queue| queue.group.as_str()).filter(|id| context.sees_group(id)));
         let used = overview.topic(name).filter(|_| context.sees_topic(name)).into_iter().flat_map(|summary| {
             [
                 (

@@ -12,7 +12,7 @@ use highwater_security::{Operation, ResourceType};
 use highwater_types::shell::quote;
 use highwater_types::{PartitionId, RequestError};
 
-use super::{PageResult, findings};
+use super::{PageResult, findings, queues};
 use crate::changes::request_error;
 use crate::context::{PageContext, ViewerPermissions as _};
 use crate::overview::{ClusterOverview, GroupSummary};
@@ -26,14 +26,19 @@ pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
     let visible = overview.groups.iter().filter(|group| context.sees_group(group.id.as_str()));
     let mut visible: Vec<&GroupSummary> = visible.collect();
     visible.sort_by_key(|group| Reverse(group.lag));
-    Ok(HtmlPage::new(Some(Tab::Groups), "Groups", groups::list(&visible, &context.params)).live())
+    let main = groups::list(&visible, &queues::visible(&overview, &context), &context.params);
+    Ok(HtmlPage::new(Some(Tab::Groups), "Groups", main).live())
 }
 
+/// Shows a consumer group. A share group gets the page of a queue.
 pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
     let id = context.params.exact("id");
     // The permission to describe the cluster lists all groups, as in Kafka. It does not show their members and offsets.
     context.access().check_group(&context.caller, Operation::Describe, id)?;
     let overview = context.overview().await?;
+    if overview.report.queue(id).is_some() {
+        return Box::pin(queues::show(Extension(context.clone()))).await;
+    }
     let (report, summary) = find_group(&overview, id)?;
     let may_read = |resource, name: &str| context.may_change(Operation::Read, resource, name);
     let topics = summary.topics.iter().map(|topic| topic.as_str());

@@ -7,6 +7,7 @@ mod clients;
 mod events;
 mod groups;
 mod now;
+mod queues;
 mod records;
 mod topics;
 mod transactions;
@@ -42,6 +43,8 @@ pub fn router() -> Router {
         .route("/groups", get(groups::list))
         .route("/group", get(groups::show))
         .route("/group/reset", get(groups::preview_reset).post(groups::reset))
+        .route("/queues", get(queues::list))
+        .route("/queue", get(queues::show))
         .route("/clients", get(clients::list))
         .route("/transactions", get(transactions::list))
         .route("/users", get(access::users))

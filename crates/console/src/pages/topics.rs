@@ -10,14 +10,14 @@ use highwater_metadata::TopicState;
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{Offset, PartitionId, RequestError, TOPIC_CONFIG_KEYS, TopicPartition, is_internal_topic};
 
-use super::{PageResult, findings};
+use super::{PageResult, findings, queues};
 use crate::context::{PageContext, ViewerPermissions as _};
 use crate::overview::GroupSummary;
 use crate::page::{HtmlPage, Tab};
 use crate::paging::Paging;
 use crate::problem::Problem;
 use crate::views::forms::{self, TopicActions};
-use crate::views::topic::{Lane, LaneOffsets, LaneReplica, TopicSetting, TopicView};
+use crate::views::topic::{Lane, LaneOffsets, LaneReplica, Setting, TopicView};
 use crate::views::topics::{self, TopicOrder};
 
 pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
@@ -95,6 +95,10 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
         }),
         lanes: described.into_iter().map(lane).collect(),
         groups: readers.iter().map(|(_, summary)| *summary).collect(),
+        queues: queues::visible(&overview, &context)
+            .into_iter()
+            .filter(|queue| queue.topics().contains(&topic.id))
+            .collect(),
         settings: may(Operation::DescribeConfigs).then(|| settings(topic)),
         may_read_records: may(Operation::Read),
         actions: actions(&context, &name),
@@ -132,10 +136,10 @@ fn lane_offsets(state: &DescribedPartition, readers: Vec<(usize, i64)>) -> LaneO
     }
 }
 
-fn settings(topic: &TopicState) -> Vec<TopicSetting<'static>> {
+fn settings(topic: &TopicState) -> Vec<Setting<'static>> {
     let setting = |info: &'static highwater_types::ConfigKeyInfo| {
         let set = topic.configs.get(info.key);
-        TopicSetting {
+        Setting {
             key: info.key,
             value: set.map_or_else(|| info.default.to_owned(), Clone::clone),
             help: info.help,

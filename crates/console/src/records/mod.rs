@@ -1,5 +1,6 @@
 //! Reads records for the console, and lays them out.
 
+pub mod dead_letters;
 pub mod layout;
 pub mod quota;
 pub mod read;

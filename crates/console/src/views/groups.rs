@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use highwater_browse::PlannedReset;
-use highwater_findings::{Finding, GroupState};
+use highwater_findings::{Finding, GroupState, QueueReport};
 use highwater_types::Offset;
 use highwater_types::units::{format_duration, format_thousands};
 use highwater_types::words::count;
 use maud::{Markup, html};
 
 use super::parts::{command, crumbs, group_link, group_table, more_findings, or_dash, outlook};
+use super::queues::queue_section;
 use crate::overview::{GroupSummary, Outlook};
 use crate::paging::Paging;
 use crate::params::{Params, link};
@@ -47,8 +48,8 @@ pub struct ResetView<'a> {
     pub command: String,
 }
 
-/// The page with all groups that the viewer may see, those with the largest lag first.
-pub fn list(groups: &[&GroupSummary], params: &Params) -> Markup {
+/// The page with all groups that the viewer may see, those with the largest lag first. Share groups follow as queues.
+pub fn list(groups: &[&GroupSummary], queues: &[&QueueReport], params: &Params) -> Markup {
     let paging = Paging::new(groups.len(), params.get("page"));
     html! {
         section.intro { h1 { (count(groups.len(), "group")) } }
@@ -61,6 +62,7 @@ pub fn list(groups: &[&GroupSummary], params: &Params) -> Markup {
                 (paging.links("/groups", params))
             }
         }
+        (queue_section("Share groups, which are queues", queues))
     }
 }
 
@@ -282,7 +284,7 @@ mod tests {
 
     #[test]
     fn without_groups_the_page_says_how_to_make_one() {
-        let page = list(&[], &Params::default()).into_string();
+        let page = list(&[], &[], &Params::default()).into_string();
         assert!(page.contains("0 groups") && page.contains("--group billing"), "{page}");
     }
 }

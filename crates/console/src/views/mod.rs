@@ -9,6 +9,8 @@ pub mod groups;
 pub mod now;
 pub mod parts;
 pub mod preview;
+pub mod queue;
+pub mod queues;
 pub mod record;
 pub mod records;
 pub mod topic;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_findings::Finding;
+use highwater_findings::{Finding, QueueReport};
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
 use highwater_types::{BrokerId, MoveReason};
@@ -10,6 +10,7 @@ use maud::{Markup, html};
 
 use super::forms::{TopicActions, change_topic};
 use super::parts::{self, crumbs, group_table, letter, more_findings};
+use super::queues::queue_section;
 use crate::overview::{GroupSummary, TopicSummary};
 use crate::paging::Paging;
 use crate::params::Params;
@@ -26,8 +27,9 @@ pub struct TopicView<'a> {
     pub lanes: Vec<Lane>,
     /// The groups that read the topic. Their marks have the letters A, B, C and so on.
     pub groups: Vec<&'a GroupSummary>,
+    pub queues: Vec<&'a QueueReport>,
     /// `None`: the viewer may not see them.
-    pub settings: Option<Vec<TopicSetting<'a>>>,
+    pub settings: Option<Vec<Setting<'a>>>,
     pub may_read_records: bool,
     pub actions: TopicActions,
     pub params: &'a Params,
@@ -62,8 +64,9 @@ pub struct LaneReplica {
     pub is_in_sync: bool,
 }
 
+/// A config of a topic or of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicSetting<'a> {
+pub struct Setting<'a> {
     pub key: &'a str,
     pub value: String,
     pub help: &'a str,
@@ -120,6 +123,7 @@ impl TopicView<'_> {
                     (group_table(self.groups.iter().copied(), true))
                 }
             }
+            (queue_section("Queues that read it", &self.queues))
             section { h2 { "Settings" } (self.settings()) }
             (change_topic(name, self.actions))
         }
@@ -173,7 +177,7 @@ impl TopicView<'_> {
     }
 }
 
-fn setting_list(settings: &[&TopicSetting<'_>]) -> Markup {
+pub(super) fn setting_list(settings: &[&Setting<'_>]) -> Markup {
     html! {
         table.settings {
             thead { tr { th { "Config" } th { "Value" } th.wide { "Meaning" } } }
@@ -287,6 +291,7 @@ mod tests {
             findings: Vec::new(),
             lanes,
             groups: overview.groups.iter().collect(),
+            queues: Vec::new(),
             settings: None,
             may_read_records: false,
             actions: TopicActions::default(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use highwater_env::{Skew, SkewWatch, WallClock};
 use highwater_types::BrokerId;
+use tokio::time::Instant;
 
 /// Compares the brokers' clocks with this controller's. Clones share their state.
 #[derive(Clone)]
@@ -17,9 +18,21 @@ pub(crate) struct Clocks {
 
 #[derive(Default)]
 struct ClockOffsets {
-    /// Milliseconds by which each broker's clock was ahead of this controller's at its last heartbeat.
-    ahead_ms: BTreeMap<BrokerId, i64>,
+    /// The time that each broker stated in its last heartbeat, and when that arrived. It advances by elapsed time, so a
+    /// jump of this controller's wall clock does not move it.
+    stated: BTreeMap<BrokerId, (i64, Instant)>,
     own: SkewWatch,
+}
+
+impl ClockOffsets {
+    /// Returns the cluster's time while this controller's clock shows `now_ms`.
+    fn cluster_ms(&self, now_ms: i64) -> i64 {
+        let ahead_ms = |(time_ms, at): &(i64, Instant)| {
+            let elapsed_ms = i64::try_from(at.elapsed().as_millis()).unwrap_or(i64::MAX);
+            time_ms.saturating_add(elapsed_ms).saturating_sub(now_ms)
+        };
+        now_ms.saturating_add(cluster_ahead_ms(self.stated.values().map(ahead_ms)))
+    }
 }
 
 impl Clocks {
@@ -34,8 +47,8 @@ impl Clocks {
         }
         let now_ms = self.wall.now_ms();
         let mut offsets = self.offsets.lock();
-        offsets.ahead_ms.insert(broker, time_ms.saturating_sub(now_ms));
-        let cluster_ms = now_ms.saturating_add(cluster_ahead_ms(offsets.ahead_ms.values().copied()));
+        offsets.stated.insert(broker, (time_ms, Instant::now()));
+        let cluster_ms = offsets.cluster_ms(now_ms);
         match offsets.own.note(Skew::between(now_ms, cluster_ms)) {
             None => {}
             Some(Skew::None) => tracing::info!("the clock of this controller agrees with those of the brokers again"),
@@ -47,13 +60,12 @@ impl Clocks {
 
     /// Forgets a broker's clock after its stream has ended.
     pub(super) fn forget(&self, broker: BrokerId) {
-        self.offsets.lock().ahead_ms.remove(&broker);
+        self.offsets.lock().stated.remove(&broker);
     }
 
     /// Returns the cluster's time, in milliseconds since the Unix epoch.
     pub(crate) fn cluster_time_ms(&self) -> i64 {
-        let offsets = self.offsets.lock();
-        self.wall.now_ms().saturating_add(cluster_ahead_ms(offsets.ahead_ms.values().copied()))
+        self.offsets.lock().cluster_ms(self.wall.now_ms())
     }
 }
 
@@ -71,7 +83,29 @@ fn cluster_ahead_ms(brokers: impl Iterator<Item = i64>) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicI64, Ordering};
+    use std::time::Duration;
+
     use super::*;
+
+    struct JumpingClock(AtomicI64);
+
+    impl WallClock for JumpingClock {
+        fn now_ms(&self) -> i64 {
+            self.0.load(Ordering::Relaxed)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_jump_of_the_controller_s_clock_between_two_heartbeats_does_not_move_the_cluster_s_time() {
+        let wall = Arc::new(JumpingClock(AtomicI64::new(1_000)));
+        let clocks = Clocks::new(Arc::clone(&wall) as Arc<dyn WallClock>);
+        (1..=3).for_each(|broker| clocks.note(BrokerId::new(broker), 1_000));
+        tokio::time::advance(Duration::from_millis(200)).await;
+        wall.0.store(3_600_000, Ordering::Relaxed);
+        clocks.note(BrokerId::new(1), 1_200);
+        assert_eq!(clocks.cluster_time_ms(), 1_200);
+    }
 
     #[test]
     fn the_clusters_time_is_the_median_of_all_clocks() {

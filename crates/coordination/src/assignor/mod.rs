@@ -1,7 +1,7 @@
 //! Server-side assignors: they decide which member of a group reads which partition.
 //!
 //! An assignor is a pure function of the members' subscriptions, the current assignment, and the racks of members and
-//! replicas. Each partition with at least one subscriber is assigned to exactly one of its subscribers. Where several
+//! replicas. In a consumer group, each partition with at least one subscriber is assigned to exactly one of its subscribers. Where several
 //! assignments are equally good, a member in the rack of a replica is preferred (KIP-881). Racks have no influence on
 //! the result if none are known, or if every member is in a rack of every partition's replicas.
 //!
@@ -14,11 +14,13 @@ use highwater_types::{MemberId, TopicPartition};
 mod rack_locality;
 mod racks;
 mod range;
+mod simple;
 #[cfg(test)]
 mod tests;
 mod uniform;
 
 pub use racks::Racks;
+pub use simple::{SHARE_ASSIGNOR, assign_shared};
 
 /// The partitions of each member.
 pub type Assignment = BTreeMap<MemberId, BTreeSet<TopicPartition>>;

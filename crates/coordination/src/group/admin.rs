@@ -11,9 +11,10 @@ use super::{
     DescribedGroup, DescribedMember, Error, GroupCounts, GroupKind, ListedGroup, OpaqueParts, Subscription, record,
 };
 use crate::CoordinatorRecord;
+use crate::assignor::SHARE_ASSIGNOR;
 
 impl GroupShard {
-    fn find_group(&self, id: &GroupId) -> Result<&ReplayedGroup, Error> {
+    pub(super) fn find_group(&self, id: &GroupId) -> Result<&ReplayedGroup, Error> {
         self.groups.get(id).ok_or_else(|| Error::UnknownGroup(id.clone()))
     }
 
@@ -61,7 +62,7 @@ impl GroupShard {
         Ok(DescribedGroup {
             listed: entry.listed(id),
             epoch: group.epoch,
-            assignor: group.assignor().name().to_owned(),
+            assignor: if group.is_share { SHARE_ASSIGNOR } else { group.assignor().name() }.to_owned(),
             members: group.members.iter().map(member).collect(),
         })
     }
@@ -108,13 +109,12 @@ impl GroupShard {
 impl ReplayedGroup {
     fn listed(&self, id: &GroupId) -> ListedGroup {
         // A group that consists only of committed offsets has never had members. Tools list it as a classic group.
-        let is_classic = self.classic.is_some() || self.group == Group::default();
-        let protocol_type = match &self.classic {
-            Some(classic) => classic.protocol_type.clone(),
-            None if is_classic => String::new(),
-            None => "consumer".to_owned(),
+        let (kind, protocol_type) = match &self.classic {
+            Some(classic) => (GroupKind::Classic, classic.protocol_type.clone()),
+            None if self.group == Group::default() => (GroupKind::Classic, String::new()),
+            None if self.group.is_share => (GroupKind::Share, "share".to_owned()),
+            None => (GroupKind::Consumer, "consumer".to_owned()),
         };
-        let kind = if is_classic { GroupKind::Classic } else { GroupKind::Consumer };
         ListedGroup { group: id.clone(), kind, state: self.group.state(), protocol_type }
     }
 }
@@ -125,6 +125,7 @@ pub(super) fn tombstones(id: &GroupId, entry: &ReplayedGroup, offsets: Vec<Topic
     if offsets.len() == entry.offsets.len() && !entry.has_members() && entry.pending.is_empty() {
         records.extend(record::changes(id, &entry.group, &Group::default()));
         records.extend(entry.classic.iter().map(|_| record::classic(id, None)));
+        records.extend(entry.share_tombstones(id, |_| true));
     }
     records
 }

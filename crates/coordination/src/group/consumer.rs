@@ -126,7 +126,7 @@ impl GroupShard {
 
     /// Checks that the member fits into one record. If an append failed because a record is too large, the driver would
     /// have to reload the whole coordinator.
-    fn check_record_size(&self, subscription: &Subscription, request: &Heartbeat) -> Result<(), Error> {
+    pub(super) fn check_record_size(&self, subscription: &Subscription, request: &Heartbeat) -> Result<(), Error> {
         let stated = [&request.client_id, &request.client_host].map(String::len);
         let found = subscription.bytes() + stated.iter().sum::<usize>() + request.rack.as_ref().map_or(0, String::len);
         let max = self.config.classic_bytes_max;
@@ -165,6 +165,7 @@ impl GroupShard {
             assigned: BTreeMap::new(),
             revoking: BTreeMap::new(),
             classic: None,
+            share_session_timeout: None,
         };
         let same_instance = |(_, member): &(&MemberId, &Arc<Member>)| member.instance == request.instance;
         let other = request.instance.as_ref().and_then(|_| group.members.iter().find(same_instance));
@@ -294,7 +295,7 @@ fn check_subscription(
 /// Checks the epoch that the member states. If its last response was lost, the member still states its previous epoch.
 /// That is accepted as long as it owns no partition that the coordinator has not given it. Always returns `false`: a
 /// correct epoch needs no new target.
-fn check_epoch(group: &Group, request: &Heartbeat) -> Result<bool, Error> {
+pub(super) fn check_epoch(group: &Group, request: &Heartbeat) -> Result<bool, Error> {
     let known = group.find_member(&request.group, &request.member, request.instance.as_ref())?;
     let owns_no_more = request.owned.as_ref().is_none_or(|owned| owned.iter().all(|tp| known.has(tp)));
     let repeats = request.epoch == known.previous_epoch && owns_no_more;

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use highwater_types::{ErrorCode, Generation, GroupId, InstanceId, MemberEpoch, MemberId, TopicId, TopicPartition};
+use highwater_types::{
+    ErrorCode, Generation, GroupId, InstanceId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicId, TopicPartition,
+};
 
 /// The reason why a request is rejected. A rejected request changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -72,13 +74,27 @@ pub enum Error {
     UnknownInstance { group: GroupId, instance: InstanceId },
     #[error("a request to leave must state the member id, the instance id, or both")]
     UnnamedMember,
+    #[error("{0:?} is a consumer group, and not a share group (queue): use another group id")]
+    NotShareGroup(GroupId),
+    #[error("{0:?} is a share group (queue), and not a consumer group: use another group id")]
+    IsShareGroup(GroupId),
+    #[error("{0:?} is a share group (queue), which consumers can't join: use another group id")]
+    JoinsShareGroup(GroupId),
+    #[error("a member of a share group can't state {0}")]
+    NotForShareGroups(&'static str),
+    #[error("the start offset can't be {0}")]
+    NegativeOffset(Offset),
+    #[error("the leader of {partition} in epoch {found} was replaced by that of epoch {current}")]
+    ReplacedLeader { partition: TopicPartition, found: LeaderEpoch, current: LeaderEpoch },
+    #[error("the state of queue {group:?} in {partition} was reset, deleted, or opened by another leader")]
+    NotShareOwner { group: GroupId, partition: TopicPartition },
 }
 
 impl Error {
     /// Returns the error code that clients get.
     pub const fn code(&self) -> ErrorCode {
         match self {
-            Self::UnknownGroup(_) => ErrorCode::GroupIdNotFound,
+            Self::UnknownGroup(_) | Self::NotShareGroup(_) | Self::IsShareGroup(_) => ErrorCode::GroupIdNotFound,
             Self::UnknownMember { .. } | Self::UnknownInstance { .. } | Self::UnnamedMember => {
                 ErrorCode::UnknownMemberId
             }
@@ -91,10 +107,16 @@ impl Error {
             Self::GroupFull { .. } => ErrorCode::GroupMaxSizeReached,
             Self::TooManyGroups { .. } => ErrorCode::CoordinatorFull,
             Self::InvalidPattern { .. } => ErrorCode::InvalidRegularExpression,
-            Self::MissingSubscription | Self::InvalidEpoch(_) => ErrorCode::InvalidRequest,
+            Self::MissingSubscription
+            | Self::InvalidEpoch(_)
+            | Self::NotForShareGroups(_)
+            | Self::NegativeOffset(_) => ErrorCode::InvalidRequest,
+            Self::ReplacedLeader { .. } | Self::NotShareOwner { .. } => ErrorCode::FencedLeaderEpoch,
             Self::UnknownTopic(_) => ErrorCode::UnknownTopicId,
             Self::UnknownPartition(_) => ErrorCode::UnknownPartition,
-            Self::IncompatibleMembers(_) | Self::InconsistentProtocol(_) => ErrorCode::InconsistentGroupProtocol,
+            Self::IncompatibleMembers(_) | Self::InconsistentProtocol(_) | Self::JoinsShareGroup(_) => {
+                ErrorCode::InconsistentGroupProtocol
+            }
             Self::IllegalGeneration { .. } => ErrorCode::IllegalGeneration,
             Self::RebalanceInProgress(_) => ErrorCode::RebalanceInProgress,
             Self::TooLarge { .. } => ErrorCode::RecordTooLarge,

@@ -13,7 +13,8 @@ use super::state::{Group, Member};
 impl Group {
     /// Checks this state of the group `id`, as far as it differs from the state `before` it.
     pub(super) fn check_change(&self, id: &GroupId, before: &Self) {
-        if !invariant::are_checked() || *self == Self::default() {
+        // The members of a share group have the same partitions.
+        if !invariant::are_checked() || self.is_share || *self == Self::default() {
             return;
         }
         let Self { epoch, members, target, empty_since, .. } = self;

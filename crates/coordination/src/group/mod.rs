@@ -6,7 +6,9 @@
 //!   by step: a member first gives up the partitions that it must not keep, then gets those that no other member has.
 //! - In the classic protocol one of the members assigns the partitions: see `classic`.
 //!
-//! A group without members can be joined with either protocol. A group of consumers can change its protocol while it
+//! Share groups are a third kind, with their own state instead of offsets: see `share`.
+//!
+//! A consumer group without members can be joined with either protocol. A group of consumers can change its protocol while it
 //! has members: see `migration`.
 //!
 //! Example of KIP-848: member A is alone in epoch 1 and owns partitions 0 to 3.
@@ -39,6 +41,7 @@ mod reconcile;
 mod record;
 mod request;
 mod shard;
+mod share;
 mod state;
 mod subscription;
 #[cfg(test)]
@@ -53,6 +56,7 @@ pub use request::{
     Unstable,
 };
 pub use shard::GroupShard;
+pub use share::{OpenSharePartition, ShareRequest, ShareResponse};
 pub use subscription::{Subscription, SubscriptionChange};
 
 /// The group coordinator never asks its driver to do anything.

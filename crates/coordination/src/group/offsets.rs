@@ -72,16 +72,17 @@ impl GroupShard {
     }
 
     fn check_offset(&self, commit: &OffsetCommit) -> Result<(), Error> {
-        let tp = commit.partition;
+        self.check_partition(commit.partition)?;
         let length = commit.metadata.len();
         let max = self.config.metadata_bytes_max;
-        // The topic may be so new that this broker does not know it yet. An offset that was committed now would be
-        // removed like those of deleted topics.
-        let topic = self.topics.get(tp.topic).ok_or(Error::UnknownTopic(tp.topic))?;
-        if tp.partition.get() >= topic.partitions() {
-            return Err(Error::UnknownPartition(tp));
-        }
         if length > max { Err(Error::MetadataTooLarge { length, max }) } else { Ok(()) }
+    }
+
+    /// Fails if this broker does not know the partition. Its topic may be too new for that, and state that was stored
+    /// now would be removed like that of deleted topics.
+    pub(super) fn check_partition(&self, tp: TopicPartition) -> Result<(), Error> {
+        let topic = self.topics.get(tp.topic).ok_or(Error::UnknownTopic(tp.topic))?;
+        if tp.partition.get() < topic.partitions() { Ok(()) } else { Err(Error::UnknownPartition(tp)) }
     }
 
     /// Returns the committed offsets of these partitions. `None`: of all partitions that have one.
@@ -112,7 +113,10 @@ impl GroupShard {
             if is_due { tombstones(id, entry, expired) } else { Vec::new() }
         };
         // A classic group that has members or promised member ids is in use, so its offsets do not expire (T39).
-        self.groups.iter().filter(|(id, _)| !self.classic.contains_key(*id)).flat_map(one).collect()
+        // Share groups never expire, because their unfinished records would be lost.
+        let may_expire =
+            |(id, entry): &(&GroupId, &ReplayedGroup)| !self.classic.contains_key(*id) && !entry.group.is_share;
+        self.groups.iter().filter(may_expire).flat_map(one).collect()
     }
 }
 

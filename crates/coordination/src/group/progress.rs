@@ -12,14 +12,15 @@ use super::{CommittedOffset, Error};
 use crate::TopicInfo;
 
 impl GroupShard {
-    /// Returns the progress of one group, or of all groups.
+    /// Returns the progress of one group, or of all consumer groups. A share group has no partitions here.
     pub(super) fn progress(&self, only: Option<&GroupId>) -> Result<Vec<GroupProgress>, Error> {
         let is_known = |id: &GroupId| self.groups.contains_key(id) || self.classic.contains_key(id);
         if let Some(id) = only {
             return if is_known(id) { Ok(vec![self.progress_of(id)]) } else { Err(Error::UnknownGroup(id.clone())) };
         }
         let without_records = self.classic.keys().filter(|id| !self.groups.contains_key(*id));
-        Ok(self.groups.keys().chain(without_records).map(|id| self.progress_of(id)).collect())
+        let recorded = self.groups.iter().filter(|(_, entry)| !entry.group.is_share).map(|(id, _)| id);
+        Ok(recorded.chain(without_records).map(|id| self.progress_of(id)).collect())
     }
 
     /// Returns the progress of a group in each partition that has a committed offset, and in all partitions of the topics
@@ -52,6 +53,9 @@ impl GroupShard {
             for partition in 0..self.topics.get(topic).map_or(0, TopicInfo::partitions) {
                 partitions.entry(TopicPartition::new(topic, PartitionId::new(partition))).or_default();
             }
+        }
+        if entry.group.is_share {
+            partitions.clear();
         }
         let (state, members) = match self.classic.get(id) {
             Some(classic) => (classic.state(), classic.clients()),

@@ -13,12 +13,13 @@ use highwater_types::{
 use prost::Message;
 
 use super::classic;
+use super::share::ShareRecord;
 use super::state::{ClassicMemberSettings, Group, Member};
 use super::subscription::CompiledPatterns;
 use super::{CommittedOffset, Subscription};
 use crate::CoordinatorRecord;
 
-const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
 struct Key {
@@ -30,6 +31,9 @@ struct Key {
     member: String,
     #[prost(message, optional, tag = "4")]
     partition: Option<Part>,
+    /// Tells the snapshot and the updates of a share-partition apart.
+    #[prost(uint32, tag = "5")]
+    number: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
@@ -42,6 +46,8 @@ enum Kind {
     Offset = 4,
     Classic = 5,
     FirstPartitions = 6,
+    ShareGroup = 7,
+    ShareState = 8,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -99,6 +105,16 @@ struct MemberValue {
     /// Only set for members whose pattern matches only topics that this client may see.
     #[prost(message, optional, tag = "15")]
     viewer: Option<ViewerValue>,
+    /// Only set for members of share groups.
+    #[prost(uint64, optional, tag = "16")]
+    share_session_timeout_ms: Option<u64>,
+}
+
+/// Marks a group as a share group.
+#[derive(Clone, PartialEq, Message)]
+struct ShareGroupValue {
+    #[prost(uint32, tag = "1")]
+    version: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -167,6 +183,10 @@ pub(super) enum Change {
     Classic(Option<classic::StoredClassicGroup>),
     /// The number of partitions that each topic had when the group began to read it.
     FirstPartitions(BTreeMap<TopicId, u32>),
+    /// Whether the group is a share group.
+    ShareGroup(bool),
+    /// A record of a share-partition, with its key number.
+    ShareState(TopicPartition, u32, Option<ShareRecord>),
 }
 
 fn encode_partition(tp: &TopicPartition, since: i32) -> Part {
@@ -183,7 +203,7 @@ fn record(key: &Key, value: Option<Vec<u8>>) -> CoordinatorRecord {
 }
 
 fn key(kind: Kind, group: &GroupId) -> Key {
-    Key { kind: kind.into(), group: group.as_str().to_owned(), member: String::new(), partition: None }
+    Key { kind: kind.into(), group: group.as_str().to_owned(), member: String::new(), partition: None, number: 0 }
 }
 
 fn member_key(kind: Kind, group: &GroupId, member: &MemberId) -> Key {
@@ -216,6 +236,11 @@ pub(super) fn classic(id: &GroupId, group: Option<&classic::StoredClassicGroup>)
     record(&key(Kind::Classic, id), group.map(classic::encode_group))
 }
 
+/// Returns a record of a share-partition. `None` is a tombstone.
+pub(super) fn share_state(id: &GroupId, tp: TopicPartition, number: u32, value: Option<Vec<u8>>) -> CoordinatorRecord {
+    record(&Key { partition: Some(encode_partition(&tp, 0)), number, ..key(Kind::ShareState, id) }, value)
+}
+
 fn member_value(member: &Member) -> Vec<u8> {
     let classic = |it: &Arc<ClassicMemberSettings>| ClassicValue {
         session_timeout_ms: u64::try_from(it.session_timeout.as_millis()).unwrap_or(u64::MAX),
@@ -240,6 +265,9 @@ fn member_value(member: &Member) -> Vec<u8> {
             principal: viewer.principal.to_string(),
             address: viewer.address.map(|address| address.to_string()).unwrap_or_default(),
         }),
+        share_session_timeout_ms: member
+            .share_session_timeout
+            .map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
     };
     value.encode_to_vec()
 }
@@ -266,6 +294,10 @@ pub(super) fn changes(id: &GroupId, old: &Group, new: &Group) -> Vec<Coordinator
         let is_gone = *new == Group::default();
         let gone = || record(&key(Kind::Group, id), None);
         records.push(if is_gone { gone() } else { group(id, new.epoch, new.empty_since) });
+    }
+    if old.is_share != new.is_share {
+        let value = new.is_share.then(|| ShareGroupValue { version: VERSION }.encode_to_vec());
+        records.push(record(&key(Kind::ShareGroup, id), value));
     }
     if old.first_partitions != new.first_partitions {
         records.push(first_partitions(id, &new.first_partitions));
@@ -345,6 +377,11 @@ pub(super) fn parse(
             Change::FirstPartitions(topics.into_iter().map(one).collect::<Result<_, String>>()?)
         }
         Kind::Classic => Change::Classic(found.value.as_deref().map(classic::parse_group).transpose()?),
+        Kind::ShareGroup => Change::ShareGroup(found.value.is_some()),
+        Kind::ShareState => {
+            let tp = parse_partition(&key.partition.ok_or("the key of a queue's state has no partition")?)?;
+            Change::ShareState(tp, key.number, found.value.as_deref().map(ShareRecord::decode).transpose()?)
+        }
     };
     Ok(Some((group, change)))
 }
@@ -380,5 +417,6 @@ fn parse_member(value: MemberValue, patterns: &mut CompiledPatterns) -> Result<M
         assigned: value.assigned.iter().map(since).collect::<Result<BTreeMap<_, _>, String>>()?,
         revoking: value.revoking.iter().map(since).collect::<Result<BTreeMap<_, _>, String>>()?,
         classic: value.classic.map(classic).map(Arc::new),
+        share_session_timeout: value.share_session_timeout_ms.map(Duration::from_millis),
     })
 }

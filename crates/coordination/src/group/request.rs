@@ -11,7 +11,8 @@ use highwater_types::{
 };
 
 use super::{
-    Error, JoinReply, JoinRequest, LeavingMember, LeftMember, Subscription, SubscriptionChange, SyncReply, SyncRequest,
+    Error, JoinReply, JoinRequest, LeavingMember, LeftMember, ShareRequest, ShareResponse, Subscription,
+    SubscriptionChange, SyncReply, SyncRequest,
 };
 use crate::ProducerIdentity;
 
@@ -172,10 +173,11 @@ pub enum Request {
     },
     ListGroups,
     CountGroups,
-    /// Asks for the progress of a group, or of all groups if it is `None`.
+    /// Asks for the progress of a group, or of all consumer groups if it is `None`.
     DescribeProgress(Option<GroupId>),
     DescribeGroup(GroupId),
     DeleteGroup(GroupId),
+    Share(GroupId, ShareRequest),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -201,6 +203,7 @@ pub enum Response {
     Counted(GroupCounts),
     Progress(Vec<GroupProgress>),
     Group(DescribedGroup),
+    Share(ShareResponse),
 }
 
 /// The offset may still change, because it is part of an open transaction (KIP-447).
@@ -253,8 +256,8 @@ pub struct ListedGroup {
     /// `Empty`, `Reconciling` or `Stable`. A classic group is `Empty`, `PreparingRebalance`, `CompletingRebalance` or
     /// `Stable`.
     pub state: &'static str,
-    /// `consumer` for a KIP-848 group. Members of a classic group choose it. Empty if the group consists only of
-    /// offsets.
+    /// `consumer` for a KIP-848 group, and `share` for a share group. Members of a classic group choose it. Empty if the
+    /// group consists only of offsets.
     pub protocol_type: String,
 }
 
@@ -263,6 +266,8 @@ pub enum GroupKind {
     /// The protocol of KIP-848.
     Consumer,
     Classic,
+    /// A queue (KIP-932).
+    Share,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

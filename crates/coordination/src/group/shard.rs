@@ -43,6 +43,8 @@ pub struct GroupShard {
     pub(super) heartbeat_numbers: BTreeMap<GroupId, BTreeMap<MemberId, u64>>,
     /// When a heartbeat has last caused a write: see [`GroupConfig::lease_period`].
     pub(super) lease_renewed_at: Option<Duration>,
+    /// The number of records in the stored windows of all share groups.
+    pub(super) share_records: usize,
     next_retention: Option<Duration>,
 }
 
@@ -73,6 +75,7 @@ impl GroupShard {
             history: MemberHistory::default(),
             heartbeat_numbers: BTreeMap::new(),
             lease_renewed_at: None,
+            share_records: 0,
             next_retention: None,
         }
     }
@@ -95,6 +98,12 @@ impl GroupShard {
             }
             (Change::Classic(value), _) => entry.classic = value,
             (Change::FirstPartitions(value), _) => entry.group.first_partitions = value,
+            (Change::ShareGroup(is_share), _) => entry.group.is_share = is_share,
+            (Change::ShareState(tp, number, value), _) => {
+                self.share_records -= entry.share_records(tp);
+                entry.apply_share_record(tp, number, value);
+                self.share_records += entry.share_records(tp);
+            }
             (Change::Member(member, Some(value)), _) => _ = entry.group.members.insert(member, Arc::new(*value)),
             (Change::Member(member, None), _) => _ = entry.group.members.remove(&member),
             (Change::Target(member, Some(value)), _) => _ = entry.group.target.insert(member, Arc::new(value)),
@@ -133,6 +142,7 @@ impl GroupShard {
             Request::Join(join) => &join.group,
             Request::Heartbeat(heartbeat) if heartbeat.epoch == MemberEpoch::FIRST => &heartbeat.group,
             Request::CommitOffsets { group, offsets, .. } if !offsets.is_empty() => group,
+            Request::Share(group, request) if request.may_create_group() => group,
             _ => return Ok(()),
         };
         let (found, max) = (self.group_count(), self.config.groups_max);
@@ -193,6 +203,10 @@ impl GroupShard {
                 let records = self.delete_group(&group)?;
                 written(Response::Deleted, records)
             }
+            Request::Share(group, request) => {
+                let (response, records) = self.handle_share(now, &group, request)?;
+                written(Response::Share(response), records)
+            }
             // `handle` has already dealt with these requests.
             Request::Join(_) | Request::Sync(_) | Request::ClassicHeartbeat { .. } | Request::Leave { .. } => {
                 Ok((Response::Alive, None))
@@ -250,6 +264,7 @@ impl GroupShard {
             if self.topics.iter().next().is_some() {
                 let gone = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none());
                 records.extend(gone.map(|tp| record::offset(id, tp, None)));
+                records.extend(entry.share_tombstones(id, |topic| self.topics.get(topic).is_none()));
             }
         }
         records
@@ -316,7 +331,7 @@ impl Shard for GroupShard {
     }
 
     fn handle(&mut self, now: Now, request_id: RequestId, request: Request) -> GroupEffects {
-        if let Err(error) = self.check_group_count(&request) {
+        if let Err(error) = self.check_group_type(&request).and_then(|()| self.check_group_count(&request)) {
             return Effects { replies: vec![(request_id, Err(error))], ..Effects::default() };
         }
         let is_translated = self.is_translated(&request);

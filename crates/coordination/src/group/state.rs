@@ -11,12 +11,13 @@ use highwater_types::{
 };
 
 use super::classic;
+use super::share::StoredSharePartition;
 use super::subscription::CompiledSubscription;
 use super::{CommittedOffset, Error, GroupConfig, Protocol};
-use crate::assignor::{Assignment, Assignor, Racks};
+use crate::assignor::{Assignment, Assignor, Racks, assign_shared};
 use crate::{TopicInfo, Topics};
 
-/// A member of a KIP-848 group.
+/// A member of a KIP-848 group or of a share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Member {
     pub instance: Option<InstanceId>,
@@ -38,6 +39,8 @@ pub(super) struct Member {
     pub revoking: BTreeMap<TopicPartition, MemberEpoch>,
     /// Only set for members that use the classic protocol. Their generation is `epoch`.
     pub classic: Option<Arc<ClassicMemberSettings>>,
+    /// Only set for members of share groups, whose configs can have a session timeout.
+    pub share_session_timeout: Option<Duration>,
 }
 
 /// Settings of a classic member in a KIP-848 group, for the time when the group becomes a classic one again.
@@ -55,7 +58,8 @@ impl Member {
     }
 
     pub(super) fn session_timeout(&self, config: &GroupConfig) -> Duration {
-        self.classic.as_ref().map_or(config.session_timeout, |classic| classic.session_timeout)
+        let classic = self.classic.as_ref().map(|classic| classic.session_timeout);
+        classic.or(self.share_session_timeout).unwrap_or(config.session_timeout)
     }
 
     pub(super) fn assignment(&self) -> BTreeSet<TopicPartition> {
@@ -63,9 +67,10 @@ impl Member {
     }
 }
 
-/// The members of a KIP-848 group, and their partitions.
+/// The members of a KIP-848 group or of a share group, and their partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Group {
+    pub is_share: bool,
     /// Grows with every change of members, subscriptions or topics. `target` belongs to this epoch. In a classic group
     /// it is the generation.
     pub epoch: i32,
@@ -91,6 +96,8 @@ pub(super) struct ReplayedGroup {
     /// The offsets that open transactions have committed, by producer. An offset is removed from here once a later
     /// record replaces it.
     pub pending: BTreeMap<ProducerId, BTreeMap<TopicPartition, PendingOffset>>,
+    /// The state of a share group in each partition that it has begun to read.
+    pub shares: BTreeMap<TopicPartition, StoredSharePartition>,
 }
 
 /// An offset that takes effect when its transaction commits.
@@ -161,7 +168,7 @@ impl Group {
         };
         if self.members.is_empty() {
             "Empty"
-        } else if self.members.iter().all(settled) {
+        } else if self.is_share || self.members.iter().all(settled) {
             "Stable"
         } else {
             "Reconciling"
@@ -218,8 +225,13 @@ impl Group {
     fn compute_target(&self, topics: &Topics) -> BTreeMap<MemberId, Arc<BTreeSet<TopicPartition>>> {
         let current: Assignment =
             self.target.iter().map(|(id, target)| (id.clone(), BTreeSet::clone(target))).collect();
-        let racks = self.members.iter().filter_map(|(id, member)| Some((id.clone(), member.rack.clone()?)));
-        let target = self.assignor().assign(&self.subscribed_partitions(topics), &current, &Racks::new(racks, topics));
+        let subscribed = self.subscribed_partitions(topics);
+        let target = if self.is_share {
+            assign_shared(&subscribed, &current)
+        } else {
+            let racks = self.members.iter().filter_map(|(id, member)| Some((id.clone(), member.rack.clone()?)));
+            self.assignor().assign(&subscribed, &current, &Racks::new(racks, topics))
+        };
         target.into_iter().map(|(id, target)| (id, Arc::new(target))).collect()
     }
 
@@ -236,10 +248,7 @@ impl Group {
     /// count as added later.
     pub(super) fn assign_after_topic_change(&mut self, before: Option<&Topics>, topics: &Topics) {
         let mut targeted: BTreeMap<TopicId, u32> = BTreeMap::new();
-        self.target
-            .values()
-            .flat_map(|target| target.iter())
-            .for_each(|tp| *targeted.entry(tp.topic).or_default() += 1);
+        self.targeted_partitions().iter().for_each(|tp| *targeted.entry(tp.topic).or_default() += 1);
         let before = before.filter(|before| before.iter().next().is_some());
         self.assign_in_next_epoch(topics, |id| match before {
             Some(before) => before.get(id).map_or(0, TopicInfo::partitions),
@@ -274,7 +283,7 @@ impl Group {
         let targeted: BTreeSet<TopicId> =
             self.target.values().flat_map(|target| target.iter().map(|tp| tp.topic)).collect();
         let is_other = |id: &TopicId| before.is_none_or(|before| racks(before, *id) != racks(topics, *id));
-        let has_racks = self.members.values().any(|member| member.rack.is_some());
+        let has_racks = !self.is_share && self.members.values().any(|member| member.rack.is_some());
         has_racks && targeted.iter().any(is_other) && self.compute_target(topics) != self.target
     }
 
@@ -282,8 +291,10 @@ impl Group {
     /// appeared or been deleted.
     pub(super) fn has_other_partitions(&self, topics: &Topics) -> bool {
         let wanted: BTreeSet<TopicPartition> = self.subscribed_partitions(topics).into_values().flatten().collect();
-        let targeted: BTreeSet<TopicPartition> =
-            self.target.values().flat_map(|target| target.iter().copied()).collect();
-        wanted != targeted
+        wanted != self.targeted_partitions()
+    }
+
+    fn targeted_partitions(&self) -> BTreeSet<TopicPartition> {
+        self.target.values().flat_map(|target| target.iter().copied()).collect()
     }
 }

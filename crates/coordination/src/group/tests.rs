@@ -11,34 +11,34 @@ use crate::compacted_log::{InMemoryLog, LogEntry};
 use crate::{EndMarker, Now, ProducerIdentity, RequestId, Shard, TopicInfo, Topics};
 
 /// A shard with its log, driven as in the broker.
-struct World {
-    shard: GroupShard,
-    log: InMemoryLog,
-    now: Now,
+pub(super) struct World {
+    pub shard: GroupShard,
+    pub log: InMemoryLog,
+    pub now: Now,
     topics: Topics,
     requests_sent: u64,
 }
 
-fn topics(counts: &[u32]) -> Topics {
+pub(super) fn topics(counts: &[u32]) -> Topics {
     Topics::new(counts.iter().enumerate().map(|(n, count)| {
         let name = TopicName::new(format!("topic-{n}")).unwrap();
         (TopicId::from_u128(n as u128 + 1), TopicInfo { name, racks: vec![Vec::new(); *count as usize] })
     }))
 }
 
-fn tp(topic: u128, partition: u32) -> TopicPartition {
+pub(super) fn tp(topic: u128, partition: u32) -> TopicPartition {
     TopicPartition::new(TopicId::from_u128(topic), PartitionId::new(partition))
 }
 
-fn group() -> GroupId {
+pub(super) fn group() -> GroupId {
     GroupId::new("g").unwrap()
 }
 
-fn id(number: usize) -> MemberId {
+pub(super) fn id(number: usize) -> MemberId {
     MemberId::new(format!("m{number}")).unwrap()
 }
 
-fn beat(number: usize, epoch: i32) -> Heartbeat {
+pub(super) fn beat(number: usize, epoch: i32) -> Heartbeat {
     Heartbeat {
         group: group(),
         member: id(number),
@@ -56,7 +56,7 @@ fn beat(number: usize, epoch: i32) -> Heartbeat {
     }
 }
 
-fn joining(number: usize) -> Heartbeat {
+pub(super) fn joining(number: usize) -> Heartbeat {
     let topics = ["topic-0", "topic-1"].map(str::to_owned).into();
     let subscription = SubscriptionChange::from(Subscription { topics, pattern: String::new() });
     Heartbeat { subscription, owned: Some(BTreeSet::new()), ..beat(number, 0) }
@@ -75,7 +75,7 @@ fn replayed(log: &InMemoryLog) -> GroupShard {
 }
 
 impl World {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let mut world = Self {
             shard: GroupShard::new(GroupConfig::default()),
             log: InMemoryLog::default(),
@@ -87,7 +87,7 @@ impl World {
         world
     }
 
-    fn append(&mut self, write: Option<crate::Write>) {
+    pub(super) fn append(&mut self, write: Option<crate::Write>) {
         for record in write.iter().flat_map(|write| &write.records) {
             let transaction_of = write.as_ref().and_then(|write| write.transaction_of);
             self.shard.replay(self.log.end(), transaction_of, record).unwrap();
@@ -104,13 +104,13 @@ impl World {
     }
 
     /// Moves the coordinator: a new shard replays the log.
-    fn load(&mut self) {
+    pub(super) fn load(&mut self) {
         self.shard = replayed(&self.log);
         let effects = self.shard.loaded(self.now, LeaderEpoch::FIRST, &self.topics);
         self.append(effects.write);
     }
 
-    fn ask(&mut self, request: Request) -> Result<Response, Error> {
+    pub(super) fn ask(&mut self, request: Request) -> Result<Response, Error> {
         self.requests_sent += 1;
         let effects = self.shard.handle(self.now, RequestId(self.requests_sent), request);
         self.append(effects.write);
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    pub(super) fn pass(&mut self, time: Duration) {
         self.now.elapsed += time;
         self.now.wall = TimestampMs::new(self.now.wall.get() + time.as_millis() as i64);
         if self.shard.next_timer().is_some_and(|at| at <= self.now.elapsed) {

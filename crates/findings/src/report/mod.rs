@@ -1,11 +1,12 @@
 //! The state of a whole cluster at one moment, from which the findings follow.
 //!
-//! Brokers send each other their [`BrokerReport`] and [`GroupReport`]s as JSON, also during a rolling upgrade. So a field
-//! that is added after a release needs `#[serde(default)]`.
+//! Brokers send each other their [`BrokerReport`] and [`CoordinatedGroups`] as JSON, also during a rolling upgrade. So a
+//! field that is added after a release needs `#[serde(default)]`.
 
 mod clients;
 mod groups;
 mod inspection;
+mod queues;
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -23,6 +24,7 @@ pub use self::clients::{
 };
 pub use self::groups::{Backlog, GroupPartition, GroupReport, GroupState, LostRecords};
 pub use self::inspection::{Fetches, HotKey, Inspected, Inspection, RepeatedFetch, Unread};
+pub use self::queues::{DeletedRecords, QueueBehind, QueuePartition, QueueReport, queue_backlog};
 use crate::report_json::{known_entries, rate};
 
 /// The metadata, and the reports of the nodes that have responded.
@@ -38,10 +40,25 @@ pub struct ClusterReport {
     /// The reports of the brokers that have responded. If a broker is unfenced and has no report here, the broker that
     /// collected the reports can't reach it.
     pub brokers: BTreeMap<BrokerId, BrokerReport>,
+    /// The consumer groups.
     pub groups: Vec<GroupReport>,
+    pub queues: Vec<QueueReport>,
+}
+
+/// The groups that one broker coordinates.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct CoordinatedGroups {
+    /// The consumer groups.
+    pub groups: Vec<GroupReport>,
+    pub queues: Vec<QueueReport>,
 }
 
 impl ClusterReport {
+    /// Returns the queue with this group id.
+    pub fn queue(&self, id: &str) -> Option<&QueueReport> {
+        self.queues.iter().find(|queue| queue.group.as_str() == id)
+    }
+
     /// Returns the size and the traffic of a topic on all brokers together.
     pub fn topic_activity(&self, topic: TopicId) -> TopicActivity {
         let mut total = TopicActivity::default();

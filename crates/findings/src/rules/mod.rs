@@ -13,6 +13,7 @@ mod latency;
 mod limits;
 mod moves;
 mod partitions;
+mod queues;
 mod rebalances;
 mod rejections;
 mod replicas;
@@ -61,6 +62,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     let has_cluster_fault = found.iter().any(|finding| finding.severity < Severity::Notice);
     found.extend(latency::find(report));
     found.extend(groups::find(report));
+    found.extend(queues::find(report));
     found.extend(transactions::find(report));
     found.extend(tls::find_rejected_reloads(report));
     found.extend(certificates::find(report));

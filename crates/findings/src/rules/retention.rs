@@ -88,7 +88,7 @@ fn lost(report: &ClusterReport, group: &GroupReport) -> Option<Finding> {
 }
 
 /// Says what retention keeps of a topic. Empty if it deletes nothing.
-fn limits_text(topic: &TopicState) -> String {
+pub(super) fn limits_text(topic: &TopicState) -> String {
     let config = topic.config();
     let time = config.retention_ms.map(|ms| format!("{} (`retention.ms`)", format_duration(Duration::from_millis(ms))));
     let size = config.retention_bytes.map(|bytes| format!("{} (`retention.bytes`)", format_bytes(bytes)));

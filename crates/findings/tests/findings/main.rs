@@ -8,6 +8,7 @@ mod controllers;
 mod disks;
 mod groups;
 mod partitions;
+mod queues;
 mod rebalances;
 mod scene;
 mod selection;

@@ -70,6 +70,7 @@ impl Scene {
             controllers: (1..=3).map(controller).collect(),
             brokers: (1..=brokers).map(|id| (b(id), response())).collect(),
             groups: Vec::new(),
+            queues: Vec::new(),
         };
         Self { report }
     }
@@ -95,6 +96,12 @@ impl Scene {
 
     pub fn broker(&mut self, id: u32) -> &mut BrokerReport {
         self.report.brokers.get_mut(&b(id)).unwrap()
+    }
+
+    pub fn configure_group(&mut self, group: &str, configs: &[(&str, &str)]) {
+        let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        self.image().replay(&Record::FeatureRaised { level: FeatureLevel::QUEUES }).unwrap();
+        self.image().replay(&Record::GroupConfigured { group: group_id(group), configs }).unwrap();
     }
 
     pub fn add_event(&mut self, at: TimestampMs, kind: EventKind) {

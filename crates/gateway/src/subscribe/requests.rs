@@ -7,7 +7,6 @@ use std::time::Duration;
 use highwater_client::{GroupCommitter, GroupConfig, OffsetReset, OffsetToCommit, Subscription};
 use highwater_protocol::{error_from_status, v1};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use v1::subscribe_request::Request;
@@ -15,14 +14,13 @@ use v1::subscribe_response::Response;
 
 use crate::error::{IntoError as _, invalid, status};
 use crate::responses::Responses;
+use crate::service::first_request;
 use crate::state::GatewayState;
 use crate::subscribe::session::SubscriberSession;
 use crate::subscribe::{AssignmentListener, SubscribedStream, hand_out};
 use crate::thin_client::ThinClient;
 use crate::{read, wire};
 
-/// The first request may take this long to arrive.
-const JOIN_WAIT: Duration = Duration::from_secs(10);
 const RELEASE_WAIT_DEFAULT: Duration = Duration::from_secs(10);
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(300);
 /// The group's coordinator waits this much longer for a poll than a client may take to release partitions. Then it
@@ -57,11 +55,7 @@ async fn join(
     requests: &mut Streaming<v1::SubscribeRequest>,
     responses: &Responses<v1::SubscribeResponse>,
 ) -> Result<(Arc<SubscribedStream>, highwater_client::GroupConsumer), Status> {
-    let first = match timeout(JOIN_WAIT, requests.message()).await {
-        Ok(first) => first?,
-        Err(_) => return Err(status(invalid(format!("no request arrived within {JOIN_WAIT:?}; the first one joins")))),
-    };
-    let Some(Request::Join(join)) = first.and_then(|first| first.request) else {
+    let Some(Request::Join(join)) = first_request(requests).await?.and_then(|first| first.request) else {
         return Err(status(invalid("the first request of a subscribed stream must be a join")));
     };
     thin_client.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;

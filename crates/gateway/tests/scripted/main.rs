@@ -8,3 +8,4 @@ mod fake;
 mod permissions;
 mod quotas;
 mod subscribe;
+mod work;

@@ -26,16 +26,16 @@ struct Usage {
 }
 
 impl TestQuotas {
-    fn set_used_up(&self, key: Option<QuotaKey>) {
+    pub fn set_used_up(&self, key: Option<QuotaKey>) {
         self.0.lock().used_up = key;
     }
 
-    fn charged(&self, key: QuotaKey) -> usize {
+    pub fn charged(&self, key: QuotaKey) -> usize {
         self.0.lock().charged.get(&key).copied().unwrap_or(0)
     }
 
     /// Waits until a stream has paused several times in a row.
-    async fn wait_for_pauses(&self) {
+    pub async fn wait_for_pauses(&self) {
         until("the stream pauses", || self.0.lock().waits >= 3).await;
     }
 }

@@ -255,6 +255,49 @@ pub static APIS: &[Api] = &[
         &[int32(), array(&[text(), array(&[int32(), int64(), int16()])])],
     ),
     Api::of::<DeleteGroupsRequest>(ApiKey::DeleteGroups, (0, 2), 2, &[int32(), array(&[text(), int16()])]),
+    Api::of::<ShareGroupHeartbeatRequest>(
+        ApiKey::ShareGroupHeartbeat,
+        (1, 1),
+        0,
+        &[int32(), int16(), text(), text(), int32(), int32(), optional(&[array(&[uuid(), int32s()])])],
+    ),
+    Api::of::<ShareFetchRequest>(
+        ApiKey::ShareFetch,
+        (1, 1),
+        0,
+        &[
+            int32(),
+            int16(),
+            text(),
+            int32(),
+            array(&[
+                uuid(),
+                array(&[
+                    int32(),
+                    int16(),
+                    text(),
+                    int16(),
+                    text(),
+                    structure(&[int32(), int32()]),
+                    blob(),
+                    array(&[int64(), int64(), int16()]),
+                ]),
+            ]),
+            array(&[int32(), text(), int32(), text()]),
+        ],
+    ),
+    Api::of::<ShareAcknowledgeRequest>(
+        ApiKey::ShareAcknowledge,
+        (1, 1),
+        0,
+        &[
+            int32(),
+            int16(),
+            text(),
+            array(&[uuid(), array(&[int32(), int16(), text(), structure(&[int32(), int32()])])]),
+            array(&[int32(), text(), int32(), text()]),
+        ],
+    ),
 ];
 
 impl Api {

@@ -132,6 +132,9 @@ fn each_layout_matches_the_decoder_and_the_encoder_in_all_versions() {
         check::<CreatePartitionsRequest>(),
         check::<DeleteRecordsRequest>(),
         check::<DeleteGroupsRequest>(),
+        check::<ShareGroupHeartbeatRequest>(),
+        check::<ShareFetchRequest>(),
+        check::<ShareAcknowledgeRequest>(),
     ];
     assert_eq!(checked.to_vec(), APIS.iter().map(|api| api.key).collect::<Vec<_>>());
 }

@@ -57,7 +57,7 @@ fn is_valid_software_name(text: &str) -> bool {
 /// Features and their versions, as Kafka 4 has them. Clients decide by these, and not only by the versions of APIs.
 /// Example: the Java client uses a new producer epoch for each transaction (KIP-890) only if `transaction.version` is
 /// 2.
-const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
+const FEATURES: [(&str, i16); 3] = [("group.version", 1), ("share.version", 2), ("transaction.version", 2)];
 /// The first version whose response has features.
 const FEATURES_SINCE: i16 = 3;
 /// The first version whose clients accept 0 as the oldest version of a feature.
@@ -116,7 +116,7 @@ mod tests {
                 ..3 => assert_eq!((levels.len(), read.finalized_features_epoch), (0, -1)),
                 _ => {
                     assert_eq!((levels, read.finalized_features_epoch), (FEATURES.to_vec(), 0));
-                    assert_eq!(firsts, [if version == 3 { 1 } else { 0 }; 2]);
+                    assert_eq!(firsts, [if version == 3 { 1 } else { 0 }; FEATURES.len()]);
                 }
             }
         }

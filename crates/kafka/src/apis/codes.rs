@@ -1,5 +1,5 @@
 //! Finds the fields that the responses of all APIs have: the error codes, so that they can be counted and replaced, and the
-//! time for which a client has to wait. Fetch encodes its responses by hand, and has code of its own for them.
+//! time for which a client has to wait. Responses that are encoded by hand, such as those of Fetch, have code of their own.
 
 use std::iter::once;
 
@@ -126,5 +126,11 @@ common_fields! {
     ListTransactionsResponse: |response| once(&mut response.error_code);
     ConsumerGroupHeartbeatResponse: |response| once(&mut response.error_code);
     ConsumerGroupDescribeResponse: |response| codes_of!(response.groups.error_code);
+    ListConfigResourcesResponse: |response| once(&mut response.error_code);
     DescribeTopicPartitionsResponse: |response| codes_of!(response.topics.error_code and partitions.error_code);
+    ShareGroupHeartbeatResponse: |response| once(&mut response.error_code);
+    ShareGroupDescribeResponse: |response| codes_of!(response.groups.error_code);
+    AlterShareGroupOffsetsResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.responses.partitions.error_code));
+    DeleteShareGroupOffsetsResponse: |response| once(&mut response.error_code).chain(codes_of!(response.responses.error_code));
 }

@@ -31,6 +31,7 @@ pub(crate) mod produce;
 mod quotas;
 mod reassignments;
 pub(crate) mod sasl;
+mod share;
 mod topics;
 mod transactions;
 mod unregister_broker;
@@ -122,7 +123,15 @@ pub(crate) const APIS: &[KafkaApi] = &[
     KafkaApi::of_handler::<transactions::describe::ListTransactions>(),
     KafkaApi::of_handler::<consumer::ConsumerGroupHeartbeat>(),
     KafkaApi::of_handler::<describe::ConsumerGroupDescribe>(),
+    KafkaApi::of_handler::<configs::ListConfigResources>(),
     KafkaApi::of_handler::<describe_topic_partitions::DescribeTopicPartitions>(),
+    KafkaApi::of_handler::<share::members::ShareGroupHeartbeat>(),
+    KafkaApi::of_handler::<share::members::ShareGroupDescribe>(),
+    share::FETCH,
+    share::ACKNOWLEDGE,
+    share::DESCRIBE_OFFSETS,
+    KafkaApi::of_handler::<share::offsets::AlterShareGroupOffsets>(),
+    KafkaApi::of_handler::<share::offsets::DeleteShareGroupOffsets>(),
 ];
 
 /// An API that is served, and its versions.
@@ -163,6 +172,8 @@ pub(crate) struct ClientInfo {
     /// The connection begins no request before this time, in milliseconds since the broker's start, because the client
     /// has used up a quota (KIP-219). 0: the client was never throttled.
     pub throttled_until_ms: AtomicU64,
+    /// The share session, which ends with the connection. A request holds the lock until it has its response.
+    pub share_session: tokio::sync::Mutex<Option<share::ConnectionSession>>,
 }
 
 impl ClientInfo {
@@ -309,7 +320,7 @@ pub(crate) enum CloseConnection {
     Rejected(String),
 }
 
-/// An API whose response is a message of the `kafka-protocol` crate. Fetch and Produce have code of their own instead.
+/// An API whose response is a message of the `kafka-protocol` crate. The others have code of their own instead.
 pub(crate) trait Handler {
     type Request: Decodable + Send;
     type Response: Encodable + CommonFields + Send;
@@ -402,7 +413,8 @@ pub fn can_be_read(frame: Bytes) -> bool {
 /// a quarter of the interval at most.
 fn time_throttle_max(call: &Call, api: ApiKey) -> Duration {
     use ApiKey::{ApiVersions, ConsumerGroupHeartbeat, FindCoordinator, Metadata, OffsetCommit, OffsetFetch};
-    if matches!(api, ApiVersions | ConsumerGroupHeartbeat | FindCoordinator | Metadata | OffsetCommit | OffsetFetch) {
+    let is_heartbeat = matches!(api, ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat);
+    if is_heartbeat || matches!(api, ApiVersions | FindCoordinator | Metadata | OffsetCommit | OffsetFetch) {
         Duration::from_millis(call.listener.api.config.settings.group_heartbeat_interval_ms) / 4
     } else {
         Duration::MAX

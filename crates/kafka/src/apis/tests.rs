@@ -49,7 +49,8 @@ fn bytes(bytes: &'static [u8]) -> Bytes {
 /// has.
 fn check_layout<M: Encodable + Decodable>(key: ApiKey, build: impl Fn(i16) -> M) {
     let api = APIS.iter().find(|api| api.key == key).expect("the API is in the table");
-    for version in api.first..=api.last {
+    // The tests of the APIs themselves cover the versions that the crate lacks.
+    for version in api.first..=api.last.min(key.valid_versions().max) {
         let mut bytes = BytesMut::new();
         build(version).encode(&mut bytes, version).unwrap_or_else(|error| panic!("{key:?} {version}: {error}"));
         let length = api.layout.check(version, &bytes);
@@ -237,6 +238,33 @@ fn the_layouts_of_consumer_groups_and_their_administration_match() {
 }
 
 #[test]
+fn the_layouts_of_share_groups_match() {
+    check_layout(ApiKey::ShareGroupHeartbeat, |_| {
+        let request = ShareGroupHeartbeatRequest::default().with_rack_id(Some(text("r")));
+        request.with_subscribed_topic_names(Some(vec![text("t").into()]))
+    });
+    check_layout(ApiKey::ShareGroupDescribe, |_| {
+        ShareGroupDescribeRequest::default().with_group_ids(vec![text("g").into()])
+    });
+    check_layout(ApiKey::DescribeShareGroupOffsets, |_| {
+        use describe_share_group_offsets_request::*;
+        let topic = DescribeShareGroupOffsetsRequestTopic::default().with_partitions(vec![1, 2]);
+        let all = DescribeShareGroupOffsetsRequestGroup::default().with_topics(None);
+        DescribeShareGroupOffsetsRequest::default().with_groups(vec![all.clone(), all.with_topics(Some(vec![topic]))])
+    });
+    check_layout(ApiKey::AlterShareGroupOffsets, |_| {
+        use alter_share_group_offsets_request::*;
+        let partitions = vec![AlterShareGroupOffsetsRequestPartition::default().with_start_offset(9)];
+        let topic = AlterShareGroupOffsetsRequestTopic::default().with_partitions(partitions);
+        AlterShareGroupOffsetsRequest::default().with_topics(vec![topic])
+    });
+    check_layout(ApiKey::DeleteShareGroupOffsets, |_| {
+        let topic = delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic::default();
+        DeleteShareGroupOffsetsRequest::default().with_topics(vec![topic.with_topic_name(text("t").into())])
+    });
+}
+
+#[test]
 fn the_layouts_of_transactions_match() {
     check_layout(ApiKey::AddPartitionsToTxn, |version| {
         let topic = AddPartitionsToTxnTopic::default().with_name(text("t").into()).with_partitions(vec![1, 2]);
@@ -385,6 +413,9 @@ fn the_layouts_of_configs_and_log_dirs_match() {
             vec![config.clone().with_value(Some(text("5"))), config.with_config_operation(1).with_value(None)];
         IncrementalAlterConfigsRequest::default().with_resources(vec![resource.with_configs(configs)])
     });
+    check_layout(ApiKey::ListConfigResources, |version| {
+        ListConfigResourcesRequest::default().with_resource_types(if version >= 1 { vec![2, 32] } else { Vec::new() })
+    });
     check_layout(ApiKey::AlterReplicaLogDirs, |_| {
         let topic = alter_replica_log_dirs_request::AlterReplicaLogDirTopic::default().with_name(text("t").into());
         let topics = vec![topic.clone().with_partitions(vec![1, 2]), topic];
@@ -409,9 +440,14 @@ fn the_table_is_sorted_by_key_and_has_only_versions_that_can_be_decoded() {
     keys.dedup();
     assert!(keys.is_sorted(), "the keys are not sorted: {keys:?}");
     assert_eq!(keys.len(), SUPPORTED.len());
+    let by_hand = [share::FETCH, share::ACKNOWLEDGE, share::DESCRIBE_OFFSETS];
     for api in SUPPORTED {
         let known = ApiKey::try_from(api.key).expect("the crate knows the key").valid_versions();
-        assert!(known.min <= api.first && api.last <= known.max, "{api:?}, but the crate decodes {known}");
+        let is_coded_by_hand = by_hand.iter().any(|row| row.key as i16 == api.key);
+        assert!(
+            known.min <= api.first && (api.last <= known.max || is_coded_by_hand),
+            "{api:?}, but the crate decodes {known}"
+        );
     }
 }
 

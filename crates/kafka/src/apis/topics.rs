@@ -1,6 +1,9 @@
 //! Looks up the topics and partitions of requests. Requests identify a topic by its name, or in newer versions by its
 //! id.
 
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, BytesMut};
 use highwater_metadata::ClusterImage;
 use highwater_replica::partition::PartitionError;
 use highwater_security::Operation;
@@ -12,6 +15,7 @@ use uuid::Uuid;
 use super::Call;
 use crate::error::{self, Responder};
 use crate::listener::KafkaListener;
+use crate::reply::{put_count, put_text};
 
 /// Converts a topic id to the type of the protocol.
 pub(crate) fn uuid_of(topic: TopicId) -> Uuid {
@@ -80,7 +84,29 @@ pub(crate) fn leader_hint(
     error: &PartitionError,
 ) -> Option<LeaderHint> {
     let (leader, leader_epoch) = error.leader()?;
+    leader_address(listener, image, leader, leader_epoch)
+}
+
+/// Adds the address to a leader. Returns `None` if clients of this listener can't reach it.
+pub(crate) fn leader_address(
+    listener: &KafkaListener,
+    image: &ClusterImage,
+    leader: BrokerId,
+    leader_epoch: LeaderEpoch,
+) -> Option<LeaderHint> {
     let endpoint = listener.online_endpoint(image, leader)?;
     let rack = image.broker(leader).and_then(|broker| broker.rack.clone());
     Some(LeaderHint { leader, leader_epoch, host: endpoint.host.clone(), port: endpoint.port, rack })
+}
+
+/// Writes the field `NodeEndpoints` of a response that is encoded by hand.
+pub(crate) fn put_leader_addresses(out: &mut BytesMut, hints: &BTreeMap<BrokerId, LeaderHint>) {
+    put_count(out, hints.len());
+    for hint in hints.values() {
+        out.put_u32(hint.leader.get());
+        put_text(out, Some(&hint.host));
+        out.put_i32(hint.port.into());
+        put_text(out, hint.rack.as_deref());
+        out.put_u8(0);
+    }
 }

@@ -3,6 +3,7 @@
 mod access;
 mod brokers;
 mod cut;
+mod groups;
 mod leaders;
 mod partitions;
 mod quotas;
@@ -84,6 +85,7 @@ impl Decision {
                 | Record::LoginSecretChosen { .. }
                 | Record::QuotaChanged(_)
                 | Record::MoveThrottleChanged(_)
+                | Record::GroupConfigured { .. }
                 | Record::FeatureRaised { .. } => {}
             }
         }
@@ -191,6 +193,13 @@ fn decide_admin_command(
         AdminCommand::AlterCredentials { changes } => access::alter_credentials(image, changes, seed),
         AdminCommand::AlterQuotas { changes, validate_only: _ } => quotas::alter_quotas(image, changes),
         AdminCommand::AlterMoveThrottles { changes } => brokers::alter_move_throttles(image, changes),
+        AdminCommand::AlterGroupConfigs { group, set, unset, validate_only: _ } => {
+            groups::alter_group_configs(image, group, set, unset)
+        }
+        AdminCommand::EnableQueues => {
+            let raised = raise_level(FeatureLevel::QUEUES, image, inputs.controller_levels)?;
+            Ok(Decision::new(raised.into_iter().collect(), CommandResponse::Done))
+        }
     }
 }
 

@@ -98,7 +98,7 @@ fn find_default(key: &str) -> Result<&'static str, CommandError> {
     }
 }
 
-fn invalid_config(message: String) -> CommandError {
+pub(super) fn invalid_config(message: String) -> CommandError {
     CommandError::InvalidConfig { message }
 }
 

@@ -75,6 +75,7 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
         | Record::LoginSecretChosen { .. }
         | Record::QuotaChanged(_)
         | Record::MoveThrottleChanged(_)
+        | Record::GroupConfigured { .. }
         | Record::FeatureRaised { .. } => return None,
     };
     Some(Event { at, kind })

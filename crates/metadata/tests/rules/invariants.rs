@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::{b, replicas_with, strings};
+use crate::group_configs::alter;
 use highwater_metadata::Command::{Admin, Node};
 use highwater_metadata::*;
 use highwater_types::*;
@@ -49,6 +50,8 @@ pub enum Step {
         policy: u8,
         partitions: u32,
     },
+    /// Sets the only config of a group, or unsets it.
+    ConfigureGroup(u8, bool),
     ElectPreferred,
     ElectUnclean,
     /// Moves some partitions to `replicas` brokers, beginning with `first`. With 0 replicas, cancels their moves.
@@ -107,6 +110,7 @@ pub fn step() -> impl Strategy<Value = Step> {
                 name, min_insync, sync, policy, partitions
             }
         ),
+        1 => (0u8..2, any::<bool>()).prop_map(|(group, is_set)| Step::ConfigureGroup(group, is_set)),
         1 => Just(Step::ElectPreferred),
         1 => Just(Step::ElectUnclean),
         4 => (any::<u8>(), broker(), 0u32..4)
@@ -230,6 +234,8 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
             validate_only: false,
         }
         .into(),
+        Step::ConfigureGroup(group, true) => alter(&group.to_string(), &[("share.ordering", "key")], &[]).into(),
+        Step::ConfigureGroup(group, false) => alter(&group.to_string(), &[], &["share.ordering"]).into(),
         Step::ElectPreferred => {
             AdminCommand::ElectLeaders { election: Election::Preferred, partitions: BTreeSet::new() }.into()
         }

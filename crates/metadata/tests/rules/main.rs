@@ -9,6 +9,7 @@ mod descriptors;
 mod doubt;
 mod events;
 mod features;
+mod group_configs;
 mod history;
 mod invariants;
 mod log_search;

@@ -187,10 +187,13 @@ impl LockedState {
         wakeups.respond_to_produce(to_append, Err(error));
     }
 
-    /// Remembers the first batch of a rejected request, if its producer will send it again.
+    /// Remembers the first batch of a rejected request if its producer will send it again, and forgets one that is out of order.
     fn note_rejection(&mut self, partition: &Partition, first: Option<BatchHeader>, error: &PartitionError) {
-        if let Some(first) = first.filter(|_| error.code().is_retriable()) {
+        let Some(first) = first else { return };
+        if error.code().is_retriable() {
             self.rejected_batches.on_rejected(&first, partition.context.clock.now());
+        } else if error.code() == ErrorCode::OutOfOrderSequence {
+            self.rejected_batches.on_out_of_order(&first);
         }
     }
 

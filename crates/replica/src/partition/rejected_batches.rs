@@ -93,6 +93,15 @@ impl RejectedBatches {
         self.oldest.remove(&producer);
     }
 
+    /// Notes that the batch was rejected as out of order. Its producer does not send it again, so no later batch waits for it.
+    pub(super) fn on_out_of_order(&mut self, header: &BatchHeader) {
+        let is_it =
+            |oldest: &RejectedBatch| (oldest.epoch, oldest.sequence) == (header.producer_epoch, header.base_sequence);
+        if self.oldest.get(&header.producer_id).is_some_and(is_it) {
+            self.oldest.remove(&header.producer_id);
+        }
+    }
+
     /// Frees the memory of batches that have not come again.
     pub(super) fn forget_abandoned(&mut self, now: Duration) {
         self.oldest.retain(|_, batch| !batch.is_abandoned(now));

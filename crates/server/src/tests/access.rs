@@ -21,7 +21,7 @@ use super::whole::{Node, start_with_config};
 use crate::tests::link::fake::Fake;
 
 /// Starts the only broker of a cluster with access control.
-async fn start_secured(fake: &Fake) -> Node {
+pub(super) async fn start_secured(fake: &Fake) -> Node {
     let secure = |config: &mut highwater_broker::BrokerConfig| {
         config.settings.internal_topics_replication_factor = 1;
         config.security.super_users = vec![Principal::user("admin")];
@@ -30,7 +30,7 @@ async fn start_secured(fake: &Fake) -> Node {
 }
 
 /// Allows clients that have not authenticated to do something. Returns once the broker knows that.
-async fn allow(fake: &Fake, node: &Node, operation: Operation, resource_type: ResourceType, name: &str) {
+pub(super) async fn allow(fake: &Fake, node: &Node, operation: Operation, resource_type: ResourceType, name: &str) {
     let acl = Acl {
         resource_type,
         name: name.to_owned(),

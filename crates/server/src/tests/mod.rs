@@ -16,6 +16,8 @@ mod moved;
 mod offsets;
 mod produce;
 mod producers;
+mod queue_workers;
+mod queues;
 mod quotas;
 mod replication;
 mod roles;

@@ -201,6 +201,22 @@ async fn batches_behind_a_rejected_one_are_retriable_and_not_out_of_order() {
     }
 }
 
+/// The log lacks the batches 1 to 4, as after an unclean election.
+#[tokio::test]
+async fn no_batch_waits_for_a_rejected_one_that_has_turned_out_to_be_out_of_order() {
+    let mut test = TestBroker::start().await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    let numbered = |sequence| idempotent(0, sequence, &["x"]);
+    produce(&test, tp, numbered(0)).await;
+    test.change(tp, |state| state.leader = None).await;
+    assert_eq!(rejection(&test, tp, numbered(5)).await, ErrorCode::LeaderNotAvailable);
+    test.change(tp, |state| state.leader = Some(BrokerId::new(ME))).await;
+    assert_eq!(rejection(&test, tp, numbered(6)).await, ErrorCode::SequenceUnconfirmed);
+    for sequence in [5, 6] {
+        assert_eq!(rejection(&test, tp, numbered(sequence)).await, ErrorCode::OutOfOrderSequence);
+    }
+}
+
 #[tokio::test]
 async fn a_duplicate_gets_the_log_append_time_of_its_original() {
     let mut test = TestBroker::start().await;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use highwater_types::{BrokerId, LeaderEpoch, Offset, PartitionId};
 use serde::{Deserialize, Serialize};
 
+use super::QueueEvent;
+
 /// Identifies a record within a history: the `number`-th record that writer `writer` sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordId {
@@ -131,6 +133,8 @@ pub enum ProgressSignal {
     Consumed { group: Arc<str> },
     /// A reader that ran during the faults has reached the end of every partition of this topic.
     CaughtUp { reader: u32, topic: Arc<str> },
+    /// The queue has no lag in any partition.
+    Drained { group: Arc<str> },
 }
 
 impl std::fmt::Display for ProgressSignal {
@@ -141,6 +145,7 @@ impl std::fmt::Display for ProgressSignal {
             Self::Transacted { topic } => write!(f, "a committed transaction over {topic}"),
             Self::Consumed { group } => write!(f, "progress of group {group}"),
             Self::CaughtUp { reader, topic } => write!(f, "reader {reader} at the end of {topic}"),
+            Self::Drained { group } => write!(f, "queue {group} without lag"),
         }
     }
 }
@@ -300,6 +305,8 @@ pub enum Event {
     CommitEnded { commit: CommitId, result: ReportedResult, written: Option<Duration> },
     /// OffsetFetch returned this committed offset, while no transaction could change it. `asked`: when it was sent.
     OffsetFetched { group: Arc<str>, partition: PartitionName, offset: Option<Offset>, asked: Duration },
+    /// Something happened in the queue `group`.
+    Queue { group: Arc<str>, what: Box<QueueEvent> },
     /// ACLs forbade this record: its user had no permission to write to the topic when it was sent, and all unfenced
     /// brokers knew that.
     Forbidden { id: RecordId },
@@ -320,6 +327,8 @@ pub enum Event {
     WrongOnDisk { finding: DiskFinding, what: String },
     /// The node's wall clock is wrong from now on. By that clock, a young record may be old enough for retention.
     ClockWrong { node: String },
+    /// A fault begins or ends that can set the cluster's time back: a wrong clock, or late messages between nodes.
+    ClusterTimeInDoubt,
     /// All injected faults are over.
     Healed,
     /// A part of the cluster was seen to work.

@@ -6,6 +6,7 @@
 
 mod event;
 mod payload;
+mod queue;
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ pub use event::{
     ReplicaRoles, ReportedResult, ResetCause, Timed, TransactionId, life_of, member_of, reader_of,
 };
 pub use payload::{checksum, payload, record_id};
+pub use queue::{Decision, DeliveredRecord, DeliveryId, QueueEvent, QueueRules};
 
 use crate::oracle::{Expectations, Report, check};
 
@@ -164,6 +166,7 @@ mod tests {
                 why: "?".into(),
             },
             Event::Healed,
+            Event::Queue { group: "q".into(), what: Box::new(QueueEvent::Delayed { id, until: began }) },
             Event::Starts {
                 partition: PartitionName::new("t", 0),
                 offset: highwater_types::Offset::ZERO,

@@ -7,6 +7,7 @@
 pub mod consumer;
 pub mod group;
 pub mod producer;
+pub(crate) mod share;
 pub mod suite;
 
 use highwater_env::{Entropy, Env};

@@ -4,8 +4,10 @@
 //! - Transactions are not judged in a topic that has lost records, because markers may be among them. None is judged if
 //!   the coordinators of transactions have lost records.
 //! - The same holds for groups, with the topic that they read and with their coordinators.
+//! - A queue may forget what it knew of a lost record, and what its coordinator had stored before a loss.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use highwater_types::{Offset, PartitionId};
@@ -72,6 +74,11 @@ impl<'a> Excuses<'a> {
     /// Returns whether the groups that read `topic` may have wrong offsets or owners.
     pub fn covers_groups(&self, topic: &str) -> bool {
         self.covers_topic(topic) || self.covers_topic(OFFSETS_TOPIC)
+    }
+
+    /// Returns whether the coordinators of groups may have lost records within this time.
+    pub fn covers_group_state(&self, time: RangeInclusive<Duration>) -> bool {
+        self.of_topic(OFFSETS_TOPIC).iter().any(|loss| time.contains(&loss.at))
     }
 
     /// Returns whether a pipeline from topic `from` to topic `to` may skip or repeat records.

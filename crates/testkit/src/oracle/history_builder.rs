@@ -29,6 +29,10 @@ impl HistoryBuilder {
         self.0.push(Timed { at: self.1, event });
         self.later(1)
     }
+    /// The time of the next event.
+    pub fn now(&self) -> Duration {
+        self.1
+    }
     pub fn later(mut self, seconds: u64) -> Self {
         self.1 += Duration::from_secs(seconds);
         self

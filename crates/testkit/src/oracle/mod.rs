@@ -1,5 +1,5 @@
-//! Checks a history against the guarantees P1 to P7 of `docs/concepts/guarantees.md`. Each has a checker in a file that is
-//! named after it. One more checker, `liveness`, checks that everything works again once all faults are over. Another
+//! Checks a history against the guarantees P1 to P7 and Q1 to Q7 of `docs/concepts/guarantees.md`. Each has a checker in a
+//! file that is named after it. One more checker, `liveness`, checks that everything works again once all faults are over. Another
 //! one, `metadata`, checks the decisions of the controllers, if the history has them.
 //! [`Excuses`] are the losses that the injected faults allow, and [`disks`] judges the disks of a simulation.
 //!
@@ -24,6 +24,7 @@ mod p5_generations;
 mod p5_one_owner;
 mod p6_honest;
 mod p7_authorized;
+mod queues;
 mod report;
 mod stock_producers;
 
@@ -109,6 +110,7 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
         p5_one_owner::check,
         p6_honest::check,
         p7_authorized::check,
+        queues::check,
         stock_producers::check,
         liveness::check,
         metadata::check,

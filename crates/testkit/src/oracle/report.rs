@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::facts::Facts;
-use crate::history::{Event, PartitionName, ReportedResult};
+use crate::history::{Event, PartitionName, QueueEvent, ReportedResult};
 
 /// A guarantee of `docs/concepts/guarantees.md`; or liveness, which means that everything works again after the last fault; or
 /// the rules of the committed metadata, on which the guarantees rest.
@@ -18,6 +18,13 @@ pub enum Promise {
     P5OneOwner,
     P6Honest,
     P7Authorized,
+    Q1AtLeastOnce,
+    Q2Final,
+    Q3OneHolder,
+    Q4KeyOrder,
+    Q5NotEarly,
+    Q6DeadLetters,
+    Q7Counts,
     Liveness,
     Metadata,
 }
@@ -32,6 +39,13 @@ impl fmt::Display for Promise {
             Self::P5OneOwner => "P5 (one owner: a partition has one owner in a group)",
             Self::P6Honest => "P6 (honest: every request gets a truthful response)",
             Self::P7Authorized => "P7 (authorized: clients and nodes do what they are authorized to, and nothing else)",
+            Self::Q1AtLeastOnce => "Q1 (at least once: a queue delivers each record until it is finished)",
+            Self::Q2Final => "Q2 (final: a finished record is not delivered again)",
+            Self::Q3OneHolder => "Q3 (one holder: no other worker gets a locked record)",
+            Self::Q4KeyOrder => "Q4 (key order: a record waits for the earlier ones of its key)",
+            Self::Q5NotEarly => "Q5 (not early: no record is delivered before it is due)",
+            Self::Q6DeadLetters => "Q6 (dead letters: rejected and exhausted records reach their topic)",
+            Self::Q7Counts => "Q7 (counts: delivery counts grow, up to their limit)",
             Self::Liveness => "liveness",
             Self::Metadata => "metadata (the controllers' decisions about replicas keep their rules)",
         })
@@ -140,6 +154,29 @@ pub enum Anomaly {
     /// A request was denied although its sender was authorized for it.
     DeniedDespitePermission,
 
+    /// A queue has passed a record that no worker was given.
+    NeverDelivered,
+    /// A queue has stopped delivering a record that was not finished.
+    Abandoned,
+    /// A record was delivered after its acceptance or rejection was confirmed.
+    DeliveredAfterFinish,
+    /// Two workers had a lock on the same record at the same time.
+    TwoHolders,
+    /// An ordered queue delivered a record while an earlier one of its key was not finished.
+    KeyOutOfOrder,
+    /// A record was delivered before its delivery time.
+    DeliveredEarly,
+    /// A record was delivered during the back-off after a confirmed release.
+    BackoffIgnored,
+    /// A rejected or exhausted record is not in the dead-letter topic.
+    DeadLetterMissing,
+    /// The dead-letter topic has a record that was neither rejected nor exhausted.
+    NeedlessDeadLetter,
+    /// A delivery count is 0, or above the queue's limit.
+    CountOutOfRange,
+    /// A delivery has a count that is not above that of an earlier one.
+    CountRepeated,
+
     /// Something that worked before the faults does not work again.
     NotRecovered,
     /// Something works again after the faults, but later than allowed.
@@ -206,6 +243,13 @@ impl Anomaly {
             | Self::FatalError
             | Self::WrongByTime => Promise::P6Honest,
             Self::GrantedWithoutPermission | Self::DeniedDespitePermission => Promise::P7Authorized,
+            Self::NeverDelivered | Self::Abandoned => Promise::Q1AtLeastOnce,
+            Self::DeliveredAfterFinish => Promise::Q2Final,
+            Self::TwoHolders => Promise::Q3OneHolder,
+            Self::KeyOutOfOrder => Promise::Q4KeyOrder,
+            Self::DeliveredEarly | Self::BackoffIgnored => Promise::Q5NotEarly,
+            Self::DeadLetterMissing | Self::NeedlessDeadLetter => Promise::Q6DeadLetters,
+            Self::CountOutOfRange | Self::CountRepeated => Promise::Q7Counts,
             Self::NotRecovered | Self::RecoveredLate => Promise::Liveness,
             Self::InSyncWithoutReplica
             | Self::LeaderOutsideIsr
@@ -262,6 +306,8 @@ pub struct Report {
     pub transactions: [u64; 3],
     /// Accepted commits of members of groups, one for each partition.
     pub commits: u64,
+    /// The records that queues have given to workers, with repetitions.
+    pub deliveries: u64,
     /// The longest stall of each partition.
     pub stalls: Vec<Stall>,
     /// The time from the last fault to the last sign that something works.
@@ -297,6 +343,7 @@ impl Report {
                 reported(ReportedResult::Unknown),
             ],
             commits: count(facts.events.iter().filter(|timed| matches!(timed.event, Event::Committed { .. })).count()),
+            deliveries: count(facts.events.iter().filter(|timed| is_delivery(&timed.event)).count()),
             stalls: stalls(facts),
             recovered_after,
             excused: facts.excuses.topics().map(str::to_owned).collect(),
@@ -308,6 +355,10 @@ impl Report {
     pub fn longest_stall(&self) -> Option<&Stall> {
         self.stalls.iter().max_by_key(|stall| stall.lasted)
     }
+}
+
+fn is_delivery(event: &Event) -> bool {
+    matches!(event, Event::Queue { what, .. } if matches!(**what, QueueEvent::Delivered { .. }))
 }
 
 /// Finds the longest stall of each partition. A stall ends with an acknowledgement. It begins with the
@@ -350,6 +401,9 @@ impl fmt::Display for Report {
         let [committed, aborted, unknown] = self.transactions;
         if self.transactions != [0; 3] {
             write!(f, "; transactions: {committed} committed, {aborted} aborted, {unknown} unknown")?;
+        }
+        if self.deliveries > 0 {
+            write!(f, "; {} deliveries by queues", self.deliveries)?;
         }
         if let Some(stall) = self.longest_stall() {
             let lasted = stall.lasted.as_secs_f64();

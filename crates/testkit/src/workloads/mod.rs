@@ -10,6 +10,7 @@ pub mod members;
 pub mod permissions;
 pub mod pipeline;
 pub mod probe;
+pub mod queues;
 pub mod readers;
 pub mod retention;
 pub mod shape;

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ConfigError, TOPIC_CONFIG_KEYS, TopicConfig};
+use super::{ACCEPTS_DEAD_LETTERS_KEY, ConfigError, TOPIC_CONFIG_KEYS, TopicConfig};
 
 /// The type of a config's value, as Kafka's protocol states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum ConfigType {
 impl ConfigType {
     /// Returns `value` in the one spelling that is checked and stored. Kafka ignores spaces around a value and around
     /// the items of a list, and the case of `true` and `false`.
-    fn normalize(self, value: &str) -> String {
+    pub(crate) fn normalize(self, value: &str) -> String {
         match self {
             Self::Boolean => value.trim().to_ascii_lowercase(),
             Self::List => changed_list("", value, true),
@@ -107,6 +107,7 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
     fixed("compression.zstd.level", ConfigType::Int, "3", &["3"], COMPRESSED),
     honoured("delete.retention.ms", ConfigType::Long),
     honoured("durability", ConfigType::String),
+    honoured(ACCEPTS_DEAD_LETTERS_KEY, ConfigType::Boolean),
     fixed(
         "file.delete.delay.ms",
         ConfigType::Long,

@@ -49,7 +49,7 @@ impl Consume {
         if self.target_args.topic.is_none() {
             let config = ProducerConfig::default().compression(self.compression);
             let records = (self.fill_mb * 1_000_000).div_ceil(self.record_size.into());
-            fill(&target.client, config, &target.topic, records, self.record_size as usize).await?;
+            fill(&target.client, config, &target.topic, records, self.record_size as usize, None).await?;
         }
         let ends = target.client.admin().list_offsets(&target.topic, OffsetAt::Latest).await?;
         let ends: Vec<(PartitionId, Offset)> =

@@ -67,6 +67,7 @@ impl LoadArgs {
             duration: self.duration,
             producers: self.producers,
             keys: self.keys,
+            deliver_in: None,
             config,
         })
     }

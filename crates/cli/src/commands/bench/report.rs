@@ -139,10 +139,11 @@ impl Report {
     }
 
     pub fn print(&self, output: OutputArgs) -> Outcome {
-        output.print(self, Self::to_text)
+        output.print(self, |report| format_facts(&report.facts()))
     }
 
-    fn to_text(&self) -> String {
+    /// Returns the lines of the report for people, each with its name.
+    pub fn facts(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![
             ("benchmark", self.what.to_owned()),
             ("load", self.settings.to_text()),
@@ -184,7 +185,7 @@ impl Report {
                 .map(|server| format!("{} {}", server.node, format_bytes(server.resident_bytes_max)));
             lines.push(("memory", format!("at most: {}", memory.collect::<Vec<_>>().join(", "))));
         }
-        format_facts(&lines)
+        lines
     }
 }
 

@@ -1,10 +1,10 @@
 //! The target of a benchmark: a running cluster, or one that is started for it, and a topic that exists, or one that is
 //! created and deleted.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use highwater_client::{Client, NewTopic, TopicMetadata};
+use highwater_client::{Admin, Client, ErrorCode, NewTopic, TopicMetadata};
 use highwater_local_cluster::usage::Usage;
 use highwater_local_cluster::{LocalCluster, LocalClusterConfig, NodeId};
 use highwater_server::EndSignal;
@@ -12,7 +12,11 @@ use serde::Serialize;
 
 use crate::args::{ConnectArgs, parse_setting};
 use crate::commands::cluster::this_binary;
+use crate::commands::queue::delete_queue;
 use crate::failure::{Failure, Outcome};
+
+/// The longest wait for the members of a benchmark's queue to leave.
+const MEMBERS_WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Args)]
 pub struct TargetArgs {
@@ -80,6 +84,8 @@ pub struct BenchTarget {
     pub bootstrap: String,
     pub topic: String,
     pub shape: TopicShape,
+    /// A queue that the benchmark has created. It is deleted at the end.
+    pub created_queue: Option<String>,
     made_topic: bool,
     local: Option<LocalCluster>,
 }
@@ -144,7 +150,7 @@ impl BenchTarget {
         };
         let topic = described.name.to_string();
         let shape = TopicShape::from_metadata(&described);
-        Ok(Self { client, bootstrap, topic, shape, made_topic, local })
+        Ok(Self { client, bootstrap, topic, shape, created_queue: None, made_topic, local })
     }
 
     /// Kills a node with SIGKILL. Fails unless the cluster was started for the benchmark.
@@ -176,6 +182,10 @@ impl BenchTarget {
     }
 
     async fn tear_down(self) -> Outcome {
+        let queue_deleted = match self.created_queue.as_ref().filter(|_| self.local.is_none()) {
+            Some(queue) => delete_queue_once_empty(&self.client.admin(), queue).await,
+            None => Ok(()),
+        };
         if self.made_topic && self.local.is_none() {
             let left = |error| Failure::from(error).with_context(&format!("topic {} may be left", self.topic));
             self.client.admin().delete_topic(&self.topic).await.map_err(left)?;
@@ -183,7 +193,20 @@ impl BenchTarget {
         if let Some(cluster) = self.local {
             cluster.shutdown(Duration::from_secs(10)).await?;
         }
-        Ok(())
+        queue_deleted
+    }
+}
+
+/// Deletes a queue. The workers of an interrupted benchmark are still members until their sessions time out.
+async fn delete_queue_once_empty(admin: &Admin, queue: &str) -> Outcome {
+    let began = Instant::now();
+    loop {
+        match delete_queue(admin, queue).await {
+            Err(failure) if failure.code == Some(ErrorCode::NonEmptyGroup) && began.elapsed() < MEMBERS_WAIT_MAX => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            deleted => return deleted.map(drop).map_err(|why| why.with_context(&format!("queue {queue} may be left"))),
+        }
     }
 }
 

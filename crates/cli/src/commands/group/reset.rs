@@ -2,7 +2,7 @@
 
 use clap::Args;
 use highwater_browse::{PlannedReset, ResetError, ResetTo, StartPosition, apply_reset, plan_reset};
-use highwater_client::{Admin, ErrorCode, Offset, PartitionId};
+use highwater_client::{Admin, ErrorCode, GroupProtocol, Offset, PartitionId};
 use serde::Serialize;
 
 use crate::args::{ConfirmArgs, ConnectArgs};
@@ -68,22 +68,21 @@ impl ResetOffsets {
             Some(to) => ResetTo::At(to.start_at(now())),
             None => ResetTo::By(self.by.unwrap_or(0)),
         };
-        let planned = plan_reset(&admin, &self.group, self.topic.name(), &partitions, to).await.map_err(failure)?;
+        let planning = plan_reset(&admin, &self.group, self.topic.name(), &partitions, to);
+        let (planned, described) = tokio::join!(planning, admin.describe_group(&self.group));
+        if described.is_ok_and(|described| described.group.protocol == GroupProtocol::Share) {
+            return Err(Failure::failed(format!(
+                "group {:?} is a queue, which has no committed offsets; `highwater queue reset-offsets` lets it begin again",
+                self.group
+            )));
+        }
+        let planned = planned?;
         let is_new = !self.group_exists(&admin, &planned).await?;
         if !self.dry_run {
             let offsets = planned.iter().map(|reset| (reset.partition, reset.after));
             apply_reset(&admin, &self.group, self.topic.name(), offsets).await?;
         }
-        let row = |reset: &PlannedReset| ResetRow {
-            partition: reset.partition.get(),
-            before: reset.before.map(Offset::get),
-            after: reset.after.get(),
-        };
-        self.output.print(&planned.iter().map(row).collect::<Vec<_>>(), |rows| {
-            let before = |row: &ResetRow| row.before.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
-            let cells = rows.iter().map(|row| vec![row.partition.to_string(), before(row), row.after.to_string()]);
-            format_table(&["#partition", "#before", "#after"], cells)
-        })?;
+        print_resets(self.output, &planned)?;
         self.print_effect(is_new);
         Ok(())
     }
@@ -117,10 +116,26 @@ impl ResetOffsets {
     }
 }
 
-fn failure(error: ResetError) -> Failure {
-    match error {
-        ResetError::Admin(error) => error.into(),
-        ResetError::NoPartition { .. } | ResetError::Unsupported(_) => Failure::failed(error),
-        ResetError::NothingCommitted { .. } => Failure::failed(format!("{error}; use --to")),
+/// Prints the offset of each partition before and after a reset.
+pub fn print_resets(output: OutputArgs, planned: &[PlannedReset]) -> Outcome {
+    let row = |reset: &PlannedReset| ResetRow {
+        partition: reset.partition.get(),
+        before: reset.before.map(Offset::get),
+        after: reset.after.get(),
+    };
+    output.print(&planned.iter().map(row).collect::<Vec<_>>(), |rows| {
+        let before = |row: &ResetRow| row.before.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
+        let cells = rows.iter().map(|row| vec![row.partition.to_string(), before(row), row.after.to_string()]);
+        format_table(&["#partition", "#before", "#after"], cells)
+    })
+}
+
+impl From<ResetError> for Failure {
+    fn from(error: ResetError) -> Self {
+        match error {
+            ResetError::Admin(error) => error.into(),
+            ResetError::NoPartition { .. } | ResetError::Unsupported(_) => Self::failed(error),
+            ResetError::NothingCommitted { .. } => Self::failed(format!("{error}; use --to")),
+        }
     }
 }

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::QuickstartRun;
+use highwater_load::WorkTotals;
+
 use super::group::{GroupRunSummary, MEMBERS};
 use super::input::Input;
+use super::queue::WORKERS;
 use super::stream::StreamSummary;
 use super::transaction::TransactionSummary;
 use super::verify::VerifySummary;
+use super::{PARTITIONS, QuickstartRun};
 use crate::failure::Outcome;
 use crate::output::{format_facts, format_thousands, join_or_dash, print_line};
 
@@ -81,9 +84,11 @@ pub fn print(run: &QuickstartRun, input: &Input, streamed: &StreamSummary, verif
     ))
 }
 
-pub fn print_group_and_transactions(
+/// Prints the results of the group, the queue and the transactions.
+pub fn print_further_steps(
     run: &QuickstartRun,
     grouped: &GroupRunSummary,
+    queued: &WorkTotals,
     transacted: &TransactionSummary,
 ) -> Outcome {
     print_line(format!(
@@ -106,6 +111,16 @@ pub fn print_group_and_transactions(
                     "{} records once each, in order by partition; {} handed out again, as they were not committed",
                     format_thousands(grouped.records),
                     format_thousands(grouped.again)
+                ),
+            ),
+            (
+                "queue",
+                format!(
+                    "{WORKERS} workers on {PARTITIONS} partitions did {} records in {:.1} s, in order by key; {} failed once \
+                     and were retried",
+                    format_thousands(queued.records),
+                    queued.took().as_secs_f64(),
+                    format_thousands(queued.released)
                 ),
             ),
             (

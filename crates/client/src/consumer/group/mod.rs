@@ -14,10 +14,10 @@ mod commits;
 mod config;
 mod heartbeat;
 mod listener;
-mod membership;
+pub(crate) mod membership;
 pub(crate) mod offsets;
 mod rebalance;
-mod shared;
+pub(crate) mod shared;
 
 pub use config::{Assignor, GroupConfig, Subscription};
 pub use listener::{NoListener, RebalanceListener};

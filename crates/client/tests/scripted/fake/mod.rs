@@ -5,6 +5,7 @@ mod coordinator;
 pub mod group;
 mod insight;
 pub mod log;
+pub mod queue;
 mod services;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -73,6 +74,7 @@ pub struct State {
     pub on_admin: VecDeque<v1::Error>,
     /// Groups, transactions and producer ids.
     pub coordination: Coordination,
+    pub queue: queue::QueueScript,
     /// All produce requests, with the brokers that got them.
     pub produced: Vec<(u32, v1::ProduceRequest)>,
     pub fetched: Vec<(u32, v1::FetchRequest)>,

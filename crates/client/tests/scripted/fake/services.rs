@@ -21,10 +21,11 @@ use v1::data_server::{Data, DataServer};
 use v1::insight_server::InsightServer;
 use v1::list_offsets_partition::At;
 use v1::metadata_server::{Metadata, MetadataServer};
+use v1::queues_server::QueuesServer;
 
 use super::{CLUSTER, Fake, OnFetch, OnProduce, error};
 
-type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(super) type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[derive(Clone)]
 pub(super) struct Broker {
@@ -84,6 +85,7 @@ pub fn router(fake: Arc<Fake>, id: u32) -> Router {
         .add_service(InterceptedService::new(data, check_login.clone()))
         .add_service(InterceptedService::new(CoordinatorServer::new(broker.clone()), check_login.clone()))
         .add_service(InterceptedService::new(InsightServer::new(broker.clone()), check_login.clone()))
+        .add_service(InterceptedService::new(QueuesServer::new(broker.clone()), check_login.clone()))
         .add_service(InterceptedService::new(AdminServer::new(broker), check_login))
 }
 

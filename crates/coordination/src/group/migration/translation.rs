@@ -324,6 +324,7 @@ fn joined_member(
             session_timeout: request.session_timeout,
             protocols: request.protocols.clone(),
         })),
+        share_session_timeout: None,
     }
 }
 

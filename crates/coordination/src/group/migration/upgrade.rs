@@ -128,6 +128,7 @@ fn upgraded_member(
             session_timeout: member.session_timeout,
             protocols: member.protocols.clone(),
         })),
+        share_session_timeout: None,
     }
 }
 

@@ -1,6 +1,6 @@
-//! AlterConfigs and IncrementalAlterConfigs: change the configs of topics. AlterConfigs replaces all configs of a
-//! topic, so those that it does not list get their defaults. IncrementalAlterConfigs changes only the configs that it
-//! lists (KIP-339).
+//! AlterConfigs and IncrementalAlterConfigs: change the configs of topics and groups. AlterConfigs replaces all configs
+//! of a resource, so those that it does not list get their defaults. IncrementalAlterConfigs changes only the configs
+//! that it lists (KIP-339).
 //!
 //! The configs of a broker are in its configuration file. Only the throttles that `kafka-reassign-partitions.sh` and
 //! Cruise Control set during a move can be changed (KIP-73). They are a part of the metadata.
@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use highwater_broker::requests::AlterTopic;
+use highwater_broker::requests::{AlterGroupConfigs, AlterTopic};
 use highwater_metadata::{ListChange, MoveThrottle, ThrottleChange};
 use highwater_security::Operation;
 use highwater_types::{
@@ -27,20 +27,21 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::{BROKER, TOPIC, unsupported_resource_type};
+use super::{BROKER, GROUP, TOPIC, group, unsupported_resource_type};
 use crate::apis::admin_items::{ItemError, code_and_message, duplicates, run_concurrently};
 use crate::apis::{Call, CloseConnection, Handler};
 use crate::layout::{Layout, array, int8, text};
 
 /// The operations on a config, as in `AlterConfigOp.OpType` of Apache Kafka.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-const APPEND: i8 = 2;
-const SUBTRACT: i8 = 3;
+pub(super) const SET: i8 = 0;
+pub(super) const DELETE: i8 = 1;
+pub(super) const APPEND: i8 = 2;
+pub(super) const SUBTRACT: i8 = 3;
 
 /// The change of one resource, for the broker.
 enum ResourceChange {
     Topic(AlterTopic),
+    Group(AlterGroupConfigs),
     Throttles(Vec<ThrottleChange>),
 }
 
@@ -59,9 +60,14 @@ impl Handler for AlterConfigs {
             let AlterConfigsResource { resource_type, resource_name, configs, .. } = resource;
             (resource_type, resource_name, configs)
         });
-        let to_change = |name: &str, configs: &Vec<AlterableConfig>| replacement(name, configs, request.validate_only);
-        let to_throttles = |_: &str, _: &Vec<AlterableConfig>| Err(unchangeable_broker_config());
-        let altered = alter(call, resources.collect(), to_change, to_throttles, request.validate_only).await;
+        let validate_only = request.validate_only;
+        let to_change = |resource_type, name: &str, configs: &Vec<AlterableConfig>| match resource_type {
+            TOPIC => replacement(name, configs, validate_only).map(ResourceChange::Topic),
+            GROUP => group::replacement(name, configs, validate_only).map(ResourceChange::Group),
+            BROKER => Err(unchangeable_broker_config()),
+            resource_type => Err(unsupported_resource_type(resource_type)),
+        };
+        let altered = alter(call, resources.collect(), to_change, validate_only).await;
         let responses = altered.into_iter().map(|(resource_type, name, result)| {
             let (code, message) = code_and_message(&result);
             AlterConfigsResourceResponse::default()
@@ -92,9 +98,14 @@ impl Handler for IncrementalAlterConfigs {
             let ChangedResource { resource_type, resource_name, configs, .. } = resource;
             (resource_type, resource_name, configs)
         });
-        let to_change = |name: &str, changes: &Vec<Change>| incremental_change(name, changes, request.validate_only);
-        let to_throttles = |broker: &str, changes: &Vec<Change>| throttle_changes(broker, changes);
-        let altered = alter(call, resources.collect(), to_change, to_throttles, request.validate_only).await;
+        let validate_only = request.validate_only;
+        let to_change = |resource_type, name: &str, changes: &Vec<Change>| match resource_type {
+            TOPIC => incremental_change(name, changes, validate_only).map(ResourceChange::Topic),
+            GROUP => group::incremental_change(name, changes, validate_only).map(ResourceChange::Group),
+            BROKER => throttle_changes(name, changes).map(ResourceChange::Throttles),
+            resource_type => Err(unsupported_resource_type(resource_type)),
+        };
+        let altered = alter(call, resources.collect(), to_change, validate_only).await;
         let responses = altered.into_iter().map(|(resource_type, name, result)| {
             let (code, message) = code_and_message(&result);
             ChangedResponse::default()
@@ -107,24 +118,20 @@ impl Handler for IncrementalAlterConfigs {
     }
 }
 
-/// Changes the configs of each resource. `to_topic_change` and `to_throttle_changes` convert those of a topic and of a
-/// broker, given its name in the request.
+/// Changes the configs of each resource. `to_change` converts them, given the resource's type and name.
 async fn alter<C>(
     call: &Call,
     resources: Vec<(i8, StrBytes, C)>,
-    to_topic_change: impl Fn(&str, &C) -> Result<AlterTopic, ItemError>,
-    to_throttle_changes: impl Fn(&str, &C) -> Result<Vec<ThrottleChange>, ItemError>,
+    to_change: impl Fn(i8, &str, &C) -> Result<ResourceChange, ItemError>,
     validate_only: bool,
 ) -> Vec<(i8, StrBytes, Result<(), ItemError>)> {
     let duplicates = duplicates(resources.iter().map(|(resource_type, name, _)| (*resource_type, name.clone())));
     let alter_one = |(resource_type, name, configs): (i8, StrBytes, C)| {
-        let change = check_permission(call, resource_type, &name).and_then(|()| match resource_type {
-            _ if duplicates.contains(&(resource_type, name.clone())) => {
-                Err(ItemError::invalid(format!("the request has the configs of {:?} more than once", &*name)))
+        let change = check_permission(call, resource_type, &name).and_then(|()| {
+            if duplicates.contains(&(resource_type, name.clone())) {
+                return Err(ItemError::invalid(format!("the request has the configs of {:?} more than once", &*name)));
             }
-            TOPIC => to_topic_change(&name, &configs).map(ResourceChange::Topic),
-            BROKER => to_throttle_changes(&name, &configs).map(ResourceChange::Throttles),
-            resource_type => Err(unsupported_resource_type(resource_type)),
+            to_change(resource_type, &name, &configs)
         });
         async move {
             let altered = match change {
@@ -141,6 +148,7 @@ async fn alter<C>(
 fn check_permission(call: &Call, resource_type: i8, name: &str) -> Result<(), ItemError> {
     match resource_type {
         TOPIC => Ok(call.check_topic(Operation::AlterConfigs, name)?),
+        GROUP => Ok(call.access().check_group(&call.caller(), Operation::AlterConfigs, name)?),
         BROKER => Ok(call.access().check_cluster(&call.caller(), Operation::AlterConfigs)?),
         resource_type => Err(unsupported_resource_type(resource_type)),
     }
@@ -150,6 +158,7 @@ async fn apply(call: &Call, change: ResourceChange, validate_only: bool) -> Resu
     let (admin, caller) = (&call.listener.api.admin, call.caller());
     match change {
         ResourceChange::Topic(change) => _ = admin.alter_topic(&caller, change).await?,
+        ResourceChange::Group(change) => admin.alter_group_configs(&caller, change).await?,
         ResourceChange::Throttles(_) if validate_only => {}
         ResourceChange::Throttles(changes) => admin.alter_move_throttles(&caller, changes).await?,
     }
@@ -248,7 +257,7 @@ fn incremental_change(name: &str, changes: &[Change], validate_only: bool) -> Re
 }
 
 /// Fails if a key occurs more than once.
-fn check_unique<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), ItemError> {
+pub(super) fn check_unique<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), ItemError> {
     match duplicates(keys).first() {
         None => Ok(()),
         Some(key) => Err(ItemError::invalid(format!("the request has config {key} more than once"))),
@@ -256,10 +265,8 @@ fn check_unique<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), ItemError
 }
 
 /// Returns the value of a config. Fails if it is null.
-fn value_of<'a>(key: &str, value: Option<&'a StrBytes>) -> Result<&'a str, ItemError> {
-    value
-        .map(|value| &**value)
-        .ok_or_else(|| ItemError::invalid(format!("topic config {key} has no value in the request")))
+pub(super) fn value_of<'a>(key: &str, value: Option<&'a StrBytes>) -> Result<&'a str, ItemError> {
+    value.map(|value| &**value).ok_or_else(|| ItemError::invalid(format!("config {key} has no value in the request")))
 }
 
 #[cfg(test)]

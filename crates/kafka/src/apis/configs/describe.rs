@@ -1,5 +1,6 @@
-//! DescribeConfigs: returns the configs of topics and brokers, with their sources and defaults.
+//! DescribeConfigs: returns the configs of topics, groups and brokers, with their sources and defaults.
 
+use highwater_broker::requests::names;
 use highwater_metadata::{MoveThrottle, MoveThrottles};
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ConfigType, describe_topic_configs};
@@ -11,8 +12,8 @@ use kafka_protocol::messages::{ApiKey, DescribeConfigsRequest, DescribeConfigsRe
 use kafka_protocol::protocol::StrBytes;
 
 use super::{
-    ALL_BROKERS_SOURCE, BROKER, BROKER_FILE_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE, TOPIC, TOPIC_CONFIG_SOURCE, broker,
-    config_source, overrides, type_code, unsupported_resource_type,
+    ALL_BROKERS_SOURCE, BROKER, BROKER_FILE_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE, GROUP, GROUP_CONFIG_SOURCE, TOPIC,
+    TOPIC_CONFIG_SOURCE, broker, group, overrides, type_code, unsupported_resource_type,
 };
 use crate::apis::admin_items::{ItemError, code_and_message};
 use crate::apis::{Call, CloseConnection, Handler};
@@ -68,6 +69,12 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
             let configs = describe_topic_configs(overrides(&image, &resource.resource_name)?);
             Ok(configs.into_iter().map(topic_config).collect())
         }
+        GROUP => {
+            let image = call.listener.api.link.image();
+            call.access().check_group(&call.caller(), Operation::DescribeConfigs, &resource.resource_name)?;
+            let configs = group::describe(image.group_configs.of_group(&names::group_id(&resource.resource_name)?));
+            Ok(configs.into_iter().map(|config| dynamic_config(config, GROUP_CONFIG_SOURCE)).collect())
+        }
         BROKER => {
             call.access().check_cluster(&call.caller(), Operation::DescribeConfigs)?;
             let image = call.listener.api.link.image();
@@ -92,20 +99,28 @@ fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Descr
 }
 
 fn topic_config(config: highwater_types::DescribedConfig) -> DescribeConfigsResourceResult {
+    dynamic_config(config, TOPIC_CONFIG_SOURCE)
+}
+
+/// Encodes a config of a topic or group. `own_source` is the source of the values that are set on such a resource.
+fn dynamic_config(config: highwater_types::DescribedConfig, own_source: i8) -> DescribeConfigsResourceResult {
     let name = StrBytes::from_static_str(config.key);
-    let synonym = |value: &str, source| {
-        let value = Some(StrBytes::from_string(value.to_owned()));
-        DescribeConfigsSynonym::default().with_name(name.clone()).with_value(value).with_source(source)
+    // An empty text is not a number, so a number without a value is null.
+    let encode = |value: &str| {
+        (!value.is_empty() || config.config_type != ConfigType::Int).then(|| StrBytes::from_string(value.to_owned()))
     };
-    let set = config.overridden.then(|| synonym(&config.value, TOPIC_CONFIG_SOURCE));
+    let synonym = |value: &str, source| {
+        DescribeConfigsSynonym::default().with_name(name.clone()).with_value(encode(value)).with_source(source)
+    };
+    let set = config.overridden.then(|| synonym(&config.value, own_source));
     let synonyms = set.into_iter().chain([synonym(&config.default, DEFAULT_SOURCE)]).collect();
     DescribeConfigsResourceResult::default()
-        .with_config_source(config_source(&config))
+        .with_config_source(if config.overridden { own_source } else { DEFAULT_SOURCE })
         .with_config_type(type_code(config.config_type))
         .with_read_only(config.read_only)
         .with_documentation(Some(StrBytes::from_static_str(config.documentation)))
         .with_synonyms(synonyms)
-        .with_value(Some(StrBytes::from_string(config.value)))
+        .with_value(encode(&config.value))
         .with_name(name)
 }
 

@@ -1,8 +1,10 @@
-//! The APIs of configs. Clients can read and change the configs of topics, and read those of brokers.
+//! The APIs of configs. Clients can read and change the configs of topics and groups, and read those of brokers.
 
 mod alter;
 mod broker;
 mod describe;
+mod group;
+mod list;
 
 use highwater_metadata::ClusterImage;
 use highwater_types::{ConfigType, DescribedConfig};
@@ -10,12 +12,14 @@ use kafka_protocol::error::ResponseError;
 
 pub(super) use alter::{AlterConfigs, IncrementalAlterConfigs};
 pub(super) use describe::DescribeConfigs;
+pub(super) use list::ListConfigResources;
 
 use super::admin_items::ItemError;
 
 /// The types of resources that have configs, as in `ConfigResource.Type` of Apache Kafka.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
 /// The sources from which a config gets its value, as in `ConfigSource` of Apache Kafka.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
@@ -25,6 +29,7 @@ const BROKER_SOURCE: i8 = 2;
 const ALL_BROKERS_SOURCE: i8 = 3;
 const BROKER_FILE_SOURCE: i8 = 4;
 const DEFAULT_SOURCE: i8 = 5;
+const GROUP_CONFIG_SOURCE: i8 = 8;
 
 /// Returns the source from which a topic's config gets its value.
 pub(super) const fn config_source(config: &DescribedConfig) -> i8 {
@@ -45,7 +50,8 @@ const fn type_code(config_type: ConfigType) -> i8 {
 /// Returns the error for a type of resource that has no configs.
 fn unsupported_resource_type(resource_type: i8) -> ItemError {
     ItemError::invalid(format!(
-        "resource type {resource_type} has no configs; supported are topics ({TOPIC}) and brokers ({BROKER})"
+        "resource type {resource_type} has no configs; supported are topics ({TOPIC}), brokers ({BROKER}) and groups \
+         ({GROUP})"
     ))
 }
 

@@ -15,7 +15,7 @@ use crate::apis::topics::{self, LeaderHint};
 use crate::apis::{Call, CloseConnection, ResponseBytes};
 use crate::error;
 use crate::known_errors;
-use crate::reply::{ReplyHeader, VectoredReply};
+use crate::reply::{ReplyHeader, VectoredReply, put_text, put_varint};
 
 /// The first flexible version (KIP-482).
 const FLEXIBLE_SINCE: i16 = 12;
@@ -252,14 +252,7 @@ impl FetchResponseWriter {
     fn finish(mut self, hints: &BTreeMap<BrokerId, LeaderHint>) -> Result<ResponseBytes, CloseConnection> {
         if self.version >= LEADER_ENDPOINTS_SINCE && !hints.is_empty() {
             let mut nodes = BytesMut::new();
-            put_varint(&mut nodes, hints.len() as u32 + 1);
-            for hint in hints.values() {
-                nodes.put_u32(hint.leader.get());
-                put_text(&mut nodes, Some(&hint.host));
-                nodes.put_i32(hint.port.into());
-                put_text(&mut nodes, hint.rack.as_deref());
-                nodes.put_u8(0);
-            }
+            topics::put_leader_addresses(&mut nodes, hints);
             let out = self.out();
             // There is one tagged field: tag 0, `node_endpoints`.
             out.put_slice(&[1, 0]);
@@ -269,24 +262,6 @@ impl FetchResponseWriter {
             self.no_tagged_fields();
         }
         Ok(self.reply.finish()?)
-    }
-}
-
-fn put_varint(out: &mut BytesMut, mut value: u32) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
-
-fn put_text(out: &mut BytesMut, text: Option<&str>) {
-    match text {
-        None => put_varint(out, 0),
-        Some(text) => {
-            put_varint(out, text.len() as u32 + 1);
-            out.put_slice(text.as_bytes());
-        }
     }
 }
 

@@ -58,7 +58,14 @@ impl Handler for JoinGroup {
             Ok(JoinResult::MemberIdRequired(member)) => {
                 rejected_response(ResponseError::MemberIdRequired, str_bytes(member.to_string()), call.version)
             }
-            Err(error) => rejected_response(error::from_coordinator_error(&error), member_id, call.version),
+            Err(error) => {
+                let error = match error::from_coordinator_error(&error) {
+                    // The group is a share group.
+                    ResponseError::GroupIdNotFound => ResponseError::InconsistentGroupProtocol,
+                    error => error,
+                };
+                rejected_response(error, member_id, call.version)
+            }
         })
     }
 }

@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::topics::{topic_id, uuid_of};
 use super::super::{Call, CloseConnection, Handler};
-use super::{client_id, milliseconds, str_bytes, string_or_empty};
+use super::{client_id, indexes_by_topic, milliseconds, str_bytes, string_or_empty, to_milliseconds};
 use crate::error;
 use crate::layout::{Layout, array, int32, int32s, text as string, texts, uuid};
 
@@ -131,18 +131,13 @@ fn error_response(error: ResponseError, message: String) -> ConsumerGroupHeartbe
 
 fn heartbeat_response(response: HeartbeatReply) -> ConsumerGroupHeartbeatResponse {
     let assignment = |partitions: BTreeSet<TopicPartition>| {
-        let partitions: Vec<TopicPartition> = partitions.into_iter().collect();
-        let topic = |of_topic: &[TopicPartition]| {
-            let indexes = of_topic.iter().filter_map(|tp| i32::try_from(tp.partition.get()).ok());
-            let id = of_topic.first().map(|tp| uuid_of(tp.topic)).unwrap_or_default();
-            TopicPartitions::default().with_topic_id(id).with_partitions(indexes.collect())
-        };
-        let by_topic = partitions.chunk_by(|one, next| one.topic == next.topic).map(topic);
+        let topic = |(id, indexes)| TopicPartitions::default().with_topic_id(uuid_of(id)).with_partitions(indexes);
+        let by_topic = indexes_by_topic(&partitions).into_iter().map(topic);
         Assignment::default().with_topic_partitions(by_topic.collect())
     };
     ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(str_bytes(response.member.to_string())))
         .with_member_epoch(response.epoch.get())
-        .with_heartbeat_interval_ms(i32::try_from(response.heartbeat_interval.as_millis()).unwrap_or(i32::MAX))
+        .with_heartbeat_interval_ms(to_milliseconds(response.heartbeat_interval))
         .with_assignment(response.assignment.map(assignment))
 }

@@ -17,15 +17,15 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::topics::uuid_of;
 use super::super::{Call, CloseConnection, Handler, operations};
-use super::{str_bytes, str_bytes_or_null};
+use super::{indexes_by_topic, str_bytes, str_bytes_or_null};
 use crate::error;
 use crate::layout::{Layout, int8, texts};
 
 /// The state that the protocol has for a group that does not exist.
 const DEAD_STATE: &str = "Dead";
 
-/// Describes a group. Fails with GROUP_ID_NOT_FOUND if the group uses the other protocol.
-async fn describe(
+/// Describes a group. Fails with GROUP_ID_NOT_FOUND if the group is of another kind.
+pub(crate) async fn describe(
     call: &Call,
     group: &GroupId,
     kind: GroupKind,
@@ -45,6 +45,7 @@ fn check_kind(found: group::DescribedGroup, kind: GroupKind) -> Result<group::De
     let problem = match kind {
         GroupKind::Consumer => "does not use the consumer group protocol (KIP-848)",
         GroupKind::Classic => "does not use the classic group protocol",
+        GroupKind::Share => "is not a share group",
     };
     Err((ResponseError::GroupIdNotFound, format!("group {:?} {problem}", found.listed.group.as_str())))
 }
@@ -152,15 +153,11 @@ fn consumer_group(
     version: i16,
 ) -> consumers::DescribedGroup {
     let assignment = |partitions: &BTreeSet<TopicPartition>| {
-        let partitions: Vec<TopicPartition> = partitions.iter().copied().collect();
-        let topic = |of_topic: &[TopicPartition]| {
-            let topic = image.topic(of_topic.first()?.topic)?;
-            let indexes = of_topic.iter().filter_map(|tp| i32::try_from(tp.partition.get()).ok());
-            let named = consumers::TopicPartitions::default().with_topic_id(uuid_of(topic.id));
-            let named = named.with_topic_name(TopicName::from(str_bytes(topic.name.to_string())));
-            Some(named.with_partitions(indexes.collect()))
-        };
-        let by_topic = partitions.chunk_by(|one, next| one.topic == next.topic).filter_map(topic);
+        let by_topic = indexes_by_topic(partitions).into_iter().filter_map(|(id, indexes)| {
+            let name = TopicName::from(str_bytes(image.topic(id)?.name.to_string()));
+            let named = consumers::TopicPartitions::default().with_topic_id(uuid_of(id)).with_topic_name(name);
+            Some(named.with_partitions(indexes))
+        });
         consumers::Assignment::default().with_topic_partitions(by_topic.collect())
     };
     let member = |entry: group::DescribedMember| {
@@ -213,6 +210,7 @@ const fn kind_name(kind: GroupKind) -> &'static str {
     match kind {
         GroupKind::Consumer => "consumer",
         GroupKind::Classic => "classic",
+        GroupKind::Share => "share",
     }
 }
 

@@ -5,9 +5,11 @@ pub(super) mod consumer;
 pub(super) mod describe;
 pub(super) mod offsets;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_coordination::group::Error;
+use highwater_types::{TopicId, TopicPartition};
 use kafka_protocol::protocol::StrBytes;
 
 use super::Call;
@@ -23,11 +25,11 @@ fn string_or_empty(text: Option<&StrBytes>) -> String {
     text.map(ToString::to_string).unwrap_or_default()
 }
 
-fn client_id(call: &Call) -> String {
+pub(super) fn client_id(call: &Call) -> String {
     string_or_empty(call.client_id.as_ref())
 }
 
-fn str_bytes(text: String) -> StrBytes {
+pub(super) fn str_bytes(text: String) -> StrBytes {
     StrBytes::from_string(text)
 }
 
@@ -38,6 +40,20 @@ fn str_bytes_or_null(text: String) -> Option<StrBytes> {
 
 /// Converts a time in a request. A negative time becomes zero. The coordinator rejects zero, or treats it as not
 /// stated.
-fn milliseconds(milliseconds: i32) -> Duration {
+pub(super) fn milliseconds(milliseconds: i32) -> Duration {
     Duration::from_millis(u64::try_from(milliseconds).unwrap_or(0))
+}
+
+/// Converts a time for a response.
+pub(super) fn to_milliseconds(time: Duration) -> i32 {
+    i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
+}
+
+/// Returns the indexes of the partitions of each topic.
+pub(super) fn indexes_by_topic(partitions: &BTreeSet<TopicPartition>) -> BTreeMap<TopicId, Vec<i32>> {
+    let mut topics: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
+    for tp in partitions {
+        topics.entry(tp.topic).or_default().extend(i32::try_from(tp.partition.get()));
+    }
+    topics
 }

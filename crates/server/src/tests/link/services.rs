@@ -9,7 +9,7 @@ use highwater_broker::requests::{
     AdminRequests, DescribedPartition, InsightRequests, LocalPartitions, LogDir, OtherBrokers, SelfReport,
 };
 use highwater_env::{ListenerRole, Net, TcpNet};
-use highwater_findings::{BrokerReport, DataDirReport, GroupReport};
+use highwater_findings::{BrokerReport, CoordinatedGroups, DataDirReport};
 use highwater_grpc::{AdminService, GrpcBrokers, MetadataService};
 use highwater_metadata::{DEFAULT_LISTENER, NamedEndpoint, NodeCommand};
 use highwater_protocol::topic_id_bytes;
@@ -76,8 +76,8 @@ impl SelfReport for Local {
         Box::pin(async move { BrokerReport { data_dirs: vec![dir], ..BrokerReport::default() } })
     }
 
-    fn groups(&self) -> BoxFuture<'_, Vec<GroupReport>> {
-        Box::pin(async { Vec::new() })
+    fn groups(&self) -> BoxFuture<'_, CoordinatedGroups> {
+        Box::pin(async { CoordinatedGroups::default() })
     }
 
     fn inspect(

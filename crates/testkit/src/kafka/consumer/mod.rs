@@ -4,7 +4,7 @@
 //! application would see: records, positions that move by themselves, and errors. A real application would end at
 //! such an error. The model goes on, so that the rest of the run is checked too.
 
-mod batches;
+pub(super) mod batches;
 mod cursor;
 mod leaders;
 pub(super) mod reactions;

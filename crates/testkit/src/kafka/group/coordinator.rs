@@ -48,11 +48,11 @@ impl Coordinator {
         Self { flavor, client, group, topic, history, cluster, connection: Mutex::default() }
     }
 
-    pub(super) fn group_id(&self) -> GroupId {
+    pub(in crate::kafka) fn group_id(&self) -> GroupId {
         text(&self.group).into()
     }
 
-    pub(super) fn name_of(&self, partition: i32) -> PartitionName {
+    pub(in crate::kafka) fn name_of(&self, partition: i32) -> PartitionName {
         PartitionName::new(&self.topic, partition.unsigned_abs())
     }
 
@@ -71,7 +71,7 @@ impl Coordinator {
 
     /// Sends the request that `build` returns for the negotiated version. `timeout` replaces the request timeout.
     /// Returns `None` if there is no response.
-    pub(super) async fn call<R: Request + 'static>(
+    pub(in crate::kafka) async fn call<R: Request + 'static>(
         &self,
         timeout: Option<Duration>,
         build: impl FnOnce(i16) -> R,
@@ -106,7 +106,7 @@ impl Coordinator {
         reaction
     }
 
-    pub(super) fn throw(&self, why: String) {
+    pub(in crate::kafka) fn throw(&self, why: String) {
         let (client, topic) = (format!("member {} ({})", self.client, self.flavor), Arc::clone(&self.topic));
         self.history.record(Event::Fatal { client, topic, transactional: false, why });
     }

@@ -1,0 +1,203 @@
+//! The coordinator's part in queues: stores the state that leaders send, and describes how far the queues are.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use highwater_coordination::group::{
+    Error, GroupKind, OpenSharePartition, Request, Response, ShareRequest, ShareResponse,
+};
+use highwater_coordination::share::{RECORD_STATE_BYTES, Save, StoredWindow};
+use highwater_metadata::AdminCommand;
+use highwater_types::share::{QueueStatus, ShareOrdering};
+use highwater_types::{ErrorCode, FeatureLevel, GroupId, HostPort, PartitionId, RequestError, TopicPartition};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::{Coordinators, call_error};
+use crate::requests::unexpected_response;
+use crate::share::{SharePartitionId, describe_at_leader};
+
+/// The time within which a coordinator or a leader must respond to a description.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The progress of one share group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueueProgress {
+    pub group: GroupId,
+    pub members: usize,
+    /// The partitions in which the group has a start offset.
+    pub partitions: BTreeMap<TopicPartition, QueueStatus>,
+}
+
+/// A queue as its coordinator has stored it, with the owner token of each partition.
+type StoredQueue = (QueueProgress, BTreeMap<TopicPartition, Option<u64>>);
+
+/// Counts the records in the stored windows of this broker's coordinators.
+pub(super) struct StoredRecords {
+    by_shard: Mutex<BTreeMap<PartitionId, usize>>,
+    max: usize,
+}
+
+impl StoredRecords {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { by_shard: Mutex::default(), max: bytes_max / RECORD_STATE_BYTES }
+    }
+}
+
+impl Coordinators {
+    pub(crate) async fn ask_share(
+        &self,
+        group: &GroupId,
+        request: ShareRequest,
+    ) -> Result<ShareResponse, RequestError> {
+        match self.groups.call_for(group.as_str(), Request::Share(group.clone(), request)).await {
+            Ok(Response::Share(response)) => Ok(response),
+            Ok(other) => Err(unexpected_response(&other)),
+            Err(error) => Err(call_error(error, &self.partitions.image(), Error::code)),
+        }
+    }
+
+    /// Raises the cluster's feature level if necessary, before the first share group is created. An older broker would
+    /// take a share group for a consumer group.
+    pub(crate) async fn enable_queues(&self) -> Result<(), RequestError> {
+        if self.link.image().feature_level >= FeatureLevel::QUEUES {
+            return Ok(());
+        }
+        match self.link.execute(AdminCommand::EnableQueues).await {
+            // Members retry only at the errors of coordinators.
+            Err(error) if error.is_retriable() => {
+                Err(RequestError::new(ErrorCode::CoordinatorNotAvailable, error.message))
+            }
+            enabled => enabled.map(|_| ()),
+        }
+    }
+
+    /// Returns the stored state, and whether this broker's memory for such states is full.
+    pub(crate) async fn open_share_partition(
+        &self,
+        group: &GroupId,
+        open: OpenSharePartition,
+    ) -> Result<(StoredWindow, bool), RequestError> {
+        let mut opened = self.ask_share(group, ShareRequest::Open(open)).await;
+        if opened.as_ref().is_err_and(|error| error.code == ErrorCode::FencedLeaderEpoch) && self.is_current(open).await
+        {
+            let confirmed = OpenSharePartition { is_epoch_confirmed: true, ..open };
+            opened = self.ask_share(group, ShareRequest::Open(confirmed)).await;
+        }
+        match opened? {
+            ShareResponse::Opened { window, shard_records } => Ok((window, self.is_full(group, shard_records))),
+            other => Err(unexpected_response(&other)),
+        }
+    }
+
+    /// Returns whether the partition is in the leader epoch of `open`, by the newest metadata. Leader epochs go back when
+    /// the metadata is restored from a backup.
+    async fn is_current(&self, open: OpenSharePartition) -> bool {
+        let has_epoch =
+            || self.link.image().partition(open.partition).is_some_and(|state| state.leader_epoch == open.leader_epoch);
+        // The command changes nothing. It returns once this broker has the active controller's metadata.
+        has_epoch() && self.link.execute(AdminCommand::EnableQueues).await.is_ok() && has_epoch()
+    }
+
+    /// Returns whether this broker's memory for the states of queues is full.
+    pub(crate) async fn save_share_partition(
+        &self,
+        group: &GroupId,
+        partition: TopicPartition,
+        token: u64,
+        save: Save,
+    ) -> Result<bool, RequestError> {
+        match self.ask_share(group, ShareRequest::Save { partition, token, save }).await? {
+            ShareResponse::Saved { shard_records } => Ok(self.is_full(group, shard_records)),
+            other => Err(unexpected_response(&other)),
+        }
+    }
+
+    fn is_full(&self, group: &GroupId, shard_records: usize) -> bool {
+        let StoredRecords { by_shard, max } = &self.stored_records;
+        let mut by_shard = by_shard.lock();
+        by_shard.extend(self.groups.partition_of(group.as_str()).map(|shard| (shard, shard_records)));
+        if by_shard.values().sum::<usize>() >= *max {
+            let loaded = self.groups.loaded_partitions();
+            by_shard.retain(|shard, _| loaded.contains(shard));
+        }
+        by_shard.values().sum::<usize>() >= *max
+    }
+
+    /// Describes a share group that this broker coordinates.
+    pub(crate) async fn queue(&self, group: &GroupId) -> Result<BTreeMap<TopicPartition, QueueStatus>, RequestError> {
+        let described = self.ask_leaders(vec![self.stored_queue(group).await?]).await;
+        Ok(described.into_iter().flat_map(|queue| queue.partitions).collect())
+    }
+
+    /// Describes all share groups that this broker coordinates. Leaves out those whose coordinator does not respond in
+    /// time.
+    pub(crate) async fn all_queues(&self) -> Vec<QueueProgress> {
+        if self.link.image().feature_level < FeatureLevel::QUEUES {
+            return Vec::new();
+        }
+        let of_shard = |shard| async move {
+            let Ok(Response::Groups(groups)) = self.groups.call(shard, Request::ListGroups).await else {
+                return Vec::new();
+            };
+            let queues = groups.iter().filter(|listed| listed.kind == GroupKind::Share);
+            join_all(queues.map(|listed| self.stored_queue(&listed.group))).await
+        };
+        let shards = self.groups.loaded_partitions().into_iter();
+        let stored = join_all(shards.map(|shard| timeout(RESPONSE_TIMEOUT, of_shard(shard)))).await;
+        self.ask_leaders(stored.into_iter().flatten().flatten().flatten().collect()).await
+    }
+
+    async fn stored_queue(&self, group: &GroupId) -> Result<StoredQueue, RequestError> {
+        let is_ordered = self.link.image().share_config(group).ordering == ShareOrdering::Key;
+        match self.ask_share(group, ShareRequest::Describe { is_ordered }).await? {
+            ShareResponse::Described { members, partitions } => {
+                let tokens = partitions.iter().map(|(tp, (token, _))| (*tp, *token)).collect();
+                let partitions = partitions.into_iter().map(|(tp, (_, status))| (tp, status)).collect();
+                Ok((QueueProgress { group: group.clone(), members, partitions }, tokens))
+            }
+            other => Err(unexpected_response(&other)),
+        }
+    }
+
+    /// Adds the ends of the logs. Replaces the stored status by the leader's, if that leader owns the state.
+    async fn ask_leaders(&self, stored: Vec<StoredQueue>) -> Vec<QueueProgress> {
+        let image = self.link.image();
+        let mut by_leader: BTreeMap<&HostPort, Vec<SharePartitionId>> = BTreeMap::new();
+        for (queue, _) in &stored {
+            for tp in queue.partitions.keys() {
+                if let Some(leader) = image.partition(*tp).and_then(|state| image.broker(state.leader?)) {
+                    by_leader.entry(&leader.internal_endpoint).or_default().push((queue.group.clone(), *tp));
+                }
+            }
+        }
+        let ask = |(leader, ids): (&HostPort, Vec<SharePartitionId>)| {
+            let leader = leader.clone();
+            async move {
+                let asked = timeout(RESPONSE_TIMEOUT, describe_at_leader(self.link.peers(), &leader, &ids)).await;
+                ids.into_iter().zip(asked.unwrap_or_default())
+            }
+        };
+        let asked: Vec<_> = by_leader.into_iter().map(ask).collect();
+        let mut described: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+        let mut queues = Vec::with_capacity(stored.len());
+        for (mut queue, tokens) in stored {
+            for (tp, status) in &mut queue.partitions {
+                let Some(at_leader) = described.remove(&(queue.group.clone(), *tp)).flatten() else { continue };
+                if let Some((_, loaded)) = at_leader.loaded.filter(|(token, _)| tokens[tp] == Some(*token)) {
+                    *status = loaded;
+                }
+                // No leader has noticed yet that the log has deleted records which the queue has not read.
+                status.counters.deleted += at_leader.log_start.distance_from(status.read_offset);
+                status.read_offset = status.read_offset.max(at_leader.log_start);
+                if status.unfinished() == 0 {
+                    status.start_offset = status.read_offset;
+                }
+                status.high_watermark = Some(at_leader.high_watermark);
+            }
+            queues.push(queue);
+        }
+        queues
+    }
+}

@@ -1,0 +1,238 @@
+//! Acquires the ready records of one share-partition for a fetch, and redrives records. Both read the log as they need.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use highwater_coordination::Now;
+use highwater_coordination::share::{LockId, RedriveError, SaveNumber};
+use highwater_record::{HEADER_LEN, IndexedBatch};
+use highwater_types::share::AcquiredRange;
+use highwater_types::{ErrorCode, IsolationLevel, Offset, RequestError};
+use tokio::time::Instant;
+
+use super::batches::Span;
+use super::led::{FetchingSession, LedSharePartition, Loaded};
+use super::session::SessionState;
+use super::{AcquiredRecords, SAVE_TIMEOUT};
+
+/// The most reads of the log in one attempt. Then other fetches and partitions get their turn.
+const READS_MAX: usize = 4;
+
+/// The room that a response has left.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ResponseRoom {
+    pub records: usize,
+    pub bytes: usize,
+    /// The response has no record yet, so the next one is taken whatever its size.
+    pub is_empty: bool,
+}
+
+/// Locked records that have not gone to their member yet. Dropping this takes them back.
+pub(super) struct Acquisition {
+    led: Arc<LedSharePartition>,
+    /// `None` once the records were handed out.
+    lock: Option<LockId>,
+    save: SaveNumber,
+    ranges: Vec<AcquiredRange>,
+    batches: Vec<Bytes>,
+}
+
+/// Some records of one batch.
+type Picked = (Arc<IndexedBatch>, Vec<Offset>);
+
+enum Step {
+    Nothing,
+    Read(Offset, IsolationLevel),
+    Acquired { lock: LockId, ranges: Vec<AcquiredRange>, save: SaveNumber, picked: Vec<Picked> },
+}
+
+impl LedSharePartition {
+    /// Acquires records for `session`, and takes them from `room`. Waits only for reads of the log. `held` is
+    /// [`ShareFetchFrom::held`](super::ShareFetchFrom::held).
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        session: &SessionState,
+        held: &[Offset],
+        room: &mut ResponseRoom,
+    ) -> Result<Option<Acquisition>, RequestError> {
+        let _turn = self.read_turn.lock().await;
+        for reads in 0..READS_MAX {
+            let step = self.serve(|loaded, now| {
+                if loaded.admit(session, held, now) {
+                    loaded.step(session, room, reads == 0, now)
+                } else {
+                    Step::Nothing
+                }
+            })?;
+            match step.unwrap_or(Step::Nothing) {
+                Step::Nothing => break,
+                Step::Read(offset, isolation) => self.read_into_cache(offset, isolation).await?,
+                Step::Acquired { lock, ranges, save, picked } => {
+                    let batches = picked.iter().map(|(batch, offsets)| batch.cut(offsets)).collect();
+                    return Ok(Some(Acquisition { led: Arc::clone(self), lock: Some(lock), save, ranges, batches }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_into_cache(&self, offset: Offset, isolation: IsolationLevel) -> Result<(), RequestError> {
+        let (spans, result) = match self.read(offset, isolation).await {
+            Ok(spans) => (spans, Ok(())),
+            Err(error) => (Vec::new(), Err(self.shares.partition_error(&error))),
+        };
+        let now = self.shares.clock.now();
+        self.update(|loaded| {
+            if spans.is_empty() {
+                loaded.readable_end = loaded.readable_end.min(offset);
+            }
+            loaded.batches.add(spans, isolation, loaded.queue.start(), now);
+        });
+        result
+    }
+
+    /// Puts finished records back into the window. `offsets` ascend. Returns those that the log has no record for.
+    pub(super) async fn redrive(&self, offsets: &[Offset]) -> Result<Vec<Offset>, RequestError> {
+        self.wait_until_loaded(Instant::now() + SAVE_TIMEOUT).await?;
+        let log_end = self.positions()?.log_end;
+        let (in_log, beyond) = offsets.split_at(offsets.partition_point(|offset| *offset < log_end));
+        let (mut records, mut missing) = (Vec::new(), Vec::new());
+        let collect = |offset, span: Option<&Span>| {
+            match span.and_then(|span| span.records_from(offset).next()).filter(|record| record.offset == offset) {
+                Some(record) => records.push(record),
+                None => missing.push(offset),
+            }
+            ControlFlow::Continue(())
+        };
+        let read = self.read_each(in_log.iter().copied(), self.config().isolation, collect).await;
+        read.map_err(|error| self.shares.partition_error(&error))?;
+        let save = self.serve(|loaded, _| loaded.queue.redrive(&records))?.unwrap_or(Ok(SaveNumber::NONE));
+        let save = save.map_err(|error| match error {
+            RedriveError::WindowFull { .. } => RequestError::new(ErrorCode::Throttled, error.to_string()),
+            RedriveError::DeadLetterPending(_) => RequestError::new(ErrorCode::Conflict, error.to_string()),
+        })?;
+        self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT).await?;
+        missing.extend(beyond);
+        Ok(missing)
+    }
+}
+
+impl Loaded {
+    /// Notes a fetch of `session`, and returns whether it may get records.
+    fn admit(&mut self, session: &SessionState, held: &[Offset], now: Now) -> bool {
+        if session.has_ended() {
+            return false;
+        }
+        let fetching = self.sessions.entry(session.arrival).or_insert_with(|| {
+            self.queue.begin_session(&session.member, held);
+            FetchingSession { served_after: self.queue.request_save(), fetched_at: None }
+        });
+        self.active_sessions += usize::from(fetching.fetched_at.replace(now.elapsed).is_none());
+        fetching.served_after <= self.queue.committed_save()
+    }
+
+    /// Acquires what is possible with the batches in memory, or says where to read. While records are ready, it reads
+    /// ahead only if `may_read_ahead`.
+    fn step(&mut self, session: &SessionState, room: &mut ResponseRoom, may_read_ahead: bool, now: Now) -> Step {
+        let isolation = self.queue.config().isolation;
+        loop {
+            if let Some(offset) = self.fill_window(now)
+                && (may_read_ahead || self.queue.first_ready().is_none())
+            {
+                return Step::Read(offset, isolation);
+            }
+            let mut offered = self.queue.offer(self.active_sessions, room.records);
+            offered.truncate(offered.partition_point(|offset| *offset < self.readable_end));
+            let Some(&first) = offered.first() else { return Step::Nothing };
+            let Some(span) = self.batches.get(first, now.elapsed) else { return Step::Read(first, isolation) };
+            if span.batch.as_ref().is_none_or(|batch| batch.record_bytes(first).is_none()) {
+                let next = span.records_from(first).next().map_or(span.next, |record| record.offset);
+                self.queue.drop_missing(first..next);
+                continue;
+            }
+            let picked = self.pick(&offered, room, now);
+            if picked.is_empty() {
+                return Step::Nothing;
+            }
+            offered.truncate(picked.iter().map(|(_, offsets)| offsets.len()).sum());
+            let (lock, ranges, save) = self.queue.acquire(&session.member, offered);
+            return Step::Acquired { lock, ranges, save, picked };
+        }
+    }
+
+    /// Adds records from the batches in memory to the window. Returns the offset to read if it wants more.
+    fn fill_window(&mut self, now: Now) -> Option<Offset> {
+        loop {
+            let (wanted, end) = (self.records_wanted(), self.queue.end());
+            if wanted == 0 {
+                return None;
+            }
+            let Some(span) = self.batches.get(end, now.elapsed) else { return Some(end) };
+            let mut records = span.records_from(end);
+            let added: Vec<_> = records.by_ref().take(wanted).collect();
+            let next = records.next().map_or(span.next, |record| record.offset);
+            self.queue.add_records(added, next, now);
+        }
+    }
+
+    /// Returns the first of the `offered` records, as far as they are in memory and fit into `room`.
+    fn pick(&mut self, mut offered: &[Offset], room: &mut ResponseRoom, now: Now) -> Vec<Picked> {
+        let mut picked = Vec::new();
+        while let Some(&first) = offered.first()
+            && let Some(batch) = self.batches.get(first, now.elapsed).and_then(|span| span.batch.as_ref())
+        {
+            let mut header_bytes = HEADER_LEN;
+            let mut fits = |offset: Offset| {
+                let bytes = batch.record_bytes(offset).map(|bytes| bytes + std::mem::take(&mut header_bytes));
+                let Some(bytes) = bytes.filter(|bytes| room.is_empty || *bytes <= room.bytes) else { return false };
+                *room = ResponseRoom {
+                    records: room.records - 1,
+                    bytes: room.bytes.saturating_sub(bytes),
+                    is_empty: false,
+                };
+                true
+            };
+            let (taken, rest) = offered.split_at(offered.iter().take_while(|offset| fits(**offset)).count());
+            if !taken.is_empty() {
+                picked.push((Arc::clone(batch), taken.to_vec()));
+            }
+            if taken.is_empty() || rest.first().is_some_and(|next| *next < batch.header().next_offset()) {
+                break;
+            }
+            offered = rest;
+        }
+        picked
+    }
+}
+
+impl Acquisition {
+    pub fn bytes(&self) -> usize {
+        self.batches.iter().map(Bytes::len).sum()
+    }
+
+    /// Waits until the records may go to their member. In an ordered group, that is when their lock is saved.
+    pub async fn wait_until_saved(&self, deadline: Instant) -> Result<(), RequestError> {
+        if self.save == SaveNumber::NONE { Ok(()) } else { self.led.wait_until_saved(self.save, deadline).await }
+    }
+
+    /// Starts the lock, and returns the records. `None`: the session has ended meanwhile.
+    pub fn hand_out(mut self, session: &SessionState) -> Option<AcquiredRecords> {
+        let (lock, now) = (self.lock?, self.led.now());
+        if !self.led.update(|loaded| !session.has_ended() && loaded.queue.hand_out(lock, now))? {
+            return None;
+        }
+        self.lock = None;
+        self.led.partition.count_sent(&self.batches);
+        let (batches, ranges) = (std::mem::take(&mut self.batches), std::mem::take(&mut self.ranges));
+        Some(AcquiredRecords { leader_epoch: self.led.epoch, batches, ranges })
+    }
+}
+
+impl Drop for Acquisition {
+    fn drop(&mut self) {
+        if let Some(lock) = self.lock {
+            self.led.update(|loaded| loaded.queue.take_back(lock));
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Writes the dead letters of a share-partition (KIP-1191).
+//!
+//! A record is finished only after its dead letter is committed. A failed write is retried forever, so a dead letter can
+//! arrive twice, and is never dropped (Q6).
+
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use highwater_coordination::share::{DeadLetter, DeadReason};
+use highwater_env::Backoff;
+use highwater_metadata::TopicState;
+use highwater_record::{Batch, BatchBuilder, BatchError, Compression, Record};
+use highwater_replica::partition::PartitionError;
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::share::{DELIVER_AT_HEADER, dead_letter};
+use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, IsolationLevel, PartitionId, RequestError, TopicPartition};
+
+use super::batches::Span;
+use super::led::LedSharePartition;
+
+const RETRY_FIRST: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+/// The most dead letters in one write, and the size from which it takes no more.
+const LETTERS_MAX: usize = 500;
+const WRITE_BYTES: usize = 1 << 20;
+
+impl LedSharePartition {
+    pub(super) async fn write_dead_letters(&self) -> Infallible {
+        let mut pause = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
+        loop {
+            let due = self.update(|loaded| loaded.queue.dead_letters().take(LETTERS_MAX).collect::<Vec<_>>());
+            let Some(due) = due.filter(|due| !due.is_empty()) else {
+                self.dead_letters_due.notified().await;
+                continue;
+            };
+            let (written, error) = match self.write(&due).await {
+                Ok(written) => (written, None),
+                Err(_) if mutation::is_on(Mutation::FinishedBeforeDeadLetter) => (due.len(), None),
+                Err(error) => (0, Some(error.message)),
+            };
+            self.update(|loaded| {
+                due[..written].iter().for_each(|letter| loaded.queue.on_dead_letter_written(letter.offset));
+                loaded.dead_letter_error.clone_from(&error);
+            });
+            let Some(error) = error else {
+                pause.reset();
+                continue;
+            };
+            if let Some(held_back) = self.shares.warnings.admit() {
+                let (group, partition) = (&self.group, self.partition.tp());
+                tracing::warn!(%group, %partition, error, held_back, "a queue can't write its dead letters; retrying");
+            }
+            tokio::time::sleep(pause.next(&*self.shares.entropy)).await;
+        }
+    }
+
+    /// Writes the first of the `letters`, and returns their number once they are committed.
+    async fn write(&self, letters: &[DeadLetter]) -> Result<usize, RequestError> {
+        let (config, image, tp) = (self.config(), self.shares.partitions().image(), self.partition.tp());
+        let failed = |why: String| RequestError::new(ErrorCode::InvalidConfig, why);
+        let name = config.dead_letter_topic.ok_or_else(|| failed("the group has no dead-letter topic".to_owned()))?;
+        let target = image.topic_by_name(name.as_str());
+        let target = target.ok_or_else(|| failed(format!("the dead-letter topic {name} does not exist: create it")))?;
+        let target_config = target.config();
+        if !target_config.accepts_dead_letters {
+            return Err(failed(format!(
+                "the topic {name} takes no dead letters: set {ACCEPTS_DEAD_LETTERS_KEY}=true on it"
+            )));
+        }
+        let source = image.topic(tp.topic).ok_or_else(|| failed("the topic was deleted".to_owned()))?;
+        let bytes_max = target_config.max_message_bytes as usize;
+        // One batch for each letter, so that none is too large because of the others.
+        let (mut batches, mut count, mut invalid) = (Vec::new(), 0, None);
+        let mut add = |original: Option<Record>| {
+            match self.encode_within(bytes_max, source, &letters[count], original.as_ref()) {
+                Ok(batch) => batches.extend_from_slice(&batch),
+                Err(error) => invalid = Some(error),
+            }
+            count += 1;
+            if batches.len() < WRITE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        let read = if config.copies_dead_letters {
+            let limit_bytes = self.shares.limits.decompressed_bytes_max;
+            let offsets = letters.iter().map(|letter| letter.offset);
+            let add_copy = |offset, span: Option<&Span>| {
+                let cut = span.and_then(|span| Some(span.batch.as_ref()?.cut(&[offset])));
+                add(cut.and_then(|cut| Batch::from_bytes(cut).ok()?.records(limit_bytes).ok()?.next()?.ok()))
+            };
+            self.read_each(offsets, IsolationLevel::ReadUncommitted, add_copy).await
+        } else {
+            let _ = letters.iter().try_for_each(|_| add(None));
+            Ok(())
+        };
+        let read = read.and(invalid.map_or(Ok(()), |error| Err(PartitionError::Batch(error))));
+        read.map_err(|error| self.shares.partition_error(&error))?;
+        let partition = PartitionId::new(tp.partition.get() % target.partitions.len().max(1) as u32);
+        let appended = self.append_dead_letters(TopicPartition::new(target.id, partition), batches.into()).await;
+        appended
+            .map_err(|error| RequestError { message: format!("{name}/{partition}: {}", error.message), ..error })?;
+        Ok(count)
+    }
+
+    /// Returns the batch of one dead letter. If a copy of the `original` has more than `bytes_max` even when it is
+    /// compressed, the dead letter has only the added headers, and says so.
+    fn encode_within(
+        &self,
+        bytes_max: usize,
+        source: &TopicState,
+        letter: &DeadLetter,
+        original: Option<&Record>,
+    ) -> Result<Bytes, BatchError> {
+        let reason = match letter.reason {
+            DeadReason::Rejected => "a worker has rejected the record",
+            DeadReason::Exhausted => "the record has reached share.delivery.count.limit",
+        };
+        if original.is_none() {
+            return self.encode(source, letter, reason, None, Compression::None);
+        }
+        for compression in [Compression::None, Compression::Zstd] {
+            let copy = self.encode(source, letter, reason, original, compression);
+            if copy.as_ref().is_ok_and(|copy| copy.len() <= bytes_max) {
+                return copy;
+            }
+        }
+        let message =
+            format!("{reason}; it is not copied, because it exceeds max.message.bytes of the dead-letter topic");
+        self.encode(source, letter, &message, None, Compression::None)
+    }
+
+    fn encode(
+        &self,
+        source: &TopicState,
+        letter: &DeadLetter,
+        message: &str,
+        original: Option<&Record>,
+        compression: Compression,
+    ) -> Result<Bytes, BatchError> {
+        let mut added = vec![
+            (dead_letter::TOPIC, source.name.to_string()),
+            (dead_letter::PARTITION, self.partition.tp().partition.to_string()),
+            (dead_letter::OFFSET, letter.offset.to_string()),
+            (dead_letter::GROUP, self.group.to_string()),
+            (dead_letter::DELIVERY_COUNT, letter.delivery_count.to_string()),
+            (dead_letter::MESSAGE, message.to_owned()),
+            (dead_letter::TOPIC_ID, source.id.to_string()),
+        ];
+        added.extend(original.map(|_| (dead_letter::IS_COPY, true.to_string())));
+        // A producer could otherwise make a redrive deliver another record than its own.
+        let is_reserved =
+            |name: &[u8]| name == DELIVER_AT_HEADER.as_bytes() || added.iter().any(|(ours, _)| ours.as_bytes() == name);
+        let copied = original.into_iter().flat_map(|original| &original.headers);
+        let copied =
+            copied.filter(|header| !is_reserved(&header.name)).map(|header| (&*header.name, header.value.as_deref()));
+        let headers = copied.chain(added.iter().map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))));
+        let (key, value) =
+            original.map_or((None, None), |original| (original.key.as_deref(), original.value.as_deref()));
+        let mut builder = BatchBuilder::new(compression, None);
+        builder.append_with(self.now().wall, key, value, headers)?;
+        builder.build()
+    }
+}

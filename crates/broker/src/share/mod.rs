@@ -1,0 +1,214 @@
+//! Delivers the records of the partitions that this broker leads to share groups (KIP-932).
+//!
+//! The rules are in [`highwater_coordination::share`]. This module has the I/O around them:
+//! - `session` and `fetch`: the requests of one member.
+//! - `led`: a share-partition in memory, which requests and its task share.
+//! - `acquire` and `batches`: read the log for a fetch, and cut the acquired records out of their batches.
+//! - `task`: opens the state at the coordinator, saves it, runs its timers, and unloads it.
+//! - `dead_letters`: writes dead letters.
+//! - `calls`: the calls to other brokers.
+//!
+//! **Invariants**
+//! - A share-partition belongs to one leader epoch, and to one owner token at the coordinator.
+//! - An acknowledgement is confirmed only after its save is committed (Q2).
+//! - A session that has ended or was replaced changes nothing.
+
+mod acquire;
+mod batches;
+mod calls;
+mod dead_letters;
+mod fetch;
+mod led;
+mod request;
+mod session;
+mod task;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use highwater_env::{Entropy, LogLimiter};
+use highwater_replica::partition::{PartitionError, partition_error};
+use highwater_replica::{Clock, Partitions, Tasks};
+use highwater_security::Operation;
+use highwater_settings::Limits;
+use highwater_types::share::{QueueCounters, QueueStatus};
+use highwater_types::{GroupId, MemberId, Offset, RequestError, TopicId, TopicPartition};
+use parking_lot::Mutex;
+
+pub use self::calls::NodeCalls;
+pub(crate) use self::calls::{SharePartitionId, describe_at_leader};
+use self::led::LedSharePartition;
+pub use self::request::{
+    AcknowledgeResults, AcquiredRecords, PartitionAcknowledgements, ShareFetch, ShareFetchFrom, ShareFetchReply,
+};
+use self::session::SessionState;
+pub use self::session::{PendingAcknowledgements, ShareSession};
+use crate::access::{AccessControl, Caller};
+use crate::audit::{AdminChange, partition_name};
+use crate::controller_link::ClusterLink;
+use crate::records::RecordRequests;
+
+/// The time for which a request waits for the coordinator.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most offsets in one redrive.
+const REDRIVE_OFFSETS_MAX: usize = 1000;
+/// The most groups and topics whose counters are kept after their share-partitions are unloaded.
+const TOTALS_MAX: usize = 10_000;
+
+/// The share sessions and share-partitions of one broker.
+pub struct ShareRequests {
+    records: Arc<RecordRequests>,
+    link: ClusterLink,
+    clock: Clock,
+    tasks: Tasks,
+    entropy: Arc<dyn Entropy>,
+    limits: Limits,
+    sessions: Mutex<BTreeMap<(GroupId, MemberId), Arc<SessionState>>>,
+    led: Mutex<LedSharePartitions>,
+    /// The number of records in all windows.
+    window_records: AtomicUsize,
+    /// The memory of all batches that share-partitions keep.
+    cached_bytes: AtomicUsize,
+    /// Numbers sessions and fetches in the order of their arrival.
+    arrivals: AtomicU64,
+    warnings: LogLimiter,
+}
+
+#[derive(Default)]
+struct LedSharePartitions {
+    loaded: BTreeMap<(GroupId, TopicPartition), Arc<LedSharePartition>>,
+    /// The sums of the counters of those that were unloaded.
+    totals: BTreeMap<(GroupId, TopicId), QueueCounters>,
+}
+
+impl ShareRequests {
+    pub(crate) fn new(
+        records: Arc<RecordRequests>,
+        link: ClusterLink,
+        clock: Clock,
+        tasks: Tasks,
+        entropy: Arc<dyn Entropy>,
+        limits: Limits,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            records,
+            link,
+            clock,
+            tasks,
+            entropy,
+            limits,
+            sessions: Mutex::default(),
+            led: Mutex::default(),
+            window_records: AtomicUsize::new(0),
+            cached_bytes: AtomicUsize::new(0),
+            arrivals: AtomicU64::new(0),
+            warnings: LogLimiter::every(Duration::from_secs(10)),
+        })
+    }
+
+    fn partitions(&self) -> &Partitions {
+        &self.records.partitions
+    }
+
+    fn access(&self) -> &AccessControl {
+        &self.records.access
+    }
+
+    fn partition_error(&self, error: &PartitionError) -> RequestError {
+        partition_error(error, &self.partitions().image())
+    }
+
+    /// Returns the share-partition of the current leader epoch, and begins to load it if necessary. Fails if this broker
+    /// does not lead the partition.
+    fn find(self: &Arc<Self>, group: &GroupId, tp: TopicPartition) -> Result<Arc<LedSharePartition>, RequestError> {
+        let partition = self.partitions().find(tp).map_err(|error| self.partition_error(&error))?;
+        let epoch = partition.leader_positions().map_err(|error| self.partition_error(&error))?.leader_epoch;
+        let key = (group.clone(), tp);
+        let mut all = self.led.lock();
+        if let Some(led) = all.loaded.get(&key).filter(|led| led.epoch >= epoch && !led.has_ended()) {
+            return Ok(Arc::clone(led));
+        }
+        let led = LedSharePartition::new(Arc::clone(self), group.clone(), partition, epoch);
+        if let Some(replaced) = all.loaded.insert(key, Arc::clone(&led)) {
+            all.add_to_totals(&replaced);
+        }
+        drop(all);
+        self.tasks.spawn(task::run(Arc::clone(&led)));
+        Ok(led)
+    }
+
+    fn loaded(&self, group: &GroupId, tp: TopicPartition) -> Option<Arc<LedSharePartition>> {
+        self.led.lock().loaded.get(&(group.clone(), tp)).cloned()
+    }
+
+    /// Forgets a share-partition that has ended, unless a newer one has replaced it.
+    fn unload(&self, led: &Arc<LedSharePartition>) {
+        let key = (led.group.clone(), led.partition.tp());
+        let mut all = self.led.lock();
+        if all.loaded.get(&key).is_some_and(|current| Arc::ptr_eq(current, led)) {
+            all.loaded.remove(&key);
+            all.add_to_totals(led);
+        }
+    }
+
+    /// Delivers finished records of a group again. Returns once that is durable, with the offsets at which the log has
+    /// no record for the group. Fails with `Throttled` if the window has no room, and with `Conflict` while the dead
+    /// letter of one of the records is being written.
+    pub async fn redrive(
+        self: &Arc<Self>,
+        caller: &Caller,
+        group: GroupId,
+        partition: TopicPartition,
+        mut offsets: Vec<Offset>,
+    ) -> Result<Vec<Offset>, RequestError> {
+        self.access().check_group(caller, Operation::Read, group.as_str())?;
+        self.access().topics(caller, Operation::Read).check(partition.topic)?;
+        if offsets.len() > REDRIVE_OFFSETS_MAX || offsets.iter().any(|offset| *offset < Offset::ZERO) {
+            let why = format!("a redrive can have {REDRIVE_OFFSETS_MAX} offsets at most, and no negative one");
+            return Err(RequestError::invalid(why));
+        }
+        offsets.sort_unstable();
+        offsets.dedup();
+        let led = self.find(&group, partition)?;
+        let details = format!("{} records of {}", offsets.len(), partition_name(&self.partitions().image(), partition));
+        let change = AdminChange::new(caller, "redrive", group.as_str()).with_details(details);
+        change.end(led.redrive(&offsets).await)
+    }
+
+    /// Returns the number of open sessions.
+    pub fn session_count(&self) -> usize {
+        self.sessions.lock().len()
+    }
+
+    /// Returns the events of each group and topic at this broker since it has started.
+    pub fn totals(&self) -> BTreeMap<(GroupId, TopicId), QueueCounters> {
+        let image = self.partitions().image();
+        let mut all = self.led.lock();
+        all.totals.retain(|(_, topic), _| image.topic(*topic).is_some());
+        let mut totals = all.totals.clone();
+        for ((group, tp), led) in &all.loaded {
+            if let Some(counters) = led.counters() {
+                *totals.entry((group.clone(), tp.topic)).or_default() += counters;
+            }
+        }
+        totals
+    }
+
+    /// Returns the owner token and the status of a share-partition. `None`: it is not loaded.
+    fn status(&self, group: &GroupId, tp: TopicPartition) -> Option<(u64, QueueStatus)> {
+        self.loaded(group, tp)?.status()
+    }
+}
+
+impl LedSharePartitions {
+    fn add_to_totals(&mut self, led: &LedSharePartition) {
+        let key = (led.group.clone(), led.partition.tp().topic);
+        if let Some(counters) = led.counters()
+            && (self.totals.len() < TOTALS_MAX || self.totals.contains_key(&key))
+        {
+            *self.totals.entry(key).or_default() += counters;
+        }
+    }
+}

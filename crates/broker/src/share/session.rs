@@ -1,0 +1,241 @@
+//! The session of one member of a share group with this broker.
+//!
+//! A member has at most one session here. Its locks belong to the member, so a new session takes them over.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use highwater_coordination::share::{SaveNumber, SessionEnd};
+use highwater_security::Operation;
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{ErrorCode, GroupId, MemberId, RequestError, TopicPartition};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::led::{LedSharePartition, Loaded, reloading};
+use super::{AcknowledgeResults, PartitionAcknowledgements, SAVE_TIMEOUT, ShareRequests};
+use crate::access::Caller;
+
+/// The length of a UUID as text. Ordered groups store the member id with each lock.
+const MEMBER_ID_BYTES_MAX: usize = 36;
+
+/// The session of one member. Dropping it without [`close`](Self::close) counts as a lost connection.
+pub struct ShareSession {
+    pub(super) shares: Arc<ShareRequests>,
+    pub(super) state: Arc<SessionState>,
+}
+
+pub(super) struct SessionState {
+    pub group: GroupId,
+    pub member: MemberId,
+    /// Identifies the session within this broker.
+    pub arrival: u64,
+    /// The number that the client has given the session. 0: none.
+    number: u64,
+    /// Cancelled when the session is closed, lost or replaced.
+    pub ended: CancellationToken,
+    /// The partitions in which the member may have locks.
+    partitions: Mutex<BTreeSet<TopicPartition>>,
+}
+
+/// Acknowledgements that are applied, and wait for their saves.
+pub struct PendingAcknowledgements {
+    partitions: Vec<(TopicPartition, Result<PendingSave, RequestError>)>,
+    deadline: Instant,
+}
+
+type PendingSave = (Arc<LedSharePartition>, SaveNumber);
+
+impl ShareRequests {
+    /// Opens a session, which replaces the one that the member has at this broker. `number` grows with each session of
+    /// the member, or is 0 if the client does not number them.
+    ///
+    /// Fails with `ShareSessionNotFound` if the member's current session has a higher number, and with
+    /// `ShareSessionLimitReached` beyond `limits.share_sessions_max`.
+    pub fn open_session(
+        self: &Arc<Self>,
+        caller: &Caller,
+        group: GroupId,
+        member: MemberId,
+        number: u64,
+    ) -> Result<ShareSession, RequestError> {
+        self.access().check_group(caller, Operation::Read, group.as_str())?;
+        if member.as_str().len() > MEMBER_ID_BYTES_MAX {
+            let why = format!("the member id of a share session can have {MEMBER_ID_BYTES_MAX} characters at most");
+            return Err(RequestError::invalid(why));
+        }
+        let key = (group.clone(), member.clone());
+        let mut sessions = self.sessions.lock();
+        let max = self.limits.share_sessions_max;
+        let (partitions, replaced) = match sessions.get(&key) {
+            Some(current) if number != 0 && number < current.number => return Err(ended()),
+            Some(current) => {
+                current.ended.cancel();
+                (current.partitions.lock().clone(), Some(current.arrival))
+            }
+            None if sessions.len() >= max => {
+                let why = format!("this broker has {max} share sessions, as many as limits.share_sessions_max allows");
+                return Err(RequestError::new(ErrorCode::ShareSessionLimitReached, why));
+            }
+            None => (BTreeSet::new(), None),
+        };
+        for led in partitions.iter().filter_map(|tp| self.loaded(&group, *tp)) {
+            led.update(|loaded| replaced.inspect(|arrival| loaded.remove_session(*arrival)));
+        }
+        let (arrival, ended) = (self.arrivals.fetch_add(1, Relaxed), CancellationToken::new());
+        let state = Arc::new(SessionState { group, member, arrival, number, ended, partitions: partitions.into() });
+        sessions.insert(key, Arc::clone(&state));
+        Ok(ShareSession { shares: Arc::clone(self), state })
+    }
+}
+
+fn ended() -> RequestError {
+    let why = "this share session has ended, or a newer session of the member has replaced it";
+    RequestError::new(ErrorCode::ShareSessionNotFound, why)
+}
+
+impl SessionState {
+    pub fn has_ended(&self) -> bool {
+        self.ended.is_cancelled()
+    }
+}
+
+impl Loaded {
+    fn remove_session(&mut self, arrival: u64) {
+        let removed = self.sessions.remove(&arrival);
+        self.active_sessions -= usize::from(removed.is_some_and(|session| session.fetched_at.is_some()));
+    }
+}
+
+impl ShareSession {
+    pub fn group(&self) -> &GroupId {
+        &self.state.group
+    }
+
+    pub fn member(&self) -> &MemberId {
+        &self.state.member
+    }
+
+    /// Returns the time for which a new or renewed lock lasts.
+    pub fn lock_duration(&self) -> Duration {
+        self.shares.partitions().image().share_config(self.group()).lock_duration
+    }
+
+    /// Checks what applies to a request as a whole.
+    pub(super) fn check_request(&self, caller: &Caller, partitions: usize) -> Result<(), RequestError> {
+        self.shares.access().check_group(caller, Operation::Read, self.group().as_str())?;
+        let max = self.shares.limits.partitions_per_request_max;
+        if partitions > max {
+            return Err(RequestError::invalid(format!(
+                "{partitions} partitions in one request; at most {max} are allowed"
+            )));
+        }
+        if self.state.has_ended() { Err(ended()) } else { Ok(()) }
+    }
+
+    /// Returns the share-partition of each of `partitions`, if the caller may read it and this broker leads it.
+    pub(super) fn find_all(
+        &self,
+        caller: &Caller,
+        partitions: impl Iterator<Item = TopicPartition>,
+    ) -> Vec<Result<Arc<LedSharePartition>, RequestError>> {
+        let mut permissions = self.shares.access().topics(caller, Operation::Read);
+        let find = |tp: TopicPartition| {
+            permissions.check(tp.topic)?;
+            let led = self.shares.find(self.group(), tp)?;
+            self.state.partitions.lock().insert(tp);
+            Ok(led)
+        };
+        partitions.map(find).collect()
+    }
+
+    /// Applies acknowledgements. Waits only for share-partitions that are being loaded. A fetch that follows at once has
+    /// its locks stored by the same save.
+    ///
+    /// Fails as a whole, without any effect, if the caller may not read the group or the session has ended.
+    pub async fn acknowledge(
+        &self,
+        caller: &Caller,
+        acknowledgements: Vec<PartitionAcknowledgements>,
+    ) -> Result<PendingAcknowledgements, RequestError> {
+        self.check_request(caller, acknowledgements.len())?;
+        let deadline = Instant::now() + SAVE_TIMEOUT;
+        let found = self.find_all(caller, acknowledgements.iter().map(|of| of.partition));
+        let mut partitions = Vec::with_capacity(found.len());
+        for (of, led) in acknowledgements.iter().zip(found) {
+            let applied = async {
+                let led = led?;
+                led.wait_until_loaded(deadline).await?;
+                self.apply(&led, of).map(|save| (led, save))
+            };
+            partitions.push((of.partition, applied.await));
+        }
+        Ok(PendingAcknowledgements { partitions, deadline })
+    }
+
+    fn apply(&self, led: &LedSharePartition, of: &PartitionAcknowledgements) -> Result<SaveNumber, RequestError> {
+        let applied = led.serve(|loaded, now| {
+            if self.state.has_ended() {
+                return Err(reloading("a newer session of the member has replaced this one"));
+            }
+            let applied = loaded.queue.acknowledge(self.member(), &of.ranges, loaded.high_watermark, now);
+            applied.map_err(|error| RequestError::new(error.code(), error.to_string()))
+        })?;
+        applied.unwrap_or_else(|| Err(reloading("it was unloaded")))
+    }
+
+    /// Ends the session, and releases its records. Returns once that is stored, or after 5 s.
+    pub async fn close(&self) {
+        let deadline = Instant::now() + SAVE_TIMEOUT;
+        for (led, save) in self.end(SessionEnd::Closed) {
+            // If the release is lost, the locks expire.
+            let _ = led.wait_until_saved(save, deadline).await;
+        }
+    }
+
+    fn end(&self, end: SessionEnd) -> Vec<PendingSave> {
+        // The member can't open its next session before this one has released its records.
+        let mut sessions = self.shares.sessions.lock();
+        if self.state.has_ended() {
+            return Vec::new();
+        }
+        self.state.ended.cancel();
+        sessions.remove(&(self.group().clone(), self.member().clone()));
+        let release = |tp| {
+            let led = self.shares.loaded(self.group(), tp)?;
+            let save = led.update(|loaded| {
+                loaded.remove_session(self.state.arrival);
+                loaded.queue.end_session(self.member(), end);
+                loaded.queue.save_of_changes()
+            })?;
+            Some((led, save))
+        };
+        let partitions = std::mem::take(&mut *self.state.partitions.lock());
+        partitions.into_iter().filter_map(release).collect()
+    }
+}
+
+impl Drop for ShareSession {
+    fn drop(&mut self) {
+        self.end(SessionEnd::Lost);
+    }
+}
+
+impl PendingAcknowledgements {
+    /// Waits until the acknowledgements are durable, for 5 s at most.
+    pub async fn confirmed(self) -> AcknowledgeResults {
+        let mut results = Vec::with_capacity(self.partitions.len());
+        for (tp, pending) in self.partitions {
+            let result = match pending {
+                Ok(_) if mutation::is_on(Mutation::AcknowledgedBeforeSave) => Ok(()),
+                Ok((led, save)) => led.wait_until_saved(save, self.deadline).await,
+                Err(error) => Err(error),
+            };
+            results.push((tp, result));
+        }
+        results
+    }
+}

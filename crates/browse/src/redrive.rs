@@ -1,0 +1,348 @@
+//! Delivers the records that a queue has given up on again, to that queue only.
+//!
+//! The dead-letter topic is read as the consumer group `GROUP.redrive`, up to the end that it has at the start. So a
+//! record that fails again is not redriven in a loop. Offsets are committed only after the partitions' leaders have
+//! confirmed the redrive. An interrupted redrive thus loses nothing, but the next one may repeat its last batch.
+//!
+//! No dead letter is passed over silently. Example: the dead letters 0 to 4 are in one partition, and retention has
+//! deleted the original of 2. The redrive delivers 0 and 1 again, commits offset 2, and reports that 3 and 4 wait. The
+//! next one can republish the copy in 2, or skip it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use highwater_client::{
+    Admin, AdminError, Client, ConsumeError, ConsumerConfig, ConsumerRecord, InvalidSetting, IsolationLevel, Offset,
+    OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicId, TopicName, TopicRef,
+};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::reset::committed_offsets;
+use crate::{DeadLetter, OffsetRange, RecordContent, apply_reset, offset_ranges};
+
+/// The most dead letters that are redriven between two commits.
+const BATCH_RECORDS_MAX: usize = 500;
+/// The most missing originals that a report lists. The others are only counted.
+const MISSING_LISTED_MAX: usize = 100;
+/// A poll waits this long for records. The last offsets of a partition may have none.
+const POLL_WAIT: Duration = Duration::from_millis(50);
+
+/// Says what to redrive, and what to do about originals that the log does not have any more.
+#[derive(Debug, Clone)]
+pub struct Redrive {
+    /// The queue's id.
+    pub group: String,
+    pub dead_letter_topic: String,
+    /// The queue's `share.partition.max.pending.records`. A larger batch would never fit into its window.
+    pub pending_max: usize,
+    /// The redrive ends after this number of the queue's dead letters.
+    pub records_max: u64,
+    /// Produces the dead letter's copy of a missing original to the original's topic. All groups then see it.
+    pub republishes: bool,
+    /// Passes over a missing original that is not republished.
+    pub skips_missing: bool,
+    /// Changes nothing. The report then does not know of originals that compaction has removed.
+    pub is_dry_run: bool,
+    /// The longest wait for the next dead letter, and for the acknowledgement of a republished one.
+    pub timeout: Duration,
+}
+
+/// Counts the dead letters of a redrive by their outcome.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct RedriveReport {
+    pub redriven: u64,
+    pub republished: u64,
+    pub skipped: u64,
+    /// Dead letters with a missing original that were neither republished nor skipped. The next redrive reads them
+    /// again.
+    pub missing: u64,
+    /// Dead letters behind one of those. The next redrive reads them again too.
+    pub waiting: u64,
+    /// Dead letters of other queues, and records that are not dead letters.
+    pub foreign: u64,
+    /// The first of the dead letters that count as `republished`, `skipped` or `missing`.
+    pub missing_originals: Vec<MissingOriginal>,
+}
+
+/// An original that can't be delivered again from its place in the log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct MissingOriginal {
+    pub topic: String,
+    pub partition: u32,
+    pub offset: i64,
+    pub reason: MissingReason,
+    /// True if the dead letter has a copy, and the queue reads a topic of the original's name that is not compacted.
+    pub can_be_republished: bool,
+}
+
+/// The reason why an original can't be delivered again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MissingReason {
+    /// Retention, compaction or an administrator has deleted the record.
+    RecordDeleted,
+    /// The topic was deleted and created again, so the offset is that of another record.
+    OtherTopicId,
+    /// The queue has no start offset in a topic of that name.
+    TopicNotRead,
+}
+
+impl std::fmt::Display for MissingReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::RecordDeleted => "the log does not have it any more",
+            Self::OtherTopicId => "its topic was deleted and created again",
+            Self::TopicNotRead => "its topic was deleted, or the queue does not read it",
+        })
+    }
+}
+
+/// The reason why a redrive has stopped. What it has done before is in its report.
+#[derive(Debug, thiserror::Error)]
+pub enum RedriveError {
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    #[error(transparent)]
+    Consume(#[from] ConsumeError),
+    #[error(transparent)]
+    Produce(#[from] ProduceError),
+    #[error(transparent)]
+    Setting(#[from] InvalidSetting),
+    #[error("no dead letter of {topic}/{partition} came within {waited:?}; does the partition have a leader?")]
+    Silence { topic: String, partition: PartitionId, waited: Duration },
+}
+
+/// Returns the id of the consumer group whose offsets say how far a queue's dead letters are redriven.
+fn redrive_group(queue: &str) -> String {
+    format!("{queue}.redrive")
+}
+
+/// Returns the offsets of the dead-letter topic that the next redrive of a queue reads. If several queues share the
+/// topic, their dead letters are among them.
+pub async fn dead_letters_to_redrive(
+    admin: &Admin,
+    queue: &str,
+    dead_letter_topic: &str,
+) -> Result<BTreeMap<PartitionId, OffsetRange>, AdminError> {
+    let committed = committed_offsets(admin, &redrive_group(queue), dead_letter_topic).await?;
+    let mut ranges = offset_ranges(admin, dead_letter_topic, IsolationLevel::ReadUncommitted).await?;
+    for (id, range) in &mut ranges {
+        // An offset beyond the end belongs to a log that was truncated since.
+        if let Some(committed) = committed.get(id).filter(|committed| **committed <= range.end) {
+            range.start = range.start.max(*committed);
+        }
+    }
+    Ok(ranges)
+}
+
+/// A topic that the queue reads, as it is at the start of the redrive.
+struct SourceTopic {
+    id: TopicId,
+    /// False if the topic is compacted, where a copy would replace the newer record of its key.
+    takes_copies: bool,
+    ranges: BTreeMap<PartitionId, OffsetRange>,
+}
+
+/// The partition and the offset of an original.
+type Place = ((TopicName, PartitionId), Offset);
+
+fn place_of(letter: &DeadLetter<'_>) -> Place {
+    ((letter.topic.clone(), letter.partition), letter.offset)
+}
+
+impl Redrive {
+    /// Redrives the dead letters, and counts them in `report`, also if it fails half way.
+    pub async fn run(&self, client: &Client, report: &mut RedriveReport) -> Result<(), RedriveError> {
+        let admin = client.admin();
+        let ranges = dead_letters_to_redrive(&admin, &self.group, &self.dead_letter_topic).await?;
+        let mut sources = BTreeMap::new();
+        let partitions = admin.describe_queue(&self.group).await?;
+        for topic in partitions.into_iter().map(|partition| partition.topic).collect::<BTreeSet<_>>() {
+            let id = admin.describe_topic(topic.as_str()).await?.id;
+            let ranges = offset_ranges(&admin, topic.as_str(), IsolationLevel::ReadUncommitted).await?;
+            let takes_copies = match admin.describe_topic_configs(topic.as_str()).await {
+                Ok(configs) => {
+                    !configs.iter().any(|config| config.key == "cleanup.policy" && config.value.contains("compact"))
+                }
+                Err(error) if self.republishes => return Err(error.into()),
+                Err(_) => false,
+            };
+            sources.insert(topic, SourceTopic { id, takes_copies, ranges });
+        }
+        let config = ProducerConfig::default().delivery_timeout(self.timeout).request_timeout(self.timeout);
+        let producer = (self.republishes && !self.is_dry_run).then(|| client.producer(config)).transpose()?;
+        let mut run = RedriveRun { options: self, client, sources, producer, report, left: self.records_max };
+        for (partition, range) in ranges.into_iter().filter(|(_, range)| !range.is_empty()) {
+            Box::pin(run.redrive_partition(partition, range)).await?;
+        }
+        Ok(())
+    }
+}
+
+struct RedriveRun<'a> {
+    options: &'a Redrive,
+    client: &'a Client,
+    sources: BTreeMap<TopicName, SourceTopic>,
+    producer: Option<Producer>,
+    report: &'a mut RedriveReport,
+    /// The number of the queue's dead letters that may still be read.
+    left: u64,
+}
+
+impl RedriveRun<'_> {
+    /// Redrives the dead letters in one partition of the dead-letter topic.
+    async fn redrive_partition(&mut self, partition: PartitionId, range: OffsetRange) -> Result<(), RedriveError> {
+        let Redrive { group, dead_letter_topic: topic, pending_max, timeout, .. } = self.options;
+        let batch_records = (pending_max / 2).clamp(1, BATCH_RECORDS_MAX);
+        let config = ConsumerConfig::default().offset_reset(OffsetReset::Earliest).poll_records_max(batch_records);
+        let mut consumer = self.client.consumer(config);
+        consumer.assign([(topic, partition, StartAt::Offset(range.start))]).await?;
+        let mut is_stopped = false;
+        let mut last_progress = Instant::now();
+        while self.left > 0 && consumer.position(topic, partition).is_some_and(|at| at.offset < range.end) {
+            let records = consumer.poll(POLL_WAIT).await?;
+            let (letters, Some(read_to)) = self.select_letters(&records, range.end) else {
+                if last_progress.elapsed() > *timeout {
+                    return Err(RedriveError::Silence { topic: topic.clone(), partition, waited: *timeout });
+                }
+                continue;
+            };
+            let done = if is_stopped { 0 } else { self.redrive_batch(&letters).await? };
+            if !is_stopped && !self.options.is_dry_run {
+                let next = letters.get(done).map_or(read_to, |letter| letter.record.offset);
+                apply_reset(&self.client.admin(), &redrive_group(group), topic, [(partition, next)]).await?;
+            }
+            for letter in &letters[done..] {
+                // Only the leader knows that compaction has removed an original. Such a letter is the first one here.
+                let reason = self.missing_reason(letter).or((!is_stopped).then_some(MissingReason::RecordDeleted));
+                is_stopped = true;
+                match reason.filter(|_| !self.can_pass_missing(letter)) {
+                    Some(reason) => {
+                        self.report.missing += 1;
+                        self.list_missing(letter, reason);
+                    }
+                    None => self.report.waiting += 1,
+                }
+            }
+            last_progress = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Returns the queue's dead letters among the records below `end`, and the offset after the last record examined.
+    fn select_letters<'r>(
+        &mut self,
+        records: &'r [ConsumerRecord],
+        end: Offset,
+    ) -> (Vec<DeadLetter<'r>>, Option<Offset>) {
+        let mut letters = Vec::new();
+        let mut read_to = None;
+        for record in records {
+            if record.offset >= end || self.left == 0 {
+                break;
+            }
+            read_to = Some(record.offset.next());
+            match DeadLetter::parse(record).filter(|letter| letter.group == self.options.group) {
+                Some(letter) => {
+                    letters.push(letter);
+                    self.left -= 1;
+                }
+                None => self.report.foreign += 1,
+            }
+        }
+        (letters, read_to)
+    }
+
+    /// Handles the letters up to the first one whose original is missing and can't be passed. Returns their number.
+    async fn redrive_batch(&mut self, letters: &[DeadLetter<'_>]) -> Result<usize, RedriveError> {
+        let is_obstacle =
+            |letter: &DeadLetter<'_>| self.missing_reason(letter).is_some() && !self.can_pass_missing(letter);
+        let letters = &letters[..letters.iter().position(is_obstacle).unwrap_or(letters.len())];
+        let deleted = self.ask_leaders(letters).await?;
+        let mut republished = BTreeSet::new();
+        for (index, letter) in letters.iter().enumerate() {
+            let is_deleted = deleted.contains(&place_of(letter));
+            let Some(reason) = self.missing_reason(letter).or(is_deleted.then_some(MissingReason::RecordDeleted))
+            else {
+                self.report.redriven += 1;
+                continue;
+            };
+            match self.copy_to_republish(letter).filter(|_| self.options.republishes) {
+                Some(copy) => {
+                    // A broker can write a dead letter twice.
+                    if republished.insert((letter.topic_id, place_of(letter))) {
+                        self.republish(letter, copy, reason).await?;
+                    }
+                    self.report.republished += 1;
+                }
+                None if self.options.skips_missing => self.report.skipped += 1,
+                None => return Ok(index),
+            }
+            self.list_missing(letter, reason);
+        }
+        Ok(letters.len())
+    }
+
+    /// Asks the leaders to deliver the originals again that are not known to be missing. Returns those that are gone.
+    async fn ask_leaders(&self, letters: &[DeadLetter<'_>]) -> Result<BTreeSet<Place>, AdminError> {
+        let mut by_partition: BTreeMap<(TopicName, PartitionId), BTreeSet<Offset>> = BTreeMap::new();
+        for letter in letters.iter().filter(|letter| !self.options.is_dry_run && self.missing_reason(letter).is_none())
+        {
+            let (partition, offset) = place_of(letter);
+            by_partition.entry(partition).or_default().insert(offset);
+        }
+        let mut deleted = BTreeSet::new();
+        for ((topic, partition), offsets) in by_partition {
+            let offsets: Vec<Offset> = offsets.into_iter().collect();
+            let missing = self.client.admin().redrive(&self.options.group, topic.as_str(), partition, &offsets).await?;
+            deleted.extend(missing.into_iter().map(|offset| ((topic.clone(), partition), offset)));
+        }
+        Ok(deleted)
+    }
+
+    /// Produces a copy, and waits until it is acknowledged. Does nothing in a dry run.
+    async fn republish(
+        &self,
+        letter: &DeadLetter<'_>,
+        mut copy: RecordContent,
+        reason: MissingReason,
+    ) -> Result<(), ProduceError> {
+        let Some(producer) = &self.producer else { return Ok(()) };
+        // The original's producer may hash keys in another way. A new topic may have other partitions.
+        copy.partition = (reason == MissingReason::RecordDeleted).then_some(letter.partition.get());
+        producer.send(copy.into_record(&TopicRef::from(&letter.topic))).await?.await.map(drop)
+    }
+
+    /// Returns why an original is missing, as far as that is known without asking its leader.
+    fn missing_reason(&self, letter: &DeadLetter<'_>) -> Option<MissingReason> {
+        let Some(source) = self.sources.get(&letter.topic) else { return Some(MissingReason::TopicNotRead) };
+        match source.ranges.get(&letter.partition).filter(|_| letter.topic_id == Some(source.id)) {
+            None => Some(MissingReason::OtherTopicId),
+            Some(range) => (letter.offset < range.start).then_some(MissingReason::RecordDeleted),
+        }
+    }
+
+    /// Returns the copy in a dead letter, if the queue reads its topic. Otherwise, whoever may write dead letters could
+    /// write to any topic with the permissions of the user who redrives.
+    fn copy_to_republish(&self, letter: &DeadLetter<'_>) -> Option<RecordContent> {
+        letter.copy_of_original().filter(|_| self.sources.get(&letter.topic).is_some_and(|source| source.takes_copies))
+    }
+
+    /// Returns whether the redrive goes on after this dead letter if its original is missing.
+    fn can_pass_missing(&self, letter: &DeadLetter<'_>) -> bool {
+        self.options.skips_missing || (self.options.republishes && self.copy_to_republish(letter).is_some())
+    }
+
+    fn list_missing(&mut self, letter: &DeadLetter<'_>, reason: MissingReason) {
+        if self.report.missing_originals.len() < MISSING_LISTED_MAX {
+            self.report.missing_originals.push(MissingOriginal {
+                topic: letter.topic.to_string(),
+                partition: letter.partition.get(),
+                offset: letter.offset.get(),
+                reason,
+                can_be_republished: self.copy_to_republish(letter).is_some(),
+            });
+        }
+    }
+}

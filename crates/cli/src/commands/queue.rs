@@ -1,0 +1,210 @@
+//! `highwater queue`: queues, which Kafka calls share groups, and workers for them.
+
+mod configs;
+mod create;
+mod describe;
+mod list;
+mod redrive;
+mod work;
+
+use clap::{Args, Subcommand};
+use highwater_browse::{StartPosition, apply_queue_reset, plan_queue_reset};
+use highwater_client::{Admin, ErrorCode, GroupAlteration, GroupDescription, GroupProtocol, PartitionId};
+use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
+use highwater_types::shell::quote;
+use highwater_types::words::find_similar;
+
+pub use self::describe::print_description;
+pub use self::list::fetch_totals;
+
+use self::configs::{Configs, fetch_configs};
+use crate::args::{ConfirmArgs, ConnectArgs, block_on, run_until_signal};
+use crate::commands::consume::now;
+use crate::commands::group::print_resets;
+use crate::completion;
+use crate::failure::{Failure, Outcome};
+use crate::output::{OutputArgs, print_line, print_message};
+use crate::topic_args::TopicArg;
+
+/// Create and inspect queues (share groups), run workers, and redrive dead letters.
+///
+/// Any number of workers share the partitions of a queue's topics. A worker locks a record, and then accepts, releases
+/// or rejects it. The records stay in their topic, for other queues and consumers.
+#[derive(Debug, Args)]
+pub struct Queue {
+    #[command(subcommand)]
+    command: QueueCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum QueueCommand {
+    Create(create::Create),
+    #[command(visible_alias = "ls")]
+    List(list::List),
+    Describe(describe::Describe),
+    Alter(configs::Alter),
+    Work(work::Work),
+    Redrive(redrive::RedriveCommand),
+    ResetOffsets(ResetOffsets),
+    #[command(visible_alias = "rm")]
+    Delete(Delete),
+}
+
+/// Let a queue begin again at other offsets of a topic, and show them before and after. It must have no workers.
+///
+/// All records from the new offsets on are delivered, also those that were finished. All records before them count as
+/// finished. Delivery counts and back-offs are discarded.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  highwater queue reset-offsets billing orders --to beginning
+  highwater queue reset-offsets billing orders --to end               # gives up all records that wait
+  highwater queue reset-offsets billing orders --partition 3 --to -1h --dry-run")]
+struct ResetOffsets {
+    /// The queue.
+    #[arg(add = completion::queues())]
+    queue: String,
+    #[command(flatten)]
+    topic: TopicArg,
+    /// The first offset to deliver: beginning (or earliest), end (or latest), offset:N, a time ago as in -1h, or a time
+    /// as in 2026-01-31T12:00:00Z or timestamp:MILLISECONDS.
+    #[arg(long, allow_hyphen_values = true, value_name = "PLACE")]
+    to: StartPosition,
+    /// Only this partition; can be given several times. All if not given.
+    #[arg(long, short = 'p')]
+    partition: Vec<u32>,
+    /// Only say what the offsets would be.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Delete a queue and its configs. It must have no workers. Its topics and its dead-letter topic stay.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  highwater queue delete billing")]
+struct Delete {
+    /// The queue.
+    #[arg(add = completion::queues())]
+    queue: String,
+    /// Succeed if there is no such queue.
+    #[arg(long)]
+    if_exists: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl Queue {
+    pub fn run(self) -> Outcome {
+        match self.command {
+            QueueCommand::Create(command) => block_on(Box::pin(command.run())),
+            QueueCommand::List(command) => block_on(command.run()),
+            QueueCommand::Describe(command) => block_on(command.run()),
+            QueueCommand::Alter(command) => block_on(command.run()),
+            QueueCommand::Work(command) => block_on(Box::pin(command.run())),
+            QueueCommand::Redrive(command) => block_on(run_until_signal(Box::pin(command.run()))),
+            QueueCommand::ResetOffsets(command) => block_on(command.run()),
+            QueueCommand::Delete(command) => block_on(command.run()),
+        }
+    }
+}
+
+/// Returns a queue with its members, or `None` if no group has this id. Fails if a consumer group has it.
+async fn find_queue(admin: &Admin, queue: &str) -> Outcome<Option<GroupDescription>> {
+    let is_consumer_group = match admin.describe_group(queue).await {
+        Ok(found) if found.group.protocol == GroupProtocol::Share => return Ok(Some(found)),
+        Ok(_) => true,
+        // A consumer group that never had members consists only of its offsets.
+        Err(error) if error.code == ErrorCode::GroupIdNotFound => !admin.group_offsets(queue).await?.is_empty(),
+        Err(error) => return Err(error.into()),
+    };
+    if is_consumer_group {
+        return Err(Failure::failed(format!(
+            "{queue:?} is a consumer group, and a queue can't have the same name; `highwater group describe {}` shows it",
+            quote(queue)
+        )));
+    }
+    Ok(None)
+}
+
+/// Returns a queue with its members. Fails if there is none.
+async fn require_queue(admin: &Admin, queue: &str) -> Outcome<GroupDescription> {
+    match find_queue(admin, queue).await? {
+        Some(found) => Ok(found),
+        None => Err(unknown_queue(admin, queue).await),
+    }
+}
+
+async fn unknown_queue(admin: &Admin, queue: &str) -> Failure {
+    // Only the hint depends on the list.
+    let groups = admin.list_groups().await.unwrap_or_default();
+    let queues = groups.iter().filter(|group| group.protocol == GroupProtocol::Share);
+    let hint = match find_similar(queue, queues.map(|group| group.group_id.as_str())) {
+        Some(similar) => format!("did you mean {similar:?}?"),
+        None => format!("`highwater queue create {} --topic TOPIC` creates it", quote(queue)),
+    };
+    Failure::failed(format!("there is no queue {queue:?}; {hint}"))
+}
+
+impl ResetOffsets {
+    async fn run(self) -> Outcome {
+        let (queue, topic) = (&self.queue, self.topic.name());
+        if !self.dry_run {
+            self.confirm.ask(&self.connect, &format!("This changes what queue {queue} delivers of topic {topic}."))?;
+        }
+        let admin = self.connect.connect().await?.admin();
+        require_queue(&admin, queue).await?;
+        let current = admin.describe_queue(queue).await?;
+        let partitions: Vec<PartitionId> = self.partition.iter().copied().map(PartitionId::new).collect();
+        let planned = plan_queue_reset(&admin, queue, topic, &current, &partitions, self.to.start_at(now())).await?;
+        if !self.dry_run {
+            apply_queue_reset(&admin, queue, &admin.describe_topic(topic).await?.name, &planned).await?;
+        }
+        print_resets(self.output, &planned)?;
+        if self.dry_run {
+            print_message("nothing was changed (--dry-run)");
+        }
+        Ok(())
+    }
+}
+
+impl Delete {
+    async fn run(self) -> Outcome {
+        let queue = &self.queue;
+        self.confirm.ask(&self.connect, &format!("This deletes queue {queue} and what it has finished."))?;
+        let admin = self.connect.connect().await?.admin();
+        match delete_queue(&admin, queue).await? {
+            Some(configs) => match configs.get(DEAD_LETTER_TOPIC_KEY) {
+                Some(topic) => print_line(format!("queue {queue} deleted; its dead-letter topic {topic} stays")),
+                None => print_line(format!("queue {queue} deleted")),
+            },
+            None if self.if_exists => print_line(format!("there is no queue {queue}")),
+            None => Err(unknown_queue(&admin, queue).await),
+        }
+    }
+}
+
+/// Deletes a queue and then its configs, which it returns. Returns `None` if neither exists. After a failure, a second
+/// call deletes what is left.
+pub async fn delete_queue(admin: &Admin, queue: &str) -> Outcome<Option<Configs>> {
+    let exists = find_queue(admin, queue).await?.is_some();
+    let configs = fetch_configs(admin, queue).await?;
+    // The group goes first, because that fails while it has workers. They must not go on without their configs.
+    if exists {
+        admin.delete_group(queue).await?;
+    }
+    if !configs.is_empty() {
+        let unset = configs.keys().fold(GroupAlteration::new(), GroupAlteration::unset);
+        let left = |error| Failure::from(error).with_note("the queue's configs are left; run this command again");
+        admin.alter_group_configs(queue, unset).await.map_err(left)?;
+    }
+    Ok((exists || !configs.is_empty()).then_some(configs))
+}

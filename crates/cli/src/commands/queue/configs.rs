@@ -1,0 +1,225 @@
+//! The flags that set the configs of a queue, and `highwater queue alter`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use highwater_client::{Admin, AdminError, Client, ErrorCode, GroupAlteration, NewTopic, TopicName};
+use highwater_types::ACCEPTS_DEAD_LETTERS_KEY;
+use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
+use highwater_types::share::dead_letter::TOPIC_PREFIX;
+use serde::Serialize;
+
+use super::require_queue;
+use crate::args::{ConnectArgs, parse_seconds, parse_topic_config};
+use crate::completion;
+use crate::failure::{Failure, Outcome};
+use crate::output::{OutputArgs, format_facts};
+
+const COPIES_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.copy.record.enable";
+
+/// Configs of a group, by name.
+pub type Configs = BTreeMap<String, String>;
+
+/// The flags of `create` and `alter`. Each stands for a group config.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct ConfigArgs {
+    /// Deliver a record only after all earlier records of its key are finished (share.ordering=key).
+    #[arg(long)]
+    ordered: bool,
+    /// The wait before a record that has failed is delivered again, as in 1s. It doubles with each delivery
+    /// (share.redelivery.backoff.ms; none by default).
+    #[arg(long, value_parser = parse_backoff, value_name = "TIME")]
+    backoff: Option<Duration>,
+    /// The longest such wait (share.redelivery.backoff.max.ms; 1m by default).
+    #[arg(long, value_parser = parse_backoff, value_name = "TIME")]
+    backoff_max: Option<Duration>,
+    /// How often a record is delivered at most (share.delivery.count.limit; 5 by default).
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=32_767), value_name = "COUNT")]
+    attempts: Option<u16>,
+    /// The time that a worker has for a record, unless it renews its lock (share.record.lock.duration.ms; 30s by
+    /// default).
+    #[arg(long, value_parser = parse_seconds, value_name = "TIME")]
+    lock_duration: Option<Duration>,
+    /// Copy records that are rejected or out of attempts to this topic, instead of skipping them. Its name begins with
+    /// "dlq.". It is created if it does not exist.
+    #[arg(long, value_parser = parse_dead_letter_topic, value_name = "TOPIC")]
+    dead_letters: Option<TopicName>,
+    /// Any group config (`queue describe --configs` shows all); can be given several times. Times may have a unit: 30s.
+    #[arg(
+        long = "config",
+        short = 'c',
+        visible_alias = "set",
+        value_parser = parse_topic_config,
+        value_name = "NAME=VALUE"
+    )]
+    configs: Vec<(String, String)>,
+}
+
+fn parse_backoff(text: &str) -> Result<Duration, String> {
+    if ["0", "0s", "0ms"].contains(&text) { Ok(Duration::ZERO) } else { parse_seconds(text) }
+}
+
+fn parse_dead_letter_topic(text: &str) -> Result<TopicName, String> {
+    if !text.starts_with(TOPIC_PREFIX) {
+        return Err(format!("must begin with {TOPIC_PREFIX:?}, as in {TOPIC_PREFIX}{text}"));
+    }
+    TopicName::new(text).map_err(|error| error.to_string())
+}
+
+impl ConfigArgs {
+    /// Returns the configs that the flags stand for. Fails if one of them is given twice.
+    pub fn to_configs(&self) -> Outcome<Configs> {
+        let ms = |time: Option<Duration>| time.map(|time| time.as_millis().to_string());
+        let flags = [
+            ("share.ordering", self.ordered.then(|| "key".to_owned())),
+            ("share.redelivery.backoff.ms", ms(self.backoff)),
+            ("share.redelivery.backoff.max.ms", ms(self.backoff_max)),
+            ("share.delivery.count.limit", self.attempts.map(|count| count.to_string())),
+            ("share.record.lock.duration.ms", ms(self.lock_duration)),
+            (DEAD_LETTER_TOPIC_KEY, self.dead_letters.as_ref().map(TopicName::to_string)),
+        ];
+        let flags = flags.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let mut configs = Configs::new();
+        for (name, value) in flags.chain(self.configs.iter().cloned()) {
+            if let Some(other) = configs.insert(name.clone(), value.clone()).filter(|other| *other != value) {
+                return Err(Failure::usage(format!("the flags set {name} both to {other} and to {value}")));
+            }
+        }
+        Ok(configs)
+    }
+
+    /// Sets and unsets configs of a queue that reads `topics`. With --dead-letters, it also creates that topic, and
+    /// turns on copies unless `current` or `set` decide about them. Returns all configs that are then set.
+    pub async fn apply(&self, client: &Client, change: ConfigChange<'_>) -> Outcome<Configs> {
+        let ConfigChange { queue, topics, mut current, mut set, unset, is_dry_run } = change;
+        let admin = client.admin();
+        let alteration = |set: &Configs, is_check: bool| {
+            let alteration = set.iter().fold(GroupAlteration::new(), |all, (name, value)| all.set(name, value));
+            unset.iter().fold(alteration, GroupAlteration::unset).validate_only(is_check)
+        };
+        let decides_copies =
+            current.contains_key(COPIES_DEAD_LETTERS_KEY) || unset.iter().any(|name| name == COPIES_DEAD_LETTERS_KEY);
+        if self.dead_letters.is_some() && !decides_copies {
+            set.entry(COPIES_DEAD_LETTERS_KEY.to_owned()).or_insert_with(|| "true".to_owned());
+        }
+        let new_topic = self.dead_letters.as_ref().filter(|name| client.metadata().topic(name.as_str()).is_none());
+        if let Some(name) = new_topic {
+            // The other configs are checked first, so that a wrong one leaves no topic behind.
+            let mut others = set.clone();
+            others.remove(DEAD_LETTER_TOPIC_KEY);
+            admin.alter_group_configs(queue, alteration(&others, true)).await?;
+            let topic = dead_letter_topic(client, name, topics);
+            match admin.create_topic(if is_dry_run { topic.validate_only() } else { topic }).await {
+                Err(error) if error.code != ErrorCode::TopicAlreadyExists => return Err(error.into()),
+                _ => {}
+            }
+        }
+        // Brokers reject a dead-letter topic that does not exist, also in a dry run.
+        if !(is_dry_run && new_topic.is_some()) {
+            admin.alter_group_configs(queue, alteration(&set, is_dry_run)).await?;
+        }
+        current.retain(|name, _| !unset.contains(name));
+        current.extend(set);
+        Ok(current)
+    }
+}
+
+/// A change of the configs of a queue.
+pub struct ConfigChange<'a> {
+    pub queue: &'a str,
+    /// The topics that the queue reads.
+    pub topics: &'a [TopicName],
+    /// The configs that are set now.
+    pub current: Configs,
+    pub set: Configs,
+    pub unset: &'a [String],
+    pub is_dry_run: bool,
+}
+
+/// Describes a dead-letter topic with one partition. It has as many replicas as `sources`, and takes as large records.
+fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -> NewTopic {
+    let metadata = client.metadata();
+    let sources = || sources.iter().filter_map(|name| metadata.topic(name.as_str()));
+    let replicas = sources().map(|topic| topic.replication_factor()).max().unwrap_or(0);
+    let topic =
+        NewTopic::new(name.as_str(), 1, u32::try_from(replicas).unwrap_or(0)).config(ACCEPTS_DEAD_LETTERS_KEY, "true");
+    let largest = sources().max_by_key(|topic| topic.batch_bytes_max());
+    match largest.and_then(|topic| topic.configs.get_key_value("max.message.bytes")) {
+        Some((name, value)) => topic.config(name, value),
+        None => topic,
+    }
+}
+
+/// Returns the configs that are set on a group.
+pub async fn fetch_configs(admin: &Admin, queue: &str) -> Result<Configs, AdminError> {
+    let all = admin.describe_group_configs(queue).await?;
+    Ok(all.into_iter().filter(|config| config.overridden).map(|config| (config.key, config.value)).collect())
+}
+
+/// The result of `create` and `alter`.
+#[derive(Debug, Serialize)]
+pub struct ConfiguredQueue<'a> {
+    pub queue: &'a str,
+    pub topics: Vec<String>,
+    /// The configs that are set.
+    pub configs: Configs,
+}
+
+impl ConfiguredQueue<'_> {
+    /// Prints the queue. `what` says what happened to it.
+    pub fn print(&self, output: OutputArgs, what: &str) -> Outcome {
+        output.print(self, |queue| {
+            let configs: Vec<_> = queue.configs.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+            let lines: String = format_facts(&configs).lines().map(|line| format!("\n  {line}")).collect();
+            format!("queue {} {what}{lines}", queue.queue)
+        })
+    }
+}
+
+/// Change the configs of a queue. Its workers can go on meanwhile.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  highwater queue alter billing --attempts 10 --lock-duration 2m
+  highwater queue alter billing --dead-letters dlq.billing
+  highwater queue alter billing --config share.isolation.level=read_committed
+  highwater queue alter billing --unset share.ordering")]
+pub struct Alter {
+    /// The queue.
+    #[arg(add = completion::queues())]
+    queue: String,
+    #[command(flatten)]
+    configs: ConfigArgs,
+    /// Put a config back to its default; can be given several times.
+    #[arg(long, value_name = "NAME")]
+    unset: Vec<String>,
+    /// Only check whether it could be altered.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl Alter {
+    pub async fn run(self) -> Outcome {
+        let (queue, set) = (self.queue.as_str(), self.configs.to_configs()?);
+        if set.is_empty() && self.unset.is_empty() {
+            return Err(Failure::usage("nothing to change: give a flag such as --attempts, --config or --unset"));
+        }
+        let client = self.connect.connect().await?;
+        let admin = client.admin();
+        require_queue(&admin, queue).await?;
+        let mut topics: Vec<TopicName> = admin.describe_queue(queue).await?.into_iter().map(|of| of.topic).collect();
+        topics.dedup();
+        let current = fetch_configs(&admin, queue).await?;
+        let change =
+            ConfigChange { queue, topics: &topics, current, set, unset: &self.unset, is_dry_run: self.dry_run };
+        let configs = Box::pin(self.configs.apply(&client, change)).await?;
+        let altered = ConfiguredQueue { queue, topics: topics.iter().map(TopicName::to_string).collect(), configs };
+        altered.print(self.output, if self.dry_run { "could be altered" } else { "altered" })
+    }
+}

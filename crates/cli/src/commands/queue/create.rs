@@ -1,0 +1,129 @@
+//! `highwater queue create`: creates the dead-letter topic, sets the configs, and stores the start offsets.
+//!
+//! The last step creates the group. So a queue that exists has its configs, and the command can be repeated after any
+//! failure. It stores start offsets only in topics in which the queue has none, and so never resets a queue.
+
+use clap::Args;
+use highwater_browse::{StartPosition, apply_queue_reset, plan_queue_reset};
+use highwater_client::{Admin, ErrorCode, TopicName};
+use highwater_types::share::normalize_group_config;
+use highwater_types::shell::quote;
+use highwater_types::words::join;
+
+use super::configs::{ConfigArgs, ConfigChange, Configs, ConfiguredQueue, fetch_configs};
+use super::find_queue;
+use crate::args::ConnectArgs;
+use crate::commands::consume::now;
+use crate::completion;
+use crate::failure::{Failure, Outcome};
+use crate::output::OutputArgs;
+
+const START_KEY: &str = "share.auto.offset.reset";
+
+/// Create a queue on existing topics. It begins with their oldest records.
+///
+/// The command can be repeated: a queue that exists with these configs keeps its progress, and only gets the topics
+/// that it lacks.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  highwater queue create billing --topic orders
+  highwater queue create billing --topic orders --ordered --backoff 1s --attempts 8 --dead-letters dlq.billing
+  highwater queue create mails --topic signups --topic resets --from end --lock-duration 2m")]
+pub struct Create {
+    /// The name of the queue, which is its group id.
+    queue: String,
+    /// A topic whose records the queue delivers; can be given several times.
+    #[arg(long = "topic", short = 't', required = true, value_name = "TOPIC", add = completion::topics())]
+    topics: Vec<String>,
+    /// The first record to deliver: beginning (or earliest), end (or latest), offset:N, a time ago as in -1h, or a time
+    /// as in 2026-01-31T12:00:00Z or timestamp:MILLISECONDS.
+    #[arg(long, allow_hyphen_values = true, default_value = "beginning", value_name = "PLACE")]
+    from: StartPosition,
+    #[command(flatten)]
+    configs: ConfigArgs,
+    /// Only check whether it could be created.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl Create {
+    pub async fn run(self) -> Outcome {
+        let (queue, mut set) = (self.queue.as_str(), self.configs.to_configs()?);
+        let client = self.connect.connect().await?;
+        let admin = client.admin();
+        let exists = find_queue(&admin, queue).await?.is_some();
+        let mut topics = Vec::new();
+        for name in &self.topics {
+            topics.push(admin.describe_topic(name).await?.name.clone());
+        }
+        topics.sort();
+        topics.dedup();
+        let mut new_topics = topics.clone();
+        let configs = if exists {
+            let configs = check_same_configs(&admin, queue, &set).await?;
+            let partitions = admin.describe_queue(queue).await?;
+            new_topics.retain(|topic| partitions.iter().all(|partition| partition.topic != *topic));
+            configs
+        } else {
+            let current = fetch_configs(&admin, queue).await?;
+            if !current.contains_key(START_KEY) {
+                // A worker may subscribe to a further topic. It must not skip what is there.
+                set.entry(START_KEY.to_owned()).or_insert_with(|| "earliest".to_owned());
+            }
+            let change = ConfigChange { queue, topics: &topics, current, set, unset: &[], is_dry_run: self.dry_run };
+            self.configs.apply(&client, change).await?
+        };
+        let unfinished = |failure: Failure| match failure.code {
+            Some(ErrorCode::NonEmptyGroup) => {
+                failure.with_note("a queue that has workers gets a further topic from `highwater queue work --topic`")
+            }
+            _ if self.dry_run => failure,
+            _ => failure.with_note("the queue is not complete; run this command again"),
+        };
+        self.store_start_offsets(&admin, &new_topics).await.map_err(unfinished)?;
+        let what = match (exists, new_topics.is_empty(), self.dry_run) {
+            (true, true, _) => "is there already".to_owned(),
+            (true, false, true) => format!("is there already, and could also read {}", join(&new_topics)),
+            (true, false, false) => format!("is there already, and now also reads {}", join(&new_topics)),
+            (false, _, true) => format!("could be created on {}", join(&topics)),
+            (false, _, false) => format!("created on {}", join(&topics)),
+        };
+        ConfiguredQueue { queue, topics: topics.iter().map(TopicName::to_string).collect(), configs }
+            .print(self.output, &what)
+    }
+
+    async fn store_start_offsets(&self, admin: &Admin, topics: &[TopicName]) -> Outcome {
+        let from = self.from.start_at(now());
+        for topic in topics {
+            let planned = plan_queue_reset(admin, &self.queue, topic.as_str(), &[], &[], from).await?;
+            if !self.dry_run {
+                apply_queue_reset(admin, &self.queue, topic, &planned).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the configs that are set on an existing queue. Fails if one of those in force differs from `wanted`.
+async fn check_same_configs(admin: &Admin, queue: &str, wanted: &Configs) -> Outcome<Configs> {
+    let all = admin.describe_group_configs(queue).await?;
+    let difference = |(name, wanted): (&String, &String)| {
+        let wanted = normalize_group_config(name, wanted).unwrap_or_else(|_| wanted.clone());
+        let current = all.iter().find(|config| config.key == *name).map_or("", |config| config.value.as_str());
+        (current != wanted).then(|| format!("{name} is {current:?}, not {wanted:?}"))
+    };
+    let differences: Vec<String> = wanted.iter().filter_map(difference).collect();
+    if !differences.is_empty() {
+        return Err(Failure::failed(format!(
+            "queue {queue:?} is there already, with other configs: {}; `highwater queue alter {}` changes them",
+            differences.join("; "),
+            quote(queue)
+        )));
+    }
+    Ok(all.into_iter().filter(|config| config.overridden).map(|config| (config.key, config.value)).collect())
+}

@@ -1,0 +1,133 @@
+//! `highwater queue redrive`: delivers the dead letters of a queue again.
+
+use clap::Args;
+use highwater_browse::{MissingOriginal, Redrive, RedriveError, RedriveReport};
+use highwater_client::ErrorCode;
+use highwater_types::share::ShareConfig;
+use highwater_types::shell::quote;
+use highwater_types::words::count;
+
+use super::{fetch_configs, require_queue};
+use crate::args::ConnectArgs;
+use crate::completion;
+use crate::failure::{Failure, Outcome};
+use crate::output::{OutputArgs, format_thousands, print_message};
+
+/// The most missing originals that are shown to people.
+const MISSING_SHOWN_MAX: usize = 10;
+
+/// Deliver the records in a queue's dead-letter topic again, to this queue only, with all their attempts.
+///
+/// The records are delivered from their original topic, so other queues and consumers see no duplicates. The consumer
+/// group QUEUE.redrive remembers which dead letters are done. If an original is not in its topic any more, the command
+/// stops there and fails, unless --republish or --skip-missing say what to do.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  highwater queue redrive billing --dry-run
+  highwater queue redrive billing --max 1       # tries a repair on one record
+  highwater queue redrive billing
+  highwater queue redrive billing --republish")]
+pub struct RedriveCommand {
+    /// The queue.
+    #[arg(add = completion::queues())]
+    queue: String,
+    /// Stop after this number of dead letters.
+    #[arg(long, short = 'n', value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]
+    max: Option<u64>,
+    /// If an original is missing, produce the dead letter's copy to its topic. All readers of the topic get that
+    /// record. Nothing is republished to a compacted topic, where it would replace a newer record.
+    #[arg(long)]
+    republish: bool,
+    /// If an original is missing and is not republished, pass over its dead letter.
+    #[arg(long)]
+    skip_missing: bool,
+    /// Only count the dead letters.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl RedriveCommand {
+    pub async fn run(self) -> Outcome {
+        let queue = &self.queue;
+        let client = self.connect.connect().await?;
+        require_queue(&client.admin(), queue).await?;
+        let config = ShareConfig::parse_lenient(&fetch_configs(&client.admin(), queue).await?);
+        let Some(topic) = config.dead_letter_topic else {
+            let name = quote(queue);
+            return Err(Failure::failed(format!(
+                "queue {queue:?} has no dead-letter topic; `highwater queue alter {name} --dead-letters dlq.NAME` adds one, \
+                 and `highwater queue reset-offsets` delivers old records again"
+            )));
+        };
+        let redrive = Redrive {
+            group: queue.clone(),
+            dead_letter_topic: topic.to_string(),
+            pending_max: config.pending_max,
+            records_max: self.max.unwrap_or(u64::MAX),
+            republishes: self.republish,
+            skips_missing: self.skip_missing,
+            is_dry_run: self.dry_run,
+            timeout: self.connect.timeout,
+        };
+        let mut report = RedriveReport::default();
+        let finished = redrive.run(&client, &mut report).await;
+        if finished.is_ok() || report != RedriveReport::default() {
+            self.output.print(&report, |report| report_text(report, topic.as_str(), self.dry_run))?;
+        }
+        finished.map_err(to_failure)?;
+        if self.dry_run {
+            print_message("nothing was changed (--dry-run)");
+        }
+        if report.missing == 0 {
+            return Ok(());
+        }
+        let has_copies = !self.republish && report.missing_originals.iter().any(|missing| missing.can_be_republished);
+        let remedy = if has_copies { "--republish produces their copies, and " } else { "" };
+        Err(Failure::failed(format!(
+            "the originals of {} dead letter(s) are missing, and {} more wait behind them; {remedy}--skip-missing passes \
+             over them",
+            format_thousands(report.missing),
+            format_thousands(report.waiting)
+        )))
+    }
+}
+
+fn report_text(report: &RedriveReport, topic: &str, is_dry_run: bool) -> String {
+    let would = if is_dry_run { "would be " } else { "" };
+    let mut text = format!("{} of {topic} {would}redriven", count(report.redriven, "dead letter"));
+    for (records, what) in [
+        (report.republished, format!("{would}republished")),
+        (report.skipped, format!("{would}skipped")),
+        (report.foreign, "not of this queue".to_owned()),
+    ] {
+        if records > 0 {
+            text.push_str(&format!(", {} {what}", format_thousands(records)));
+        }
+    }
+    let shown = report.missing_originals.iter().take(MISSING_SHOWN_MAX);
+    for MissingOriginal { topic, partition, offset, reason, can_be_republished } in shown.clone() {
+        let note = if *can_be_republished { "" } else { "; it can't be republished" };
+        text.push_str(&format!("\n{topic}/{partition}@{offset} is missing: {reason}{note}"));
+    }
+    match report.republished + report.skipped + report.missing - shown.count() as u64 {
+        0 => text,
+        more => format!("{text}\n{} more are missing", format_thousands(more)),
+    }
+}
+
+fn to_failure(error: RedriveError) -> Failure {
+    match error {
+        RedriveError::Admin(error) if error.code == ErrorCode::Throttled => Failure::from(error)
+            .with_note("let workers finish some records; this command then goes on where it stopped"),
+        RedriveError::Admin(error) => error.into(),
+        RedriveError::Consume(error) => error.into(),
+        RedriveError::Produce(error) => error.into(),
+        RedriveError::Setting(error) => Failure::usage(error),
+        RedriveError::Silence { .. } => Failure::failed(error),
+    }
+}

@@ -1,0 +1,401 @@
+//! `highwater queue work`: runs a command for each record of a queue, or prints the records.
+//!
+//! Each fetch of a record counts as a delivery, also if nobody works on the record. So the worker gives the client
+//! credit only for records on which it can begin at once.
+
+mod command;
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::time::Duration;
+
+use clap::Args;
+use futures::StreamExt as _;
+use futures::future::{FutureExt as _, LocalBoxFuture};
+use futures::stream::FuturesUnordered;
+use highwater_browse::{DecodedRecord, RecordFormat};
+use highwater_client::{
+    AcknowledgeError, Client, Confirmation, QueueConfig, QueueDelivery, QueuePartition, QueueWorker,
+};
+use highwater_server::EndSignal;
+use highwater_types::shell::quote;
+use tokio::task::JoinSet;
+
+use self::command::{CommandError, RunningCommand, check_program};
+use super::list::QueueTotals;
+use super::require_queue;
+use crate::args::{ConnectArgs, report_connection_loss, run_until_signal};
+use crate::completion;
+use crate::failure::{Failure, Outcome};
+use crate::output::{format_thousands, print_message};
+
+/// The exit code that rejects a record: EX_DATAERR of sysexits.h.
+const EXIT_REJECT: i32 = 65;
+/// The exit codes with which a shell says that a command is not executable, or was not found.
+const EXIT_NOT_STARTED: [i32; 2] = [126, 127];
+/// The most records that are held while records are printed.
+const PRINT_PREFETCH: u32 = 100;
+/// With --until-empty, the time between two looks at the queue.
+const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Run a command for each record of a queue. Without a command, print the records and accept them.
+///
+/// Exit code 0 accepts the record, and 65 rejects it. Any other end releases it for another attempt. The exit codes 126
+/// and 127 say that a command was not found or can't be run, so they also stop this worker.
+///
+/// The command gets the value on its standard input, and the variables HIGHWATER_QUEUE, HIGHWATER_TOPIC,
+/// HIGHWATER_PARTITION, HIGHWATER_OFFSET, HIGHWATER_DELIVERY_COUNT and HIGHWATER_KEY. The last one is not set without a
+/// key, or if the key has a zero byte or more than 32 KiB.
+///
+/// The record's lock is renewed while the command runs. If the lock expires all the same, the command is killed. Ctrl-C
+/// or SIGTERM lets running commands finish, and a second signal kills them.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  highwater queue work billing --workers 64 -- ./charge.sh
+  highwater queue work billing --until-empty -- curl --fail --data-binary @- http://billing/charge
+  highwater queue work billing --max 10 --format json     # prints ten records, and accepts them")]
+pub struct Work {
+    /// The queue.
+    #[arg(add = completion::queues())]
+    queue: String,
+    /// Work on this topic; can be given several times. All topics of the queue if not given.
+    #[arg(long = "topic", short = 't', value_name = "TOPIC", add = completion::topics())]
+    topics: Vec<String>,
+    /// The number of commands that run concurrently.
+    #[arg(
+        long,
+        short = 'w',
+        default_value = "1",
+        value_parser = clap::value_parser!(u32).range(1..=10_000),
+        requires = "command"
+    )]
+    workers: u32,
+    /// Stop after this number of deliveries.
+    #[arg(
+        long,
+        short = 'n',
+        alias = "max-messages",
+        value_parser = clap::value_parser!(u64).range(1..),
+        value_name = "COUNT"
+    )]
+    max: Option<u64>,
+    /// Stop once all records are finished, also those that are delayed or that other workers hold.
+    #[arg(long)]
+    until_empty: bool,
+    /// Without a command: value, key-value (a tab between), json (an object a line), or a template with %t %p %o %T %k
+    /// %v.
+    #[arg(long, default_value = "value", conflicts_with = "command")]
+    format: RecordFormat,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    /// After `--`: the program to run for each record, and its arguments. No shell is used.
+    #[arg(last = true, value_name = "COMMAND", help_heading = "Arguments")]
+    command: Vec<OsString>,
+}
+
+impl Work {
+    pub async fn run(self) -> Outcome {
+        if let Some(program) = self.command.first() {
+            check_program(program).map_err(Failure::usage)?;
+        }
+        let (client, topics) = run_until_signal(Box::pin(self.connect_to_queue())).await?;
+        report_connection_loss(&client);
+        let mut end = EndSignal::new()?;
+        let slots = if self.command.is_empty() { PRINT_PREFETCH } else { self.workers };
+        let config = QueueConfig::new(&self.queue, &topics).prefetch(slots as usize).credit(Some(0));
+        let worker =
+            client.queue_worker(config.client_id("highwater queue work".to_owned())).map_err(Failure::usage)?;
+        let mut run = WorkRun::new(&self, &worker, u64::from(slots));
+        let emptied = async {
+            if self.until_empty {
+                wait_until_empty(&client, &self.queue, &topics).await
+            } else {
+                std::future::pending().await
+            }
+        };
+        run.work(&mut end, emptied).await;
+        let WorkRun { mut confirmations, mut counts, failure, .. } = run;
+        let close = async {
+            worker.close().await;
+            while let Some(confirmed) = confirmations.next().await {
+                counts.add(confirmed);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = close => print_message(counts.summary()),
+            () = end.wait() => return Err(Failure::failed("ended before the last acknowledgements were confirmed")),
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Connects, and returns the topics to work on. Fails if the queue or one of the topics does not exist.
+    async fn connect_to_queue(&self) -> Outcome<(Client, Vec<String>)> {
+        let client = self.connect.connect().await?;
+        let admin = client.admin();
+        require_queue(&admin, &self.queue).await?;
+        for topic in &self.topics {
+            admin.describe_topic(topic).await?;
+        }
+        let mut topics = self.topics.clone();
+        if topics.is_empty() {
+            topics = QueueTotals::of(&admin.describe_queue(&self.queue).await?).topics;
+        }
+        if topics.is_empty() {
+            return Err(Failure::failed(format!(
+                "queue {:?} has no topic that you may see; `highwater queue create {} --topic TOPIC` adds one",
+                self.queue,
+                quote(&self.queue)
+            )));
+        }
+        Ok((client, topics))
+    }
+}
+
+/// Returns once the queue has no unfinished record in any partition of the topics.
+async fn wait_until_empty(client: &Client, queue: &str, topics: &[String]) -> Outcome {
+    loop {
+        match client.admin().describe_queue(queue).await {
+            Ok(partitions) => {
+                let metadata = client.metadata();
+                let is_empty = |name: &String| {
+                    let is_done = |of: &&QueuePartition| of.topic.as_str() == name && of.status.lag() == Some(0);
+                    // A new partition is not described until a worker has fetched it.
+                    metadata
+                        .topic(name)
+                        .is_none_or(|topic| partitions.iter().filter(is_done).count() >= topic.partitions.len())
+                };
+                if topics.iter().all(is_empty) {
+                    return Ok(());
+                }
+            }
+            Err(error) if error.is_retriable() => {}
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(EMPTY_CHECK_INTERVAL).await;
+    }
+}
+
+/// The decision about a delivery.
+#[derive(Debug, Clone, Copy)]
+enum Verdict {
+    Accepted,
+    Released,
+    Rejected,
+}
+
+/// The name of a delivery for messages, the decision about it, and whether that was confirmed.
+type Confirmed = (String, Verdict, Result<(), AcknowledgeError>);
+
+/// The numbers of deliveries, by their outcome.
+#[derive(Debug, Default)]
+struct Counts {
+    accepted: u64,
+    released: u64,
+    rejected: u64,
+    /// The lock has expired, or the decision was not confirmed.
+    unconfirmed: u64,
+}
+
+impl Counts {
+    fn add(&mut self, (name, verdict, result): Confirmed) {
+        match (result, verdict) {
+            (Ok(()), Verdict::Accepted) => self.accepted += 1,
+            (Ok(()), Verdict::Released) => self.released += 1,
+            (Ok(()), Verdict::Rejected) => self.rejected += 1,
+            (Err(error), _) => {
+                self.unconfirmed += 1;
+                print_message(format!("warning: {name} may be delivered again: {error}"));
+            }
+        }
+    }
+
+    fn summary(&self) -> String {
+        let [accepted, released, rejected] = [self.accepted, self.released, self.rejected].map(format_thousands);
+        let text = format!("{accepted} accepted, {released} released, {rejected} rejected");
+        match self.unconfirmed {
+            0 => text,
+            count => format!("{text}, {} not confirmed", format_thousands(count)),
+        }
+    }
+}
+
+/// The state of a worker between its first fetch and its end.
+struct WorkRun<'a> {
+    args: &'a Work,
+    worker: &'a QueueWorker,
+    /// The most records on which work can go on at once.
+    slots: u64,
+    /// The records for which the client has got credit, those that it has returned, and those whose work has ended.
+    granted: u64,
+    received: u64,
+    ended: u64,
+    commands: JoinSet<(QueueDelivery, Result<std::process::ExitStatus, CommandError>)>,
+    confirmations: FuturesUnordered<LocalBoxFuture<'static, Confirmed>>,
+    counts: Counts,
+    /// No more records are fetched.
+    is_stopping: bool,
+    /// The first reason to stop that is a failure.
+    failure: Option<Failure>,
+}
+
+impl<'a> WorkRun<'a> {
+    fn new(args: &'a Work, worker: &'a QueueWorker, slots: u64) -> Self {
+        Self {
+            args,
+            worker,
+            slots,
+            granted: 0,
+            received: 0,
+            ended: 0,
+            commands: JoinSet::new(),
+            confirmations: FuturesUnordered::new(),
+            counts: Counts::default(),
+            is_stopping: false,
+            failure: None,
+        }
+    }
+
+    /// Works until there is a reason to stop, and no command runs any more. `emptied` is such a reason.
+    async fn work(&mut self, end: &mut EndSignal, emptied: impl Future<Output = Outcome>) {
+        let mut emptied = Box::pin(emptied);
+        let mut was_signalled = false;
+        while !(self.is_stopping && self.commands.is_empty()) {
+            self.grant_credit();
+            tokio::select! {
+                biased;
+                () = end.wait() => {
+                    if std::mem::replace(&mut was_signalled, true) {
+                        return self.kill_commands().await;
+                    }
+                    self.stop(Ok(()));
+                    if !self.commands.is_empty() {
+                        print_message(format!("waiting for {} command(s); Ctrl-C again kills them", self.commands.len()));
+                    }
+                }
+                Some(ended) = self.commands.join_next() => match ended {
+                    Ok((delivery, result)) => self.on_command_end(delivery, result),
+                    Err(error) => self.stop(Err(Failure::failed(error))),
+                },
+                Some(confirmed) = self.confirmations.next() => self.counts.add(confirmed),
+                // A record that arrives while the worker stops has used up a delivery, so it is worked on too.
+                delivery = self.worker.recv(), if self.failure.is_none() => match delivery {
+                    Ok(delivery) => self.begin(delivery),
+                    Err(error) => self.stop(Err(error.into())),
+                },
+                result = &mut emptied, if !self.is_stopping => self.stop(result),
+            }
+        }
+    }
+
+    /// Lets the client fetch a record for each free slot. Until the first command has started, it fetches only one.
+    fn grant_credit(&mut self) {
+        let slots = if self.received == 0 { 1 } else { self.slots };
+        let wanted = (self.ended + slots).min(self.args.max.unwrap_or(u64::MAX));
+        if !self.is_stopping && wanted > self.granted {
+            self.worker.add_credit(wanted - self.granted);
+            self.granted = wanted;
+        }
+    }
+
+    fn stop(&mut self, reason: Outcome) {
+        self.is_stopping = true;
+        self.worker.stop_fetching();
+        self.failure = self.failure.take().or(reason.err());
+    }
+
+    /// Starts the command for a record, or prints and accepts the record.
+    fn begin(&mut self, delivery: QueueDelivery) {
+        self.received += 1;
+        self.is_stopping |= Some(self.received) == self.args.max;
+        let begun = match self.args.command.first() {
+            None => self.print(&delivery).map(|()| None),
+            Some(program) => RunningCommand::start(&self.args.command, &self.args.queue, &delivery)
+                .map(Some)
+                .map_err(|error| Failure::failed(format!("can't start {}: {error}", program.display()))),
+        };
+        match begun {
+            Ok(None) => self.acknowledge(delivery, Verdict::Accepted),
+            Ok(Some(command)) => drop(self.commands.spawn(async move {
+                let result = command.finish(&delivery).await;
+                (delivery, result)
+            })),
+            Err(failure) => {
+                self.acknowledge(delivery, Verdict::Released);
+                self.stop(Err(failure));
+            }
+        }
+    }
+
+    /// Prints a record. It leaves this process before it is accepted, so that `kill -9` loses nothing.
+    fn print(&self, delivery: &QueueDelivery) -> Outcome {
+        let mut out = std::io::stdout().lock();
+        self.args.format.write(&mut out, &DecodedRecord::plain(delivery.record()))?;
+        Ok(out.flush()?)
+    }
+
+    fn on_command_end(&mut self, delivery: QueueDelivery, result: Result<std::process::ExitStatus, CommandError>) {
+        let name = delivery_name(&delivery);
+        match result {
+            Ok(status) if status.success() => self.acknowledge(delivery, Verdict::Accepted),
+            Ok(status) if status.code() == Some(EXIT_REJECT) => {
+                print_message(format!("{name} is rejected: {status}"));
+                self.acknowledge(delivery, Verdict::Rejected);
+            }
+            Ok(status) => {
+                print_message(format!("{name} is released: {status}"));
+                self.acknowledge(delivery, Verdict::Released);
+                if let Some(code) = status.code().filter(|code| EXIT_NOT_STARTED.contains(code)) {
+                    self.stop(Err(Failure::failed(format!(
+                        "exit code {code} says that a command was not found or can't be run; the worker has stopped, so \
+                         that the records keep their attempts"
+                    ))));
+                }
+            }
+            Err(CommandError::LockExpired(error)) => {
+                let why =
+                    error.map_or_else(|| "its leader does not respond".to_owned(), |error| error.message.to_string());
+                print_message(format!(
+                    "warning: the command for {name} was killed, because its lock was not renewed: {why}"
+                ));
+                self.ended += 1;
+                self.counts.unconfirmed += 1;
+            }
+            Err(CommandError::Wait(error)) => {
+                self.acknowledge(delivery, Verdict::Released);
+                self.stop(Err(Failure::failed(format!("can't wait for the command for {name}: {error}"))));
+            }
+        }
+    }
+
+    fn acknowledge(&mut self, delivery: QueueDelivery, verdict: Verdict) {
+        let name = delivery_name(&delivery);
+        let confirmation: Confirmation = match verdict {
+            Verdict::Accepted => delivery.accept(),
+            Verdict::Released => delivery.release(),
+            Verdict::Rejected => delivery.reject(),
+        };
+        self.ended += 1;
+        self.confirmations.push(confirmation.map(move |result| (name, verdict, result)).boxed_local());
+    }
+
+    /// Kills the running commands, which releases their records.
+    async fn kill_commands(&mut self) {
+        self.commands.abort_all();
+        let mut killed = 0;
+        while let Some(ended) = self.commands.join_next().await {
+            match ended {
+                Ok((delivery, result)) => self.on_command_end(delivery, result),
+                Err(_) => killed += 1,
+            }
+        }
+        self.stop(Err(Failure::failed(format!("{killed} command(s) were killed; their records are released"))));
+    }
+}
+
+/// Names a delivery in messages, as in `orders/3@17 (delivery 2)`.
+fn delivery_name(delivery: &QueueDelivery) -> String {
+    let record = delivery.record();
+    format!("{}/{}@{} (delivery {})", record.topic, record.partition, record.offset, delivery.delivery_count())
+}

@@ -1,0 +1,91 @@
+//! A share session with one leader: a ShareFetch stream, and the requests on it that have no response yet.
+
+use std::collections::BTreeMap;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use highwater_protocol::{error_from_status, v1};
+use highwater_types::{ErrorCode, TopicPartition};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Response, Status};
+
+use crate::call::queues_client;
+use crate::channels::StreamChannel;
+use crate::queue::partition::Ack;
+use crate::queue::turns::Turn;
+
+/// The session ends if a response takes so much longer than its request may wait for records. A leader itself waits
+/// for the coordinator for up to 5 s.
+const RESPONSE_GRACE: Duration = Duration::from_secs(10);
+
+pub(super) struct Session {
+    pub number: u64,
+    /// The fetch in flight. A session has one at most.
+    pub fetch: Option<SentFetch>,
+    /// The acknowledgements in flight, by the id of their request.
+    pub acks: BTreeMap<u64, SentAcks>,
+    /// Goes out with the first request.
+    open: Option<v1::OpenShareSession>,
+    // Unbounded, but the stream ends after `RESPONSE_GRACE` if the broker takes no requests.
+    requests: mpsc::UnboundedSender<v1::ShareRequest>,
+    responses: BoxStream<'static, Result<v1::ShareResponse, Status>>,
+    _channel: StreamChannel,
+}
+
+pub(super) struct SentFetch {
+    pub id: u64,
+    pub sent_at: Instant,
+    pub turn: Turn,
+    pub partitions: Vec<TopicPartition>,
+}
+
+pub(super) struct SentAcks {
+    pub sent_at: Instant,
+    /// True if the request has no fetch.
+    pub is_whole_request: bool,
+    /// The entries of the request, in its order. The acknowledgements of one entry succeed or fail together.
+    pub entries: Vec<(TopicPartition, Vec<Ack>)>,
+}
+
+impl Session {
+    /// Creates a session. Its stream is opened once it is polled.
+    pub fn new(channel: StreamChannel, open: v1::OpenShareSession) -> Self {
+        let (requests, receiver) = mpsc::unbounded_channel();
+        let mut client = queues_client(channel.channel.clone());
+        let opening =
+            async move { client.share_fetch(UnboundedReceiverStream::new(receiver)).await.map(Response::into_inner) };
+        let responses = futures::stream::once(opening).try_flatten().boxed();
+        let (number, open) = (open.number, Some(open));
+        Self { number, fetch: None, acks: BTreeMap::new(), open, requests, responses, _channel: channel }
+    }
+
+    pub fn send(&mut self, request: v1::ShareRequest) {
+        // If the stream has ended, `poll_response` reports why.
+        let _ = self.requests.send(v1::ShareRequest { open: self.open.take(), ..request });
+    }
+
+    /// Returns the next response, or the reason why the stream has ended.
+    pub fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<v1::ShareResponse, v1::Error>> {
+        self.responses.poll_next_unpin(cx).map(|next| match next {
+            Some(response) => response.map_err(|status| error_from_status(&status)),
+            None => Err(v1::Error::new(ErrorCode::Unavailable, "the broker ended the stream")),
+        })
+    }
+
+    /// Returns when the oldest request is overdue. `None` if no request is in flight.
+    pub fn deadline(&self) -> Option<Instant> {
+        let fetch = self.fetch.as_ref().map(|fetch| fetch.sent_at + fetch.turn.wait);
+        let acks = self.acks.values().next().map(|acks| acks.sent_at);
+        fetch.into_iter().chain(acks).min().map(|due| due + RESPONSE_GRACE)
+    }
+
+    /// Releases the session's records, and waits until the stream ends.
+    pub async fn close(mut self, request_id: u64) {
+        self.send(v1::ShareRequest { request_id, close: true, ..Default::default() });
+        while let Some(Ok(_)) = self.responses.next().await {}
+    }
+}

@@ -1,0 +1,79 @@
+//! The list of queues, and the page of one queue.
+
+use std::cmp::Reverse;
+
+use axum::Extension;
+use highwater_findings::{QueueReport, Subject};
+use highwater_security::{Operation, ResourceType};
+use highwater_types::GroupId;
+
+use super::{PageResult, findings};
+use crate::context::{PageContext, ViewerPermissions as _};
+use crate::overview::ClusterOverview;
+use crate::page::{HtmlPage, Tab};
+use crate::problem::Problem;
+use crate::records::dead_letters::{self, DeadLetters};
+use crate::views::queue::{QueueRow, QueueView, Worker};
+use crate::views::queues;
+use crate::views::topic::Setting;
+
+pub async fn list(Extension(context): Extension<PageContext>) -> PageResult {
+    let overview = context.overview().await?;
+    Ok(HtmlPage::new(Some(Tab::Queues), "Queues", queues::list(&visible(&overview, &context), &context.params)).live())
+}
+
+/// Returns the queues that the viewer may see in a list, those with the largest lag first.
+pub(super) fn visible<'a>(overview: &'a ClusterOverview, context: &PageContext) -> Vec<&'a QueueReport> {
+    let mut visible: Vec<_> =
+        overview.report.queues.iter().filter(|queue| context.sees_group(queue.group.as_str())).collect();
+    visible.sort_by_key(|queue| Reverse(queue.lag()));
+    visible
+}
+
+pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
+    let id = context.params.exact("id");
+    // As for consumer groups, the permission to describe the cluster does not show workers and offsets.
+    context.access().check_group(&context.caller, Operation::Describe, id)?;
+    let group = GroupId::new(id).map_err(|_| Problem::not_found(format!("There is no queue {id:?}.")))?;
+    let admin = context.client().await?.admin();
+    let (partitions, described) = tokio::try_join!(admin.describe_queue(id), admin.describe_group(id))?;
+    let may = |operation, resource, name: &str| context.access().allows(&context.caller, operation, resource, name);
+    let configs = if may(Operation::DescribeConfigs, ResourceType::Group, id) {
+        Some(admin.describe_group_configs(id).await?)
+    } else {
+        None
+    };
+    let dead_letters = match context.api().image().share_config(&group).dead_letter_topic {
+        None => DeadLetters::NoTopic,
+        // The future is large, so it is not a part of the page's future.
+        Some(topic) => Box::pin(dead_letters::newest(&context, id, topic)).await,
+    };
+    let overview = context.overview().await?;
+    let partitions = partitions.iter().filter(|partition| context.sees_topic(partition.topic.as_str()));
+    let view = QueueView {
+        id,
+        findings: findings(&overview, &context, |subject| matches!(subject, Subject::Group(other) if *other == group)),
+        partitions: partitions
+            .map(|partition| QueueRow {
+                topic: partition.topic.as_str(),
+                partition: partition.partition.get(),
+                status: &partition.status,
+                may_read: may(Operation::Read, ResourceType::Topic, partition.topic.as_str()),
+            })
+            .collect(),
+        workers: described
+            .members
+            .iter()
+            .map(|member| Worker { id: &member.member_id, client_id: &member.client_id, host: &member.client_host })
+            .collect(),
+        configs: configs.as_ref().map(|configs| configs.iter().map(setting).collect()),
+        dead_letters,
+        now: context.now(),
+        params: &context.params,
+    };
+    Ok(HtmlPage::new(Some(Tab::Queues), id, view.render()).live())
+}
+
+fn setting(config: &highwater_client::GroupConfigEntry) -> Setting<'_> {
+    Setting { key: &config.key, value: config.value.clone(), help: &config.help, is_default: !config.overridden }
+}

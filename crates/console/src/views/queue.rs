@@ -1,0 +1,390 @@
+//! The page of one queue.
+
+use std::time::Duration;
+
+use highwater_findings::Finding;
+use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
+use highwater_types::shell::quote;
+use highwater_types::units::{format_duration, format_thousands};
+use highwater_types::words::count;
+use highwater_types::{Offset, TimestampMs};
+use maud::{Markup, html};
+
+use super::parts::{self, command, crumbs, more_findings, or_dash, rich_text};
+use super::queues::RecordCounts;
+use super::topic::{Setting, setting_list};
+use crate::overview::age;
+use crate::paging::{Paging, ROWS};
+use crate::params::Params;
+use crate::records::dead_letters::{DeadLetter, DeadLetters};
+
+/// The number of unfinished records on the page.
+const OLDEST_MAX: usize = 10;
+
+pub struct QueueView<'a> {
+    pub id: &'a str,
+    pub findings: Vec<(&'a Finding, Option<Duration>)>,
+    /// The partitions of the topics that the viewer may see.
+    pub partitions: Vec<QueueRow<'a>>,
+    pub workers: Vec<Worker<'a>>,
+    /// `None`: the viewer may not see them.
+    pub configs: Option<Vec<Setting<'a>>>,
+    pub dead_letters: DeadLetters,
+    pub now: TimestampMs,
+    pub params: &'a Params,
+}
+
+/// The state of the queue in one partition.
+pub struct QueueRow<'a> {
+    pub topic: &'a str,
+    pub partition: u32,
+    pub status: &'a QueueStatus,
+    /// The viewer may read the records of the topic.
+    pub may_read: bool,
+}
+
+pub struct Worker<'a> {
+    /// The member id.
+    pub id: &'a str,
+    pub client_id: &'a str,
+    pub host: &'a str,
+}
+
+impl QueueView<'_> {
+    pub fn render(&self) -> Markup {
+        let paging = Paging::new(self.partitions.len(), self.params.get("page"));
+        let shown = &self.partitions[paging.rows()];
+        let lag: Option<u64> = self.statuses().map(QueueStatus::lag).sum();
+        html! {
+            section.intro {
+                (crumbs(&[("Queues", "/queues")]))
+                h1 { (self.id) }
+                p {
+                    "The queue has "
+                    @if self.workers.is_empty() { "no workers" } @else { (count(self.workers.len(), "worker")) }
+                    @match lag {
+                        _ if self.partitions.is_empty() => { ", and has not begun to read a topic that you may see." }
+                        Some(0) => { ", and has finished all records." }
+                        Some(lag) => { ", and has yet to finish " (count(lag, "record")) "." }
+                        None => { ". Its lag is not known, because the leader of a partition does not respond." }
+                    }
+                }
+                (more_findings(self.findings.iter().copied()))
+            }
+            @if !shown.is_empty() {
+                section.close {
+                    figure.traffic { (RecordCounts::of(self.statuses()).legend()) (pictures(shown)) }
+                    (paging.links("/queue", self.params))
+                    details.after { summary.quiet { "All numbers" } (numbers(shown)) (self.counters()) }
+                }
+                section { h2 { "Oldest unfinished records" } (self.oldest_table()) }
+            }
+            section { h2 { "Newest dead letters" } (self.dead_letter_section()) }
+            section { h2 { "Workers" } (self.worker_table()) }
+            section {
+                h2 { "Settings" }
+                @match &self.configs {
+                    Some(configs) => { (parts::settings(configs, |config| config.is_default, setting_list)) }
+                    None => { p.empty { "You may not see them." } }
+                }
+            }
+        }
+    }
+
+    fn statuses(&self) -> impl Iterator<Item = &QueueStatus> {
+        self.partitions.iter().map(|row| row.status)
+    }
+
+    fn counters(&self) -> Markup {
+        let mut sum = QueueCounters::default();
+        self.statuses().for_each(|status| sum += status.counters);
+        let counters = [
+            ("Delivered", sum.delivered),
+            ("Accepted", sum.accepted),
+            ("Released", sum.released),
+            ("Rejected", sum.rejected),
+            ("Locks expired", sum.expired_locks),
+            ("Out of deliveries", sum.exhausted),
+            ("Dead letters written", sum.dead_letters),
+            ("Deleted before they were finished", sum.deleted),
+            ("Invalid delivery times", sum.invalid_delivery_times),
+        ];
+        html! {
+            p.after.quiet { "Since the leaders of the partitions have loaded the queue:" }
+            dl.facts { @for (name, number) in counters { dt { (name) } dd { (format_thousands(number)) } } }
+        }
+    }
+
+    /// Shows the first record of each partition, then the second one, and so on. Offsets of different partitions do not
+    /// say which record is older.
+    fn oldest_table(&self) -> Markup {
+        let nth =
+            |index: usize| self.partitions.iter().filter_map(move |row| Some((row, row.status.oldest.get(index)?)));
+        let mut oldest: Vec<(&QueueRow<'_>, &UnfinishedRecord)> =
+            (0..OLDEST_MAX).flat_map(nth).take(OLDEST_MAX).collect();
+        oldest.sort_by_key(|(row, record)| (row.topic, row.partition, record.offset));
+        html! {
+            @if oldest.is_empty() {
+                p.empty { "None of the records that the queue has read is unfinished." }
+            } @else {
+                table {
+                    thead { tr { th { "Record" } th.number { "Deliveries" } th { "State" } } }
+                    tbody {
+                        @for (row, record) in oldest {
+                            tr {
+                                td.name { (record_link(row.topic, row.partition, record.offset.get(), row.may_read)) }
+                                td.number { (record.delivery_count) }
+                                td.name { (self.state(&record.state)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn state(&self, state: &RecordState) -> Markup {
+        html! {
+            @match state {
+                RecordState::Ready => { i.key.ready {} "ready" }
+                RecordState::Locked { member } => {
+                    i.key.locked {} "locked by "
+                    @match self.workers.iter().find(|worker| worker.id == member) {
+                        Some(worker) => { (worker.client_id) " " small { (worker.host) " " (member) } }
+                        None => { "a worker that has left " small { (member) } }
+                    }
+                }
+                RecordState::Delayed { until } => { i.key.waiting {} "due in " (format_duration(age(*until, self.now))) }
+                RecordState::Blocked => { i.key.waiting {} "waits for an earlier record of its key" }
+                RecordState::DeadLetterPending => { i.key.dead {} "waits until its dead letter is written" }
+            }
+        }
+    }
+
+    fn dead_letter_section(&self) -> Markup {
+        // The error can name the topic.
+        let error = self.statuses().find_map(|status| status.dead_letter_error.as_ref());
+        html! {
+            @if let Some(error) = error.filter(|_| self.dead_letters != DeadLetters::NotAllowed) {
+                p.risk { "Dead letters can't be written: " (error) }
+            }
+            @match &self.dead_letters {
+                DeadLetters::NoTopic => {
+                    p.empty {
+                        "The queue has no dead-letter topic. It skips records that are rejected or out of deliveries."
+                    }
+                }
+                DeadLetters::NotAllowed => { p.empty { "You may not read the dead-letter topic." } }
+                DeadLetters::Unreadable(why) => { p.empty { (rich_text(why)) } }
+                DeadLetters::Newest { topic, letters } => {
+                    @let records = html! { a href={ "/topics/" (topic) "/records" } { (topic) } };
+                    @if letters.is_empty() {
+                        p.empty { "There are none among the newest records of " (records) "." }
+                    } @else {
+                        (self.dead_letter_table(topic.as_str(), letters))
+                        p.after.quiet {
+                            "They stay in " (records) ". This command delivers them again, to this queue only:"
+                        }
+                        (command(&format!("highwater queue redrive {}", quote(self.id))))
+                    }
+                }
+            }
+        }
+    }
+
+    fn dead_letter_table(&self, topic: &str, letters: &[DeadLetter]) -> Markup {
+        let may_read = |topic: &str| self.partitions.iter().any(|row| row.topic == topic && row.may_read);
+        html! {
+            table {
+                thead {
+                    tr {
+                        th { "Written" } th { "Original" } th.wide { "Key" } th.number.wide { "Deliveries" } th { "Reason" }
+                    }
+                }
+                tbody {
+                    @for letter in letters {
+                        tr {
+                            td {
+                                a href={ "/topics/" (topic) "/records/" (letter.partition) "/" (letter.offset) } {
+                                    (format_duration(age(self.now, letter.timestamp))) " ago"
+                                }
+                            }
+                            td.name {
+                                @if let Some((topic, partition, offset)) = &letter.original {
+                                    (record_link(topic.as_str(), *partition, *offset, may_read(topic.as_str())))
+                                }
+                            }
+                            td.name.wide { (letter.key.as_deref().unwrap_or("–")) }
+                            td.number.wide { (letter.deliveries.as_deref().unwrap_or("–")) }
+                            td.name { (letter.reason.as_deref().unwrap_or("–")) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn worker_table(&self) -> Markup {
+        html! {
+            @if self.workers.is_empty() {
+                p.empty { "None. This command runs a program for each record:" }
+                (command(&format!("highwater queue work {} -- ./handle.sh", quote(self.id))))
+            } @else {
+                table {
+                    thead { tr { th { "Client" } th { "Host" } th.wide { "Member id" } } }
+                    tbody {
+                        @for worker in self.workers.iter().take(ROWS) {
+                            tr {
+                                td.name { (worker.client_id) } td.name { (worker.host) } td.wide.mono.quiet { (worker.id) }
+                            }
+                        }
+                    }
+                }
+                @if self.workers.len() > ROWS {
+                    p.after.quiet { "and " (count(self.workers.len() - ROWS, "more worker")) }
+                }
+            }
+        }
+    }
+}
+
+/// Names a record, with a link to its page if the viewer may read it.
+fn record_link(topic: &str, partition: u32, offset: i64, may_read: bool) -> Markup {
+    let name = html! { (topic) " " span.quiet { (partition) " @ " } (offset) };
+    html! {
+        @if may_read { a href={ "/topics/" (topic) "/records/" (partition) "/" (offset) } { (name) } } @else { (name) }
+    }
+}
+
+fn partition_cell(row: &QueueRow<'_>) -> Markup {
+    html! { td.name { a href={ "/topics/" (row.topic) } { (row.topic) } " " span.quiet { (row.partition) } } }
+}
+
+/// A table with a picture of each partition. All pictures have the same scale.
+fn pictures(rows: &[QueueRow<'_>]) -> Markup {
+    let longest = rows.iter().map(|row| RecordCounts::of([row.status]).total()).max().unwrap_or(0);
+    html! {
+        table.queues {
+            thead { tr { th { "Partition" } th { "Records" } (RecordCounts::headings()) th.number { "Lag" } } }
+            tbody {
+                @for row in rows {
+                    @let counts = RecordCounts::of([row.status]);
+                    tr id={ "partition-" (row.topic) "-" (row.partition) } {
+                        (partition_cell(row))
+                        td.picture {
+                            (counts.picture(longest))
+                            @if row.status.high_watermark.is_none() {
+                                div.small.risk { "The leader does not respond." }
+                            }
+                            @if row.status.is_window_full { div.small.risk { "The window is full." } }
+                        }
+                        (counts.cells())
+                        td.number { (or_dash(row.status.lag(), format_thousands)) }
+                    }
+                }
+            }
+        }
+        p.after.small.quiet {
+            "Ready includes records that the leader has not read yet. Waiting records are delayed, or behind another "
+            "record of their key. Dead counts the dead letters since the leader has loaded the queue."
+        }
+    }
+}
+
+/// A table with the offsets of each partition, and the numbers that its picture adds up.
+fn numbers(rows: &[QueueRow<'_>]) -> Markup {
+    let offset = |offset: Offset| format_thousands(offset.distance_from(Offset::ZERO));
+    html! {
+        table.after {
+            thead {
+                tr {
+                    th { "Partition" }
+                    th.number { "Start offset" }
+                    @for name in ["Read up to", "High watermark", "Ready in the window"] { th.number.wide { (name) } }
+                    th.number { "Delayed" }
+                    th.number { "Behind key" }
+                    th.number.wide { "Dead, not written" }
+                    th.wide { "Longest key" }
+                }
+            }
+            tbody {
+                @for row in rows {
+                    @let status = row.status;
+                    tr {
+                        (partition_cell(row))
+                        td.number { (offset(status.start_offset)) }
+                        td.number.wide { (offset(status.read_offset)) }
+                        td.number.wide { (or_dash(status.high_watermark, offset)) }
+                        td.number.wide { (format_thousands(status.ready)) }
+                        td.number { (format_thousands(status.delayed)) }
+                        td.number { (format_thousands(status.blocked)) }
+                        td.number.wide { (format_thousands(status.dead_letters_pending)) }
+                        td.wide {
+                            @if let Some((first, waiting)) = status.longest_key_queue {
+                                (format_thousands(waiting)) " behind "
+                                (record_link(row.topic, row.partition, first.get(), row.may_read))
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_types::TopicName;
+
+    use super::*;
+
+    fn page(may_read: bool, dead_letters: DeadLetters) -> String {
+        let mut status = crate::examples::queue().partitions.remove(0).status;
+        status.dead_letter_error = Some("there is no topic dlq.secret".to_owned());
+        let view = QueueView {
+            id: "mail",
+            findings: Vec::new(),
+            partitions: vec![QueueRow { topic: "orders", partition: 2, status: &status, may_read }],
+            workers: vec![Worker { id: "m-1", client_id: "<mailer>", host: "10.0.0.7" }],
+            configs: None,
+            dead_letters,
+            now: TimestampMs::new(0),
+            params: &Params::default(),
+        };
+        view.render().into_string()
+    }
+
+    #[test]
+    fn the_page_names_the_holder_of_a_record_and_links_records_and_dead_letters() {
+        let letter = DeadLetter {
+            partition: 0,
+            offset: 5,
+            timestamp: TimestampMs::new(0),
+            original: Some((TopicName::new("orders").unwrap(), 2, 33)),
+            key: Some("<key>".to_owned()),
+            deliveries: Some("5".to_owned()),
+            reason: None,
+        };
+        let page =
+            page(true, DeadLetters::Newest { topic: TopicName::new("dlq.secret").unwrap(), letters: vec![letter] });
+        let expected = [
+            "has 1 worker, and has yet to finish 111 records.",
+            "locked by &lt;mailer&gt;",
+            "due in 10 min",
+            "href=\"/topics/orders/records/2/40\"",
+            "href=\"/topics/orders/records/2/33\"",
+            "href=\"/topics/dlq.secret/records/0/5\"",
+            "&lt;key&gt;",
+            "there is no topic dlq.secret",
+        ];
+        for text in expected {
+            assert!(page.contains(text), "{text}: {page}");
+        }
+    }
+
+    #[test]
+    fn a_viewer_who_may_not_read_gets_no_links_to_records_and_no_name_of_the_dead_letter_topic() {
+        let page = page(false, DeadLetters::NotAllowed);
+        assert!(!page.contains("/records") && !page.contains("dlq.secret") && page.contains("due in"), "{page}");
+    }
+}

@@ -1,0 +1,107 @@
+//! Opens, saves, resets and deletes the stored state of share-partitions.
+
+use std::collections::BTreeMap;
+
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{GroupId, LeaderEpoch, Offset, TopicId, TopicPartition};
+
+use super::stored::Owner;
+use super::{Handled, OpenSharePartition, ShareResponse, StoredSharePartition};
+use crate::group::shard::GroupShard;
+use crate::group::state::ReplayedGroup;
+use crate::group::{Error, record};
+use crate::share::{Save, StoredWindow};
+use crate::{CoordinatorRecord, TopicInfo};
+
+impl GroupShard {
+    /// Makes the leader the owner. If the partition has no state yet, stores its start offset now: otherwise a group
+    /// with `latest` would skip records when its leader changes before the first acknowledgement.
+    pub(super) fn open_share_partition(&self, id: &GroupId, open: OpenSharePartition) -> Handled {
+        let OpenSharePartition { partition, leader_epoch, token, .. } = open;
+        let entry = self.find_group(id)?;
+        self.check_partition(partition)?;
+        let owner = Some(Owner { leader_epoch, token, sequence: 0 });
+        let stored = entry.shares.get(&partition);
+        if let Some(current) = stored.and_then(|stored| stored.owner).map(|owner| owner.leader_epoch)
+            && leader_epoch < current
+            && !open.is_epoch_confirmed
+        {
+            return Err(Error::ReplacedLeader { partition, found: leader_epoch, current });
+        }
+        let forgets_start = mutation::is_on(Mutation::ShareStartNotStored);
+        let (window, record) = match stored.filter(|stored| !forgets_start || stored.has_changed()) {
+            Some(stored) => (stored.window.clone(), stored.record(id, partition, owner, stored.window.no_change())),
+            None => {
+                let start = if entry.group.was_added_later(&partition) { open.log_start } else { open.start_offset };
+                let window = StoredWindow::starting_at(start, leader_epoch);
+                (window.clone(), StoredSharePartition::snapshot(stored, id, partition, owner, window))
+            }
+        };
+        Ok((ShareResponse::Opened { window, shard_records: self.share_records }, vec![record]))
+    }
+
+    pub(super) fn save_share_partition(&self, id: &GroupId, tp: TopicPartition, token: u64, save: Save) -> Handled {
+        let not_owner = || Error::NotShareOwner { group: id.clone(), partition: tp };
+        let stored = self.groups.get(id).and_then(|entry| entry.shares.get(&tp)).ok_or_else(not_owner)?;
+        let owner = stored.owner.ok_or_else(not_owner)?;
+        let response = ShareResponse::Saved { shard_records: self.share_records };
+        let (owner, change) = match save.change {
+            Some(change) if owner.token != token && mutation::is_on(Mutation::ShareOwnerNotChecked) => (owner, change),
+            _ if owner.token != token => return Err(not_owner()),
+            _ if save.sequence <= owner.sequence => return Ok((response, Vec::new())),
+            Some(change) if save.sequence == owner.sequence + 1 => (Owner { sequence: save.sequence, ..owner }, change),
+            // This log has lost a save that was confirmed, by an unclean election. The leader starts over.
+            _ => return Err(not_owner()),
+        };
+        Ok((response, vec![stored.record(id, tp, Some(owner), change)]))
+    }
+
+    pub(super) fn reset_share_offsets(&self, id: &GroupId, offsets: Vec<(TopicPartition, Offset)>) -> Handled {
+        let (before, mut after) = self.share_group(id);
+        if !before.members.is_empty() {
+            return Err(Error::NonEmpty(id.clone()));
+        }
+        let mut starts = BTreeMap::new();
+        let mut results = Vec::with_capacity(offsets.len());
+        for (tp, start) in offsets {
+            let checked =
+                if start < Offset::ZERO { Err(Error::NegativeOffset(start)) } else { self.check_partition(tp) };
+            if checked.is_ok() {
+                let partitions = self.topics.get(tp.topic).map_or(0, TopicInfo::partitions);
+                after.first_partitions.entry(tp.topic).or_insert(partitions);
+                starts.insert(tp, start);
+            }
+            results.push((tp, checked));
+        }
+        let mut records = record::changes(id, &before, &after);
+        records.extend(starts.into_iter().map(|(tp, start)| {
+            let stored = self.groups.get(id).and_then(|entry| entry.shares.get(&tp));
+            StoredSharePartition::snapshot(stored, id, tp, None, StoredWindow::starting_at(start, LeaderEpoch::NONE))
+        }));
+        Ok((ShareResponse::Reset(results), records))
+    }
+
+    pub(super) fn delete_share_offsets(&self, id: &GroupId, topics: &[TopicId]) -> Handled {
+        let entry = self.find_group(id)?;
+        if entry.has_members() {
+            return Err(Error::NonEmpty(id.clone()));
+        }
+        let mut after = entry.group.clone();
+        after.first_partitions.retain(|topic, _| !topics.contains(topic));
+        let mut records = record::changes(id, &entry.group, &after);
+        records.extend(entry.share_tombstones(id, |topic| topics.contains(&topic)));
+        Ok((ShareResponse::Deleted, records))
+    }
+}
+
+impl ReplayedGroup {
+    /// Returns the tombstones of the share-partitions in the topics for which `is_deleted` is true.
+    pub(in crate::group) fn share_tombstones(
+        &self,
+        id: &GroupId,
+        is_deleted: impl Fn(TopicId) -> bool,
+    ) -> Vec<CoordinatorRecord> {
+        let deleted = self.shares.iter().filter(|(tp, _)| is_deleted(tp.topic));
+        deleted.flat_map(|(tp, stored)| stored.tombstones(id, *tp)).collect()
+    }
+}

@@ -1,0 +1,164 @@
+//! After each request, [`World`] checks that the log gives the same state, also when it is compacted.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use highwater_types::share::ShareConfig;
+use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
+use proptest::prelude::*;
+
+use super::{OpenSharePartition, ShareRequest, ShareResponse};
+use crate::Shard;
+use crate::group::tests::{World, beat, group, joining, topics, tp};
+use crate::group::{Error, GroupKind, Heartbeat, HeartbeatReply, Request, Response};
+use crate::share::{Save, StoredRecord, StoredStatus, StoredWindow, WindowChange};
+
+impl World {
+    fn share(&mut self, request: ShareRequest) -> Result<ShareResponse, ErrorCode> {
+        match self.ask(Request::Share(group(), request)).map_err(|error| error.code())? {
+            Response::Share(response) => Ok(response),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn share_beat(&mut self, heartbeat: Heartbeat) -> Result<HeartbeatReply, ErrorCode> {
+        let config = Box::new(ShareConfig { session_timeout: Some(Duration::from_secs(60)), ..ShareConfig::default() });
+        match self.share(ShareRequest::Heartbeat { heartbeat: Box::new(heartbeat), config })? {
+            ShareResponse::Heartbeat(reply) => Ok(reply),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Opens a partition whose log has the offsets 5 to 99, for a group that begins at the end.
+    fn open(&mut self, partition: TopicPartition, epoch: i32, token: u64) -> Result<StoredWindow, ErrorCode> {
+        let (start_offset, log_start, leader_epoch) = (Offset::new(100), Offset::new(5), LeaderEpoch::new(epoch));
+        let open =
+            OpenSharePartition { partition, leader_epoch, is_epoch_confirmed: false, token, start_offset, log_start };
+        match self.share(ShareRequest::Open(open))? {
+            ShareResponse::Opened { window, .. } => Ok(window),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn save(&mut self, token: u64, sequence: u64, change: WindowChange) -> Result<(), ErrorCode> {
+        let save = Save { sequence, change: Some(change) };
+        self.share(ShareRequest::Save { partition: tp(1, 0), token, save }).map(|_| ())
+    }
+
+    fn reset(&mut self, start: i64) -> Result<(), ErrorCode> {
+        self.share(ShareRequest::ResetOffsets(vec![(tp(1, 0), Offset::new(start))])).map(|_| ())
+    }
+
+    fn window(&self) -> &StoredWindow {
+        &self.shard.groups()[&group()].shares[&tp(1, 0)].window
+    }
+}
+
+/// Returns the change that adds `count` records to `window`, and finishes its first `finished` ones.
+fn change(window: &StoredWindow, count: i64, finished: usize) -> WindowChange {
+    let record = StoredRecord { key: Some(7), delivery_count: 1, due: None, status: StoredStatus::Available };
+    WindowChange {
+        end: window.end.plus(count),
+        records: (0..count).map(|index| (window.end.plus(index), record.clone())).collect(),
+        finished: window.records.keys().copied().take(finished).collect(),
+        ..window.no_change()
+    }
+}
+
+#[test]
+fn members_share_partitions_and_keep_the_group_s_session_timeout_at_a_new_coordinator() {
+    let mut world = World::new();
+    let assignments: Vec<_> = (0..12).map(|member| world.share_beat(joining(member)).unwrap()).collect();
+    assert!(assignments.iter().all(|reply| !reply.assignment.as_ref().unwrap().is_empty()));
+    let reply = world.share_beat(beat(0, 1)).unwrap();
+    assert_eq!((reply.epoch.get(), reply.assignment.as_ref().map(BTreeSet::len)), (12, Some(6)));
+    assert_eq!(world.share_beat(beat(0, 1)), Ok(reply), "the response was lost");
+    assert_eq!(world.share_beat(beat(0, 12)).unwrap().assignment, None);
+    assert_eq!(world.share_beat(beat(0, 5)), Err(ErrorCode::FencedMemberEpoch));
+    assert_eq!(world.share_beat(beat(20, 12)), Err(ErrorCode::UnknownMemberId));
+    assert_eq!(world.share_beat(beat(0, -2)), Err(ErrorCode::InvalidRequest));
+    world.load();
+    world.pass(Duration::from_secs(50));
+    assert_eq!(world.reset(0), Err(ErrorCode::NonEmptyGroup));
+    world.pass(Duration::from_secs(50));
+    assert_eq!(world.reset(0), Ok(()));
+    world.pass(Duration::from_secs(30 * 24 * 3600));
+    let Ok(Response::Groups(groups)) = world.ask(Request::ListGroups) else { panic!() };
+    assert_eq!((groups[0].kind, groups[0].state), (GroupKind::Share, "Empty"), "a share group does not expire");
+}
+
+#[test]
+fn a_group_id_is_for_a_share_group_or_for_a_consumer_group() {
+    let mut world = World::new();
+    assert_eq!(world.open(tp(1, 0), 1, 1), Err(ErrorCode::GroupIdNotFound));
+    world.reset(0).unwrap();
+    assert_eq!(world.ask(Request::Heartbeat(joining(0))), Err(Error::IsShareGroup(group())));
+    world.ask(Request::DeleteGroup(group())).unwrap();
+    world.ask(Request::Heartbeat(joining(0))).unwrap();
+    assert_eq!(world.share_beat(joining(1)), Err(ErrorCode::GroupIdNotFound));
+}
+
+#[test]
+fn the_start_offset_is_stored_at_once_and_later_partitions_begin_at_their_start() {
+    let mut world = World::new();
+    world.share_beat(joining(0)).unwrap();
+    assert_eq!(world.open(tp(1, 0), 1, 1).unwrap().end, Offset::new(100));
+    world.load();
+    assert_eq!(world.window().end, Offset::new(100));
+    let effects = world.shard.on_topics(world.now, &topics(&[7, 0]));
+    world.append(effects.write);
+    let Ok(ShareResponse::Described { partitions, .. }) = world.share(ShareRequest::Describe { is_ordered: false })
+    else {
+        panic!()
+    };
+    assert_eq!(
+        partitions.into_keys().collect::<Vec<_>>(),
+        [tp(1, 0), tp(1, 6)],
+        "the added partition counts for the lag"
+    );
+    assert_eq!(world.open(tp(1, 6), 1, 1).unwrap().end, Offset::new(5));
+}
+
+#[test]
+fn only_the_saves_of_the_last_leader_are_stored_and_each_only_once() {
+    let mut world = World::new();
+    world.reset(10).unwrap();
+    let first = change(&world.open(tp(1, 0), 4, 41).unwrap(), 3, 0);
+    world.save(41, 1, first.clone()).unwrap();
+    let second = change(world.window(), 0, 2);
+    assert_eq!(world.save(41, 3, second.clone()), Err(ErrorCode::FencedLeaderEpoch), "a save is missing");
+    world.save(41, 2, second).unwrap();
+    world.save(41, 1, first).unwrap();
+    assert_eq!(world.open(tp(1, 0), 5, 51).unwrap().start(), Offset::new(12));
+    let third = change(world.window(), 0, 1);
+    assert_eq!(world.save(41, 3, third.clone()), Err(ErrorCode::FencedLeaderEpoch));
+    assert_eq!(world.open(tp(1, 0), 4, 42), Err(ErrorCode::FencedLeaderEpoch));
+    world.reset(0).unwrap();
+    assert_eq!(world.save(51, 1, third), Err(ErrorCode::FencedLeaderEpoch), "a reset removes the owner");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn the_compacted_log_has_the_stored_window_and_nothing_after_its_deletion(
+        saves in prop::collection::vec((prop_oneof![4 => 0..3_i64, 1 => 50..120_i64], 0..20_usize), 1..25),
+        deletes_topic: bool,
+    ) {
+        let mut world = World::new();
+        world.reset(0).unwrap();
+        let mut expected = world.open(tp(1, 0), 1, 9).unwrap();
+        for (sequence, (count, finished)) in (1..).zip(saves) {
+            let change = change(&expected, count, finished);
+            expected.apply(change.clone());
+            world.save(9, sequence, change).unwrap();
+            prop_assert_eq!(world.window(), &expected);
+            prop_assert_eq!(world.shard.share_records, expected.records.len());
+        }
+        if deletes_topic {
+            world.share(ShareRequest::DeleteOffsets(vec![TopicId::from_u128(1)])).unwrap();
+        }
+        world.ask(Request::DeleteGroup(group())).unwrap();
+        prop_assert!(world.log.compacted(world.log.end()).is_empty());
+    }
+}

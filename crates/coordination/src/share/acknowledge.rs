@@ -1,0 +1,145 @@
+//! Checks and applies the acknowledgements of a member.
+
+use highwater_types::share::{AcknowledgeType, Acknowledgement, RELEASE_DELAY_MAX};
+use highwater_types::{ErrorCode, MemberId, Offset};
+
+use super::window::{Entry, Status};
+use super::{DeadReason, SaveNumber, SharePartition};
+use crate::Now;
+
+/// The reason why the acknowledgements of a partition are rejected. None of them is applied then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum AcknowledgeError {
+    #[error("the acknowledged offsets {first} to {last} are negative, reversed, or not above the range before them")]
+    Unordered { first: Offset, last: Offset },
+    #[error("offset {offset} is acknowledged, and the partition has only offsets below {end}")]
+    BeyondLog { offset: Offset, end: Offset },
+    #[error("the delay of a released record can be a day at most")]
+    DelayTooLong,
+    #[error("the group has share.renew.acknowledge.enable=false, so locks can't be renewed")]
+    RenewalDisabled,
+    #[error(
+        "this member has no lock on offset {0}: the lock has expired, or the record was acknowledged before; none of \
+         the partition's acknowledgements was applied"
+    )]
+    NotLocked(Offset),
+}
+
+impl AcknowledgeError {
+    pub const fn code(&self) -> ErrorCode {
+        match self {
+            Self::Unordered { .. } | Self::BeyondLog { .. } | Self::DelayTooLong => ErrorCode::InvalidRequest,
+            Self::RenewalDisabled | Self::NotLocked(_) => ErrorCode::InvalidRecordState,
+        }
+    }
+}
+
+impl SharePartition {
+    /// Applies all acknowledgements or none. Returns the save after which they may be confirmed.
+    ///
+    /// Offsets below the start offset are finished already. As in Kafka, acknowledging them succeeds and changes
+    /// nothing, but renewing them fails.
+    pub fn acknowledge(
+        &mut self,
+        member: &MemberId,
+        ranges: &[Acknowledgement],
+        high_watermark: Offset,
+        now: Now,
+    ) -> Result<SaveNumber, AcknowledgeError> {
+        self.on_time(now);
+        let start = self.start();
+        check_ranges(ranges, self.end.max(high_watermark))?;
+        ranges.iter().try_for_each(|range| self.check_locks(member, range, start))?;
+        let mut renewed = Vec::new();
+        for range in ranges {
+            for offset in offsets(range.first.max(start), range.last) {
+                match range.kind {
+                    AcknowledgeType::Gap | AcknowledgeType::Accept => {
+                        self.counters.accepted += 1;
+                        self.finish(offset);
+                    }
+                    AcknowledgeType::Release => {
+                        self.counters.released += 1;
+                        self.release(offset, self.due_after(now, self.backoff(offset)));
+                    }
+                    AcknowledgeType::ReleaseAfter(delay) => {
+                        self.counters.released += 1;
+                        self.release(offset, self.due_after(now, delay));
+                    }
+                    AcknowledgeType::Reject => {
+                        self.counters.rejected += 1;
+                        self.give_up(offset, DeadReason::Rejected);
+                    }
+                    AcknowledgeType::Renew => renewed.push(offset),
+                }
+            }
+        }
+        self.renew(member, renewed, now);
+        Ok(self.save_of_changes())
+    }
+
+    fn check_locks(&self, member: &MemberId, range: &Acknowledgement, start: Offset) -> Result<(), AcknowledgeError> {
+        let first = match range.kind {
+            AcknowledgeType::Renew if !self.config.allows_renewal => return Err(AcknowledgeError::RenewalDisabled),
+            AcknowledgeType::Renew => range.first,
+            _ => range.first.max(start),
+        };
+        let mut entries = self.window.entries().range(first..);
+        let mut known = None;
+        for offset in offsets(first, range.last) {
+            let is_held = match entries.next() {
+                Some((found, &Entry { status: Status::Locked(id), .. })) if *found == offset => {
+                    let is_of_member =
+                        || self.locks.get(id).is_some_and(|lock| lock.member == *member && lock.expires.is_some());
+                    known.replace(id) == Some(id) || is_of_member()
+                }
+                _ => false,
+            };
+            if !is_held {
+                return Err(AcknowledgeError::NotLocked(offset));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the records a new lock. An ordered group saves it although the stored state stays the same: a leader that
+    /// was replaced must not confirm a renewal of which its successor knows nothing.
+    fn renew(&mut self, member: &MemberId, offsets: Vec<Offset>, now: Now) {
+        if offsets.is_empty() {
+            return;
+        }
+        let lock = self.locks.create(member.clone(), offsets.clone());
+        // The member renews by the duration that it was told, also if the config is lower by now.
+        let mut duration = self.config.lock_duration;
+        for offset in offsets {
+            let entry = self.entry(offset);
+            if let Status::Locked(old) = entry.status {
+                duration = duration.max(self.locks.get(old).map_or(duration, |old| old.duration));
+                self.locks.uncover(old);
+            }
+            self.put_locked(offset, Entry { status: Status::Locked(lock), ..entry });
+        }
+        self.locks.start(lock, now.elapsed, duration);
+    }
+}
+
+fn offsets(first: Offset, last: Offset) -> impl Iterator<Item = Offset> {
+    (first.get()..=last.get()).map(Offset::new)
+}
+
+fn check_ranges(ranges: &[Acknowledgement], end: Offset) -> Result<(), AcknowledgeError> {
+    let mut lowest = Offset::ZERO;
+    for &Acknowledgement { first, last, kind } in ranges {
+        if first < lowest || last < first {
+            return Err(AcknowledgeError::Unordered { first, last });
+        }
+        if last >= end {
+            return Err(AcknowledgeError::BeyondLog { offset: last, end });
+        }
+        if matches!(kind, AcknowledgeType::ReleaseAfter(delay) if delay > RELEASE_DELAY_MAX) {
+            return Err(AcknowledgeError::DelayTooLong);
+        }
+        lowest = last.next();
+    }
+    Ok(())
+}

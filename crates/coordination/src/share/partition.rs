@@ -1,0 +1,454 @@
+//! The rules by which records enter the window, are acquired, and leave it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::share::{AcquiredRange, QueueCounters, ShareConfig, ShareOrdering};
+use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
+
+use super::locks::Locks;
+use super::save::Unsaved;
+use super::window::{Entry, Status, Window};
+use super::{DeadReason, LockId, SaveNumber, StoredStatus, StoredWindow};
+use crate::Now;
+
+/// What the window needs to know of a record in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogRecord {
+    pub offset: Offset,
+    /// The hash of the key.
+    pub key: Option<u32>,
+    /// The header `highwater-deliver-at`. `Some(Err(()))`: its value is not a time.
+    pub deliver_at: Option<Result<TimestampMs, ()>>,
+}
+
+/// A record whose dead letter is to be written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeadLetter {
+    pub offset: Offset,
+    pub delivery_count: u16,
+    pub reason: DeadReason,
+}
+
+/// The way in which a member's session ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SessionEnd {
+    /// The member says that it works on no record any more.
+    Closed,
+    /// The connection is gone. The member may still work on its records.
+    Lost,
+}
+
+/// The reason why a redrive is rejected. It changes nothing then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RedriveError {
+    #[error(
+        "the queue has {unfinished} unfinished records in this partition, and share.partition.max.pending.records has \
+         no room for {added} more; let workers finish some, or raise that config"
+    )]
+    WindowFull { unfinished: usize, added: usize },
+    #[error("the dead letter of offset {0} is still being written; try again")]
+    DeadLetterPending(Offset),
+}
+
+/// The delivery state of one share group in one partition. [The module](super) has its invariants.
+#[derive(Debug, Clone)]
+pub struct SharePartition {
+    pub(super) config: ShareConfig,
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) end: Offset,
+    pub(super) window: Window,
+    pub(super) locks: Locks,
+    /// The records that wait for their dead letter, with the save that has to be committed before it is written.
+    pub(super) dead: BTreeMap<Offset, SaveNumber>,
+    pub(super) unsaved: Unsaved,
+    pub(super) counters: QueueCounters,
+    clock_lag: Duration,
+}
+
+impl SharePartition {
+    /// Continues with a stored state, as the leader of `leader_epoch`. Each stored lock gets its full duration.
+    ///
+    /// `common_end` is the offset up to which this leader's log is that of `stored.leader_epoch`. The state beyond it is
+    /// about records that an unclean election has truncated, and is dropped.
+    pub fn load(
+        mut stored: StoredWindow,
+        common_end: Offset,
+        leader_epoch: LeaderEpoch,
+        config: ShareConfig,
+        now: Now,
+    ) -> Self {
+        let is_truncated = common_end < stored.end && !mutation::is_on(Mutation::ShareStateNotTruncated);
+        if is_truncated {
+            stored.records.split_off(&common_end);
+            stored.end = common_end;
+        }
+        let mut held: BTreeMap<MemberId, Vec<Offset>> = BTreeMap::new();
+        let mut this = Self {
+            window: Window::new(config.ordering == ShareOrdering::Key, []),
+            config,
+            leader_epoch,
+            end: stored.end,
+            locks: Locks::default(),
+            dead: BTreeMap::new(),
+            unsaved: Unsaved::new(stored.end, is_truncated || stored.leader_epoch == LeaderEpoch::NONE),
+            counters: QueueCounters::default(),
+            clock_lag: Duration::ZERO,
+        };
+        for (offset, record) in stored.records {
+            let (status, due) = match record.status {
+                StoredStatus::Available => (Status::Available, record.due),
+                StoredStatus::Locked(member) => {
+                    held.entry(member).or_default().push(offset);
+                    (Status::Available, None)
+                }
+                StoredStatus::Dead(reason) => {
+                    this.dead.insert(offset, SaveNumber::NONE);
+                    (Status::Dead(reason), None)
+                }
+            };
+            this.window.put(offset, Entry { key: record.key, delivery_count: record.delivery_count, due, status });
+        }
+        for (member, offsets) in held {
+            let lock = this.locks.create(member, offsets.clone());
+            this.locks.start(lock, now.elapsed, this.config.lock_duration);
+            for offset in offsets {
+                this.window.put(offset, Entry { status: Status::Locked(lock), ..this.entry(offset) });
+            }
+        }
+        this.apply_limits();
+        this.on_time(now);
+        this
+    }
+
+    pub const fn config(&self) -> &ShareConfig {
+        &self.config
+    }
+
+    /// Sets the time by which `Now::wall` may be behind. It is added to back-offs, so that they are not cut short when
+    /// that clock catches up.
+    pub const fn set_clock_lag(&mut self, lag: Duration) {
+        self.clock_lag = lag;
+    }
+
+    /// Applies changed configs. Existing locks and back-offs keep their times.
+    pub fn set_config(&mut self, config: ShareConfig) {
+        if config == self.config {
+            return;
+        }
+        let is_ordered = config.ordering == ShareOrdering::Key;
+        self.config = config;
+        if is_ordered != self.window.is_ordered() {
+            self.window = Window::new(is_ordered, self.window.entries().clone());
+            let locked = self.offsets_with(|entry| matches!(entry.status, Status::Locked(_)));
+            locked.into_iter().for_each(|offset| self.unsaved.touch(offset));
+        }
+        self.apply_limits();
+    }
+
+    /// Gives up on records that are beyond the current limit of deliveries. Finishes those that wait for a dead letter if
+    /// the group has no topic for it any more.
+    fn apply_limits(&mut self) {
+        let limit = self.config.delivery_count_limit;
+        for offset in self.offsets_with(|entry| entry.status == Status::Available && entry.delivery_count >= limit) {
+            self.give_up(offset, DeadReason::Exhausted);
+        }
+        if self.config.dead_letter_topic.is_none() {
+            std::mem::take(&mut self.dead).into_keys().for_each(|offset| self.finish(offset));
+        }
+    }
+
+    /// Returns the lowest offset that is not finished.
+    pub fn start(&self) -> Offset {
+        self.window.entries().keys().next().copied().unwrap_or(self.end)
+    }
+
+    /// Returns the offset from which the log is read next.
+    pub const fn end(&self) -> Offset {
+        self.end
+    }
+
+    /// Returns the number of records in the window.
+    pub fn unfinished(&self) -> usize {
+        self.window.entries().len()
+    }
+
+    pub const fn counters(&self) -> QueueCounters {
+        self.counters
+    }
+
+    /// Returns whether nothing would be lost or delayed if this state were dropped, and loaded again later.
+    pub fn is_idle(&self) -> bool {
+        self.window.locked() == 0 && self.dead.is_empty() && self.is_saved()
+    }
+
+    /// Returns the number of records that should be read from the log now.
+    ///
+    /// The window has as many records as the group may have locks. It grows beyond that only while a lock is free and
+    /// no record is ready, and only if `has_memory`.
+    pub fn records_wanted(&self, has_memory: bool) -> usize {
+        let ShareConfig { locks_max, pending_max, .. } = self.config;
+        let is_starved = self.window.ready().is_empty() && self.free_locks() > 0;
+        let wanted = if is_starved && has_memory { locks_max } else { locks_max.saturating_sub(self.unfinished()) };
+        wanted.min(pending_max.saturating_sub(self.unfinished()))
+    }
+
+    /// Adds the records that the log has from [`end`](Self::end) up to `next`, in ascending order. Other offsets in that
+    /// range are not for this group: control records, aborted records, and those that compaction has removed.
+    pub fn add_records(&mut self, records: impl IntoIterator<Item = LogRecord>, next: Offset, now: Now) {
+        for LogRecord { offset, key, deliver_at } in records {
+            debug_assert!(self.end <= offset && offset < next);
+            self.counters.invalid_delivery_times += u64::from(deliver_at == Some(Err(())));
+            let due = deliver_at.and_then(Result::ok).filter(|due| *due > now.wall);
+            self.window.put(offset, Entry { key, delivery_count: 0, due, status: Status::Available });
+        }
+        self.end = self.end.max(next);
+    }
+
+    /// Drops the available records in `offsets`, which the log does not have any more.
+    pub fn drop_missing(&mut self, offsets: Range<Offset>) {
+        let entries = self.window.entries().range(offsets);
+        let available = entries.filter(|(_, entry)| entry.status == Status::Available);
+        for offset in available.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            self.counters.deleted += 1;
+            self.finish(offset);
+        }
+    }
+
+    /// Drops the records below the start of the log. A locked one stays until its lock ends.
+    pub fn drop_below(&mut self, log_start: Offset) {
+        if self.start() < log_start {
+            self.drop_missing(Offset::ZERO..log_start);
+            self.counters.deleted += log_start.distance_from(self.end);
+            self.end = self.end.max(log_start);
+        }
+    }
+
+    fn free_locks(&self) -> usize {
+        self.config.locks_max.saturating_sub(self.window.locked())
+    }
+
+    /// Returns the record that the next fetch would get first.
+    pub fn first_ready(&self) -> Option<Offset> {
+        self.window.ready().first().copied().filter(|_| self.free_locks() > 0)
+    }
+
+    /// Returns the records that one fetch may acquire, in ascending order, while `sessions` sessions fetch.
+    ///
+    /// With several sessions, a fetch gets half of an equal share. Clients ask for 500 records, so otherwise the first
+    /// workers would take all keys. Example: 100 records are locked or ready, and each of 8 sessions gets 100 / 16,
+    /// rounded up to 7. A record on its last delivery goes alone, so that it can't take others with it.
+    pub fn offer(&self, sessions: usize, max_records: usize) -> Vec<Offset> {
+        let in_reach = self.config.locks_max.min(self.window.locked() + self.window.ready().len());
+        let share = if sessions > 1 { in_reach.div_ceil(2 * sessions) } else { in_reach };
+        let is_last_chance = |offset: Offset| {
+            let count = self.entry(offset).delivery_count;
+            count > 0 && count + 1 >= self.config.delivery_count_limit
+        };
+        let mut ready = self.window.ready().iter().copied().take(max_records.min(share).min(self.free_locks()));
+        match ready.next() {
+            None => Vec::new(),
+            Some(first) if is_last_chance(first) => vec![first],
+            Some(first) => std::iter::once(first).chain(ready.filter(|offset| !is_last_chance(*offset))).collect(),
+        }
+    }
+
+    /// Locks some of the records that [`offer`](Self::offer) has just returned, at least one. The caller then calls
+    /// [`hand_out`](Self::hand_out) or [`take_back`](Self::take_back), once the returned save is committed.
+    pub fn acquire(&mut self, member: &MemberId, offsets: Vec<Offset>) -> (LockId, Vec<AcquiredRange>, SaveNumber) {
+        let lock = self.locks.create(member.clone(), offsets.clone());
+        let mut ranges: Vec<AcquiredRange> = Vec::new();
+        for offset in offsets {
+            debug_assert!(self.window.ready().contains(&offset), "offset {offset} is not ready");
+            let entry = self.entry(offset);
+            let delivery_count = entry.delivery_count + 1;
+            debug_assert!(delivery_count <= self.config.delivery_count_limit);
+            self.put_locked(offset, Entry { delivery_count, status: Status::Locked(lock), ..entry });
+            match ranges.last_mut() {
+                Some(range) if range.last.next() == offset && range.delivery_count == delivery_count => {
+                    range.last = offset;
+                }
+                _ => ranges.push(AcquiredRange { first: offset, last: offset, delivery_count }),
+            }
+        }
+        (lock, ranges, if self.window.is_ordered() { self.save_of_changes() } else { SaveNumber::NONE })
+    }
+
+    /// Starts the time of a lock, because its records go to the member now. Returns false if the lock has ended
+    /// meanwhile: the records must not be sent then.
+    pub fn hand_out(&mut self, id: LockId, now: Now) -> bool {
+        match self.locks.get(id) {
+            Some(lock) if lock.covered == lock.offsets.len() => {
+                self.counters.delivered += lock.covered as u64;
+                self.locks.start(id, now.elapsed, self.config.lock_duration);
+                true
+            }
+            _ => {
+                self.take_back(id);
+                false
+            }
+        }
+    }
+
+    /// Ends a lock whose records were not sent. The delivery does not count.
+    pub fn take_back(&mut self, id: LockId) {
+        self.covered_by(id).into_iter().for_each(|offset| self.release(offset, None));
+    }
+
+    /// A member fetches for the first time in a session. In an ordered group, that ends its locks on all records but
+    /// `held`, because it has lost them or could not acknowledge them.
+    pub fn begin_session(&mut self, member: &MemberId, held: &[Offset]) {
+        if self.window.is_ordered() {
+            let mut held = held.to_vec();
+            held.sort_unstable();
+            self.release_of_member(member, |offset| held.binary_search(&offset).is_err());
+        }
+    }
+
+    /// Releases the records of a member whose session has ended. An ordered group keeps the locks of a lost session,
+    /// because the member may still work on those records.
+    pub fn end_session(&mut self, member: &MemberId, end: SessionEnd) {
+        let keeps_locks = self.window.is_ordered() && !mutation::is_on(Mutation::DisconnectReleasesOrdered);
+        if end == SessionEnd::Closed || !keeps_locks {
+            self.release_of_member(member, |_| true);
+        }
+    }
+
+    fn release_of_member(&mut self, member: &MemberId, is_released: impl Fn(Offset) -> bool) {
+        for id in self.locks.of_member(member) {
+            let offsets = self.covered_by(id).into_iter().filter(|offset| is_released(*offset));
+            offsets.for_each(|offset| self.release(offset, None));
+        }
+    }
+
+    /// Returns the time (as `Now::elapsed`) at which [`on_time`](Self::on_time) has something to do.
+    pub fn next_timer(&self, now: Now) -> Option<Duration> {
+        let until = |due: TimestampMs| u64::try_from(due.get().saturating_sub(now.wall.get())).unwrap_or(0);
+        let due = self.window.next_due().map(|due| now.elapsed.saturating_add(Duration::from_millis(until(due))));
+        due.into_iter().chain(self.locks.first_expiry().map(|(at, _)| at)).min()
+    }
+
+    /// Expires locks, and ends delays.
+    pub fn on_time(&mut self, now: Now) {
+        while let Some((_, id)) = self.locks.first_expiry().filter(|(at, _)| *at <= now.elapsed) {
+            for offset in self.covered_by(id) {
+                self.counters.expired_locks += 1;
+                self.release(offset, self.due_after(now, self.backoff(offset)));
+            }
+        }
+        self.window.end_delays(now.wall);
+    }
+
+    /// Returns the records whose dead letters can be written now, the oldest first.
+    pub fn dead_letters(&self) -> impl Iterator<Item = DeadLetter> {
+        let saved = self.dead.iter().take_while(|(_, save)| **save <= self.unsaved.committed());
+        saved.filter_map(|(offset, _)| match self.entry(*offset) {
+            Entry { status: Status::Dead(reason), delivery_count, .. } => {
+                Some(DeadLetter { offset: *offset, delivery_count, reason })
+            }
+            _ => None,
+        })
+    }
+
+    /// Finishes a record whose dead letter is committed.
+    pub fn on_dead_letter_written(&mut self, offset: Offset) {
+        if self.dead.remove(&offset).is_some() {
+            self.counters.dead_letters += 1;
+            self.finish(offset);
+        }
+    }
+
+    /// Puts finished records back into the window, as if they had never been delivered. Other records stay as they are.
+    /// Returns the save after which that is durable.
+    pub fn redrive(&mut self, records: &[LogRecord]) -> Result<SaveNumber, RedriveError> {
+        if let Some(record) = records.iter().find(|record| self.dead.contains_key(&record.offset)) {
+            return Err(RedriveError::DeadLetterPending(record.offset));
+        }
+        let is_finished = |offset: Offset| offset < self.end && !self.window.entries().contains_key(&offset);
+        let finished: Vec<&LogRecord> = records.iter().filter(|record| is_finished(record.offset)).collect();
+        let (unfinished, added) = (self.unfinished(), finished.len());
+        if added > self.config.pending_max.saturating_sub(unfinished) {
+            return Err(RedriveError::WindowFull { unfinished, added });
+        }
+        for record in finished {
+            self.put(record.offset, Entry { key: record.key, delivery_count: 0, due: None, status: Status::Available });
+        }
+        // Only the coordinator can tell whether this state is still the current one.
+        Ok(self.request_save())
+    }
+
+    pub(super) fn entry(&self, offset: Offset) -> Entry {
+        self.window.entries()[&offset]
+    }
+
+    fn offsets_with(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Offset> {
+        self.window.entries().iter().filter(|(_, entry)| is_wanted(entry)).map(|(offset, _)| *offset).collect()
+    }
+
+    /// Returns the offsets that a lock still covers.
+    fn covered_by(&self, id: LockId) -> Vec<Offset> {
+        let is_covered =
+            |offset: &Offset| self.window.entries().get(offset).is_some_and(|entry| entry.status == Status::Locked(id));
+        self.locks.get(id).into_iter().flat_map(|lock| lock.offsets.iter().copied()).filter(is_covered).collect()
+    }
+
+    /// Returns the back-off after the record's current delivery.
+    pub(super) fn backoff(&self, offset: Offset) -> Duration {
+        let doublings = u32::from(self.entry(offset).delivery_count.saturating_sub(1)).min(31);
+        self.config.backoff.saturating_mul(1 << doublings).min(self.config.backoff_max)
+    }
+
+    /// Returns the due time of a record that waits for `delay`. The clock counts whole milliseconds, so one is added.
+    pub(super) fn due_after(&self, now: Now, delay: Duration) -> Option<TimestampMs> {
+        let millis = i64::try_from((delay + self.clock_lag).as_millis()).unwrap_or(i64::MAX);
+        (!delay.is_zero()).then(|| TimestampMs::new(now.wall.get().saturating_add(millis).saturating_add(1)))
+    }
+
+    fn put(&mut self, offset: Offset, entry: Entry) {
+        self.window.put(offset, entry);
+        self.unsaved.touch(offset);
+    }
+
+    /// Does the same as [`put`](Self::put) for a new lock, which only an ordered group saves.
+    pub(super) fn put_locked(&mut self, offset: Offset, entry: Entry) {
+        self.window.put(offset, entry);
+        if self.window.is_ordered() {
+            self.unsaved.touch(offset);
+        }
+    }
+
+    /// Ends the lock on a record, which is delivered again from `due` on unless it has used up its deliveries.
+    pub(super) fn release(&mut self, offset: Offset, due: Option<TimestampMs>) {
+        let entry = self.entry(offset);
+        let Status::Locked(id) = entry.status else { return };
+        let was_sent = self.locks.get(id).is_some_and(|lock| lock.expires.is_some());
+        let delivery_count = entry.delivery_count - u16::from(!was_sent);
+        if delivery_count >= self.config.delivery_count_limit {
+            return self.give_up(offset, DeadReason::Exhausted);
+        }
+        self.locks.uncover(id);
+        self.put(offset, Entry { delivery_count, due, status: Status::Available, ..entry });
+    }
+
+    pub(super) fn give_up(&mut self, offset: Offset, reason: DeadReason) {
+        self.counters.exhausted += u64::from(reason == DeadReason::Exhausted);
+        if self.config.dead_letter_topic.is_none() {
+            return self.finish(offset);
+        }
+        let entry = self.entry(offset);
+        if let Status::Locked(id) = entry.status {
+            self.locks.uncover(id);
+        }
+        self.put(offset, Entry { due: None, status: Status::Dead(reason), ..entry });
+        self.dead.insert(offset, self.unsaved.next());
+    }
+
+    pub(super) fn finish(&mut self, offset: Offset) {
+        if let Some(Entry { status: Status::Locked(id), .. }) = self.window.remove(offset) {
+            self.locks.uncover(id);
+        }
+        self.unsaved.touch(offset);
+    }
+}

@@ -1,0 +1,225 @@
+//! The part of a share-partition that survives a failover, and its encoding.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
+use prost::Message;
+
+/// The reason why a group has given up on a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeadReason {
+    Rejected,
+    /// The record has used up its deliveries.
+    Exhausted,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StoredStatus {
+    Available,
+    /// Only ordered groups store locks.
+    Locked(MemberId),
+    /// The record waits for its dead letter.
+    Dead(DeadReason),
+}
+
+/// An unfinished record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredRecord {
+    /// The hash of the record's key. Groups without order store it too, so that they can become ordered.
+    pub key: Option<u32>,
+    pub delivery_count: u16,
+    /// The time before which the record is not delivered.
+    pub due: Option<TimestampMs>,
+    pub status: StoredStatus,
+}
+
+/// The stored state of a share-partition. Each offset below `end` is in `records`, or finished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredWindow {
+    pub end: Offset,
+    /// The epoch of the leader whose log the offsets refer to. A later leader finds out by it whether the log was
+    /// truncated. [`LeaderEpoch::NONE`] after a reset.
+    pub leader_epoch: LeaderEpoch,
+    pub records: BTreeMap<Offset, StoredRecord>,
+}
+
+/// A change of a [`StoredWindow`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WindowChange {
+    /// All stored records from this offset on are removed first.
+    pub replaces_from: Offset,
+    pub end: Offset,
+    pub leader_epoch: LeaderEpoch,
+    /// New and changed records, in ascending order.
+    pub records: Vec<(Offset, StoredRecord)>,
+    /// Finished records below `replaces_from`, in ascending order.
+    pub finished: Vec<Offset>,
+}
+
+impl StoredWindow {
+    /// Returns the state of a group that begins at `start`.
+    pub fn starting_at(start: Offset, leader_epoch: LeaderEpoch) -> Self {
+        Self { end: start, leader_epoch, records: BTreeMap::new() }
+    }
+
+    /// Returns the lowest offset that is not finished.
+    pub fn start(&self) -> Offset {
+        self.records.keys().next().copied().unwrap_or(self.end)
+    }
+
+    pub fn apply(&mut self, change: WindowChange) {
+        self.records.split_off(&change.replaces_from);
+        for offset in &change.finished {
+            self.records.remove(offset);
+        }
+        self.records.extend(change.records);
+        (self.end, self.leader_epoch) = (change.end, change.leader_epoch);
+    }
+
+    /// Returns a change that changes nothing.
+    pub fn no_change(&self) -> WindowChange {
+        let Self { end, leader_epoch, .. } = *self;
+        WindowChange { replaces_from: end, end, leader_epoch, records: Vec::new(), finished: Vec::new() }
+    }
+}
+
+/// The change that turns any window into this one.
+impl From<StoredWindow> for WindowChange {
+    fn from(window: StoredWindow) -> Self {
+        Self { replaces_from: Offset::ZERO, ..window.no_change() }.with_records(window.records)
+    }
+}
+
+/// The window that the change turns an empty one into.
+impl From<WindowChange> for StoredWindow {
+    fn from(change: WindowChange) -> Self {
+        Self { end: change.end, leader_epoch: change.leader_epoch, records: change.records.into_iter().collect() }
+    }
+}
+
+/// A [`WindowChange`] in columns, which takes about 7 bytes for a record.
+#[derive(Clone, PartialEq, Message)]
+struct Columns {
+    #[prost(int64, tag = "1")]
+    replaces_from: i64,
+    #[prost(int64, tag = "2")]
+    end: i64,
+    #[prost(sint32, tag = "3")]
+    leader_epoch: i32,
+    /// For each record, the distance from the offset before it.
+    #[prost(int64, repeated, tag = "4")]
+    offsets: Vec<i64>,
+    /// For each record, its status and flags, and the delivery count above them.
+    #[prost(uint32, repeated, tag = "5")]
+    states: Vec<u32>,
+    /// For each record with [`HAS_KEY`].
+    #[prost(fixed32, repeated, tag = "6")]
+    keys: Vec<u32>,
+    /// For each record with [`HAS_DUE`], the distance from the due time before it.
+    #[prost(sint64, repeated, tag = "7")]
+    due_times: Vec<i64>,
+    /// For each locked record, an index into `members`.
+    #[prost(uint32, repeated, tag = "8")]
+    holders: Vec<u32>,
+    #[prost(string, repeated, tag = "9")]
+    members: Vec<String>,
+    /// As `offsets`.
+    #[prost(int64, repeated, tag = "10")]
+    finished: Vec<i64>,
+}
+
+const STATUS_MASK: u32 = 0b11;
+const AVAILABLE: u32 = 0;
+const LOCKED: u32 = 1;
+const REJECTED: u32 = 2;
+const EXHAUSTED: u32 = 3;
+const HAS_KEY: u32 = 1 << 2;
+const HAS_DUE: u32 = 1 << 3;
+const COUNT_SHIFT: u32 = 4;
+
+fn to_distances(values: impl Iterator<Item = i64>) -> Vec<i64> {
+    values.scan(0, |before, value| Some(value.wrapping_sub(std::mem::replace(before, value)))).collect()
+}
+
+fn from_distances(distances: Vec<i64>) -> impl Iterator<Item = i64> {
+    distances.into_iter().scan(0, |sum: &mut i64, distance| {
+        *sum = sum.wrapping_add(distance);
+        Some(*sum)
+    })
+}
+
+impl WindowChange {
+    fn with_records(self, records: impl IntoIterator<Item = (Offset, StoredRecord)>) -> Self {
+        Self { records: records.into_iter().collect(), ..self }
+    }
+
+    /// Encodes the change, for `__consumer_offsets` and for calls between nodes.
+    pub fn encode(&self) -> Bytes {
+        let records = || self.records.iter().map(|(_, record)| record);
+        let mut columns = Columns {
+            replaces_from: self.replaces_from.get(),
+            end: self.end.get(),
+            leader_epoch: self.leader_epoch.get(),
+            offsets: to_distances(self.records.iter().map(|(offset, _)| offset.get())),
+            keys: records().filter_map(|record| record.key).collect(),
+            due_times: to_distances(records().filter_map(|record| record.due).map(TimestampMs::get)),
+            finished: to_distances(self.finished.iter().map(|offset| offset.get())),
+            ..Columns::default()
+        };
+        let mut indexes: BTreeMap<&MemberId, u32> = BTreeMap::new();
+        for record in records() {
+            let status = match &record.status {
+                StoredStatus::Available => AVAILABLE,
+                StoredStatus::Locked(member) => {
+                    let index = *indexes.entry(member).or_insert_with(|| {
+                        columns.members.push(member.to_string());
+                        columns.members.len() as u32 - 1
+                    });
+                    columns.holders.push(index);
+                    LOCKED
+                }
+                StoredStatus::Dead(DeadReason::Rejected) => REJECTED,
+                StoredStatus::Dead(DeadReason::Exhausted) => EXHAUSTED,
+            };
+            let flags = record.key.map_or(0, |_| HAS_KEY) | record.due.map_or(0, |_| HAS_DUE);
+            columns.states.push(status | flags | u32::from(record.delivery_count) << COUNT_SHIFT);
+        }
+        columns.encode_to_vec().into()
+    }
+
+    /// Decodes the result of [`encode`](Self::encode). The error says what is wrong with the bytes.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let columns = Columns::decode(bytes).map_err(|error| error.to_string())?;
+        let members: Result<Vec<MemberId>, _> = columns.members.iter().map(MemberId::new).collect();
+        let members = members.map_err(|error| error.to_string())?;
+        let mut states = columns.states.into_iter();
+        let mut keys = columns.keys.into_iter();
+        let mut due_times = from_distances(columns.due_times).map(TimestampMs::new);
+        let mut holders = columns.holders.into_iter();
+        let mut next_record = || {
+            let state = states.next()?;
+            let status = match state & STATUS_MASK {
+                AVAILABLE => StoredStatus::Available,
+                LOCKED => StoredStatus::Locked(members.get(holders.next()? as usize)?.clone()),
+                REJECTED => StoredStatus::Dead(DeadReason::Rejected),
+                _ => StoredStatus::Dead(DeadReason::Exhausted),
+            };
+            Some(StoredRecord {
+                key: if state & HAS_KEY == 0 { None } else { Some(keys.next()?) },
+                delivery_count: u16::try_from(state >> COUNT_SHIFT).ok()?,
+                due: if state & HAS_DUE == 0 { None } else { Some(due_times.next()?) },
+                status,
+            })
+        };
+        let records: Option<Vec<_>> =
+            from_distances(columns.offsets).map(|offset| Some((Offset::new(offset), next_record()?))).collect();
+        Ok(Self {
+            replaces_from: Offset::new(columns.replaces_from),
+            end: Offset::new(columns.end),
+            leader_epoch: LeaderEpoch::new(columns.leader_epoch),
+            records: records.ok_or("the columns of a queue's window do not fit together")?,
+            finished: from_distances(columns.finished).map(Offset::new).collect(),
+        })
+    }
+}

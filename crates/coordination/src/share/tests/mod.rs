@@ -1,0 +1,210 @@
+mod model;
+
+use std::time::Duration;
+
+use highwater_types::share::{AcknowledgeType, Acknowledgement, ShareConfig, ShareOrdering};
+use highwater_types::{ErrorCode, LeaderEpoch, MemberId, Offset, TimestampMs, TopicName};
+
+use super::*;
+use crate::Now;
+
+/// A leader with the state that its coordinator has stored.
+struct Queue {
+    leader: SharePartition,
+    stored: StoredWindow,
+    now: Now,
+}
+
+fn member(number: usize) -> MemberId {
+    MemberId::new(format!("m{number}")).unwrap()
+}
+
+fn ordered() -> ShareConfig {
+    ShareConfig { ordering: ShareOrdering::Key, ..ShareConfig::default() }
+}
+
+fn one(offset: i64, kind: AcknowledgeType) -> Acknowledgement {
+    Acknowledgement { first: Offset::new(offset), last: Offset::new(offset), kind }
+}
+
+impl Queue {
+    /// Returns a queue that has read records with these keys, from offset 0 on.
+    fn new(config: ShareConfig, keys: impl IntoIterator<Item = u32>) -> Self {
+        let now = Now { elapsed: Duration::ZERO, wall: TimestampMs::new(1_000_000) };
+        let stored = StoredWindow::starting_at(Offset::ZERO, LeaderEpoch::FIRST);
+        let mut leader = SharePartition::load(stored.clone(), Offset::MAX, LeaderEpoch::FIRST, config, now);
+        for key in keys {
+            let offset = leader.end();
+            leader.add_records([LogRecord { offset, key: Some(key), deliver_at: None }], offset.next(), now);
+        }
+        Self { leader, stored, now }
+    }
+
+    /// Stores all changes, by way of their encoding.
+    fn save(&mut self) {
+        while let Some(save) = self.leader.begin_save() {
+            if let Some(change) = save.change {
+                self.stored.apply(WindowChange::decode(&change.encode()).unwrap());
+            }
+            self.leader.on_save_committed();
+        }
+    }
+
+    /// Replaces the leader by one whose log is the same below `common_end`.
+    fn fail_over(&mut self, common_end: Offset) {
+        let config = self.leader.config().clone();
+        self.leader = SharePartition::load(self.stored.clone(), common_end, LeaderEpoch::new(9), config, self.now);
+    }
+
+    fn pass(&mut self, millis: u32) {
+        self.now.elapsed += Duration::from_millis(millis.into());
+        self.now.wall = TimestampMs::new(self.now.wall.get() + i64::from(millis));
+        self.leader.on_time(self.now);
+    }
+
+    /// Returns the offset and the delivery count of each record that a member gets.
+    fn fetch(&mut self, number: usize, max_records: usize) -> Vec<(i64, u16)> {
+        let offered = self.leader.offer(1, max_records);
+        if offered.is_empty() {
+            return Vec::new();
+        }
+        let (lock, ranges, save) = self.leader.acquire(&member(number), offered);
+        if save > self.leader.committed_save() {
+            self.save();
+        }
+        assert!(self.leader.hand_out(lock, self.now));
+        let each = ranges
+            .into_iter()
+            .flat_map(|range| (range.first.get()..=range.last.get()).map(move |offset| (offset, range.delivery_count)));
+        each.collect()
+    }
+
+    fn acknowledge(&mut self, number: usize, ranges: &[Acknowledgement]) -> Result<(), ErrorCode> {
+        let applied = self.leader.acknowledge(&member(number), ranges, Offset::new(100), self.now);
+        applied.map(|_| ()).map_err(|error| error.code())
+    }
+}
+
+#[test]
+fn a_poisonous_record_holds_up_only_its_key_and_leaves_as_a_dead_letter() {
+    let dead_letter_topic = Some(TopicName::new("dlq.g").unwrap());
+    let config =
+        ShareConfig { delivery_count_limit: 3, backoff: Duration::from_secs(1), dead_letter_topic, ..ordered() };
+    let mut queue = Queue::new(config, [1, 2, 1, 2]);
+    assert_eq!(queue.fetch(0, 10), [(0, 1), (1, 1)]);
+    queue.acknowledge(0, &[one(0, AcknowledgeType::Release), one(1, AcknowledgeType::Accept)]).unwrap();
+    assert_eq!(queue.fetch(0, 10), [(3, 1)]);
+    for (count, backoff_ms) in [(2, 1000), (3, 2000)] {
+        queue.pass(backoff_ms);
+        assert_eq!(queue.fetch(1, 10), []);
+        queue.pass(1);
+        assert_eq!(queue.fetch(1, 10), [(0, count)]);
+        queue.acknowledge(1, &[one(0, AcknowledgeType::Release)]).unwrap();
+    }
+    assert_eq!(queue.leader.dead_letters().next(), None, "the decision is not saved yet");
+    queue.save();
+    queue.fail_over(Offset::MAX);
+    let letter = DeadLetter { offset: Offset::ZERO, delivery_count: 3, reason: DeadReason::Exhausted };
+    assert_eq!((queue.leader.dead_letters().collect::<Vec<_>>(), queue.fetch(1, 10)), (vec![letter], vec![]));
+    queue.leader.on_dead_letter_written(Offset::ZERO);
+    assert_eq!(queue.fetch(1, 10), [(2, 1)]);
+}
+
+#[test]
+fn the_locks_of_an_ordered_queue_outlast_its_leader_and_a_lost_connection() {
+    let mut queue = Queue::new(ordered(), [1, 2, 1]);
+    assert_eq!(queue.fetch(0, 10), [(0, 1), (1, 1)]);
+    queue.leader.end_session(&member(0), SessionEnd::Lost);
+    queue.save();
+    queue.pass(29_000);
+    queue.fail_over(Offset::MAX);
+    queue.pass(29_000);
+    assert_eq!(queue.fetch(1, 10), []);
+    queue.leader.begin_session(&member(0), &[Offset::new(1)]);
+    assert_eq!(queue.fetch(1, 10), [(0, 2)]);
+    assert_eq!(queue.acknowledge(0, &[one(1, AcknowledgeType::Accept)]), Ok(()));
+}
+
+#[test]
+fn a_renewed_lock_keeps_its_duration_when_the_config_is_lowered() {
+    let mut queue = Queue::new(ordered(), [1]);
+    queue.fetch(0, 1);
+    queue.leader.set_config(ShareConfig { lock_duration: Duration::from_secs(1), ..ordered() });
+    for _ in 0..3 {
+        queue.acknowledge(0, &[one(0, AcknowledgeType::Renew)]).unwrap();
+        queue.pass(20_000);
+    }
+    assert_eq!(queue.fetch(1, 1), []);
+}
+
+#[test]
+fn wrong_acknowledgements_are_rejected_together_with_the_right_ones() {
+    use AcknowledgeType::{Accept, ReleaseAfter, Renew};
+    let mut queue = Queue::new(ShareConfig::default(), 0..4);
+    queue.fetch(0, 2);
+    queue.fetch(1, 1);
+    let reversed = Acknowledgement { last: Offset::ZERO, ..one(1, Accept) };
+    for (second, expected) in [
+        (reversed, ErrorCode::InvalidRequest),
+        (one(0, Accept), ErrorCode::InvalidRequest),
+        (one(100, Accept), ErrorCode::InvalidRequest),
+        (one(1, ReleaseAfter(Duration::from_secs(86_401))), ErrorCode::InvalidRequest),
+        (Acknowledgement { last: Offset::new(2), ..one(1, Accept) }, ErrorCode::InvalidRecordState),
+        (one(3, Accept), ErrorCode::InvalidRecordState),
+        (one(99, Renew), ErrorCode::InvalidRecordState),
+    ] {
+        assert_eq!(queue.acknowledge(0, &[one(0, Accept), second]), Err(expected), "{second:?}");
+        assert_eq!(queue.leader.start(), Offset::ZERO);
+    }
+    queue.acknowledge(0, &[one(0, Accept)]).unwrap();
+    assert_eq!(queue.acknowledge(0, &[one(0, Accept)]), Ok(()), "below the start offset");
+    assert_eq!(queue.acknowledge(0, &[one(0, Renew)]), Err(ErrorCode::InvalidRecordState));
+}
+
+#[test]
+fn fetches_get_a_fair_share_and_a_last_delivery_goes_alone() {
+    let mut queue = Queue::new(ShareConfig { delivery_count_limit: 2, ..ShareConfig::default() }, 0..100);
+    assert_eq!([1, 8].map(|sessions| queue.leader.offer(sessions, 500).len()), [100, 7]);
+    queue.fetch(0, 3);
+    queue.leader.end_session(&member(0), SessionEnd::Lost);
+    assert_eq!(queue.fetch(0, 500), [(0, 2)]);
+}
+
+#[test]
+fn the_window_grows_beyond_the_locks_only_while_nothing_is_ready_and_never_beyond_its_limit() {
+    let config = ShareConfig { locks_max: 4, pending_max: 6, ..ordered() };
+    assert_eq!(Queue::new(config.clone(), [1]).leader.records_wanted(false), 3);
+    let mut queue = Queue::new(config, [1; 4]);
+    assert_eq!(queue.leader.records_wanted(true), 0);
+    queue.fetch(0, 10);
+    assert_eq!([true, false].map(|has_memory| queue.leader.records_wanted(has_memory)), [2, 0]);
+    let status = queue.leader.status(false, queue.now.wall);
+    assert_eq!((status.locked, status.blocked, status.is_window_full), (1, 3, true));
+    assert_eq!(status.longest_key_queue, Some((Offset::ZERO, 3)));
+}
+
+#[test]
+fn the_state_of_truncated_and_deleted_records_is_dropped() {
+    let mut queue = Queue::new(ordered(), 0..6);
+    queue.fetch(0, 5);
+    queue.fail_over(Offset::new(3));
+    assert_eq!((queue.leader.end(), queue.leader.unfinished()), (Offset::new(3), 3));
+    queue.leader.begin_session(&member(0), &[Offset::new(1)]);
+    queue.leader.drop_below(Offset::new(10));
+    queue.save();
+    assert_eq!(queue.stored.records.keys().collect::<Vec<_>>(), [&Offset::new(1)], "a locked record stays");
+    assert_eq!((queue.stored.end, queue.leader.counters().deleted), (Offset::new(10), 9));
+}
+
+#[test]
+fn a_redriven_record_waits_for_the_lock_of_its_key_and_then_goes_first() {
+    let mut queue = Queue::new(ordered(), [1; 3]);
+    queue.fetch(0, 1);
+    queue.acknowledge(0, &[one(0, AcknowledgeType::Reject)]).unwrap();
+    assert_eq!(queue.fetch(0, 1), [(1, 1)]);
+    let records = [0, 1].map(|offset| LogRecord { offset: Offset::new(offset), key: Some(1), deliver_at: None });
+    queue.leader.redrive(&records).unwrap();
+    assert_eq!(queue.fetch(1, 10), []);
+    queue.acknowledge(0, &[one(1, AcknowledgeType::Accept)]).unwrap();
+    assert_eq!(queue.fetch(1, 10), [(0, 1)]);
+}

@@ -1,0 +1,157 @@
+//! The deliveries that the client of a work stream has got, and the results of their acknowledgements.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use highwater_client::{Confirmation, ErrorCode, QueueDelivery};
+use highwater_protocol::v1;
+use highwater_types::share::RELEASE_DELAY_MAX;
+use tokio::time::Instant;
+use v1::WorkDecision as Decision;
+
+use crate::error::{IntoError as _, invalid};
+use crate::wire;
+
+/// A delivery is kept for so many lock durations after its delivery or renewal. Its lock has then expired, even if a new
+/// leader has given it the full duration again.
+const KEPT_FOR_LOCKS: u32 = 2;
+
+pub(super) struct Deliveries {
+    /// The deliveries without a decision, by id, each with the time at which it is dropped. They have no payload.
+    held: BTreeMap<u64, (QueueDelivery, Instant)>,
+    last_id: u64,
+    /// The results that are not known yet.
+    pending: FuturesUnordered<BoxFuture<'static, v1::WorkResult>>,
+    /// The results that were not sent yet.
+    results: VecDeque<v1::WorkResult>,
+    records_max: usize,
+}
+
+impl Deliveries {
+    pub fn new(records_max: usize) -> Self {
+        Self {
+            held: BTreeMap::new(),
+            last_id: 0,
+            pending: FuturesUnordered::new(),
+            results: VecDeque::new(),
+            records_max,
+        }
+    }
+
+    /// Gives a delivery its id, and returns its message.
+    pub fn add(&mut self, mut delivery: QueueDelivery) -> v1::WorkDelivery {
+        let now = Instant::now();
+        self.last_id += 1;
+        let message = v1::WorkDelivery {
+            delivery_id: self.last_id,
+            record: Some(wire::to_read_record(delivery.take_record())),
+            delivery_count: delivery.delivery_count().into(),
+            lock_remaining_ms: delivery.lock_deadline().saturating_duration_since(now).as_millis() as u32,
+            lock_duration_ms: delivery.lock_duration().as_millis() as u32,
+        };
+        let drop_at = now + delivery.lock_duration() * KEPT_FOR_LOCKS;
+        self.held.insert(self.last_id, (delivery, drop_at));
+        message
+    }
+
+    /// Drops the deliveries that the client has left alone for too long, so that they do not count against its limit.
+    pub fn drop_expired(&mut self) {
+        let now = Instant::now();
+        self.held.retain(|_, (_, drop_at)| *drop_at > now);
+    }
+
+    /// Carries out a decision. Fails, and changes nothing, if the request is invalid.
+    pub fn acknowledge(&mut self, request: &v1::WorkAcknowledge) -> Result<(), v1::Error> {
+        self.check(request)?;
+        let delay = request.delay_ms.map(|ms| Duration::from_millis(ms.into()));
+        let finish = |(delivery, _): (QueueDelivery, Instant)| match (request.decision(), delay) {
+            (Decision::Accept, _) => delivery.accept(),
+            (Decision::Reject, _) => delivery.reject(),
+            (_, Some(delay)) => delivery.release_after(delay),
+            (_, None) => delivery.release(),
+        };
+        for &delivery_id in &request.delivery_ids {
+            let confirmation = if request.decision() == Decision::Renew {
+                self.renew(delivery_id)
+            } else {
+                self.held.remove(&delivery_id).map(finish)
+            };
+            let result = v1::WorkResult { delivery_id, decision: request.decision, error: None };
+            if let Some(confirmation) = confirmation {
+                let error = confirmation.map(|confirmed| confirmed.err().map(|error| error.into_error()));
+                self.pending.push(error.map(move |error| v1::WorkResult { error, ..result }).boxed());
+            } else {
+                let message = "this delivery was acknowledged already, or its lock has expired";
+                let error = Some(v1::Error::new(ErrorCode::InvalidRecordState, message));
+                self.results.push_back(v1::WorkResult { error, ..result });
+            }
+        }
+        Ok(())
+    }
+
+    fn renew(&mut self, id: u64) -> Option<Confirmation> {
+        let (delivery, drop_at) = self.held.get_mut(&id)?;
+        *drop_at = Instant::now() + delivery.lock_duration() * KEPT_FOR_LOCKS;
+        Some(delivery.renew())
+    }
+
+    fn check(&self, request: &v1::WorkAcknowledge) -> Result<(), v1::Error> {
+        let (count, max, last) = (request.delivery_ids.len(), self.records_max, self.last_id);
+        if count > max {
+            return Err(invalid(format!("an acknowledgement has at most {max} deliveries, not {count}: send several")));
+        }
+        if let Some(id) = request.delivery_ids.iter().find(|id| !(1..=last).contains(*id)) {
+            return Err(invalid(format!("delivery {id} was not sent on this stream; the last one is {last}")));
+        }
+        if request.decision() == Decision::Unspecified {
+            let number = request.decision;
+            return Err(invalid(format!("decision can't be {number}; accept, release, reject or renew")));
+        }
+        match request.delay_ms {
+            Some(_) if request.decision() != Decision::Release => Err(invalid("only a release can have delay_ms")),
+            Some(ms) if u128::from(ms) > RELEASE_DELAY_MAX.as_millis() => {
+                Err(invalid(format!("delay_ms can't be {ms}; it is at most a day")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether another acknowledgement may be read. The limit allows a renewal and a decision for each record.
+    pub fn has_room_for_results(&self) -> bool {
+        self.pending.len() + self.results.len() < 2 * self.records_max
+    }
+
+    pub fn has_results(&self) -> bool {
+        !self.results.is_empty()
+    }
+
+    /// Waits until more results are known. Dropping the future loses none.
+    pub async fn wait_for_results(&mut self) {
+        let Some(first) = self.pending.next().await else { return std::future::pending().await };
+        self.results.push_back(first);
+        while let Some(Some(result)) = self.pending.next().now_or_never() {
+            self.results.push_back(result);
+        }
+    }
+
+    pub async fn wait_for_all_results(&mut self) {
+        while let Some(result) = self.pending.next().await {
+            self.results.push_back(result);
+        }
+    }
+
+    /// Takes known results of about `bytes_max` bytes.
+    pub fn take_results(&mut self, bytes_max: usize) -> Vec<v1::WorkResult> {
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        while bytes < bytes_max
+            && let Some(result) = self.results.pop_front()
+        {
+            bytes += prost::Message::encoded_len(&result);
+            taken.push(result);
+        }
+        taken
+    }
+}

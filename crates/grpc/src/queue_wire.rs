@@ -1,0 +1,97 @@
+//! Converts the requests of share sessions from protobuf, and their results to it.
+
+use std::time::Duration;
+
+use highwater_broker::share::{PartitionAcknowledgements, ShareFetch, ShareFetchFrom};
+use highwater_protocol::{PartitionKey, topic_id_bytes, v1};
+use highwater_settings::Limits;
+use highwater_types::share::{AcknowledgeType, Acknowledgement};
+use highwater_types::{Offset, RequestError, TopicPartition};
+
+use super::fetch_session::MAX_BYTES_DEFAULT;
+
+/// A request of a share session.
+pub(super) struct ShareRequest {
+    pub id: u64,
+    pub open: Option<v1::OpenShareSession>,
+    pub acknowledgements: Vec<PartitionAcknowledgements>,
+    pub next_step: NextStep,
+}
+
+/// What a request asks for after its acknowledgements.
+pub(super) enum NextStep {
+    Nothing,
+    Fetch(ShareFetch),
+    Close,
+}
+
+/// Decodes a whole request, so that a malformed one is rejected before any part of it is applied.
+pub(super) fn share_request(request: v1::ShareRequest, limits: &Limits) -> Result<ShareRequest, RequestError> {
+    let fetched = request.fetch.as_ref().map_or(0, |fetch| fetch.partitions.len());
+    let (count, max) = (request.acknowledgements.len().max(fetched), limits.partitions_per_request_max);
+    if count > max {
+        return Err(RequestError::invalid(format!("{count} partitions in one request; at most {max} are allowed")));
+    }
+    let next_step = match (request.fetch, request.close) {
+        (None, false) => NextStep::Nothing,
+        (None, true) => NextStep::Close,
+        (Some(fetch), false) => NextStep::Fetch(share_fetch(fetch, limits)?),
+        (Some(_), true) => return Err(RequestError::invalid("a request that closes its session can't fetch")),
+    };
+    let acknowledgements = request.acknowledgements.iter().map(acknowledgements).collect::<Result<_, _>>()?;
+    Ok(ShareRequest { id: request.request_id, open: request.open, acknowledgements, next_step })
+}
+
+fn share_fetch(fetch: v1::AcquireRecords, limits: &Limits) -> Result<ShareFetch, RequestError> {
+    let decode = |from: v1::SharePartitionToFetch| {
+        let partition = from.topic_partition()?;
+        Ok(ShareFetchFrom { partition, held: from.held_offsets.into_iter().map(Offset::new).collect() })
+    };
+    Ok(ShareFetch {
+        partitions: fetch.partitions.into_iter().map(decode).collect::<Result<_, RequestError>>()?,
+        max_records: fetch.max_records as usize,
+        max_bytes: if fetch.max_bytes == 0 { MAX_BYTES_DEFAULT } else { fetch.max_bytes as usize },
+        max_wait: Duration::from_millis(fetch.max_wait_ms.min(limits.wait_ms_max).into()),
+        blocks_other_brokers: false,
+    })
+}
+
+fn acknowledgements(wire: &v1::PartitionAcknowledgements) -> Result<PartitionAcknowledgements, RequestError> {
+    let ranges = wire.ranges.iter().map(acknowledgement).collect::<Result<_, _>>()?;
+    Ok(PartitionAcknowledgements { partition: wire.topic_partition()?, ranges })
+}
+
+fn acknowledgement(range: &v1::AcknowledgedRange) -> Result<Acknowledgement, RequestError> {
+    let kind = match (range.r#type(), range.delay_ms) {
+        (v1::AcknowledgeType::Accept, None) => AcknowledgeType::Accept,
+        (v1::AcknowledgeType::Release, None) => AcknowledgeType::Release,
+        (v1::AcknowledgeType::Release, Some(ms)) => AcknowledgeType::ReleaseAfter(Duration::from_millis(ms.into())),
+        (v1::AcknowledgeType::Reject, None) => AcknowledgeType::Reject,
+        (v1::AcknowledgeType::Renew, None) => AcknowledgeType::Renew,
+        (v1::AcknowledgeType::Unspecified, _) => {
+            let message = format!("an acknowledgement can't have the type {}", range.r#type);
+            return Err(RequestError::invalid(message));
+        }
+        (v1::AcknowledgeType::Accept | v1::AcknowledgeType::Reject | v1::AcknowledgeType::Renew, Some(_)) => {
+            return Err(RequestError::invalid("only an acknowledgement that releases records can have a delay"));
+        }
+    };
+    Ok(Acknowledgement { first: Offset::new(range.first_offset), last: Offset::new(range.last_offset), kind })
+}
+
+pub(super) fn partition_outcomes(
+    results: Vec<(TopicPartition, Result<(), RequestError>)>,
+) -> Vec<v1::PartitionOutcome> {
+    let outcomes = results.into_iter().map(|(tp, result)| v1::PartitionOutcome {
+        topic_id: topic_id_bytes(tp.topic),
+        partition: tp.partition.get(),
+        error: result.err().map(Into::into),
+    });
+    outcomes.collect()
+}
+
+/// Returns a response without a result.
+pub(super) fn response_head(request_id: u64, lock_duration: Duration) -> v1::ShareResponse {
+    let lock_duration_ms = u32::try_from(lock_duration.as_millis()).unwrap_or(u32::MAX);
+    v1::ShareResponse { request_id, lock_duration_ms, result: None }
+}

@@ -1,0 +1,181 @@
+//! The Queues service: members, sessions, offsets and configs of share groups.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use highwater_broker::requests::{AdminRequests, AlterGroupConfigs, Caller, CoordinatorRequests, names};
+use highwater_broker::share::ShareRequests;
+use highwater_broker::{BrokerApi, BrokerParts};
+use highwater_protocol::queue::queue_partition;
+use highwater_protocol::{PartitionKey, status_from_error, v1, vectored};
+use highwater_types::share::describe_group_configs;
+use highwater_types::{Offset, RequestError};
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::server::NamedService;
+use tonic::{Request, Response, Status};
+use tower::service_fn;
+
+use super::admin_wire::topic_id;
+use super::caller::{caller_of_http, software_of};
+use super::coordinator::{decode_heartbeat, encode_heartbeat};
+use super::data::{grpc, memory_of, messages};
+use super::data_context::DataContext;
+use super::queue_wire::partition_outcomes;
+use super::share_fetch::ShareClient;
+use super::share_session::share_session;
+
+/// The Queues service. It dispatches the methods itself, because tonic's generated server copies the records of every
+/// response.
+#[derive(Clone)]
+pub(crate) struct QueuesService {
+    data: Arc<DataContext>,
+    shares: Arc<ShareRequests>,
+    coordinator: Arc<CoordinatorRequests>,
+    admin: Arc<AdminRequests>,
+}
+
+type HttpCall = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
+
+impl NamedService for QueuesService {
+    const NAME: &'static str = "highwater.v1.Queues";
+}
+
+impl Service<http::Request<Body>> for QueuesService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = HttpCall;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> HttpCall {
+        match request.uri().path().strip_prefix("/highwater.v1.Queues/").unwrap_or_default() {
+            "ShareFetch" => self.share_fetch(request),
+            "ShareHeartbeat" => self.unary(request, Self::heartbeat),
+            "DescribeQueue" => self.unary(request, Self::describe),
+            "ResetQueueOffsets" => self.unary(request, Self::reset_offsets),
+            "DeleteQueueOffsets" => self.unary(request, Self::delete_offsets),
+            "Redrive" => self.unary(request, Self::redrive),
+            "DescribeGroupConfigs" => self.unary(request, Self::describe_configs),
+            "AlterGroupConfigs" => self.unary(request, Self::alter_configs),
+            _ => Box::pin(async { Ok(Status::unimplemented("the Queues service has no such method").into_http()) }),
+        }
+    }
+}
+
+impl QueuesService {
+    pub(crate) fn new(parts: &BrokerParts, api: &BrokerApi) -> Self {
+        Self {
+            data: Arc::new(DataContext::of(parts)),
+            shares: Arc::clone(&api.shares),
+            coordinator: Arc::clone(&api.coordinator),
+            admin: Arc::clone(&api.admin),
+        }
+    }
+
+    fn share_fetch(&self, request: http::Request<Body>) -> HttpCall {
+        let (caller, software) = (caller_of_http(&request), software_of(&request));
+        let client = ShareClient::new(Arc::clone(&self.data), caller, &software, memory_of(&request));
+        let responses = share_session(Arc::clone(&self.shares), client, messages(request));
+        Box::pin(async { Ok(vectored::response(responses)) })
+    }
+
+    /// Decodes the only message of a call, and encodes the result of `handle`.
+    fn unary<Q, R, F>(&self, request: http::Request<Body>, handle: fn(Self, Caller, Q) -> F) -> HttpCall
+    where
+        Q: prost::Message + Default + Send + 'static,
+        R: prost::Message + Send + 'static,
+        F: Future<Output = Result<R, RequestError>> + Send + 'static,
+    {
+        let (this, caller) = (self.clone(), caller_of_http(&request));
+        let method = service_fn(move |request: Request<Q>| {
+            let result = handle(this.clone(), caller.clone(), request.into_inner());
+            async move { result.await.map(Response::new).map_err(status_from_error) }
+        });
+        Box::pin(async move { Ok(grpc::<R, Q>().unary(method, request).await) })
+    }
+
+    async fn heartbeat(
+        self,
+        caller: Caller,
+        request: v1::GroupHeartbeatRequest,
+    ) -> Result<v1::GroupHeartbeatResponse, RequestError> {
+        let (caller, mut heartbeat) = decode_heartbeat(caller, request)?;
+        // Protobuf can't tell an empty pattern from none.
+        heartbeat.subscription.pattern.take_if(|pattern| pattern.is_empty());
+        self.coordinator.share_heartbeat(&caller, heartbeat).await.map(encode_heartbeat)
+    }
+
+    async fn describe(
+        self,
+        caller: Caller,
+        request: v1::DescribeQueueRequest,
+    ) -> Result<v1::DescribeQueueResponse, RequestError> {
+        let statuses = self.coordinator.describe_queue(&caller, &names::group_id(&request.group_id)?).await?;
+        let partitions = statuses.into_iter().map(|(tp, status)| queue_partition(tp, status)).collect();
+        Ok(v1::DescribeQueueResponse { partitions })
+    }
+
+    async fn reset_offsets(
+        self,
+        caller: Caller,
+        request: v1::ResetQueueOffsetsRequest,
+    ) -> Result<v1::ResetQueueOffsetsResponse, RequestError> {
+        let group = names::group_id(&request.group_id)?;
+        let decode = |offset: &v1::QueueOffset| Ok((offset.topic_partition()?, Offset::new(offset.start_offset)));
+        let offsets = request.offsets.iter().map(decode).collect::<Result<_, RequestError>>()?;
+        let results = self.coordinator.reset_queue_offsets(&caller, group, offsets).await?;
+        Ok(v1::ResetQueueOffsetsResponse { partitions: partition_outcomes(results) })
+    }
+
+    async fn delete_offsets(
+        self,
+        caller: Caller,
+        request: v1::DeleteQueueOffsetsRequest,
+    ) -> Result<v1::DeleteQueueOffsetsResponse, RequestError> {
+        let group = names::group_id(&request.group_id)?;
+        let topics = request.topic_ids.iter().map(|id| topic_id(id)).collect::<Result<_, _>>()?;
+        self.coordinator.delete_queue_offsets(&caller, group, topics).await?;
+        Ok(v1::DeleteQueueOffsetsResponse {})
+    }
+
+    async fn redrive(self, caller: Caller, request: v1::RedriveRequest) -> Result<v1::RedriveResponse, RequestError> {
+        let (group, partition) = (names::group_id(&request.group_id)?, request.topic_partition()?);
+        let offsets = request.offsets.into_iter().map(Offset::new).collect();
+        let missing = self.shares.redrive(&caller, group, partition, offsets).await?;
+        Ok(v1::RedriveResponse { missing_offsets: missing.into_iter().map(Offset::get).collect() })
+    }
+
+    async fn describe_configs(
+        self,
+        caller: Caller,
+        request: v1::DescribeGroupConfigsRequest,
+    ) -> Result<v1::DescribeGroupConfigsResponse, RequestError> {
+        let set = self.admin.group_configs(&caller, &names::group_id(&request.group_id)?).await?;
+        let configs = describe_group_configs(&set).into_iter().map(|(info, value)| v1::GroupConfigEntry {
+            name: info.key.to_owned(),
+            value,
+            is_set: set.contains_key(info.key),
+            description: info.help.to_owned(),
+        });
+        Ok(v1::DescribeGroupConfigsResponse { configs: configs.collect() })
+    }
+
+    async fn alter_configs(
+        self,
+        caller: Caller,
+        request: v1::AlterGroupConfigsRequest,
+    ) -> Result<v1::AlterGroupConfigsResponse, RequestError> {
+        let change = AlterGroupConfigs {
+            group: names::group_id(&request.group_id)?,
+            set: request.set.into_iter().collect(),
+            unset: request.unset.into_iter().collect(),
+            validate_only: request.validate_only,
+        };
+        self.admin.alter_group_configs(&caller, change).await.map(|()| v1::AlterGroupConfigsResponse {})
+    }
+}

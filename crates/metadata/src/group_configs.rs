@@ -1,0 +1,74 @@
+//! The configs that are set on groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use highwater_types::GroupId;
+use highwater_types::share::ShareConfig;
+use serde::{Deserialize, Serialize};
+
+use crate::image::ClusterImage;
+
+/// The most groups that have configs of their own. Each broker has all of them in memory.
+pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
+
+/// The configs of all groups that have any. They do not depend on whether the group exists at its coordinator.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct GroupConfigs {
+    /// No group is without a config.
+    by_group: BTreeMap<GroupId, Arc<ConfiguredGroup>>,
+}
+
+/// The configs of one group. A snapshot has only `set`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")]
+struct ConfiguredGroup {
+    set: BTreeMap<String, String>,
+    parsed: ShareConfig,
+}
+
+impl From<BTreeMap<String, String>> for ConfiguredGroup {
+    fn from(set: BTreeMap<String, String>) -> Self {
+        Self { parsed: ShareConfig::parse_lenient(&set), set }
+    }
+}
+
+impl From<ConfiguredGroup> for BTreeMap<String, String> {
+    fn from(group: ConfiguredGroup) -> Self {
+        group.set
+    }
+}
+
+impl GroupConfigs {
+    pub fn is_empty(&self) -> bool {
+        self.by_group.is_empty()
+    }
+
+    /// Returns the groups that have configs, in the order of their ids.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = &GroupId> {
+        self.by_group.keys()
+    }
+
+    /// Returns the configs that are set on a group, without defaults.
+    pub fn of_group(&self, group: &GroupId) -> &BTreeMap<String, String> {
+        static NONE: BTreeMap<String, String> = BTreeMap::new();
+        self.by_group.get(group).map_or(&NONE, |configured| &configured.set)
+    }
+
+    /// Replaces all configs of a group.
+    pub(crate) fn replace(&mut self, group: &GroupId, configs: &BTreeMap<String, String>) {
+        if configs.is_empty() {
+            self.by_group.remove(group);
+        } else {
+            self.by_group.insert(group.clone(), Arc::new(configs.clone().into()));
+        }
+    }
+}
+
+impl ClusterImage {
+    /// Returns the effective configs of a share group, which need not exist. Parses and allocates nothing.
+    pub fn share_config(&self, group: &GroupId) -> ShareConfig {
+        self.group_configs.by_group.get(group).map(|configured| configured.parsed.clone()).unwrap_or_default()
+    }
+}

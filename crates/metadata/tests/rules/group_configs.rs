@@ -1,0 +1,112 @@
+//! Group configs, and the feature level that queues need.
+
+use highwater_metadata::*;
+use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, ShareConfig, ShareOrdering};
+use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, FeatureLevel, GroupId};
+
+use crate::cluster::{Cluster, b, ids, strings};
+
+const ORDERED: (&str, &str) = ("share.ordering", "key");
+const BACKOFF: &str = "share.redelivery.backoff.ms";
+
+fn group(name: &str) -> GroupId {
+    GroupId::new(name).unwrap()
+}
+
+pub fn alter(name: &str, set: &[(&str, &str)], unset: &[&str]) -> AdminCommand {
+    let unset = unset.iter().map(|key| (*key).to_owned()).collect();
+    AdminCommand::AlterGroupConfigs { group: group(name), set: strings(set), unset, validate_only: false }
+}
+
+#[test]
+fn configs_are_set_and_unset_and_a_group_without_any_is_forgotten() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&alter("g", &[ORDERED], &[])).unwrap();
+    cluster.run(&alter("g", &[(BACKOFF, "5")], &[])).unwrap();
+    assert_eq!(*cluster.image.group_configs.of_group(&group("g")), strings(&[ORDERED, (BACKOFF, "5")]));
+    assert_eq!(cluster.image.share_config(&group("g")).ordering, ShareOrdering::Key);
+    assert_eq!(cluster.image.share_config(&group("other")), ShareConfig::default());
+    assert_eq!(decide(&cluster.image, &alter("g", &[ORDERED], &[]), 1).unwrap().records, []);
+    assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
+
+    cluster.run(&alter("g", &[], &[ORDERED.0, BACKOFF])).unwrap();
+    assert!(cluster.image.group_configs.is_empty());
+}
+
+#[test]
+fn one_wrong_change_rejects_the_whole_command() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&alter("g", &[("share.redelivery.backoff.max.ms", "10")], &[])).unwrap();
+    for wrong in [
+        alter("g", &[ORDERED, (BACKOFF, "soon")], &[]),
+        alter("g", &[ORDERED, (BACKOFF, "11")], &[]),
+        alter("g", &[ORDERED, ("consumer.session.timeout.ms", "50000")], &[]),
+        alter("g", &[ORDERED], &["no.such"]),
+        alter("g", &[ORDERED], &[ORDERED.0]),
+    ] {
+        assert_eq!(cluster.run(&wrong).unwrap_err().code(), ErrorCode::InvalidConfig, "{wrong:?}");
+    }
+}
+
+#[test]
+fn a_dead_letter_topic_must_exist_and_accept_dead_letters_when_it_is_set() {
+    let mut cluster = Cluster::new(1);
+    let accepts = [(ACCEPTS_DEAD_LETTERS_KEY, "true")];
+    for (name, configs) in [("dlq.good", &accepts[..]), ("dlq.closed", &[]), ("plain", &accepts)] {
+        cluster.create(name, vec![ids(&[1])], configs).unwrap();
+    }
+    assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL, "older builds ignore the topic config");
+    let set = |topic| alter("g", &[(DEAD_LETTER_TOPIC_KEY, topic)], &[]);
+    for (topic, reason) in
+        [("dlq.none", "does not exist"), ("dlq.closed", "does not accept"), ("plain", "begins with \"dlq.\"")]
+    {
+        let rejected = cluster.run(&set(topic)).unwrap_err().to_string();
+        assert!(rejected.contains(reason), "{rejected}");
+    }
+    cluster.run(&set("dlq.good")).unwrap();
+    cluster.run(&AdminCommand::DeleteTopic { name: "dlq.good".to_owned() }).unwrap();
+    cluster.run(&alter("g", &[ORDERED], &[])).unwrap();
+    cluster.run(&set("")).unwrap();
+    assert_eq!(cluster.image.share_config(&group("g")).dead_letter_topic, None);
+}
+
+#[test]
+fn the_number_of_groups_with_configs_is_limited() {
+    let mut cluster = Cluster::new(1);
+    for number in 0..CONFIGURED_GROUPS_MAX {
+        cluster.run(&alter(&number.to_string(), &[ORDERED], &[])).unwrap();
+    }
+    assert!(cluster.run(&alter("further", &[ORDERED], &[])).is_err());
+    cluster.run(&alter("0", &[(BACKOFF, "5")], &[])).unwrap();
+    cluster.run(&alter("1", &[], &[ORDERED.0])).unwrap();
+    cluster.run(&alter("further", &[ORDERED], &[])).unwrap();
+}
+
+#[test]
+fn the_first_group_config_or_queue_raises_the_level_once_no_broker_is_too_old() {
+    for command in [alter("g", &[ORDERED], &[]), AdminCommand::EnableQueues] {
+        let mut cluster = Cluster::new(1);
+        let older = Registration { feature_level: FeatureLevel::INITIAL, ..cluster.registration(2, None, false) };
+        cluster.run(&NodeCommand::RegisterBroker(older)).unwrap();
+        let rejected = cluster.run(&command).unwrap_err();
+        assert!(matches!(rejected, CommandError::UpgradeNeeded { .. }), "{rejected}");
+
+        cluster.run(&AdminCommand::UnregisterBroker { broker: b(2) }).unwrap();
+        let records = decide(&cluster.image, &command, 1).unwrap().records;
+        assert_eq!(records[0], Record::FeatureRaised { level: FeatureLevel::QUEUES });
+        cluster.run(&command).unwrap();
+        assert_eq!(decide(&cluster.image, &command, 1).unwrap().records, []);
+    }
+}
+
+#[test]
+fn a_command_that_changes_nothing_does_not_raise_the_level() {
+    let mut cluster = Cluster::new(1);
+    let (set, unset) = (strings(&[ORDERED]), Default::default());
+    cluster.run(&AdminCommand::AlterGroupConfigs { group: group("g"), set, unset, validate_only: true }).unwrap();
+    cluster.run(&alter("g", &[], &[ORDERED.0])).unwrap();
+    assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL);
+    let snapshot = String::from_utf8(cluster.image.to_json()).unwrap();
+    assert!(!snapshot.contains("group_configs"), "the snapshot is as an older build writes it");
+    assert_eq!(ClusterImage::from_json(snapshot.as_bytes()).unwrap(), cluster.image);
+}

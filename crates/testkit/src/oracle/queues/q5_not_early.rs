@@ -1,0 +1,54 @@
+//! Q5, not early: no record is delivered before its delivery time, or during the back-off after a confirmed release.
+//!
+//! Due times go by the cluster's time. One wrong clock or a late heartbeat can set that back for a moment, and never ahead.
+//! That excuses a short back-off after a release at such a moment, but no delivery before a record's delivery time.
+
+use std::time::Duration;
+
+use super::facts::{Acknowledgement, Delivery, Queue};
+use crate::history::{Decision, Event, QueueRules};
+use crate::oracle::{Anomaly, Violation};
+
+/// Clocks have a resolution of one millisecond, and a broker learns the cluster's time from a message that takes some more.
+const TOLERANCE: Duration = Duration::from_millis(20);
+
+pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
+    let facts = queue.facts;
+    let doubts = facts.events.iter().filter(|timed| timed.event == Event::ClusterTimeInDoubt);
+    let doubts: Vec<Duration> = doubts.map(|timed| timed.at).collect();
+    let is_time_in_doubt = |release: &Acknowledgement| {
+        doubts.iter().any(|at| Some(*at) <= release.confirmed && release.decided <= *at + facts.expectations.settle)
+    };
+    for (place, deliveries) in &queue.deliveries {
+        let mut report = |anomaly, early: &Delivery<'_>, due: Duration, why: &str| {
+            if early.at + TOLERANCE < due && facts.are_clocks_correct(early.at) {
+                let what = format!("queue {}: {place} had {early}, although {why} is {due:?}", queue.group);
+                violations.push(Violation::new(anomaly, early.at, what));
+            }
+        };
+        if let Some((until, first)) = place.id.and_then(|id| queue.delayed.get(&id)).zip(deliveries.first()) {
+            report(Anomaly::DeliveredEarly, first, *until, "its delivery time");
+        }
+        for (delivery, release) in queue.acknowledgements_of(place) {
+            if let Some(delay) = delay_of(queue.rules, delivery, release)
+                && !is_time_in_doubt(release)
+                && let Some(next) = queue.deliveries_after(place, delivery, release).first()
+            {
+                let why = format!("the end of the back-off after {delivery}");
+                report(Anomaly::BackoffIgnored, next, release.decided + delay, &why);
+            }
+        }
+    }
+}
+
+/// The time for which a release holds its record back. `None` for other decisions.
+fn delay_of(rules: &QueueRules, delivery: &Delivery<'_>, acknowledgement: &Acknowledgement) -> Option<Duration> {
+    match acknowledgement.decision {
+        Decision::Release => {
+            let factor = 2_u32.saturating_pow(delivery.record.count.saturating_sub(1).into());
+            Some(rules.backoff.saturating_mul(factor).min(rules.backoff_max))
+        }
+        Decision::ReleaseAfter(delay) => Some(delay),
+        Decision::Accept | Decision::Reject | Decision::Renew => None,
+    }
+}

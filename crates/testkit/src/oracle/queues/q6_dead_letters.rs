@@ -1,0 +1,33 @@
+//! Q6, dead letters: if the queue has a dead-letter topic, each rejected or exhausted record arrives there at least once.
+//!
+//! Like Q1, this is judged for the records that are in the log at the end.
+
+use super::facts::Queue;
+use crate::history::Decision;
+use crate::oracle::{Anomaly, Violation};
+
+pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
+    if !queue.has_all_dead_letters() {
+        return;
+    }
+    for (place, at) in queue.finished_records() {
+        let is_certainly_rejected = queue.acknowledgements_of(&place).any(|(delivery, one)| {
+            one.decision == Decision::Reject
+                && queue.took_effect(&place, delivery, one)
+                && !queue.may_have_forgotten(&place, delivery.record.asked, at)
+        });
+        let is_rejected = queue.was_decided(&place, Decision::Reject);
+        let may_be_accepted = queue.was_decided(&place, Decision::Accept) && !is_certainly_rejected;
+        let is_dead = is_rejected || queue.may_be_exhausted(&place);
+        let (anomaly, why) = match queue.dead_letter(&place) {
+            None if is_dead && !may_be_accepted => {
+                (Anomaly::DeadLetterMissing, "has no dead letter, although it was rejected or exhausted")
+            }
+            Some(_) if !is_dead && !queue.facts.excuses.covers_any(place.partition) => {
+                (Anomaly::NeedlessDeadLetter, "has a dead letter, although it was neither rejected nor exhausted")
+            }
+            None | Some(_) => continue,
+        };
+        violations.push(Violation::new(anomaly, at, format!("queue {}: {place} {why}", queue.group)));
+    }
+}

@@ -1,0 +1,108 @@
+//! The configs of a share group.
+
+use std::time::Duration;
+
+use crate::{IsolationLevel, TopicName};
+
+/// The configs of one share group, with the defaults for those that are not set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShareConfig {
+    /// `share.auto.offset.reset`
+    pub start: ShareStart,
+    /// `share.isolation.level`
+    pub isolation: IsolationLevel,
+    /// `share.renew.acknowledge.enable`
+    pub allows_renewal: bool,
+    /// `share.record.lock.duration.ms`
+    pub lock_duration: Duration,
+    /// `share.delivery.count.limit`
+    pub delivery_count_limit: u16,
+    /// `share.partition.max.record.locks`
+    pub locks_max: usize,
+    /// `share.partition.max.pending.records`
+    pub pending_max: usize,
+    /// `share.session.timeout.ms`. `None`: as for consumer groups.
+    pub session_timeout: Option<Duration>,
+    /// `share.heartbeat.interval.ms`. `None`: as for consumer groups.
+    pub heartbeat_interval: Option<Duration>,
+    /// `errors.deadletterqueue.topic.name`
+    pub dead_letter_topic: Option<TopicName>,
+    /// `errors.deadletterqueue.copy.record.enable`
+    pub copies_dead_letters: bool,
+    /// `share.ordering`
+    pub ordering: ShareOrdering,
+    /// `share.redelivery.backoff.ms`
+    pub backoff: Duration,
+    /// `share.redelivery.backoff.max.ms`
+    pub backoff_max: Duration,
+}
+
+/// The offset at which a share group begins to read a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShareStart {
+    Earliest,
+    Latest,
+    /// The first record that is at most this old.
+    ByDuration(Duration),
+}
+
+/// The order that a share group keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShareOrdering {
+    None,
+    /// A record is delivered only after all earlier records of its key in the partition are finished.
+    Key,
+}
+
+impl ShareConfig {
+    /// Returns the session timeout and the heartbeat interval of the group's members, given those of consumer groups.
+    /// If the group sets only one of the two, the other gives way so that three heartbeats fit into a session.
+    pub fn member_timing(&self, session_timeout: Duration, heartbeat_interval: Duration) -> (Duration, Duration) {
+        match (self.session_timeout, self.heartbeat_interval) {
+            (Some(timeout), Some(interval)) => (timeout, interval),
+            (Some(timeout), None) => (timeout, heartbeat_interval.min(timeout / 3)),
+            (None, Some(interval)) => (session_timeout.max(interval * 3), interval),
+            (None, None) => (session_timeout, heartbeat_interval),
+        }
+    }
+}
+
+impl Default for ShareConfig {
+    fn default() -> Self {
+        Self {
+            start: ShareStart::Latest,
+            isolation: IsolationLevel::ReadUncommitted,
+            allows_renewal: true,
+            lock_duration: Duration::from_secs(30),
+            delivery_count_limit: 5,
+            locks_max: 2000,
+            pending_max: 100_000,
+            session_timeout: None,
+            heartbeat_interval: None,
+            dead_letter_topic: None,
+            copies_dead_letters: false,
+            ordering: ShareOrdering::None,
+            backoff: Duration::ZERO,
+            backoff_max: Duration::from_secs(60),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setting_only_the_timeout_or_the_interval_never_expires_a_live_member() {
+        let timing = |timeout: Option<u64>, interval: Option<u64>| {
+            let [session_timeout, heartbeat_interval] = [timeout, interval].map(|ms| ms.map(Duration::from_millis));
+            let config = ShareConfig { session_timeout, heartbeat_interval, ..ShareConfig::default() };
+            let (timeout, interval) = config.member_timing(Duration::from_secs(10), Duration::from_secs(1));
+            (timeout.as_millis(), interval.as_millis())
+        };
+        assert_eq!(timing(None, None), (10_000, 1000));
+        assert_eq!(timing(Some(900), None), (900, 300));
+        assert_eq!(timing(None, Some(15_000)), (45_000, 15_000));
+        assert_eq!(timing(Some(900), Some(800)), (900, 800));
+    }
+}

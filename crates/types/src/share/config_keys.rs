@@ -1,0 +1,353 @@
+//! The table of group configs, and how their values are parsed into a [`ShareConfig`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::config::{ShareConfig, ShareOrdering, ShareStart};
+use super::dead_letter;
+use super::iso_duration::parse_iso_duration;
+use crate::{ConfigType, IsolationLevel, TopicName};
+
+/// The group config that names the topic for dead letters.
+pub const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
+const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
+const START: &str = "share.auto.offset.reset";
+const DELIVERY_COUNT_LIMIT: &str = "share.delivery.count.limit";
+const HEARTBEAT_INTERVAL: &str = "share.heartbeat.interval.ms";
+const ISOLATION: &str = "share.isolation.level";
+const ORDERING: &str = "share.ordering";
+const PENDING_MAX: &str = "share.partition.max.pending.records";
+const LOCKS_MAX: &str = "share.partition.max.record.locks";
+const LOCK_DURATION: &str = "share.record.lock.duration.ms";
+const BACKOFF_MAX: &str = "share.redelivery.backoff.max.ms";
+const BACKOFF: &str = "share.redelivery.backoff.ms";
+const RENEWAL: &str = "share.renew.acknowledge.enable";
+const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
+
+const HOUR_MS: u32 = 3_600_000;
+/// The longest value of any group config. Each broker has all values in memory.
+const VALUE_BYTES_MAX: usize = TopicName::LENGTH_MAX;
+
+/// A row of the table of group configs.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupConfigInfo {
+    pub key: &'static str,
+    pub config_type: ConfigType,
+    /// Empty: the config has no value unless it is set. Such a config may also be set to the empty value.
+    pub default: &'static str,
+    pub allowed: &'static str,
+    pub help: &'static str,
+}
+
+macro_rules! group_config_keys {
+    ($($key:ident, $config_type:ident, $default:literal, $allowed:literal, $help:literal;)*) => {
+        /// All group configs, sorted by name.
+        pub const GROUP_CONFIG_KEYS: &[GroupConfigInfo] = &[$(GroupConfigInfo {
+            key: $key,
+            config_type: ConfigType::$config_type,
+            default: $default,
+            allowed: $allowed,
+            help: $help,
+        },)*];
+    };
+}
+
+group_config_keys! {
+    COPY_RECORD, Boolean, "false", "true or false",
+        "whether a dead letter has the key, value and headers of its record, or only says where the record is";
+    DEAD_LETTER_TOPIC_KEY, String, "", "the name of a topic that begins with \"dlq.\"",
+        "the topic for records that are rejected or have used up their deliveries; without one, they are skipped";
+    START, String, "latest", "earliest, latest, or by_duration: and an ISO 8601 duration, such as by_duration:PT1H",
+        "where the group begins in a partition for which it has no start offset yet";
+    DELIVERY_COUNT_LIMIT, Int, "5", "a whole number from 1 to 32767",
+        "how often a record is delivered at most";
+    HEARTBEAT_INTERVAL, Int, "", "a whole number of milliseconds from 10 to 600000",
+        "interval of the members' heartbeats; as for consumer groups unless it is set";
+    ISOLATION, String, "read_uncommitted", "read_uncommitted or read_committed",
+        "read_committed: records of open transactions wait, and those of aborted ones are never delivered";
+    ORDERING, String, "none", "none or key",
+        "key: a record is delivered only after all earlier records of its key in the partition are finished";
+    PENDING_MAX, Int, "100000", "a whole number from 1 to 250000",
+        "the most unfinished records of a partition that its leader tracks, while it reads past those that wait";
+    LOCKS_MAX, Int, "2000", "a whole number from 1 to 10000",
+        "the most records of a partition that workers hold at once";
+    LOCK_DURATION, Int, "30000", "a whole number of milliseconds from 1000 to 3600000",
+        "time that a worker has for a record before it is delivered again";
+    BACKOFF_MAX, Int, "60000", "a whole number of milliseconds from 0 to 86400000",
+        "the longest back-off";
+    BACKOFF, Int, "0", "a whole number of milliseconds from 0 to 86400000",
+        "wait before the second delivery of a record; it doubles with each further delivery";
+    RENEWAL, Boolean, "true", "true or false",
+        "whether a worker can renew its locks";
+    SESSION_TIMEOUT, Int, "", "a whole number of milliseconds from 100 to 3600000",
+        "a member that sends no heartbeat for this long is removed; as for consumer groups unless it is set";
+}
+
+/// The reason why a group config was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GroupConfigError {
+    #[error("there is no group config {key:?}; known are {}", known_keys())]
+    UnknownKey { key: String },
+    #[error(
+        "group config {key:?} is not supported: only share groups have configs; for consumer groups, set \
+         broker.group_session_timeout_ms and broker.group_heartbeat_interval_ms on the brokers"
+    )]
+    OtherKindOfGroup { key: String },
+    #[error("group config {key} can't be {value:?}; allowed is {allowed}")]
+    BadValue { key: &'static str, value: String, allowed: &'static str },
+    #[error("group config {key}={value} must be {relation} {other}={other_value}; change one of them")]
+    Conflict { key: &'static str, value: String, relation: &'static str, other: &'static str, other_value: String },
+}
+
+fn known_keys() -> String {
+    GROUP_CONFIG_KEYS.iter().map(|info| info.key).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the table's row for `key`. Fails for all other keys, also for those that only Apache Kafka has.
+pub fn group_config(key: &str) -> Result<&'static GroupConfigInfo, GroupConfigError> {
+    GROUP_CONFIG_KEYS.iter().find(|info| info.key == key).ok_or_else(|| {
+        let key = key.to_owned();
+        if key.starts_with("consumer.") || key.starts_with("streams.") {
+            GroupConfigError::OtherKindOfGroup { key }
+        } else {
+            GroupConfigError::UnknownKey { key }
+        }
+    })
+}
+
+/// Checks one config that a client sets, and returns its value in the spelling that is stored. As in Kafka, spaces
+/// around the value are ignored, and so is the case of `true` and `false`.
+pub fn normalize_group_config(key: &str, value: &str) -> Result<String, GroupConfigError> {
+    let value = group_config(key)?.config_type.normalize(value);
+    ShareConfig::default().set(key, &value)?;
+    Ok(value)
+}
+
+/// Returns the value that each config has in a group on which `set` is set, in the order of the table.
+pub fn describe_group_configs(set: &BTreeMap<String, String>) -> Vec<(&'static GroupConfigInfo, String)> {
+    let config = ShareConfig::parse_lenient(set);
+    let value = |info: &GroupConfigInfo| match info.key {
+        LOCKS_MAX => config.locks_max.to_string(),
+        BACKOFF_MAX => config.backoff_max.as_millis().to_string(),
+        key => set.get(key).map_or(info.default, String::as_str).to_owned(),
+    };
+    GROUP_CONFIG_KEYS.iter().map(|info| (info, value(info))).collect()
+}
+
+impl ShareConfig {
+    /// Returns the defaults with `set` applied. Fails on the first unknown key or invalid value, and if two values
+    /// contradict each other.
+    ///
+    /// A default never causes such a conflict. The default of the most locks is lowered to the most pending records,
+    /// and the default of the longest back-off is raised to the first back-off.
+    pub fn parse(set: &BTreeMap<String, String>) -> Result<Self, GroupConfigError> {
+        let mut config = Self::default();
+        for (key, value) in set {
+            config.set(key, value)?;
+        }
+        config.adapt_defaults(set);
+        let conflict = |key, relation, other| {
+            let value_of = |key: &str| set.get(key).cloned().unwrap_or_default();
+            Err(GroupConfigError::Conflict { key, value: value_of(key), relation, other, other_value: value_of(other) })
+        };
+        if config.heartbeat_interval.zip(config.session_timeout).is_some_and(|(interval, timeout)| interval >= timeout)
+        {
+            return conflict(HEARTBEAT_INTERVAL, "less than", SESSION_TIMEOUT);
+        }
+        if config.backoff > config.backoff_max {
+            return conflict(BACKOFF, "at most", BACKOFF_MAX);
+        }
+        if config.locks_max > config.pending_max {
+            return conflict(LOCKS_MAX, "at most", PENDING_MAX);
+        }
+        Ok(config)
+    }
+
+    /// Parses configs that a controller has accepted. Ignores the keys and values that only a later release knows.
+    pub fn parse_lenient(set: &BTreeMap<String, String>) -> Self {
+        let mut config = Self::default();
+        for (key, value) in set {
+            let _ = config.set(key, value);
+        }
+        config.adapt_defaults(set);
+        config
+    }
+
+    fn adapt_defaults(&mut self, set: &BTreeMap<String, String>) {
+        if !set.contains_key(LOCKS_MAX) {
+            self.locks_max = self.locks_max.min(self.pending_max);
+        }
+        if !set.contains_key(BACKOFF_MAX) {
+            self.backoff_max = self.backoff_max.max(self.backoff);
+        }
+    }
+
+    /// Sets one config. Changes nothing if it fails.
+    fn set(&mut self, key: &str, value: &str) -> Result<(), GroupConfigError> {
+        let info = group_config(key)?;
+        if value.is_empty() && info.default.is_empty() {
+            return Ok(());
+        }
+        let is_valid = value.len() <= VALUE_BYTES_MAX && self.set_known(info.key, value).is_some();
+        let bad = || GroupConfigError::BadValue { key: info.key, value: value.to_owned(), allowed: info.allowed };
+        is_valid.then_some(()).ok_or_else(bad)
+    }
+
+    /// Sets a config of the table. Returns `None` if the value is not allowed.
+    fn set_known(&mut self, key: &str, value: &str) -> Option<()> {
+        let number = |min: u32, max: u32| value.parse::<u32>().ok().filter(|number| (min..=max).contains(number));
+        let millis = |min: u32, max: u32| number(min, max).map(|ms| Duration::from_millis(ms.into()));
+        match (key, value) {
+            (COPY_RECORD, _) => self.copies_dead_letters = value.parse().ok()?,
+            (DEAD_LETTER_TOPIC_KEY, _) if value.starts_with(dead_letter::TOPIC_PREFIX) => {
+                self.dead_letter_topic = Some(TopicName::new(value).ok()?);
+            }
+            (START, "earliest") => self.start = ShareStart::Earliest,
+            (START, "latest") => self.start = ShareStart::Latest,
+            (START, _) => self.start = ShareStart::ByDuration(parse_iso_duration(value.strip_prefix("by_duration:")?)?),
+            (DELIVERY_COUNT_LIMIT, _) => self.delivery_count_limit = number(1, 32_767)?.try_into().ok()?,
+            (HEARTBEAT_INTERVAL, _) => self.heartbeat_interval = Some(millis(10, 600_000)?),
+            (ISOLATION, "read_uncommitted") => self.isolation = IsolationLevel::ReadUncommitted,
+            (ISOLATION, "read_committed") => self.isolation = IsolationLevel::ReadCommitted,
+            (ORDERING, "none") => self.ordering = ShareOrdering::None,
+            (ORDERING, "key") => self.ordering = ShareOrdering::Key,
+            (PENDING_MAX, _) => self.pending_max = number(1, 250_000)? as usize,
+            (LOCKS_MAX, _) => self.locks_max = number(1, 10_000)? as usize,
+            (LOCK_DURATION, _) => self.lock_duration = millis(1000, HOUR_MS)?,
+            (BACKOFF_MAX, _) => self.backoff_max = millis(0, 24 * HOUR_MS)?,
+            (BACKOFF, _) => self.backoff = millis(0, 24 * HOUR_MS)?,
+            (RENEWAL, _) => self.allows_renewal = value.parse().ok()?,
+            (SESSION_TIMEOUT, _) => self.session_timeout = Some(millis(100, HOUR_MS)?),
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    }
+
+    fn parse(pairs: &[(&str, &str)]) -> Result<ShareConfig, GroupConfigError> {
+        ShareConfig::parse(&set(pairs))
+    }
+
+    #[test]
+    fn the_table_is_sorted_and_states_the_real_defaults() {
+        assert!(GROUP_CONFIG_KEYS.is_sorted_by(|one, next| one.key < next.key));
+        let stated: Vec<_> = GROUP_CONFIG_KEYS.iter().map(|info| (info.key, info.default)).collect();
+        assert_eq!(parse(&stated), Ok(ShareConfig::default()));
+    }
+
+    #[test]
+    fn each_key_sets_its_own_field() {
+        let parsed = parse(&[
+            (COPY_RECORD, "true"),
+            (DEAD_LETTER_TOPIC_KEY, "dlq.billing"),
+            (START, "by_duration:PT1H"),
+            (DELIVERY_COUNT_LIMIT, "8"),
+            (HEARTBEAT_INTERVAL, "200"),
+            (ISOLATION, "read_committed"),
+            (ORDERING, "key"),
+            (PENDING_MAX, "70"),
+            (LOCKS_MAX, "60"),
+            (LOCK_DURATION, "5000"),
+            (BACKOFF_MAX, "4000"),
+            (BACKOFF, "3000"),
+            (RENEWAL, "false"),
+            (SESSION_TIMEOUT, "2000"),
+        ]);
+        let expected = ShareConfig {
+            start: ShareStart::ByDuration(Duration::from_secs(3600)),
+            isolation: IsolationLevel::ReadCommitted,
+            allows_renewal: false,
+            lock_duration: Duration::from_secs(5),
+            delivery_count_limit: 8,
+            locks_max: 60,
+            pending_max: 70,
+            session_timeout: Some(Duration::from_secs(2)),
+            heartbeat_interval: Some(Duration::from_millis(200)),
+            dead_letter_topic: TopicName::new("dlq.billing").ok(),
+            copies_dead_letters: true,
+            ordering: ShareOrdering::Key,
+            backoff: Duration::from_secs(3),
+            backoff_max: Duration::from_secs(4),
+        };
+        assert_eq!(parsed, Ok(expected));
+    }
+
+    #[test]
+    fn numbers_have_the_ranges_that_the_table_states() {
+        for info in GROUP_CONFIG_KEYS.iter().filter(|info| info.config_type == ConfigType::Int) {
+            let bounds: Vec<i64> = info.allowed.split(' ').filter_map(|word| word.parse().ok()).collect();
+            let numbers = [bounds[0] - 1, bounds[0], bounds[1], bounds[1] + 1];
+            let accepted = numbers.map(|number| parse(&[(info.key, &number.to_string())]).is_ok());
+            assert_eq!(accepted, [false, true, true, false], "{}", info.key);
+        }
+        assert!(parse(&[(BACKOFF, &"0".repeat(VALUE_BYTES_MAX + 1))]).is_err());
+    }
+
+    #[test]
+    fn errors_name_what_is_allowed() {
+        let error = |key: &str, value: &str| parse(&[(key, value)]).unwrap_err().to_string();
+        for info in GROUP_CONFIG_KEYS {
+            let message = error(info.key, "nonsense");
+            assert!(message.contains(info.key) && message.contains(info.allowed), "{message}");
+        }
+        assert!(error("share.order", "key").contains(ORDERING));
+        assert!(error("consumer.session.timeout.ms", "50000").contains("only share groups have configs"));
+        assert!(error(DEAD_LETTER_TOPIC_KEY, "dlq.a b").contains("the name of a topic"));
+        assert!(error(ORDERING, "").contains("none or key"));
+    }
+
+    #[test]
+    fn values_that_contradict_each_other_are_rejected() {
+        for (lower, upper, may_be_equal) in
+            [(HEARTBEAT_INTERVAL, SESSION_TIMEOUT, false), (BACKOFF, BACKOFF_MAX, true), (LOCKS_MAX, PENDING_MAX, true)]
+        {
+            let results = ["999", "1000", "1001"].map(|value| parse(&[(lower, value), (upper, "1000")]));
+            assert_eq!(results.each_ref().map(Result::is_ok), [true, may_be_equal, false], "{lower}");
+            let message = results[2].as_ref().unwrap_err().to_string();
+            assert!(message.contains(&format!("{lower}=1001")) && message.contains(&format!("{upper}=1000")));
+        }
+    }
+
+    #[test]
+    fn a_default_gives_way_to_a_value_that_is_set() {
+        let set = set(&[(PENDING_MAX, "50"), (BACKOFF, "300000")]);
+        let config = ShareConfig::parse(&set).unwrap();
+        assert_eq!((config.locks_max, config.backoff_max), (50, Duration::from_secs(300)));
+        let described: BTreeMap<_, _> =
+            describe_group_configs(&set).into_iter().map(|(info, value)| (info.key, value)).collect();
+        let values = [LOCKS_MAX, BACKOFF_MAX, PENDING_MAX, ORDERING].map(|key| described[key].as_str());
+        assert_eq!(values, ["50", "300000", "50", "none"]);
+    }
+
+    #[test]
+    fn values_may_be_spelled_as_kafka_allows() {
+        assert_eq!(normalize_group_config(RENEWAL, " FALSE"), Ok("false".to_owned()));
+        assert_eq!(normalize_group_config(ORDERING, "key "), Ok("key".to_owned()));
+        assert!(normalize_group_config(ORDERING, "value").is_err());
+    }
+
+    #[test]
+    fn stored_configs_of_a_later_release_are_ignored() {
+        let config = ShareConfig::parse_lenient(&set(&[("later", "1"), (ISOLATION, "later"), (ORDERING, "key")]));
+        assert_eq!(config, ShareConfig { ordering: ShareOrdering::Key, ..ShareConfig::default() });
+    }
+
+    #[test]
+    fn the_documentation_lists_every_config() {
+        let page = include_str!("../../../../docs/reference/group-configs.md");
+        let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
+        let row = |GroupConfigInfo { key, default, allowed, help, .. }: &GroupConfigInfo| {
+            let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };
+            format!("| `{key}` | {default} | {allowed} | {help} |")
+        };
+        assert_eq!(rows, GROUP_CONFIG_KEYS.iter().map(row).collect::<Vec<_>>());
+    }
+}

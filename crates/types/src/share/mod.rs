@@ -1,0 +1,76 @@
+//! The vocabulary of queues, which Kafka calls share groups (KIP-932): locks, acknowledgements and record headers.
+
+mod config;
+mod config_keys;
+mod iso_duration;
+mod status;
+
+use std::time::Duration;
+
+pub use self::config::{ShareConfig, ShareOrdering, ShareStart};
+pub use self::config_keys::{
+    DEAD_LETTER_TOPIC_KEY, GROUP_CONFIG_KEYS, GroupConfigError, GroupConfigInfo, describe_group_configs, group_config,
+    normalize_group_config,
+};
+pub use self::status::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
+use crate::Offset;
+
+/// The record header that delays the first delivery by a queue. Its value is a time in decimal milliseconds since 1970.
+/// Any other value is ignored. Consumer groups ignore the header.
+pub const DELIVER_AT_HEADER: &str = "highwater-deliver-at";
+
+/// The names of the headers that a broker adds to a dead letter (KIP-1191). All values are text.
+pub mod dead_letter {
+    /// The name of a dead-letter topic begins with this.
+    pub const TOPIC_PREFIX: &str = "dlq.";
+    /// The name of the original record's topic.
+    pub const TOPIC: &str = "__dlq.errors.topic";
+    /// The id of that topic, which tells it from a later topic of the same name.
+    pub const TOPIC_ID: &str = "highwater-topic-id";
+    pub const PARTITION: &str = "__dlq.errors.partition";
+    pub const OFFSET: &str = "__dlq.errors.offset";
+    /// The share group that has given up on the record.
+    pub const GROUP: &str = "__dlq.errors.group";
+    pub const DELIVERY_COUNT: &str = "__dlq.errors.delivery.count";
+    /// Says whether the record was rejected, or has used up its deliveries.
+    pub const MESSAGE: &str = "__dlq.errors.message";
+    /// Present, with the value `true`, if the dead letter has the key, value and headers of the original record.
+    pub const IS_COPY: &str = "highwater-record-copied";
+}
+
+/// The longest back-off or delay of a released record.
+pub const RELEASE_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// What a worker decides about a record that it has acquired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum AcknowledgeType {
+    /// The response had no record at this offset. Finishes it, like `Accept`.
+    Gap,
+    /// The record is processed, and is not delivered again.
+    Accept,
+    /// The record is delivered again after the group's back-off, unless it has used up its deliveries.
+    Release,
+    /// The same as `Release`, with this delay instead of the back-off. At most [`RELEASE_DELAY_MAX`].
+    ReleaseAfter(Duration),
+    /// The record can't be processed. It becomes a dead letter if the group has a topic for them.
+    Reject,
+    /// The worker needs more time: the lock gets its full duration again (KIP-1222).
+    Renew,
+}
+
+/// One decision about all offsets from `first` to `last`, both included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Acknowledgement {
+    pub first: Offset,
+    pub last: Offset,
+    pub kind: AcknowledgeType,
+}
+
+/// The offsets from `first` to `last`, both included, which a worker has locked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AcquiredRange {
+    pub first: Offset,
+    pub last: Offset,
+    /// 1 for the first delivery.
+    pub delivery_count: u16,
+}

@@ -1,0 +1,163 @@
+//! `highwater queue`, as scripts and operators use it. All scenarios share one cluster.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::cli::{fails, json, succeeds};
+use crate::common::{BINARY, Scene, wait_until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queues_work_from_the_command_line() {
+    let scene = Scene::new().await;
+    let at = scene.cluster.bootstrap();
+    let directory = tempfile::tempdir().expect("a directory");
+    create_can_be_repeated_and_takes_nothing_over(&at);
+    exit_codes_decide_and_dead_letters_are_redriven_once(&at, directory.path()).await;
+    a_missing_original_stops_the_redrive_until_it_is_republished(&at, directory.path()).await;
+    a_long_command_keeps_its_lock_and_survives_ctrl_c(&at, directory.path()).await;
+    a_command_whose_lock_expires_is_killed(&at, directory.path()).await;
+
+    let report = json(&succeeds(&at, "bench queue -p 1 --workers 8 --keys 100 --ordered --records 500 -o json", ""));
+    assert_eq!([&report["records"], &report["out_of_order"]], [500, 0], "{report}");
+    assert!(!succeeds(&at, "queue list", "").contains("bench-"));
+}
+
+/// A `highwater queue work` with a shell script as its command. It is killed at the end of the test.
+struct Worker {
+    process: Child,
+    /// The file with its standard output and its standard error.
+    log: PathBuf,
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+impl Worker {
+    /// Starts a worker in a process group of its own, as a shell at a terminal does.
+    fn start(at: &str, directory: &Path, args: &str, script: &str) -> Self {
+        let log = directory.join("worker.log");
+        let file = std::fs::File::create(&log).expect("the directory is writable");
+        let mut command = Command::new(BINARY);
+        command.args(["queue", "work", "-b", at]).args(args.split(' ')).args(["--", "sh", "-c", script]);
+        command.current_dir(directory).stdin(Stdio::null()).stdout(file.try_clone().expect("a file")).stderr(file);
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        Self { process: command.spawn().expect("the binary runs"), log }
+    }
+
+    fn output(&self) -> String {
+        std::fs::read_to_string(&self.log).expect("text")
+    }
+
+    async fn wait_for_output(&self, text: &str) {
+        wait_until(&format!("the output {text:?}"), || self.output().contains(text)).await;
+    }
+
+    /// Waits for the end, checks the exit code, and returns the output.
+    async fn end(mut self, code: i32) -> String {
+        self.wait_for_output(" accepted, ").await;
+        assert_eq!(self.process.wait().expect("it ends").code(), Some(code), "{}", self.output());
+        self.output()
+    }
+}
+
+fn lag(at: &str, queue: &str) -> Option<u64> {
+    json(&succeeds(at, &format!("queue describe {queue} -o json"), ""))["lag"].as_u64()
+}
+
+fn create_can_be_repeated_and_takes_nothing_over(at: &str) {
+    succeeds(at, "topic create jobs -p 2", "");
+    succeeds(at, "produce jobs", "1\n2\n3\n");
+    let create = "queue create plain --topic jobs --attempts 1 --dead-letters dlq.plain";
+    assert!(fails(at, &format!("{create} --lock-duration 1ms"), "", 1).contains("share.record.lock.duration.ms"));
+    succeeds(at, &format!("{create} --dry-run"), "");
+    assert!(!succeeds(at, "topic list", "").contains("dlq.plain"));
+    succeeds(at, create, "");
+    // With one attempt, a record that is fetched for nothing would become a dead letter.
+    assert!(fails(at, "queue work plain -- ./no-such-file", "", 2).contains("no-such-file"));
+    assert_eq!(succeeds(at, "queue work plain --max 2", "").lines().count(), 2);
+    assert!(succeeds(at, create, "").contains("is there already"));
+    assert_eq!(lag(at, "plain"), Some(1));
+    assert!(fails(at, "queue create plain --topic jobs --attempts 2", "", 1).contains("queue alter"));
+    let groups = json(&succeeds(at, "group list -o json", ""));
+    assert!(groups[0]["protocol"] == "share" && groups[0]["lag"] == 1, "{groups}");
+    assert!(fails(at, "group reset-offsets plain jobs --to beginning", "", 1).contains("queue reset-offsets"));
+    succeeds(at, "queue reset-offsets plain jobs --to beginning", "");
+    assert_eq!(succeeds(at, "queue work plain --until-empty", "").lines().count(), 3);
+
+    succeeds(at, "group reset-offsets readers jobs --to end", "");
+    assert!(fails(at, "queue create readers --topic jobs", "", 1).contains("is a consumer group"));
+    assert!(fails(at, "queue delete readers", "", 1).contains("is a consumer group"));
+
+    succeeds(at, "queue delete plain", "");
+    fails(at, "queue describe plain", "", 1);
+    let created = json(&succeeds(at, "queue create plain --topic jobs -o json", ""));
+    assert_eq!(created["configs"], json(r#"{"share.auto.offset.reset":"earliest"}"#));
+}
+
+async fn exit_codes_decide_and_dead_letters_are_redriven_once(at: &str, directory: &Path) {
+    succeeds(at, "topic create orders -p 1", "");
+    for queue in ["billing", "other"] {
+        succeeds(at, &format!("queue create {queue} -t orders --ordered --attempts 2 --dead-letters dlq.orders"), "");
+    }
+    succeeds(at, "produce orders --key a", "1\n65\n0\n");
+    let script = r#"code=$(cat); echo "ran $HIGHWATER_KEY@$HIGHWATER_OFFSET#$HIGHWATER_DELIVERY_COUNT"; exit $code"#;
+    let output = Worker::start(at, directory, "billing --workers 4 --until-empty", script).end(0).await;
+    let runs: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("ran ")).collect();
+    assert_eq!(runs, ["a@0#1", "a@0#2", "a@1#1", "a@2#1"], "{output}");
+    assert!(output.contains("1 accepted, 2 released, 1 rejected"), "{output}");
+
+    let redrive = |args: &str| json(&succeeds(at, &format!("queue redrive {args} -o json"), ""))["redriven"].clone();
+    let counts = ["other", "billing --dry-run", "billing --max 1", "billing", "billing"].map(redrive);
+    assert_eq!(counts, [0, 2, 1, 1, 0]);
+    assert_eq!(succeeds(at, "queue work billing --until-empty", ""), "1\n65\n");
+    assert_eq!(lag(at, "other"), Some(3));
+}
+
+async fn a_missing_original_stops_the_redrive_until_it_is_republished(at: &str, directory: &Path) {
+    succeeds(at, "topic create mails -p 1", "");
+    succeeds(at, "queue create mailer -t mails --ordered --dead-letters dlq.mails", "");
+    succeeds(at, "produce mails --key k --header from=shop", "old\nnew\n");
+    Worker::start(at, directory, "mailer --until-empty", "exit 65").end(0).await;
+    succeeds(at, "topic delete-records mails --partition 0 --before 1", "");
+    assert!(fails(at, "queue redrive mailer", "", 1).contains("--republish"));
+    succeeds(at, "topic alter mails --config cleanup.policy=compact,delete", "");
+    assert!(fails(at, "queue redrive mailer --republish", "", 1).contains("--skip-missing"), "it would replace `new`");
+    succeeds(at, "topic alter mails --config cleanup.policy=delete", "");
+    let report = json(&succeeds(at, "queue redrive mailer --republish -o json", ""));
+    assert_eq!([&report["republished"], &report["redriven"]], [1, 1], "{report}");
+    assert_eq!(succeeds(at, "queue work mailer --until-empty --format %o:%k:%v", ""), "1:k:new\n2:k:old\n");
+    let copy = json(&succeeds(at, "consume mails --from offset:2 --max 1 --format json", ""));
+    assert_eq!(copy["headers"], json(r#"[{"name":"from","value":"shop"}]"#));
+}
+
+async fn a_long_command_keeps_its_lock_and_survives_ctrl_c(at: &str, directory: &Path) {
+    succeeds(at, "topic create videos -p 1", "");
+    succeeds(at, "queue create encoder -t videos --lock-duration 3s", "");
+    succeeds(at, "produce videos", "1\n2\n");
+    let script = "echo begun; sleep 4; until [ -e finish ]; do sleep 0.05; done";
+    let worker = Worker::start(at, directory, "encoder", script);
+    worker.wait_for_output("begun").await;
+    kill_process_group(Pid::from_child(&worker.process), Signal::INT).expect("it runs");
+    worker.wait_for_output("waiting for 1 command").await;
+    std::fs::write(directory.join("finish"), "").expect("the directory is writable");
+    assert!(worker.end(0).await.ends_with("1 accepted, 0 released, 0 rejected\n"));
+    assert_eq!(lag(at, "encoder"), Some(1));
+}
+
+async fn a_command_whose_lock_expires_is_killed(at: &str, directory: &Path) {
+    succeeds(at, "queue alter encoder --lock-duration 2s --config share.renew.acknowledge.enable=false", "");
+    let worker = Worker::start(at, directory, "encoder --max 1", "echo $$ > pid; exec sleep 600");
+    assert!(worker.end(0).await.contains("was killed"));
+    let pid = std::fs::read_to_string(directory.join("pid")).expect("the command has run");
+    let pid = Pid::from_raw(pid.trim().parse().expect("a number")).expect("not 0");
+    // A process that was killed can still be a zombie, whose command line is empty.
+    let runs = || std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| !line.is_empty());
+    wait_until("the end of the command", || !runs()).await;
+    assert_eq!(lag(at, "encoder"), Some(1));
+}
