@@ -41,7 +41,6 @@ impl Span {
 
     /// Returns the records from `offset` on.
     pub fn records_from(&self, offset: Offset) -> impl Iterator<Item = LogRecord> {
-        let parse_time = |text: &[u8]| str::from_utf8(text).ok()?.parse().ok().map(TimestampMs::new);
         let convert = move |record: IndexedRecord<'_>| LogRecord {
             offset: record.offset,
             key: record.key.map(murmur2),
@@ -193,6 +192,14 @@ impl LedSharePartition {
     }
 }
 
+/// Parses milliseconds since 1970. A fraction, as in Python's `time.time() * 1000`, is rounded up.
+fn parse_time(text: &[u8]) -> Option<TimestampMs> {
+    let text = str::from_utf8(text).ok()?;
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let whole: i64 = whole.parse().ok().filter(|_| fraction.bytes().all(|byte| byte.is_ascii_digit()))?;
+    Some(TimestampMs::new(whole.saturating_add(fraction.bytes().any(|byte| byte != b'0').into())))
+}
+
 fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
     let covers = |transaction: &AbortedTransaction| {
         transaction.producer_id == header.producer_id
@@ -201,4 +208,16 @@ fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
     header.attributes.is_transactional()
         && aborted.iter().any(covers)
         && !mutation::is_on(Mutation::AbortedRecordsShared)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delivery_time_is_a_number_of_milliseconds_and_is_never_rounded_down() {
+        let parsed = ["1700", "1700.0", "1700.25", "", "1700.x", "2026-01-31T12:00:00Z"]
+            .map(|text| parse_time(text.as_bytes()).map(TimestampMs::get));
+        assert_eq!(parsed, [Some(1700), Some(1700), Some(1701), None, None, None]);
+    }
 }

@@ -69,6 +69,11 @@ impl LedSharePartition {
                 "the topic {name} takes no dead letters: set {ACCEPTS_DEAD_LETTERS_KEY}=true on it"
             )));
         }
+        if target_config.cleanup_policy.compacts() {
+            return Err(failed(format!(
+                "the topic {name} is compacted, so it would lose dead letters: set cleanup.policy=delete on it"
+            )));
+        }
         let source = image.topic(tp.topic).ok_or_else(|| failed("the topic was deleted".to_owned()))?;
         let bytes_max = target_config.max_message_bytes as usize;
         // One batch for each letter, so that none is too large because of the others.

@@ -177,7 +177,7 @@ impl LedSharePartition {
                 self.save_needed.notified().await;
                 continue;
             };
-            match self.save_until_decided(token, &save).await {
+            match self.save_until_decided(token, save).await {
                 Ok(is_full) => self.update(|loaded| {
                     loaded.is_coordinator_full = is_full;
                     loaded.queue.on_save_committed();
@@ -188,9 +188,14 @@ impl LedSharePartition {
     }
 
     /// Repeats a save until it is committed or rejected. Returns whether the coordinator's memory is full.
-    async fn save_until_decided(&self, token: u64, save: &Save) -> Result<bool, RequestError> {
+    async fn save_until_decided(&self, token: u64, save: Save) -> Result<bool, RequestError> {
         let began = Instant::now();
-        let change = save.change.as_ref().map(|change| change.encode());
+        let change = save.change.map(|mut change| {
+            // The epoch of the last record also shows a truncation by a leader before this one, whose log comes back.
+            let of_record = self.partition.epoch_of_record(self.epoch, change.end.plus(-1));
+            change.leader_epoch = of_record.unwrap_or(change.leader_epoch);
+            change.encode()
+        });
         let mut pause = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
         loop {
             match self.save_at_coordinator(token, save.sequence, change.clone()).await {

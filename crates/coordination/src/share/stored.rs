@@ -38,8 +38,8 @@ pub struct StoredRecord {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredWindow {
     pub end: Offset,
-    /// The epoch of the leader whose log the offsets refer to. A later leader finds out by it whether the log was
-    /// truncated. [`LeaderEpoch::NONE`] after a reset.
+    /// The leader epoch of the record before `end`, or else that of the leader that has stored it. A later leader finds
+    /// out by it whether the log was truncated. [`LeaderEpoch::NONE`] after a reset.
     pub leader_epoch: LeaderEpoch,
     pub records: BTreeMap<Offset, StoredRecord>,
 }

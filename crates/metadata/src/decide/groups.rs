@@ -54,6 +54,10 @@ pub(super) fn alter_group_configs(
 
 fn check_dead_letter_topic(image: &ClusterImage, name: &TopicName) -> Result<(), CommandError> {
     let remedy = match image.topic_by_name(name.as_str()) {
+        Some(topic) if topic.config().cleanup_policy.compacts() => {
+            let why = "would keep only the last dead letter of each key; set its cleanup.policy to delete";
+            return Err(invalid_config(format!("dead-letter topic {name} is compacted, and {why}")));
+        }
         Some(topic) if topic.config().accepts_dead_letters => return Ok(()),
         Some(_) => "does not accept dead letters; set its topic config",
         None => "does not exist; create it with the topic config",

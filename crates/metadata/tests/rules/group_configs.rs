@@ -52,14 +52,20 @@ fn one_wrong_change_rejects_the_whole_command() {
 fn a_dead_letter_topic_must_exist_and_accept_dead_letters_when_it_is_set() {
     let mut cluster = Cluster::new(1);
     let accepts = [(ACCEPTS_DEAD_LETTERS_KEY, "true")];
-    for (name, configs) in [("dlq.good", &accepts[..]), ("dlq.closed", &[]), ("plain", &accepts)] {
+    let compacted = [accepts[0], ("cleanup.policy", "compact")];
+    for (name, configs) in
+        [("dlq.good", &accepts[..]), ("dlq.closed", &[]), ("plain", &accepts), ("dlq.compacted", &compacted)]
+    {
         cluster.create(name, vec![ids(&[1])], configs).unwrap();
     }
     assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL, "older builds ignore the topic config");
     let set = |topic| alter("g", &[(DEAD_LETTER_TOPIC_KEY, topic)], &[]);
-    for (topic, reason) in
-        [("dlq.none", "does not exist"), ("dlq.closed", "does not accept"), ("plain", "begins with \"dlq.\"")]
-    {
+    for (topic, reason) in [
+        ("dlq.none", "does not exist"),
+        ("dlq.compacted", "is compacted"),
+        ("dlq.closed", "does not accept"),
+        ("plain", "begins with \"dlq.\""),
+    ] {
         let rejected = cluster.run(&set(topic)).unwrap_err().to_string();
         assert!(rejected.contains(reason), "{rejected}");
     }

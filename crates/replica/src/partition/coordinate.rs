@@ -45,6 +45,14 @@ impl Partition {
         })
     }
 
+    /// Returns the leader epoch in which the record at `offset` was written. `None`: the log does not have it, or this
+    /// broker does not lead in `epoch`.
+    pub fn epoch_of_record(&self, epoch: LeaderEpoch, offset: Offset) -> Option<LeaderEpoch> {
+        let mut state = self.lock();
+        let (_, log) = state.as_leader(self.context.me, epoch).ok()?;
+        log.epochs().epoch_at(offset).filter(|_| (log.start_offset()..log.end_offset()).contains(&offset))
+    }
+
     /// Returns a guard that shows if a transaction of `producer` ends here. A coordinator takes it before it asks
     /// whether it may take part in the transaction. Fails if this broker does not lead the partition.
     pub fn guard(&self, producer: ProducerIdentity) -> Result<TransactionGuard, PartitionError> {

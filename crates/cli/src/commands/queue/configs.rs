@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_client::{Admin, AdminError, Client, ErrorCode, GroupAlteration, NewTopic, TopicName};
-use highwater_types::ACCEPTS_DEAD_LETTERS_KEY;
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
 use highwater_types::share::dead_letter::TOPIC_PREFIX;
+use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, TopicConfig};
 use serde::Serialize;
 
 use super::require_queue;
@@ -17,6 +17,8 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, format_facts};
 
 const COPIES_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.copy.record.enable";
+/// The room in a dead letter for the headers that the broker adds.
+const ADDED_HEADERS_BYTES: u64 = 4 << 10;
 
 /// Configs of a group, by name.
 pub type Configs = BTreeMap<String, String>;
@@ -35,7 +37,8 @@ pub struct ConfigArgs {
     /// The longest such wait (share.redelivery.backoff.max.ms; 1m by default).
     #[arg(long, value_parser = parse_backoff, value_name = "TIME")]
     backoff_max: Option<Duration>,
-    /// How often a record is delivered at most (share.delivery.count.limit; 5 by default).
+    /// How often a record is delivered at most (share.delivery.count.limit; 5 by default). Lowering it gives up
+    /// on the waiting records that have had that many deliveries.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=32_767), value_name = "COUNT")]
     attempts: Option<u16>,
     /// The time that a worker has for a record, unless it renews its lock (share.record.lock.duration.ms; 30s by
@@ -94,6 +97,11 @@ impl ConfigArgs {
     /// turns on copies unless `current` or `set` decide about them. Returns all configs that are then set.
     pub async fn apply(&self, client: &Client, change: ConfigChange<'_>) -> Outcome<Configs> {
         let ConfigChange { queue, topics, mut current, mut set, unset, is_dry_run } = change;
+        if let Some(name) =
+            set.get(DEAD_LETTER_TOPIC_KEY).filter(|name| topics.iter().any(|topic| topic.as_str() == *name))
+        {
+            return Err(Failure::usage(format!("the queue reads {name}, so that can't be its dead-letter topic")));
+        }
         let admin = client.admin();
         let alteration = |set: &Configs, is_check: bool| {
             let alteration = set.iter().fold(GroupAlteration::new(), |all, (name, value)| all.set(name, value));
@@ -138,16 +146,22 @@ pub struct ConfigChange<'a> {
     pub is_dry_run: bool,
 }
 
-/// Describes a dead-letter topic with one partition. It has as many replicas as `sources`, and takes as large records.
+/// Describes a dead-letter topic with one partition. It has as many replicas as `sources`, takes as large records,
+/// and keeps them at least as long.
 fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -> NewTopic {
     let metadata = client.metadata();
     let sources = || sources.iter().filter_map(|name| metadata.topic(name.as_str()));
     let replicas = sources().map(|topic| topic.replication_factor()).max().unwrap_or(0);
     let topic =
         NewTopic::new(name.as_str(), 1, u32::try_from(replicas).unwrap_or(0)).config(ACCEPTS_DEAD_LETTERS_KEY, "true");
-    let largest = sources().max_by_key(|topic| topic.batch_bytes_max());
-    match largest.and_then(|topic| topic.configs.get_key_value("max.message.bytes")) {
-        Some((name, value)) => topic.config(name, value),
+    let largest = sources().map(|topic| topic.batch_bytes_max() as u64).max().unwrap_or(0);
+    let bytes_max = (largest + ADDED_HEADERS_BYTES).min(BATCH_BYTES_MAX.into());
+    let topic = topic.config("max.message.bytes", bytes_max.to_string());
+    // A retention of -1 means forever, and is the largest as an unsigned number.
+    let retentions = sources().filter_map(|topic| topic.configs.get("retention.ms")?.parse::<i64>().ok());
+    let default_ms = TopicConfig::default().retention_ms.unwrap_or(u64::MAX);
+    match retentions.max_by_key(|ms| ms.cast_unsigned()).filter(|ms| ms.cast_unsigned() > default_ms) {
+        Some(ms) => topic.config("retention.ms", ms.to_string()),
         None => topic,
     }
 }

@@ -5,7 +5,8 @@
 
 use clap::Args;
 use highwater_browse::{StartPosition, apply_queue_reset, plan_queue_reset};
-use highwater_client::{Admin, ErrorCode, TopicName};
+use highwater_client::{Admin, ErrorCode, StartAt, TopicName};
+use highwater_types::is_internal_topic;
 use highwater_types::share::normalize_group_config;
 use highwater_types::shell::quote;
 use highwater_types::words::join;
@@ -37,9 +38,9 @@ pub struct Create {
     #[arg(long = "topic", short = 't', required = true, value_name = "TOPIC", add = completion::topics())]
     topics: Vec<String>,
     /// The first record to deliver: beginning (or earliest), end (or latest), offset:N, a time ago as in -1h, or a time
-    /// as in 2026-01-31T12:00:00Z or timestamp:MILLISECONDS.
-    #[arg(long, allow_hyphen_values = true, default_value = "beginning", value_name = "PLACE")]
-    from: StartPosition,
+    /// as in 2026-01-31T12:00:00Z or timestamp:MILLISECONDS. The beginning if not given.
+    #[arg(long, allow_hyphen_values = true, value_name = "PLACE")]
+    from: Option<StartPosition>,
     #[command(flatten)]
     configs: ConfigArgs,
     /// Only check whether it could be created.
@@ -54,6 +55,14 @@ pub struct Create {
 impl Create {
     pub async fn run(self) -> Outcome {
         let (queue, mut set) = (self.queue.as_str(), self.configs.to_configs()?);
+        if self.from.is_none() && set.get(START_KEY).is_some_and(|start| start != "earliest") {
+            return Err(Failure::usage(format!(
+                "{START_KEY} applies only to topics that workers add later; say with --from where the queue begins"
+            )));
+        }
+        if let Some(name) = self.topics.iter().find(|name| is_internal_topic(name)) {
+            return Err(Failure::usage(format!("{name} is an internal topic, which a queue can't read")));
+        }
         let client = self.connect.connect().await?;
         let admin = client.admin();
         let exists = find_queue(&admin, queue).await?.is_some();
@@ -65,7 +74,10 @@ impl Create {
         topics.dedup();
         let mut new_topics = topics.clone();
         let configs = if exists {
-            let configs = check_same_configs(&admin, queue, &set).await?;
+            let current = check_same_configs(&admin, queue, &set).await?;
+            // This creates the dead-letter topic again if it was deleted.
+            let change = ConfigChange { queue, topics: &topics, current, set, unset: &[], is_dry_run: self.dry_run };
+            let configs = Box::pin(self.configs.apply(&client, change)).await?;
             let partitions = admin.describe_queue(queue).await?;
             new_topics.retain(|topic| partitions.iter().all(|partition| partition.topic != *topic));
             configs
@@ -76,7 +88,7 @@ impl Create {
                 set.entry(START_KEY.to_owned()).or_insert_with(|| "earliest".to_owned());
             }
             let change = ConfigChange { queue, topics: &topics, current, set, unset: &[], is_dry_run: self.dry_run };
-            self.configs.apply(&client, change).await?
+            Box::pin(self.configs.apply(&client, change)).await?
         };
         let unfinished = |failure: Failure| match failure.code {
             Some(ErrorCode::NonEmptyGroup) => {
@@ -98,7 +110,7 @@ impl Create {
     }
 
     async fn store_start_offsets(&self, admin: &Admin, topics: &[TopicName]) -> Outcome {
-        let from = self.from.start_at(now());
+        let from = self.from.as_ref().map_or(StartAt::Beginning, |from| from.start_at(now()));
         for topic in topics {
             let planned = plan_queue_reset(admin, &self.queue, topic.as_str(), &[], &[], from).await?;
             if !self.dry_run {

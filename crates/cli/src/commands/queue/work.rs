@@ -18,10 +18,13 @@ use highwater_client::{
     AcknowledgeError, Client, Confirmation, QueueConfig, QueueDelivery, QueuePartition, QueueWorker,
 };
 use highwater_server::EndSignal;
+use highwater_types::share::ShareConfig;
 use highwater_types::shell::quote;
+use rustix::fs::FileType;
 use tokio::task::JoinSet;
 
 use self::command::{CommandError, RunningCommand, check_program};
+use super::configs::fetch_configs;
 use super::list::QueueTotals;
 use super::require_queue;
 use crate::args::{ConnectArgs, report_connection_loss, run_until_signal};
@@ -102,11 +105,14 @@ impl Work {
         let (client, topics) = run_until_signal(Box::pin(self.connect_to_queue())).await?;
         report_connection_loss(&client);
         let mut end = EndSignal::new()?;
-        let slots = if self.command.is_empty() { PRINT_PREFETCH } else { self.workers };
+        let slots = if self.command.is_empty() && !prints_to_pipe() { PRINT_PREFETCH } else { self.workers };
+        // The configs only improve messages, so the worker needs no permission to see them.
+        let configs = run_until_signal(async { Ok(fetch_configs(&client.admin(), &self.queue).await.ok()) }).await?;
         let config = QueueConfig::new(&self.queue, &topics).prefetch(slots as usize).credit(Some(0));
         let worker =
             client.queue_worker(config.client_id("highwater queue work".to_owned())).map_err(Failure::usage)?;
-        let mut run = WorkRun::new(&self, &worker, u64::from(slots));
+        let mut run =
+            WorkRun::new(&self, &worker, u64::from(slots), configs.map(|set| ShareConfig::parse_lenient(&set)));
         let emptied = async {
             if self.until_empty {
                 wait_until_empty(&client, &self.queue, &topics).await
@@ -151,6 +157,12 @@ impl Work {
         }
         Ok((client, topics))
     }
+}
+
+/// Returns whether the standard output is a pipe. Its reader can go away, as `head` does, and the records that were
+/// fetched ahead would then have used up a delivery each.
+fn prints_to_pipe() -> bool {
+    rustix::fs::fstat(std::io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo)
 }
 
 /// Returns once the queue has no unfinished record in any partition of the topics.
@@ -225,6 +237,8 @@ impl Counts {
 struct WorkRun<'a> {
     args: &'a Work,
     worker: &'a QueueWorker,
+    /// The queue's configs at the start. `None`: the user may not see them.
+    config: Option<ShareConfig>,
     /// The most records on which work can go on at once.
     slots: u64,
     /// The records for which the client has got credit, those that it has returned, and those whose work has ended.
@@ -241,10 +255,11 @@ struct WorkRun<'a> {
 }
 
 impl<'a> WorkRun<'a> {
-    fn new(args: &'a Work, worker: &'a QueueWorker, slots: u64) -> Self {
+    fn new(args: &'a Work, worker: &'a QueueWorker, slots: u64, config: Option<ShareConfig>) -> Self {
         Self {
             args,
             worker,
+            config,
             slots,
             granted: 0,
             received: 0,
@@ -344,7 +359,14 @@ impl<'a> WorkRun<'a> {
                 self.acknowledge(delivery, Verdict::Rejected);
             }
             Ok(status) => {
-                print_message(format!("{name} is released: {status}"));
+                let at_limit =
+                    self.config.as_ref().filter(|config| delivery.delivery_count() >= config.delivery_count_limit);
+                let note = match at_limit.map(|config| &config.dead_letter_topic) {
+                    None => "",
+                    Some(Some(_)) => "; it is out of attempts, and becomes a dead letter",
+                    Some(None) => "; it is out of attempts, and is SKIPPED because the queue has no dead-letter topic",
+                };
+                print_message(format!("{name} is released: {status}{note}"));
                 self.acknowledge(delivery, Verdict::Released);
                 if let Some(code) = status.code().filter(|code| EXIT_NOT_STARTED.contains(code)) {
                     self.stop(Err(Failure::failed(format!(
