@@ -226,6 +226,29 @@ async fn share_groups_respond_to_edge_cases_as_in_kafka() {
     a_session_beyond_the_limit_is_rejected_after_the_wait(&scene).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_limits_its_share_partitions_and_describes_a_repeated_group_once() {
+    let scene = Scene::with(|config| config.setting("limits.share_partitions_max", 1), |topic| topic).await;
+    let (leader, mut producer) = Kafka::of_leader(&scene).await;
+    producer.call(9, &produce(-1, batch(0..RECORDS))).await;
+    let mut coordinator = coordinator(&scene, GROUP).await;
+    an_unknown_group_is_created_by_altering_its_offsets(&mut coordinator).await;
+    let mut member = Member::connect(&scene, leader, "first").await;
+    member.acquire().await;
+
+    let mut other = Member::connect(&scene, leader, "unused").await;
+    let response = other.kafka.call(1, &fetch("another", "second", 0, other.topic)).await;
+    let partition = &response.responses[0].partitions[0];
+    assert_eq!(error(partition.error_code), Some(NotLeaderOrFollower));
+    member.acquire().await;
+
+    let twice = ShareGroupDescribeRequest::default().with_group_ids(vec![text(GROUP).into(); 2]);
+    assert_eq!(coordinator.call(1, &twice).await.groups.len(), 1);
+    let mut twice = describe_offsets(GROUP, TOPIC, 0);
+    twice.groups.push(twice.groups[0].clone());
+    assert_eq!(coordinator.call(0, &twice).await.groups.len(), 1);
+}
+
 async fn an_unknown_group_is_created_by_altering_its_offsets(kafka: &mut Kafka) {
     let describe = ShareGroupDescribeRequest::default().with_group_ids(vec![text(GROUP).into()]);
     assert_eq!(error(kafka.call(1, &describe).await.groups[0].error_code), Some(GroupIdNotFound));

@@ -10,6 +10,11 @@ use highwater_types::{Offset, RequestError, TopicPartition};
 
 use super::fetch_session::MAX_BYTES_DEFAULT;
 
+/// The largest request of a share session. It has no records, only offsets.
+pub(super) const SHARE_REQUEST_BYTES_MAX: usize = 4 << 20;
+/// The most held offsets in one fetch, which keeps them while it waits.
+const HELD_OFFSETS_MAX: usize = 100_000;
+
 /// A request of a share session.
 pub(super) struct ShareRequest {
     pub id: u64,
@@ -43,6 +48,12 @@ pub(super) fn share_request(request: v1::ShareRequest, limits: &Limits) -> Resul
 }
 
 fn share_fetch(fetch: v1::AcquireRecords, limits: &Limits) -> Result<ShareFetch, RequestError> {
+    let held: usize = fetch.partitions.iter().map(|from| from.held_offsets.len()).sum();
+    if held > HELD_OFFSETS_MAX {
+        return Err(RequestError::invalid(format!(
+            "{held} held offsets in one fetch; at most {HELD_OFFSETS_MAX} are allowed"
+        )));
+    }
     let decode = |from: v1::SharePartitionToFetch| {
         let partition = from.topic_partition()?;
         Ok(ShareFetchFrom { partition, held: from.held_offsets.into_iter().map(Offset::new).collect() })
@@ -94,4 +105,28 @@ pub(super) fn partition_outcomes(
 pub(super) fn response_head(request_id: u64, lock_duration: Duration) -> v1::ShareResponse {
     let lock_duration_ms = u32::try_from(lock_duration.as_millis()).unwrap_or(u32::MAX);
     v1::ShareResponse { request_id, lock_duration_ms, result: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_types::TopicId;
+
+    use super::*;
+
+    #[test]
+    fn the_held_offsets_of_all_partitions_of_a_fetch_are_limited_together() {
+        let fetch = |each: usize| {
+            let from = |partition| v1::SharePartitionToFetch {
+                topic_id: topic_id_bytes(TopicId::NIL),
+                partition,
+                held_offsets: vec![0; each],
+            };
+            share_fetch(
+                v1::AcquireRecords { partitions: vec![from(0), from(1)], ..Default::default() },
+                &Limits::default(),
+            )
+        };
+        assert!(fetch(HELD_OFFSETS_MAX / 2).is_ok());
+        assert!(fetch(HELD_OFFSETS_MAX / 2 + 1).is_err_and(|error| error.message.contains("held offsets")));
+    }
 }

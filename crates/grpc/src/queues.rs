@@ -9,7 +9,7 @@ use highwater_broker::requests::{AdminRequests, AlterGroupConfigs, Caller, Coord
 use highwater_broker::share::ShareRequests;
 use highwater_broker::{BrokerApi, BrokerParts};
 use highwater_protocol::queue::queue_partition;
-use highwater_protocol::{PartitionKey, status_from_error, v1, vectored};
+use highwater_protocol::{Inbound, PartitionKey, status_from_error, v1, vectored};
 use highwater_types::share::describe_group_configs;
 use highwater_types::{Offset, RequestError};
 use tonic::body::Body;
@@ -21,9 +21,9 @@ use tower::service_fn;
 use super::admin_wire::topic_id;
 use super::caller::{caller_of_http, software_of};
 use super::coordinator::{decode_heartbeat, encode_heartbeat};
-use super::data::{grpc, memory_of, messages};
+use super::data::{grpc, memory_of};
 use super::data_context::DataContext;
-use super::queue_wire::partition_outcomes;
+use super::queue_wire::{SHARE_REQUEST_BYTES_MAX, partition_outcomes};
 use super::share_fetch::ShareClient;
 use super::share_session::share_session;
 
@@ -80,7 +80,8 @@ impl QueuesService {
     fn share_fetch(&self, request: http::Request<Body>) -> HttpCall {
         let (caller, software) = (caller_of_http(&request), software_of(&request));
         let client = ShareClient::new(Arc::clone(&self.data), caller, &software, memory_of(&request));
-        let responses = share_session(Arc::clone(&self.shares), client, messages(request));
+        let requests = Inbound::of_request(request.into_body(), SHARE_REQUEST_BYTES_MAX);
+        let responses = share_session(Arc::clone(&self.shares), client, requests);
         Box::pin(async { Ok(vectored::response(responses)) })
     }
 

@@ -416,6 +416,10 @@ settings! {
         /// Beyond it, new sessions are rejected.
         share_sessions_max: usize = 10_000, allowed 1..;
 
+        /// Partitions that one broker serves to queues, counted once for each queue. Beyond it, workers get no records
+        /// of further partitions, until others have been without workers for a minute.
+        share_partitions_max: usize = 50_000, allowed 1..;
+
         /// Memory for the unfinished records of queues, once for the partitions that a broker leads and once for the
         /// groups that it coordinates. Beyond it, queues read no further ahead than their locks need.
         share_state_bytes_max: usize = 256 << 20, allowed 1..;

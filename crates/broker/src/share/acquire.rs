@@ -47,6 +47,15 @@ enum Step {
     Acquired { lock: LockId, ranges: Vec<AcquiredRange>, save: SaveNumber, picked: Vec<Picked> },
 }
 
+/// Ends a fetch's use of the batches in memory, also if the fetch is cancelled.
+struct UsesBatches<'a>(&'a LedSharePartition);
+
+impl Drop for UsesBatches<'_> {
+    fn drop(&mut self) {
+        self.0.update(|loaded| loaded.batches.drop_if_memory_is_short());
+    }
+}
+
 impl LedSharePartition {
     /// Acquires records for `session`, and takes them from `room`. Waits only for reads of the log. `held` is
     /// [`ShareFetchFrom::held`](super::ShareFetchFrom::held).
@@ -57,6 +66,7 @@ impl LedSharePartition {
         room: &mut ResponseRoom,
     ) -> Result<Option<Acquisition>, RequestError> {
         let _turn = self.read_turn.lock().await;
+        let mut uses_batches = None;
         for reads in 0..READS_MAX {
             let step = self.serve(|loaded, now| {
                 if loaded.admit(session, held, now) {
@@ -67,7 +77,10 @@ impl LedSharePartition {
             })?;
             match step.unwrap_or(Step::Nothing) {
                 Step::Nothing => break,
-                Step::Read(offset, isolation) => self.read_into_cache(offset, isolation).await?,
+                Step::Read(offset, isolation) => {
+                    uses_batches.get_or_insert_with(|| UsesBatches(self));
+                    self.read_into_cache(offset, isolation).await?;
+                }
                 Step::Acquired { lock, ranges, save, picked } => {
                     let batches = picked.iter().map(|(batch, offsets)| batch.cut(offsets)).collect();
                     return Ok(Some(Acquisition { led: Arc::clone(self), lock: Some(lock), save, ranges, batches }));

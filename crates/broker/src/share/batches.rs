@@ -1,7 +1,9 @@
 //! Reads batches for a share-partition, and keeps them decompressed while workers get their records.
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -13,14 +15,13 @@ use highwater_types::mutation::{self, Mutation};
 use highwater_types::share::DELIVER_AT_HEADER;
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, TimestampMs};
 
-use super::ShareRequests;
 use super::led::LedSharePartition;
 
 /// The bytes of one read of the log, unless its first batch is larger.
 const READ_BYTES: usize = 1 << 20;
 /// A read ends early once its batches take this much memory.
 const READ_MEMORY_MAX: usize = 4 << 20;
-/// The memory for the batches of all share-partitions. Each may keep its last read beyond that.
+/// The memory for the batches of all share-partitions. Beyond it, batches are kept only while a fetch uses them.
 const CACHE_BYTES_MAX: usize = 128 << 20;
 /// A batch is dropped after this time without use.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(3);
@@ -52,7 +53,8 @@ impl Span {
 
 /// The batches that one share-partition has read lately.
 pub(super) struct BatchCache {
-    shares: Arc<ShareRequests>,
+    /// The memory of the batches of all share-partitions.
+    all_bytes: Arc<AtomicUsize>,
     /// The isolation level with which all batches were read.
     isolation: IsolationLevel,
     /// Each span with the time (as `Now::elapsed`) of its last use, by its last offset.
@@ -60,13 +62,13 @@ pub(super) struct BatchCache {
 }
 
 impl BatchCache {
-    pub fn new(shares: Arc<ShareRequests>) -> Self {
-        Self { shares, isolation: IsolationLevel::default(), spans: BTreeMap::new() }
+    pub fn new(all_bytes: Arc<AtomicUsize>) -> Self {
+        Self { all_bytes, isolation: IsolationLevel::default(), spans: BTreeMap::new() }
     }
 
     pub fn set_isolation(&mut self, isolation: IsolationLevel) {
         if std::mem::replace(&mut self.isolation, isolation) != isolation {
-            self.remove(|_, _| true);
+            self.remove(.., |_| true);
         }
     }
 
@@ -83,33 +85,36 @@ impl BatchCache {
         if isolation != self.isolation {
             return;
         }
-        while let Some(first) = self.spans.first_entry().filter(|first| *first.key() < start) {
-            self.shares.cached_bytes.fetch_sub(first.remove().0.memory_bytes(), Relaxed);
-        }
-        if self.shares.cached_bytes.load(Relaxed) > CACHE_BYTES_MAX {
-            self.remove(|_, _| true);
-        }
+        self.remove(..start, |_| true);
+        self.drop_if_memory_is_short();
         for span in spans {
-            self.shares.cached_bytes.fetch_add(span.memory_bytes(), Relaxed);
-            if let Some((replaced, _)) = self.spans.insert(span.next.plus(-1), (span, now)) {
-                self.shares.cached_bytes.fetch_sub(replaced.memory_bytes(), Relaxed);
-            }
+            // After compaction, one span covers the offsets of several earlier ones.
+            self.remove(span.first..span.next, |_| true);
+            self.all_bytes.fetch_add(span.memory_bytes(), Relaxed);
+            self.spans.insert(span.next.plus(-1), (span, now));
+        }
+    }
+
+    pub fn drop_if_memory_is_short(&mut self) {
+        if self.all_bytes.load(Relaxed) > CACHE_BYTES_MAX {
+            self.remove(.., |_| true);
         }
     }
 
     pub fn drop_unused(&mut self, now: Duration) {
-        self.remove(|_, used_at| used_at + UNUSED_TIME_MAX < now);
+        self.remove(.., |used_at| used_at + UNUSED_TIME_MAX < now);
     }
 
-    fn remove(&mut self, is_removed: impl Fn(&Span, Duration) -> bool) {
-        let removed = self.spans.extract_if(.., |_, (span, used_at)| is_removed(span, *used_at));
-        self.shares.cached_bytes.fetch_sub(removed.map(|(_, (span, _))| span.memory_bytes()).sum(), Relaxed);
+    /// Removes the spans that end in `last_offsets`, if `is_removed` is true of the time of their last use.
+    fn remove(&mut self, last_offsets: impl RangeBounds<Offset>, is_removed: impl Fn(Duration) -> bool) {
+        let removed = self.spans.extract_if(last_offsets, |_, (_, used_at)| is_removed(*used_at));
+        self.all_bytes.fetch_sub(removed.map(|(_, (span, _))| span.memory_bytes()).sum(), Relaxed);
     }
 }
 
 impl Drop for BatchCache {
     fn drop(&mut self) {
-        self.remove(|_, _| true);
+        self.remove(.., |_| true);
     }
 }
 
@@ -213,6 +218,31 @@ fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn add(cache: &mut BatchCache, offsets: std::ops::Range<i64>) {
+        let span = Span { first: Offset::new(offsets.start), next: Offset::new(offsets.end), batch: None };
+        cache.add(vec![span], IsolationLevel::default(), Offset::ZERO, Duration::ZERO);
+    }
+
+    #[test]
+    fn a_span_of_a_compacted_log_replaces_those_that_it_covers() {
+        let all_bytes = Arc::new(AtomicUsize::new(0));
+        let mut cache = BatchCache::new(Arc::clone(&all_bytes));
+        add(&mut cache, 5..7);
+        add(&mut cache, 3..10);
+        assert_eq!(cache.get(Offset::new(3), Duration::ZERO).map(|span| span.next), Some(Offset::new(10)));
+        assert_eq!(all_bytes.load(Relaxed), size_of::<Span>());
+    }
+
+    #[test]
+    fn no_batch_is_kept_while_other_share_partitions_use_all_memory() {
+        let all_bytes = Arc::new(AtomicUsize::new(CACHE_BYTES_MAX));
+        let mut cache = BatchCache::new(Arc::clone(&all_bytes));
+        add(&mut cache, 0..10);
+        assert!(cache.get(Offset::ZERO, Duration::ZERO).is_some(), "the fetch that has read it still needs it");
+        cache.drop_if_memory_is_short();
+        assert_eq!(all_bytes.load(Relaxed), CACHE_BYTES_MAX);
+    }
 
     #[test]
     fn a_delivery_time_is_a_number_of_milliseconds_and_is_never_rounded_down() {

@@ -198,8 +198,10 @@ impl LedSharePartition {
     /// Does the same as [`update`](Self::update) for a request: fails if this leader has ended, and first applies what
     /// has happened to the log, the configs and the time.
     pub fn serve<T>(&self, change: impl FnOnce(&mut Loaded, Now) -> T) -> Result<Option<T>, RequestError> {
-        let (positions, config, now) = (self.positions()?, self.config(), self.now());
+        let (positions, now) = (self.positions()?, self.now());
         let mut state = self.state.lock();
+        // Read under the lock, so that an older config never replaces a newer one.
+        let config = self.config();
         if let Some(error) = &state.ended {
             return Err(error.clone());
         }

@@ -34,7 +34,7 @@ use highwater_replica::{Clock, Partitions, Tasks};
 use highwater_security::Operation;
 use highwater_settings::Limits;
 use highwater_types::share::{QueueCounters, QueueStatus};
-use highwater_types::{GroupId, MemberId, Offset, RequestError, TopicId, TopicPartition};
+use highwater_types::{ErrorCode, GroupId, MemberId, Offset, RequestError, TopicId, TopicPartition};
 use parking_lot::Mutex;
 
 pub use self::calls::NodeCalls;
@@ -70,7 +70,7 @@ pub struct ShareRequests {
     /// The number of records in all windows.
     window_records: AtomicUsize,
     /// The memory of all batches that share-partitions keep.
-    cached_bytes: AtomicUsize,
+    cached_bytes: Arc<AtomicUsize>,
     /// Numbers sessions and fetches in the order of their arrival.
     arrivals: AtomicU64,
     warnings: LogLimiter,
@@ -102,7 +102,7 @@ impl ShareRequests {
             sessions: Mutex::default(),
             led: Mutex::default(),
             window_records: AtomicUsize::new(0),
-            cached_bytes: AtomicUsize::new(0),
+            cached_bytes: Arc::default(),
             arrivals: AtomicU64::new(0),
             warnings: LogLimiter::every(Duration::from_secs(10)),
         })
@@ -121,7 +121,7 @@ impl ShareRequests {
     }
 
     /// Returns the share-partition of the current leader epoch, and begins to load it if necessary. Fails if this broker
-    /// does not lead the partition.
+    /// does not lead the partition, or has as many share-partitions as it may.
     fn find(self: &Arc<Self>, group: &GroupId, tp: TopicPartition) -> Result<Arc<LedSharePartition>, RequestError> {
         let partition = self.partitions().find(tp).map_err(|error| self.partition_error(&error))?;
         let epoch = partition.leader_positions().map_err(|error| self.partition_error(&error))?.leader_epoch;
@@ -130,6 +130,9 @@ impl ShareRequests {
         if let Some(led) = all.loaded.get(&key).filter(|led| led.epoch >= epoch && !led.has_ended()) {
             return Ok(Arc::clone(led));
         }
+        if all.loaded.len() >= self.limits.share_partitions_max && !all.loaded.contains_key(&key) {
+            return Err(self.too_many_share_partitions(group, tp));
+        }
         let led = LedSharePartition::new(Arc::clone(self), group.clone(), partition, epoch);
         if let Some(replaced) = all.loaded.insert(key, Arc::clone(&led)) {
             all.add_to_totals(&replaced);
@@ -137,6 +140,17 @@ impl ShareRequests {
         drop(all);
         self.tasks.spawn(task::run(Arc::clone(&led)));
         Ok(led)
+    }
+
+    /// Returns an error after which clients try again. Kafka's protocol has no code for this limit.
+    fn too_many_share_partitions(&self, group: &GroupId, tp: TopicPartition) -> RequestError {
+        let max = self.limits.share_partitions_max;
+        let why =
+            format!("this broker serves {max} partitions of queues, as many as limits.share_partitions_max allows");
+        if let Some(held_back) = self.warnings.admit() {
+            tracing::warn!(%group, partition = %tp, held_back, "a queue gets no records of a partition, because {why}");
+        }
+        RequestError::new(ErrorCode::NotLeader, why)
     }
 
     fn loaded(&self, group: &GroupId, tp: TopicPartition) -> Option<Arc<LedSharePartition>> {

@@ -149,7 +149,7 @@ impl LedSharePartition {
             );
         }
         let queue = SharePartition::load(stored, common_end, self.epoch, self.config(), self.now());
-        Ok(Loaded::new(queue, token, BatchCache::new(Arc::clone(&self.shares)), is_coordinator_full))
+        Ok(Loaded::new(queue, token, BatchCache::new(Arc::clone(&self.shares.cached_bytes)), is_coordinator_full))
     }
 
     /// Returns the offset at which the group begins if it has no state yet.

@@ -113,6 +113,13 @@ pub(super) fn deduplicate<T, K: Ord + Clone>(items: Vec<T>, key: impl Fn(&T) -> 
     items.into_iter().filter_map(first_with_key).collect()
 }
 
+/// Returns the first item of each key. A short request that repeats a name would otherwise cause a huge response.
+pub(super) fn distinct<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    items.retain(|item| seen.insert(key(item)));
+    items
+}
+
 /// Returns the items that occur more than once.
 pub(super) fn duplicates<T: Ord + Clone>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     let mut seen = BTreeSet::new();

@@ -15,6 +15,7 @@ use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
+use super::super::admin_items::distinct;
 use super::super::topics::uuid_of;
 use super::super::{Call, CloseConnection, Handler, operations};
 use super::{indexes_by_topic, str_bytes, str_bytes_or_null};
@@ -65,7 +66,7 @@ impl Handler for DescribeGroups {
 
     async fn handle(call: &Call, request: DescribeGroupsRequest) -> Result<DescribeGroupsResponse, CloseConnection> {
         let mut groups = Vec::with_capacity(request.groups.len());
-        for id in request.groups {
+        for id in distinct(request.groups, Clone::clone) {
             let is_requested = request.include_authorized_operations;
             let operations = operations::if_requested(is_requested, call, ResourceType::Group, &id);
             let group = match describe(call, &id, GroupKind::Classic).await {
@@ -128,7 +129,7 @@ impl Handler for ConsumerGroupDescribe {
         request: ConsumerGroupDescribeRequest,
     ) -> Result<ConsumerGroupDescribeResponse, CloseConnection> {
         let mut groups = Vec::with_capacity(request.group_ids.len());
-        for id in request.group_ids {
+        for id in distinct(request.group_ids, Clone::clone) {
             let is_requested = request.include_authorized_operations;
             let operations = operations::if_requested(is_requested, call, ResourceType::Group, &id);
             let found = describe(call, &id, GroupKind::Consumer).await;

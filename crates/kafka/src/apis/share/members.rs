@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
     share_group_heartbeat_response as assigned,
 };
 
+use crate::apis::admin_items::distinct;
 use crate::apis::groups::describe::describe;
 use crate::apis::groups::{client_id, indexes_by_topic, str_bytes, to_milliseconds};
 use crate::apis::topics::uuid_of;
@@ -88,7 +89,7 @@ impl Handler for ShareGroupDescribe {
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let mut response = ShareGroupDescribeResponse::default();
-        for id in request.group_ids {
+        for id in distinct(request.group_ids, Clone::clone) {
             let group = match describe(call, &id, GroupKind::Share).await {
                 Ok(found) => share_group(&call.listener.api.image(), found),
                 Err((error, message)) => described::DescribedGroup::default()

@@ -19,6 +19,7 @@ use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShar
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
+use crate::apis::admin_items::distinct;
 use crate::apis::groups::offsets::{partition_error_code, rejected_partitions};
 use crate::apis::groups::{indexes_by_topic, str_bytes};
 use crate::apis::topics::{self, uuid_of};
@@ -55,9 +56,10 @@ pub(crate) fn describe(call: Call, body: Bytes) -> BoxFuture<'static, Result<Res
         let request = decode_describe(body)?;
         call.wait_for_metadata().await?;
         let encode_groups = async {
+            let requested = distinct(request.groups, |group| group.group_id.clone());
             let mut groups = BytesMut::new();
-            put_count(&mut groups, request.groups.len());
-            for group in &request.groups {
+            put_count(&mut groups, requested.len());
+            for group in &requested {
                 let found = find_offsets(&call, group).await;
                 put_group(&call, &mut groups, &group.group_id, found);
             }

@@ -12,6 +12,7 @@ use kafka_protocol::messages::list_transactions_response::TransactionState as Li
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
+use super::super::admin_items::distinct;
 use super::super::groups::offsets::find_partition;
 use super::super::{Call, CloseConnection, Handler};
 use crate::error::{self, Responder};
@@ -86,7 +87,7 @@ impl Handler for DescribeTransactions {
         request: DescribeTransactionsRequest,
     ) -> Result<DescribeTransactionsResponse, CloseConnection> {
         let mut states = Vec::with_capacity(request.transactional_ids.len());
-        for id in request.transactional_ids {
+        for id in distinct(request.transactional_ids, Clone::clone) {
             states.push(describe(call, id).await);
         }
         Ok(DescribeTransactionsResponse::default().with_transaction_states(states))
