@@ -82,7 +82,7 @@ groups:
         labels: {severity: ticket}
         annotations: {summary: "workers of a queue crash or are too slow, and records may be processed twice; highwater explain names it"}
       - alert: HighwaterRecordsUnread
-        expr: sum by (code) (highwater_findings{code=~"records_expiring|records_lost_unread|offset_beyond_end|queue_records_deleted"}) > 0
+        expr: sum by (code) (highwater_findings{code=~"records_expiring|records_lost_unread|offset_beyond_end|queue_records_deleted|queue_records_skipped"}) > 0
         for: 1m
         labels: {severity: ticket}
         annotations: {summary: "a consumer group or a queue has missed records, or will soon ({{ $labels.code }}); highwater explain names it"}

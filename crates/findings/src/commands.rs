@@ -88,6 +88,12 @@ pub fn describe_queue(group: &GroupId) -> String {
     format!("highwater queue describe {}", quote(group.as_str()))
 }
 
+/// Creates a dead-letter topic for a queue, and makes the queue use it.
+pub fn add_dead_letter_topic(group: &GroupId) -> String {
+    let name: String = format!("dlq.{group}").replace(|c: char| !c.is_ascii_alphanumeric() && !".-_".contains(c), "-");
+    format!("highwater queue alter {} --dead-letters {name}", quote(group.as_str()))
+}
+
 /// Deletes a queue.
 pub fn delete_queue(group: &GroupId) -> String {
     format!("highwater queue delete {}", quote(group.as_str()))

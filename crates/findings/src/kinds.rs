@@ -228,6 +228,13 @@ finding_kinds! {
         "The locks of at least 5 % of a queue's deliveries have expired in the last minutes. Workers crash or are too slow, \
          and records may be processed twice.",
         "Let workers fetch fewer records or renew their locks, or raise `share.record.lock.duration.ms`.";
+    QUEUE_RECORDS_SKIPPED = Notice, "queue_records_skipped",
+        "Records have used up their deliveries in the last minutes, and their queue has no dead-letter topic. Nobody has \
+         processed them, and nothing says which they were.",
+        "Give the queue a dead-letter topic.";
+    QUEUE_DELAYS_IGNORED = Notice, "queue_delays_ignored",
+        "Records were delivered at once in the last minutes, because their header `highwater-deliver-at` is not a time.",
+        "Let the producers write the milliseconds since 1970, as decimal text.";
     ACCESS_CONTROL_OFF = Notice, "access_control_off",
         "The cluster has users, but no ACL and no super users. Every client that can connect may do everything.",
         "Set `security.super_users` on all brokers, and create ACLs for the other users.";

@@ -37,6 +37,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::delete_group(&group),
         commands::describe_queue(&group),
         commands::delete_queue(&group),
+        commands::add_dead_letter_topic(&group),
         commands::create_dead_letter_topic(&topic),
         commands::accept_dead_letters(&topic),
         commands::show_record(&topic, partition, offset),

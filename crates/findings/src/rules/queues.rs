@@ -4,7 +4,7 @@
 //! those who may see all of its subjects.
 
 use highwater_metadata::TopicState;
-use highwater_types::share::{QueueStatus, RecordState, ShareOrdering, UnfinishedRecord};
+use highwater_types::share::{DELIVER_AT_HEADER, QueueStatus, RecordState, ShareOrdering, UnfinishedRecord};
 use highwater_types::units::{format_duration, format_thousands};
 use highwater_types::{IsolationLevel, Offset, TopicName, utc};
 
@@ -13,8 +13,8 @@ use super::retention::limits_text;
 use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
-    DEAD_LETTERS_REJECTED, FindingKind, QUEUE_FALLS_BEHIND, QUEUE_LOCKS_EXPIRE, QUEUE_RECORDS_DELETED,
-    QUEUE_WINDOW_FULL,
+    DEAD_LETTERS_REJECTED, FindingKind, QUEUE_DELAYS_IGNORED, QUEUE_FALLS_BEHIND, QUEUE_LOCKS_EXPIRE,
+    QUEUE_RECORDS_DELETED, QUEUE_RECORDS_SKIPPED, QUEUE_WINDOW_FULL,
 };
 use crate::lag::{Trend, age};
 use crate::report::{ClusterReport, QueueBehind, QueuePartition, QueueReport};
@@ -33,7 +33,14 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
         let progress = without_workers(report, queue)
             .or_else(|| full_window(report, queue))
             .or_else(|| growing_backlog(report, queue));
-        [rejected_dead_letters(report, queue), progress, deleted_records(report, queue), expiring_locks(report, queue)]
+        [
+            rejected_dead_letters(report, queue),
+            progress,
+            deleted_records(report, queue),
+            expiring_locks(report, queue),
+            skipped_records(report, queue),
+            ignored_delays(queue),
+        ]
     };
     report.queues.iter().flat_map(of_queue).flatten().collect()
 }
@@ -192,6 +199,38 @@ fn expiring_locks(report: &ClusterReport, queue: &QueueReport) -> Option<Finding
                  `share.record.lock.duration.ms`."
             .to_owned(),
         ..about_queue(queue, QUEUE_LOCKS_EXPIRE)
+    })
+}
+
+fn skipped_records(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
+    let config = report.image.share_config(&queue.group);
+    (queue.recent.exhausted > 0 && config.dead_letter_topic.is_none()).then(|| Finding {
+        what: format!("Queue `{}` skips records that no worker has accepted.", queue.group),
+        why: format!(
+            "In the last {}, {} reached the limit of {}, and the queue has no dead-letter topic.",
+            format_duration(queue.recent_time),
+            count(queue.recent.exhausted, "record"),
+            count(config.delivery_count_limit, "attempt")
+        ),
+        advice:
+            "Look at the logs of the workers. Add a dead-letter topic, so that such records can be found and redriven."
+                .to_owned(),
+        commands: vec![commands::add_dead_letter_topic(&queue.group)],
+        ..about_queue(queue, QUEUE_RECORDS_SKIPPED)
+    })
+}
+
+fn ignored_delays(queue: &QueueReport) -> Option<Finding> {
+    (queue.recent.invalid_delivery_times > 0).then(|| Finding {
+        what: format!("Queue `{}` delivers records at once that were meant to be delayed.", queue.group),
+        why: format!(
+            "In the last {}, {} had a header `{DELIVER_AT_HEADER}` that is not a time.",
+            format_duration(queue.recent_time),
+            count(queue.recent.invalid_delivery_times, "record")
+        ),
+        advice: "Let the producers write the milliseconds since 1970 as decimal text, such as `1767225600000`."
+            .to_owned(),
+        ..about_queue(queue, QUEUE_DELAYS_IGNORED)
     })
 }
 

@@ -131,6 +131,25 @@ fn expired_locks_are_reported_if_they_are_a_large_part_of_the_recent_deliveries(
 }
 
 #[test]
+fn records_that_are_out_of_attempts_are_reported_unless_they_become_dead_letters() {
+    let mut scene = scene();
+    scene.report.queues[0].recent.exhausted = 2;
+    scene.assert_says(
+        "In the last 5 min, 2 records reached the limit of 5 attempts, and the queue has no dead-letter topic.",
+    );
+    scene.assert_says("highwater queue alter billing --dead-letters dlq.billing");
+    scene.configure_group("billing", &[("errors.deadletterqueue.topic.name", "dlq.billing")]);
+    assert_eq!(scene.texts(), [""; 0]);
+}
+
+#[test]
+fn delivery_times_that_are_no_times_are_reported() {
+    let mut scene = scene();
+    scene.report.queues[0].recent.invalid_delivery_times = 1;
+    scene.assert_says("In the last 5 min, 1 record had a header `highwater-deliver-at` that is not a time.");
+}
+
+#[test]
 fn deleted_records_are_reported_unless_the_topic_is_compacted() {
     let mut scene = scene();
     partition(&mut scene).deleted = Some(DeletedRecords { records: 70, noticed_at: ago(600) });
