@@ -9,10 +9,11 @@ import tempfile
 from pathlib import Path
 
 import confluent_kafka
-from confluent_kafka import TopicPartition
+from confluent_kafka import AcknowledgeType, ShareConsumer, TopicPartition
 from confluent_kafka.admin import AclOperation, NewTopic, ResourceType
 
 from cluster import SOON_S, until
+from test_queues import commit, configure, poll
 from test_security import Secured
 
 # The controller stores its address, so it is the same for every release. It lies below the ports of all other tests.
@@ -25,6 +26,9 @@ GROUP, COMMITTED_OFFSET = "billing", 12
 # What compaction leaves of the topic `prices`: the last value of each key but "c", which is deleted.
 PRICES = {b"a": b"9", b"b": b"9"}
 TRANSACTIONAL_ID = "payer"
+# An ordered queue on `orders`, and the offsets that its worker has released. Releases before 0.3.0 have no queue.
+QUEUE, RELEASED_OFFSETS = "invoices", [3, 7, 19]
+RELEASES_WITHOUT_QUEUE = ["0.1.0", "0.2.0"]
 
 
 def server(binary, directory):
@@ -62,6 +66,19 @@ def write(producer, topic, records):
     assert producer.flush(SOON_S) == 0 and not any(errors), errors
 
 
+def work(settings, released=()):
+    """Accepts the queue's records up to the last order, except the `released` offsets. Returns the messages."""
+    messages = []
+    with ShareConsumer({**settings, "group.id": QUEUE, "share.acknowledgement.mode": "explicit"}) as worker:
+        worker.subscribe(["orders"])
+        while not messages or messages[-1].offset() < len(ORDERS) - 1:
+            for message in until("records of the queue", lambda: poll(worker)):
+                messages.append(message)
+                worker.acknowledge(message, AcknowledgeType.RELEASE if message.offset() in released else AcknowledgeType.ACCEPT)
+            commit(worker)
+    return messages
+
+
 def fill(secured):
     """Writes everything that test_released_data.py looks for. Returns the producer, whose transaction is open."""
     forever = {"retention.ms": "-1"}
@@ -79,6 +96,8 @@ def fill(secured):
     until("an assignment", lambda: member.poll(0.1) is None and member.assignment())
     member.commit(offsets=[TopicPartition("orders", 0, COMMITTED_OFFSET)], asynchronous=False)
     member.close()
+    configure(secured.as_admin(), QUEUE, {"share.ordering": "key"})
+    work(secured.as_admin(), RELEASED_OFFSETS)
 
     for value in range(10):
         write(producer, "prices", [(key, b"%d" % value) for key in (b"a", b"b", b"c")])

@@ -7,7 +7,9 @@ import confluent_kafka
 import pytest
 
 from cluster import SOON_S, until
-from released_data import COMMITTED_OFFSET, ORDERS, PRICES, TRANSACTIONAL_ID, consumer, read, server, write
+from released_data import COMMITTED_OFFSET, ORDERS, PRICES, QUEUE, RELEASED_OFFSETS, RELEASES_WITHOUT_QUEUE, TRANSACTIONAL_ID
+from released_data import consumer, read, server, work, write
+from test_queues import configure
 
 ARCHIVES = sorted((Path(__file__).parent.parent / "releases").glob("*.tar.xz"))
 
@@ -18,6 +20,7 @@ def released(request, binary, tmp_path_factory):
     with tarfile.open(request.param) as tar:
         tar.extractall(directory)
     secured = server(binary, directory)
+    secured.version = request.param.name.removesuffix(".tar.xz")
     secured.start()
     yield secured
     secured.end()
@@ -42,6 +45,14 @@ def test_a_user_reads_its_records_and_offsets_and_nothing_else(released, mechani
 def test_a_compacted_topic_has_the_last_value_of_each_key(released):
     records = read(released.as_admin(), "prices")
     assert [record for record in records if record != (b"c", None)] == list(PRICES.items())
+
+
+def test_a_queue_delivers_the_records_that_it_has_not_finished(released):
+    expected = [(offset, 2) for offset in RELEASED_OFFSETS]
+    if released.version in RELEASES_WITHOUT_QUEUE:
+        configure(released.as_admin(), QUEUE, {"share.ordering": "key"})
+        expected = [(offset, 1) for offset in range(len(ORDERS))]
+    assert [(message.offset(), message.delivery_count()) for message in work(released.as_admin())] == expected
 
 
 def test_the_open_transaction_is_aborted_and_its_producer_goes_on(released):
