@@ -49,7 +49,7 @@ use tokio_util::task::TaskTracker;
 use crate::partition::{Assignment, Partition, PartitionContext, PartitionError, Verifier};
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
-pub use log_moves::FutureReplica;
+pub use log_moves::LogDirReplica;
 pub use unknown::LeaderConfirmation;
 
 use assigned::LogCreation;

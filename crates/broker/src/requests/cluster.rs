@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_metadata::{AdminCommand, ClusterImage, CommandResponse, Election, ElectionOutcome, ThrottleChange};
+use highwater_replica::LogDirReplica;
 use highwater_security::Operation;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, RequestError, TopicPartition};
 
@@ -38,16 +39,6 @@ pub struct LogDir {
     /// The number of logs that are here or on their way here. Unlike `replicas`, it includes logs that are not open.
     pub log_count: u64,
     pub replicas: Vec<LogDirReplica>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogDirReplica {
-    pub partition: TopicPartition,
-    pub size_bytes: u64,
-    /// Number of committed records that the replica lacks.
-    pub offset_lag: u64,
-    /// The replica is being copied to this data dir, and is still used in another one of the same broker.
-    pub is_future: bool,
 }
 
 impl AdminRequests {

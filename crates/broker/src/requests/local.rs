@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use highwater_replica::partition::{ReplicaSize, partition_error};
-use highwater_replica::{FutureReplica, Partitions};
+use highwater_replica::Partitions;
+use highwater_replica::partition::partition_error;
 use highwater_replication::ReplicaProgress;
 use highwater_storage::DataDir;
 use highwater_types::{ErrorCode, Offset, RequestError, TopicPartition};
 
-use super::{DescribedPartition, DescribedReplica, LocalPartitions, LogDir, LogDirReplica};
+use super::{DescribedPartition, DescribedReplica, LocalPartitions, LogDir};
 
 impl LocalPartitions for Partitions {
     fn describe(&self, tp: TopicPartition) -> Result<DescribedPartition, RequestError> {
@@ -34,19 +34,11 @@ impl LocalPartitions for Partitions {
     }
 
     fn log_dirs(&self) -> Vec<LogDir> {
-        let (all, image) = (self.all(), self.image());
+        let (locations, image) = (self.replica_locations(), self.image());
         let describe = |dir: &Arc<DataDir>| {
             let status = dir.status();
             let error = status.offline_reason().map(|why| RequestError::new(ErrorCode::StorageOffline, &*why));
-            let in_dir = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir));
-            let current = in_dir.filter_map(|(tp, partition)| {
-                let ReplicaSize { bytes, lacks } = partition.replica_size().ok()?;
-                Some(LogDirReplica { partition: *tp, size_bytes: bytes, offset_lag: lacks, is_future: false })
-            });
-            let future = self.future_replicas(dir).into_iter().map(|replica| {
-                let FutureReplica { partition, size_bytes, offset_lag } = replica;
-                LogDirReplica { partition, size_bytes, offset_lag, is_future: true }
-            });
+            let in_dir = locations.iter().filter(|(at, _)| Arc::ptr_eq(at, dir) && error.is_none());
             LogDir {
                 path: dir.path().display().to_string(),
                 total_bytes: status.total_bytes(),
@@ -54,7 +46,7 @@ impl LocalPartitions for Partitions {
                 is_full: status.is_full(),
                 is_cordoned: self.is_cordoned(&image, dir),
                 log_count: self.count_logs(dir) as u64,
-                replicas: if error.is_some() { Vec::new() } else { current.chain(future).collect() },
+                replicas: in_dir.map(|(_, replica)| *replica).collect(),
                 error,
             }
         };

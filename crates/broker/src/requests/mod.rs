@@ -36,7 +36,7 @@ pub use self::admin::{
     AdminRequests, AlterTopic, CreateTopic, DescribedPartition, DescribedReplica, LocalPartitions, OtherBrokers,
     PartitionResults, TopicToDelete,
 };
-pub use self::cluster::{BrokerLogDirs, LogDir, LogDirReplica};
+pub use self::cluster::{BrokerLogDirs, LogDir};
 pub use self::deadlines::Deadlines;
 pub use self::group_configs::AlterGroupConfigs;
 pub use self::groups::coordinator_of;

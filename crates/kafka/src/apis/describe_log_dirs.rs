@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_broker::requests::LogDirReplica;
+use highwater_replica::LogDirReplica;
 use highwater_types::{PartitionId, TopicId, TopicPartition};
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::Partitions;
 use super::dir_choice::log_to_move;
-use crate::partition::{PAUSE_MAX, Partition};
+use crate::partition::{PAUSE_MAX, Partition, ReplicaSize};
 
 /// The reason for which no log of a partition can be opened after a disk has failed in the last step of a move.
 pub(super) const UNDECIDED: &str =
@@ -39,13 +39,15 @@ struct LogMove {
     progress: Option<CopyProgress>,
 }
 
-/// A log that is on its way to another data dir of this broker.
+/// A log in a data dir of this broker, or a copy that is on its way there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FutureReplica {
+pub struct LogDirReplica {
     pub partition: TopicPartition,
     pub size_bytes: u64,
-    /// Number of records that the copy lacks.
+    /// Number of committed records that the replica lacks. For a copy, the number of the log's records that it lacks.
     pub offset_lag: u64,
+    /// The replica is being copied to this data dir, and is still used in another one of the same broker.
+    pub is_future: bool,
 }
 
 impl Partitions {
@@ -147,20 +149,31 @@ impl Partitions {
         }
     }
 
-    /// Returns the logs that are on their way to `dir`.
-    pub fn future_replicas(&self, dir: &Arc<DataDir>) -> Vec<FutureReplica> {
+    /// Returns the open logs and the copies of moving logs, each with its data dir.
+    ///
+    /// A log is listed in at most one data dir. Until it is listed in the one to which it moves, its copy is listed
+    /// there. So a log that is listed in its old data dir and has no copy will not move.
+    pub fn replica_locations(&self) -> Vec<(Arc<DataDir>, LogDirReplica)> {
+        // The moves are read first, because a move is forgotten only after its log has arrived.
         let moves = self.log_moves.moves.lock().clone();
-        let all = self.all();
-        let is_elsewhere =
-            |tp: &TopicPartition| all.get(tp).is_some_and(|partition| !Arc::ptr_eq(&partition.dir(), dir));
-        let arriving = moves.into_iter().filter(|(tp, log_move)| Arc::ptr_eq(&log_move.to, dir) && is_elsewhere(tp));
-        let describe = |(partition, log_move): (TopicPartition, LogMove)| {
-            let (ends, _) = all.get(&partition)?.positions().ok()?;
-            let (size_bytes, end) =
-                log_move.progress.map_or((0, ends.start), |progress| (progress.bytes, progress.end));
-            Some(FutureReplica { partition, size_bytes, offset_lag: ends.end.distance_from(end) })
-        };
-        arriving.filter_map(describe).collect()
+        let mut locations = Vec::new();
+        for (&tp, partition) in self.all().iter() {
+            let dir = partition.dir();
+            if let Some(LogMove { to, progress }) = moves.get(&tp).filter(|it| !Arc::ptr_eq(&it.to, &dir)) {
+                // In the last step of its move, the log is not open, and its copy is all but complete.
+                let offset_lag = partition
+                    .positions()
+                    .map_or(0, |(log, _)| log.end.distance_from(progress.map_or(log.start, |copy| copy.end)));
+                let size_bytes = progress.map_or(0, |copy| copy.bytes);
+                let copy = LogDirReplica { partition: tp, size_bytes, offset_lag, is_future: true };
+                locations.push((Arc::clone(to), copy));
+            }
+            if let Ok(ReplicaSize { bytes, lacks }) = partition.replica_size() {
+                let log = LogDirReplica { partition: tp, size_bytes: bytes, offset_lag: lacks, is_future: false };
+                locations.push((dir, log));
+            }
+        }
+        locations
     }
 
     /// Returns the number of logs that are in `dir` or on their way to it, whether they are open or not. Logs that

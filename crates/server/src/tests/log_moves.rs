@@ -1,6 +1,7 @@
 //! Logs that move between the data dirs of the broker.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use highwater_broker::BrokerConfig;
 use highwater_metadata::{ClusterImage, MoveThrottle, Record, ThrottleChange};
@@ -192,13 +193,34 @@ async fn a_log_stays_in_use_if_the_disk_of_its_copy_fails() {
     let to = other_dir(&test, tp);
     test.disk.fail_syncs(Some(".copying"));
     test.partitions.request_log_move(tp, to).unwrap();
-    let dir = test.partitions.data_dirs().find(|dir| dir.path() == Path::new(to)).unwrap();
-    let has_ended = || test.partitions.future_replicas(dir).is_empty() && test.partition(tp).positions().is_ok();
+    let has_ended = || matches!(&test.partitions.replica_locations()[..], [(_, log)] if !log.is_future);
     eventually(has_ended).await;
     assert_eq!(dirs_with_files(&test, tp), before);
     assert_eq!(test.produce_to(tp, Acks::All, batch(&["b"])).await.error, None);
     assert_eq!(test.read(tp, 0).await, [(0, "a".to_owned()), (1, "b".to_owned())]);
     assert!(test.partitions.unusable().is_empty());
+}
+
+/// Admin tools take a log in its old data dir without a copy for a move that has failed.
+#[tokio::test]
+async fn a_move_never_looks_as_if_it_had_been_given_up() {
+    let (test, tp) = start(&[ME]).await;
+    for _ in 0..50 {
+        let to = other_dir(&test, tp);
+        test.partitions.request_log_move(tp, to).unwrap();
+        let partitions = Arc::clone(&test.partitions);
+        let watch = move || loop {
+            let locations = partitions.replica_locations();
+            let listed: Vec<_> =
+                locations.iter().map(|(dir, replica)| (dir.path() == Path::new(to), replica.is_future)).collect();
+            match listed[..] {
+                [(true, false)] => return,
+                [] | [(true, true)] | [(true, true), (false, false)] => {}
+                _ => panic!("(is in the new data dir, is a copy): {listed:?}"),
+            }
+        };
+        soon(tokio::task::spawn_blocking(watch)).await.unwrap();
+    }
 }
 
 /// The next start of the broker keeps the copy that was moved. It would delete a log that was begun since.
