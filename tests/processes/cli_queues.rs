@@ -18,6 +18,9 @@ async fn queues_work_from_the_command_line() {
     a_missing_original_stops_the_redrive_until_it_is_republished(&at, directory.path()).await;
     a_long_command_keeps_its_lock_and_survives_ctrl_c(&at, directory.path()).await;
     a_command_whose_lock_expires_is_killed(&at, directory.path()).await;
+    a_redrive_that_can_not_store_its_progress_delivers_nothing(&at, directory.path()).await;
+    pending_dead_letters_are_not_dropped_by_accident(&at, directory.path()).await;
+    a_topic_that_has_gone_does_not_count_as_empty(&at, directory.path()).await;
 
     let report = json(&succeeds(&at, "bench queue -p 1 --workers 8 --keys 100 --ordered --records 500 -o json", ""));
     assert_eq!([&report["records"], &report["out_of_order"]], [500, 0], "{report}");
@@ -160,4 +163,33 @@ async fn a_command_whose_lock_expires_is_killed(at: &str, directory: &Path) {
     let runs = || std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| !line.is_empty());
     wait_until("the end of the command", || !runs()).await;
     assert_eq!(lag(at, "encoder"), Some(1));
+}
+
+async fn a_redrive_that_can_not_store_its_progress_delivers_nothing(at: &str, directory: &Path) {
+    succeeds(at, "topic create letters -p 1", "");
+    succeeds(at, "queue create post -t letters --dead-letters dlq.post", "");
+    succeeds(at, "queue create post.redrive -t letters", "");
+    succeeds(at, "produce letters", "1\n");
+    Worker::start(at, directory, "post --until-empty", "exit 65").end(0).await;
+    assert!(fails(at, "queue redrive post", "", 1).contains("post.redrive"));
+    assert_eq!(lag(at, "post"), Some(0));
+}
+
+async fn pending_dead_letters_are_not_dropped_by_accident(at: &str, directory: &Path) {
+    succeeds(at, "topic alter dlq.post --config errors.deadletterqueue.group.enable=false", "");
+    succeeds(at, "produce letters", "2\n");
+    Worker::start(at, directory, "post --max 1", "exit 65").end(0).await;
+    let rejection = fails(at, "queue alter post --unset errors.deadletterqueue.topic.name", "", 1);
+    assert!(rejection.contains("1 dead letter has not been written yet"), "{rejection}");
+    succeeds(at, "queue alter post --config errors.deadletterqueue.topic.name=", "");
+    wait_until("the dead letter is dropped", || lag(at, "post") == Some(0)).await;
+}
+
+async fn a_topic_that_has_gone_does_not_count_as_empty(at: &str, directory: &Path) {
+    succeeds(at, "produce letters --deliver-in 1h", "later\n");
+    succeeds(at, "produce letters", "now\n");
+    let worker = Worker::start(at, directory, "post --until-empty", "echo begun");
+    worker.wait_for_output("begun").await;
+    succeeds(at, "topic delete letters --yes", "");
+    worker.end(1).await;
 }

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::{
-    Admin, AdminError, Client, ConsumeError, ConsumerConfig, ConsumerRecord, InvalidSetting, IsolationLevel, Offset,
-    OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicId, TopicName, TopicRef,
+    Admin, AdminError, Client, ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode, InvalidSetting, IsolationLevel,
+    Offset, OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicId, TopicName, TopicRef,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -86,6 +86,8 @@ pub enum MissingReason {
     OtherTopicId,
     /// The queue has no start offset in a topic of that name.
     TopicNotRead,
+    /// The user may not ask about the topic, so the original may be intact. Such a dead letter is never passed over.
+    TopicNotAuthorized,
 }
 
 impl std::fmt::Display for MissingReason {
@@ -94,6 +96,7 @@ impl std::fmt::Display for MissingReason {
             Self::RecordDeleted => "the log does not have it any more",
             Self::OtherTopicId => "its topic was deleted and created again",
             Self::TopicNotRead => "its topic was deleted, or the queue does not read it",
+            Self::TopicNotAuthorized => "you are not authorized to describe its topic",
         })
     }
 }
@@ -172,7 +175,15 @@ impl Redrive {
         }
         let config = ProducerConfig::default().delivery_timeout(self.timeout).request_timeout(self.timeout);
         let producer = (self.republishes && !self.is_dry_run).then(|| client.producer(config)).transpose()?;
-        let mut run = RedriveRun { options: self, client, sources, producer, report, left: self.records_max };
+        let mut run = RedriveRun {
+            options: self,
+            client,
+            sources,
+            other_topics: BTreeMap::new(),
+            producer,
+            report,
+            left: self.records_max,
+        };
         for (partition, range) in ranges.into_iter().filter(|(_, range)| !range.is_empty()) {
             Box::pin(run.redrive_partition(partition, range)).await?;
         }
@@ -184,6 +195,8 @@ struct RedriveRun<'a> {
     options: &'a Redrive,
     client: &'a Client,
     sources: BTreeMap<TopicName, SourceTopic>,
+    /// The other topics that dead letters have named, and why their originals are missing.
+    other_topics: BTreeMap<TopicName, MissingReason>,
     producer: Option<Producer>,
     report: &'a mut RedriveReport,
     /// The number of the queue's dead letters that may still be read.
@@ -193,11 +206,13 @@ struct RedriveRun<'a> {
 impl RedriveRun<'_> {
     /// Redrives the dead letters in one partition of the dead-letter topic.
     async fn redrive_partition(&mut self, partition: PartitionId, range: OffsetRange) -> Result<(), RedriveError> {
-        let Redrive { group, dead_letter_topic: topic, pending_max, timeout, .. } = self.options;
+        let Redrive { dead_letter_topic: topic, pending_max, timeout, .. } = self.options;
         let batch_records = (pending_max / 2).clamp(1, BATCH_RECORDS_MAX);
         let config = ConsumerConfig::default().offset_reset(OffsetReset::Earliest).poll_records_max(batch_records);
         let mut consumer = self.client.consumer(config);
         consumer.assign([(topic, partition, StartAt::Offset(range.start))]).await?;
+        // If the progress can't be stored, each further redrive would deliver the first batch again.
+        self.store_progress(partition, range.start).await?;
         let mut is_stopped = false;
         let mut last_progress = Instant::now();
         while self.left > 0 && consumer.position(topic, partition).is_some_and(|at| at.offset < range.end) {
@@ -208,10 +223,11 @@ impl RedriveRun<'_> {
                 }
                 continue;
             };
+            self.look_up_other_topics(&letters).await?;
             let done = if is_stopped { 0 } else { self.redrive_batch(&letters).await? };
-            if !is_stopped && !self.options.is_dry_run {
-                let next = letters.get(done).map_or(read_to, |letter| letter.record.offset);
-                apply_reset(&self.client.admin(), &redrive_group(group), topic, [(partition, next)]).await?;
+            if !is_stopped {
+                self.store_progress(partition, letters.get(done).map_or(read_to, |letter| letter.record.offset))
+                    .await?;
             }
             for letter in &letters[done..] {
                 // Only the leader knows that compaction has removed an original. Such a letter is the first one here.
@@ -226,6 +242,31 @@ impl RedriveRun<'_> {
                 }
             }
             last_progress = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Commits the offset at which the next redrive begins. Does nothing in a dry run.
+    async fn store_progress(&self, partition: PartitionId, next: Offset) -> Result<(), AdminError> {
+        let Redrive { group, dead_letter_topic: topic, is_dry_run, .. } = self.options;
+        if *is_dry_run {
+            return Ok(());
+        }
+        apply_reset(&self.client.admin(), &redrive_group(group), topic, [(partition, next)]).await
+    }
+
+    /// Finds out why the description of the queue lacks topics. It also leaves out those that the user may not see.
+    async fn look_up_other_topics(&mut self, letters: &[DeadLetter<'_>]) -> Result<(), AdminError> {
+        for DeadLetter { topic, .. } in letters {
+            if self.sources.contains_key(topic) || self.other_topics.contains_key(topic) {
+                continue;
+            }
+            let reason = match self.client.admin().describe_topic_configs(topic.as_str()).await {
+                Err(error) if error.code == ErrorCode::TopicNotAuthorized => MissingReason::TopicNotAuthorized,
+                Err(error) if error.code != ErrorCode::UnknownTopic => return Err(error),
+                Ok(_) | Err(_) => MissingReason::TopicNotRead,
+            };
+            self.other_topics.insert(topic.clone(), reason);
         }
         Ok(())
     }
@@ -316,7 +357,9 @@ impl RedriveRun<'_> {
 
     /// Returns why an original is missing, as far as that is known without asking its leader.
     fn missing_reason(&self, letter: &DeadLetter<'_>) -> Option<MissingReason> {
-        let Some(source) = self.sources.get(&letter.topic) else { return Some(MissingReason::TopicNotRead) };
+        let Some(source) = self.sources.get(&letter.topic) else {
+            return self.other_topics.get(&letter.topic).copied();
+        };
         match source.ranges.get(&letter.partition).filter(|_| letter.topic_id == Some(source.id)) {
             None => Some(MissingReason::OtherTopicId),
             Some(range) => (letter.offset < range.start).then_some(MissingReason::RecordDeleted),
@@ -331,7 +374,9 @@ impl RedriveRun<'_> {
 
     /// Returns whether the redrive goes on after this dead letter if its original is missing.
     fn can_pass_missing(&self, letter: &DeadLetter<'_>) -> bool {
-        self.options.skips_missing || (self.options.republishes && self.copy_to_republish(letter).is_some())
+        let Redrive { skips_missing, republishes, .. } = *self.options;
+        self.missing_reason(letter) != Some(MissingReason::TopicNotAuthorized)
+            && (skips_missing || (republishes && self.copy_to_republish(letter).is_some()))
     }
 
     fn list_missing(&mut self, letter: &DeadLetter<'_>, reason: MissingReason) {

@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use highwater_coordination::share::LogRecord;
-use highwater_record::{Batch, BatchHeader, IndexedBatch, IndexedRecord, murmur2, split};
+use highwater_coordination::share::{KeyHash, LogRecord};
+use highwater_record::{Batch, BatchHeader, IndexedBatch, IndexedRecord, split};
 use highwater_replica::partition::{FetchFrom, PartitionError, ReadBounds};
 use highwater_storage::{AbortedTransaction, ReadError};
 use highwater_types::mutation::{self, Mutation};
@@ -44,7 +44,7 @@ impl Span {
     pub fn records_from(&self, offset: Offset) -> impl Iterator<Item = LogRecord> {
         let convert = move |record: IndexedRecord<'_>| LogRecord {
             offset: record.offset,
-            key: record.key.map(murmur2),
+            key: record.key.map(KeyHash::of),
             deliver_at: record.header.map(|text| parse_time(text).ok_or(())),
         };
         self.batch.iter().flat_map(move |batch| batch.records_from(offset, DELIVER_AT_HEADER)).map(convert)

@@ -32,7 +32,7 @@ pub use acknowledge::AcknowledgeError;
 pub use locks::LockId;
 pub use partition::{DeadLetter, LogRecord, RedriveError, SessionEnd, SharePartition};
 pub use save::{Save, SaveNumber};
-pub use stored::{DeadReason, StoredRecord, StoredStatus, StoredWindow, WindowChange};
+pub use stored::{DeadReason, KeyHash, StoredRecord, StoredStatus, StoredWindow, WindowChange};
 
 /// The memory that one record of a window takes with its indexes, in bytes. An estimate for
 /// `limits.share_state_bytes_max`.

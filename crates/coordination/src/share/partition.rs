@@ -11,15 +11,14 @@ use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
 use super::locks::Locks;
 use super::save::Unsaved;
 use super::window::{Entry, Status, Window};
-use super::{DeadReason, LockId, SaveNumber, StoredStatus, StoredWindow};
+use super::{DeadReason, KeyHash, LockId, SaveNumber, StoredStatus, StoredWindow};
 use crate::Now;
 
 /// What the window needs to know of a record in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogRecord {
     pub offset: Offset,
-    /// The hash of the key.
-    pub key: Option<u32>,
+    pub key: Option<KeyHash>,
     /// The header `highwater-deliver-at`. `Some(Err(()))`: its value is not a time.
     pub deliver_at: Option<Result<TimestampMs, ()>>,
 }

@@ -7,7 +7,7 @@ use highwater_types::share::{QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::{MemberId, Offset, TimestampMs};
 
 use super::window::Status;
-use super::{SharePartition, StoredStatus, StoredWindow};
+use super::{KeyHash, SharePartition, StoredStatus, StoredWindow};
 
 const OLDEST_MAX: usize = 10;
 
@@ -15,7 +15,7 @@ const OLDEST_MAX: usize = 10;
 struct Described<'a> {
     offset: Offset,
     /// `None`: the record has no key, or the group has no order.
-    ordered_key: Option<u32>,
+    ordered_key: Option<KeyHash>,
     delivery_count: u16,
     due: Option<TimestampMs>,
     holder: Option<&'a MemberId>,
@@ -25,7 +25,7 @@ struct Described<'a> {
 /// Counts the records of a window that ends at `end`. They come in ascending order.
 fn describe<'a>(records: impl Iterator<Item = Described<'a>>, end: Offset, now: TimestampMs) -> QueueStatus {
     let mut status = QueueStatus { start_offset: end, read_offset: end, ..QueueStatus::default() };
-    let mut first_and_waiting: BTreeMap<u32, (Offset, u64)> = BTreeMap::new();
+    let mut first_and_waiting: BTreeMap<KeyHash, (Offset, u64)> = BTreeMap::new();
     for Described { offset, ordered_key, delivery_count, due, holder, is_dead } in records {
         status.start_offset = status.start_offset.min(offset);
         let is_behind_key = ordered_key.is_some_and(|key| {

@@ -1,10 +1,12 @@
 //! The part of a share-partition that survives a failover, and its encoding.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
 use prost::Message;
+use siphasher::sip::SipHasher13;
 
 /// The reason why a group has given up on a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,11 +25,24 @@ pub enum StoredStatus {
     Dead(DeadReason),
 }
 
+/// Stands for the key of a record. Two keys with the same hash take turns in an ordered group.
+///
+/// It is SipHash-1-3 with a key of zeros. The hashes of partitioners would not do: they have only 32 bits, and their
+/// collisions all meet in one partition. Hashes are stored, so the function must never change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyHash(NonZeroU64);
+
+impl KeyHash {
+    pub fn of(key: &[u8]) -> Self {
+        Self(NonZeroU64::new(SipHasher13::new().hash(key)).unwrap_or(NonZeroU64::MIN))
+    }
+}
+
 /// An unfinished record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRecord {
-    /// The hash of the record's key. Groups without order store it too, so that they can become ordered.
-    pub key: Option<u32>,
+    /// Groups without order store this too, so that they can become ordered.
+    pub key: Option<KeyHash>,
     pub delivery_count: u16,
     /// The time before which the record is not delivered.
     pub due: Option<TimestampMs>,
@@ -98,7 +113,7 @@ impl From<WindowChange> for StoredWindow {
     }
 }
 
-/// A [`WindowChange`] in columns, which takes about 7 bytes for a record.
+/// A [`WindowChange`] in columns, which takes about 11 bytes for a record.
 #[derive(Clone, PartialEq, Message)]
 struct Columns {
     #[prost(int64, tag = "1")]
@@ -114,8 +129,8 @@ struct Columns {
     #[prost(uint32, repeated, tag = "5")]
     states: Vec<u32>,
     /// For each record with [`HAS_KEY`].
-    #[prost(fixed32, repeated, tag = "6")]
-    keys: Vec<u32>,
+    #[prost(fixed64, repeated, tag = "6")]
+    keys: Vec<u64>,
     /// For each record with [`HAS_DUE`], the distance from the due time before it.
     #[prost(sint64, repeated, tag = "7")]
     due_times: Vec<i64>,
@@ -162,7 +177,7 @@ impl WindowChange {
             end: self.end.get(),
             leader_epoch: self.leader_epoch.get(),
             offsets: to_distances(self.records.iter().map(|(offset, _)| offset.get())),
-            keys: records().filter_map(|record| record.key).collect(),
+            keys: records().filter_map(|record| record.key).map(|key| key.0.get()).collect(),
             due_times: to_distances(records().filter_map(|record| record.due).map(TimestampMs::get)),
             finished: to_distances(self.finished.iter().map(|offset| offset.get())),
             ..Columns::default()
@@ -206,7 +221,7 @@ impl WindowChange {
                 _ => StoredStatus::Dead(DeadReason::Exhausted),
             };
             Some(StoredRecord {
-                key: if state & HAS_KEY == 0 { None } else { Some(keys.next()?) },
+                key: if state & HAS_KEY == 0 { None } else { Some(KeyHash(NonZeroU64::new(keys.next()?)?)) },
                 delivery_count: u16::try_from(state >> COUNT_SHIFT).ok()?,
                 due: if state & HAS_DUE == 0 { None } else { Some(due_times.next()?) },
                 status,

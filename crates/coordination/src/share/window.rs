@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::{Offset, TimestampMs};
 
-use super::{DeadReason, LockId};
+use super::{DeadReason, KeyHash, LockId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Status {
@@ -17,8 +17,7 @@ pub(super) enum Status {
 /// An unfinished record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// The hash of the key. A collision only makes two keys take turns.
-    pub key: Option<u32>,
+    pub key: Option<KeyHash>,
     pub delivery_count: u16,
     /// Only set while an available record waits for this time.
     pub due: Option<TimestampMs>,
@@ -35,9 +34,9 @@ pub(super) struct Window {
     delayed: BTreeSet<(TimestampMs, Offset)>,
     locked: usize,
     /// All records with a key. Empty in a window without order, like `locks_of_key`.
-    by_key: BTreeSet<(u32, Offset)>,
+    by_key: BTreeSet<(KeyHash, Offset)>,
     /// A key has several locks only if its group was not ordered when they were acquired.
-    locks_of_key: BTreeMap<u32, u32>,
+    locks_of_key: BTreeMap<KeyHash, u32>,
 }
 
 impl Window {
@@ -105,7 +104,7 @@ impl Window {
         }
     }
 
-    fn ordered_key(&self, entry: &Entry) -> Option<u32> {
+    fn ordered_key(&self, entry: &Entry) -> Option<KeyHash> {
         entry.key.filter(|_| self.is_ordered)
     }
 
@@ -126,7 +125,7 @@ impl Window {
     }
 
     /// Decides which record of `key` is ready, after one of its records has changed.
-    fn update_ready(&mut self, key: u32) {
+    fn update_ready(&mut self, key: KeyHash) {
         let of_key = self.by_key.range((key, Offset::ZERO)..).take_while(|(other, _)| *other == key);
         let mut offsets = of_key.map(|(_, offset)| *offset);
         let Some(oldest) = offsets.next() else { return };

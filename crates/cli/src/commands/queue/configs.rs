@@ -7,6 +7,7 @@ use clap::Args;
 use highwater_client::{Admin, AdminError, Client, ErrorCode, GroupAlteration, NewTopic, TopicName};
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
 use highwater_types::share::dead_letter::TOPIC_PREFIX;
+use highwater_types::words::count;
 use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, TopicConfig};
 use serde::Serialize;
 
@@ -14,7 +15,7 @@ use super::require_queue;
 use crate::args::{ConnectArgs, parse_seconds, parse_topic_config};
 use crate::completion;
 use crate::failure::{Failure, Outcome};
-use crate::output::{OutputArgs, format_facts};
+use crate::output::{OutputArgs, format_facts, print_message};
 
 const COPIES_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.copy.record.enable";
 /// The room in a dead letter for the headers that the broker adds.
@@ -227,12 +228,25 @@ impl Alter {
         let client = self.connect.connect().await?;
         let admin = client.admin();
         require_queue(&admin, queue).await?;
-        let mut topics: Vec<TopicName> = admin.describe_queue(queue).await?.into_iter().map(|of| of.topic).collect();
+        let partitions = admin.describe_queue(queue).await?;
+        let pending: u64 = partitions.iter().map(|of| of.status.dead_letters_pending).sum();
+        let mut topics: Vec<TopicName> = partitions.into_iter().map(|of| of.topic).collect();
         topics.dedup();
         let current = fetch_configs(&admin, queue).await?;
+        let dead_letter_topic = current.get(DEAD_LETTER_TOPIC_KEY).filter(|name| !name.is_empty()).cloned();
+        if pending > 0 && self.unset.iter().any(|name| name == DEAD_LETTER_TOPIC_KEY) {
+            return Err(Failure::failed(format!(
+                "{} not been written yet, and would be lost without a dead-letter topic; repair that topic or choose \
+                 another one, or drop them with --config {DEAD_LETTER_TOPIC_KEY}=",
+                format_args!("{} {}", count(pending, "dead letter"), if pending == 1 { "has" } else { "have" })
+            )));
+        }
         let change =
             ConfigChange { queue, topics: &topics, current, set, unset: &self.unset, is_dry_run: self.dry_run };
         let configs = Box::pin(self.configs.apply(&client, change)).await?;
+        if let Some(old) = dead_letter_topic.filter(|old| configs.get(DEAD_LETTER_TOPIC_KEY) != Some(old)) {
+            print_message(format!("note: `queue redrive` reads only the current dead-letter topic, and not {old}"));
+        }
         let altered = ConfiguredQueue { queue, topics: topics.iter().map(TopicName::to_string).collect(), configs };
         altered.print(self.output, if self.dry_run { "could be altered" } else { "altered" })
     }

@@ -1,7 +1,7 @@
 //! `highwater queue redrive`: delivers the dead letters of a queue again.
 
 use clap::Args;
-use highwater_browse::{MissingOriginal, Redrive, RedriveError, RedriveReport};
+use highwater_browse::{MissingOriginal, MissingReason, Redrive, RedriveError, RedriveReport};
 use highwater_client::ErrorCode;
 use highwater_types::share::ShareConfig;
 use highwater_types::shell::quote;
@@ -85,6 +85,11 @@ impl RedriveCommand {
         }
         if report.missing == 0 {
             return Ok(());
+        }
+        if report.missing_originals.iter().any(|missing| missing.reason == MissingReason::TopicNotAuthorized) {
+            return Err(Failure::failed(
+                "the redrive has stopped at a topic that you are not authorized to describe; a user who may read all topics of the queue can go on",
+            ));
         }
         let has_copies = !self.republish && report.missing_originals.iter().any(|missing| missing.can_be_republished);
         let remedy = if has_copies { "--republish produces their copies, and " } else { "" };

@@ -15,7 +15,7 @@ use futures::future::{FutureExt as _, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
 use highwater_browse::{DecodedRecord, RecordFormat};
 use highwater_client::{
-    AcknowledgeError, Client, Confirmation, QueueConfig, QueueDelivery, QueuePartition, QueueWorker,
+    AcknowledgeError, Admin, AdminError, Client, Confirmation, QueueConfig, QueueDelivery, QueueWorker,
 };
 use highwater_server::EndSignal;
 use highwater_types::share::ShareConfig;
@@ -165,28 +165,32 @@ fn prints_to_pipe() -> bool {
     rustix::fs::fstat(std::io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo)
 }
 
-/// Returns once the queue has no unfinished record in any partition of the topics.
+/// Returns once the queue has no unfinished record in any partition of the topics. Fails if one of them was deleted, or
+/// the user may not see it any more.
 async fn wait_until_empty(client: &Client, queue: &str, topics: &[String]) -> Outcome {
     loop {
-        match client.admin().describe_queue(queue).await {
-            Ok(partitions) => {
-                let metadata = client.metadata();
-                let is_empty = |name: &String| {
-                    let is_done = |of: &&QueuePartition| of.topic.as_str() == name && of.status.lag() == Some(0);
-                    // A new partition is not described until a worker has fetched it.
-                    metadata
-                        .topic(name)
-                        .is_none_or(|topic| partitions.iter().filter(is_done).count() >= topic.partitions.len())
-                };
-                if topics.iter().all(is_empty) {
-                    return Ok(());
-                }
-            }
+        match is_empty(&client.admin(), queue, topics).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
             Err(error) if error.is_retriable() => {}
             Err(error) => return Err(error.into()),
         }
         tokio::time::sleep(EMPTY_CHECK_INTERVAL).await;
     }
+}
+
+async fn is_empty(admin: &Admin, queue: &str, topics: &[String]) -> Result<bool, AdminError> {
+    let partitions = admin.describe_queue(queue).await?;
+    for name in topics {
+        let described = partitions.iter().filter(|of| of.topic.as_str() == name);
+        // A new partition is not described until a worker has fetched it.
+        if described.clone().any(|of| of.status.lag() != Some(0))
+            || described.count() < admin.describe_topic(name).await?.partitions.len()
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The decision about a delivery.
@@ -337,7 +341,7 @@ impl<'a> WorkRun<'a> {
                 (delivery, result)
             })),
             Err(failure) => {
-                self.acknowledge(delivery, Verdict::Released);
+                self.release(delivery, "this worker can't work on it");
                 self.stop(Err(failure));
             }
         }
@@ -359,19 +363,11 @@ impl<'a> WorkRun<'a> {
                 self.acknowledge(delivery, Verdict::Rejected);
             }
             Ok(status) => {
-                let at_limit =
-                    self.config.as_ref().filter(|config| delivery.delivery_count() >= config.delivery_count_limit);
-                let note = match at_limit.map(|config| &config.dead_letter_topic) {
-                    None => "",
-                    Some(Some(_)) => "; it is out of attempts, and becomes a dead letter",
-                    Some(None) => "; it is out of attempts, and is SKIPPED because the queue has no dead-letter topic",
-                };
-                print_message(format!("{name} is released: {status}{note}"));
-                self.acknowledge(delivery, Verdict::Released);
+                self.release(delivery, status);
                 if let Some(code) = status.code().filter(|code| EXIT_NOT_STARTED.contains(code)) {
                     self.stop(Err(Failure::failed(format!(
                         "exit code {code} says that a command was not found or can't be run; the worker has stopped, so \
-                         that the records keep their attempts"
+                         that no further record loses an attempt"
                     ))));
                 }
             }
@@ -385,10 +381,22 @@ impl<'a> WorkRun<'a> {
                 self.counts.unconfirmed += 1;
             }
             Err(CommandError::Wait(error)) => {
-                self.acknowledge(delivery, Verdict::Released);
+                self.release(delivery, "the end of its command is not known");
                 self.stop(Err(Failure::failed(format!("can't wait for the command for {name}: {error}"))));
             }
         }
+    }
+
+    /// Releases a record, and says what becomes of it.
+    fn release(&mut self, delivery: QueueDelivery, why: impl std::fmt::Display) {
+        let at_limit = self.config.as_ref().filter(|config| delivery.delivery_count() >= config.delivery_count_limit);
+        let note = match at_limit.map(|config| &config.dead_letter_topic) {
+            None => "",
+            Some(Some(_)) => "; it is out of attempts, and becomes a dead letter",
+            Some(None) => "; it is out of attempts, and is SKIPPED because the queue has no dead-letter topic",
+        };
+        print_message(format!("{} is released: {why}{note}", delivery_name(&delivery)));
+        self.acknowledge(delivery, Verdict::Released);
     }
 
     fn acknowledge(&mut self, delivery: QueueDelivery, verdict: Verdict) {

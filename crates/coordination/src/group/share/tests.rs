@@ -11,7 +11,7 @@ use super::{OpenSharePartition, ShareRequest, ShareResponse};
 use crate::Shard;
 use crate::group::tests::{World, beat, group, joining, topics, tp};
 use crate::group::{Error, GroupKind, Heartbeat, HeartbeatReply, Request, Response};
-use crate::share::{Save, StoredRecord, StoredStatus, StoredWindow, WindowChange};
+use crate::share::{KeyHash, Save, StoredRecord, StoredStatus, StoredWindow, WindowChange};
 
 impl World {
     fn share(&mut self, request: ShareRequest) -> Result<ShareResponse, ErrorCode> {
@@ -56,7 +56,8 @@ impl World {
 
 /// Returns the change that adds `count` records to `window`, and finishes its first `finished` ones.
 fn change(window: &StoredWindow, count: i64, finished: usize) -> WindowChange {
-    let record = StoredRecord { key: Some(7), delivery_count: 1, due: None, status: StoredStatus::Available };
+    let record =
+        StoredRecord { key: Some(KeyHash::of(b"key")), delivery_count: 1, due: None, status: StoredStatus::Available };
     WindowChange {
         end: window.end.plus(count),
         records: (0..count).map(|index| (window.end.plus(index), record.clone())).collect(),

@@ -35,7 +35,7 @@ impl Queue {
         let mut leader = SharePartition::load(stored.clone(), Offset::MAX, LeaderEpoch::FIRST, config, now);
         for key in keys {
             let offset = leader.end();
-            leader.add_records([LogRecord { offset, key: Some(key), deliver_at: None }], offset.next(), now);
+            leader.add_records([LogRecord { offset, key: Some(hash(key)), deliver_at: None }], offset.next(), now);
         }
         Self { leader, stored, now }
     }
@@ -202,9 +202,25 @@ fn a_redriven_record_waits_for_the_lock_of_its_key_and_then_goes_first() {
     queue.fetch(0, 1);
     queue.acknowledge(0, &[one(0, AcknowledgeType::Reject)]).unwrap();
     assert_eq!(queue.fetch(0, 1), [(1, 1)]);
-    let records = [0, 1].map(|offset| LogRecord { offset: Offset::new(offset), key: Some(1), deliver_at: None });
+    let records = [0, 1].map(|offset| LogRecord { offset: Offset::new(offset), key: Some(hash(1)), deliver_at: None });
     queue.leader.redrive(&records).unwrap();
     assert_eq!(queue.fetch(1, 10), []);
     queue.acknowledge(0, &[one(1, AcknowledgeType::Accept)]).unwrap();
     assert_eq!(queue.fetch(1, 10), [(0, 1)]);
+}
+
+fn hash(key: u32) -> KeyHash {
+    KeyHash::of(&key.to_be_bytes())
+}
+
+#[test]
+fn keys_that_collide_in_the_partitioner_have_different_hashes() {
+    let keys = [b"12c71a209d@example.org", b"488cec3aa3@example.org"];
+    assert_eq!(highwater_record::murmur2(keys[0]), highwater_record::murmur2(keys[1]));
+    assert_ne!(KeyHash::of(keys[0]), KeyHash::of(keys[1]));
+}
+
+#[test]
+fn the_stored_hash_of_a_key_never_changes() {
+    assert_eq!(format!("{:?}", KeyHash::of(b"")), "KeyHash(15130871412783076140)");
 }

@@ -98,7 +98,7 @@ impl Model {
         for (index, record) in self.log.iter().enumerate().skip(self.queue.leader.end().get() as usize) {
             let (offset, deliver_at) = (Offset::new(index as i64), Some(Ok(TimestampMs::new(record.due))));
             self.queue.leader.add_records(
-                [LogRecord { offset, key: record.key, deliver_at }],
+                [LogRecord { offset, key: record.key.map(hash), deliver_at }],
                 offset.next(),
                 self.queue.now,
             );
