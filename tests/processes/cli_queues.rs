@@ -18,6 +18,7 @@ async fn queues_work_from_the_command_line() {
     a_missing_original_stops_the_redrive_until_it_is_republished(&at, directory.path()).await;
     a_long_command_keeps_its_lock_and_survives_ctrl_c(&at, directory.path()).await;
     a_command_whose_lock_expires_is_killed(&at, directory.path()).await;
+    a_second_ctrl_c_names_the_record_that_it_makes_the_queue_skip(&at, directory.path()).await;
     a_redrive_that_can_not_store_its_progress_delivers_nothing(&at, directory.path()).await;
     pending_dead_letters_are_not_dropped_by_accident(&at, directory.path()).await;
     a_topic_that_has_gone_does_not_count_as_empty(&at, directory.path()).await;
@@ -163,6 +164,21 @@ async fn a_command_whose_lock_expires_is_killed(at: &str, directory: &Path) {
     let runs = || std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| !line.is_empty());
     wait_until("the end of the command", || !runs()).await;
     assert_eq!(lag(at, "encoder"), Some(1));
+}
+
+async fn a_second_ctrl_c_names_the_record_that_it_makes_the_queue_skip(at: &str, directory: &Path) {
+    succeeds(at, "topic create scans -p 1", "");
+    succeeds(at, "queue create scanner -t scans --config share.delivery.count.limit=2", "");
+    succeeds(at, "produce scans", "1\n");
+    Worker::start(at, directory, "scanner --max 1", "exit 1").end(0).await;
+    let worker = Worker::start(at, directory, "scanner", "echo begun; exec sleep 600");
+    for output in ["begun", "waiting for 1 command"] {
+        worker.wait_for_output(output).await;
+        kill_process_group(Pid::from_child(&worker.process), Signal::INT).expect("it runs");
+    }
+    let output = worker.end(1).await;
+    assert!(output.contains("scans/0@0 (delivery 2) is released: its command was killed"), "{output}");
+    assert!(output.contains("SKIPPED") && output.contains("1 released"), "{output}");
 }
 
 async fn a_redrive_that_can_not_store_its_progress_delivers_nothing(at: &str, directory: &Path) {

@@ -21,6 +21,7 @@ use highwater_server::EndSignal;
 use highwater_types::share::ShareConfig;
 use highwater_types::shell::quote;
 use rustix::fs::FileType;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::command::{CommandError, RunningCommand, check_program};
@@ -250,6 +251,8 @@ struct WorkRun<'a> {
     received: u64,
     ended: u64,
     commands: JoinSet<(QueueDelivery, Result<std::process::ExitStatus, CommandError>)>,
+    /// A change of its value kills the running commands.
+    kill: watch::Sender<()>,
     confirmations: FuturesUnordered<LocalBoxFuture<'static, Confirmed>>,
     counts: Counts,
     /// No more records are fetched.
@@ -269,6 +272,7 @@ impl<'a> WorkRun<'a> {
             received: 0,
             ended: 0,
             commands: JoinSet::new(),
+            kill: watch::Sender::new(()),
             confirmations: FuturesUnordered::new(),
             counts: Counts::default(),
             is_stopping: false,
@@ -336,10 +340,17 @@ impl<'a> WorkRun<'a> {
         };
         match begun {
             Ok(None) => self.acknowledge(delivery, Verdict::Accepted),
-            Ok(Some(command)) => drop(self.commands.spawn(async move {
-                let result = command.finish(&delivery).await;
-                (delivery, result)
-            })),
+            Ok(Some(command)) => {
+                let mut kill = self.kill.subscribe();
+                self.commands.spawn(async move {
+                    let result = tokio::select! {
+                        biased;
+                        result = command.finish(&delivery) => result,
+                        _ = kill.changed() => Err(CommandError::Killed),
+                    };
+                    (delivery, result)
+                });
+            }
             Err(failure) => {
                 self.release(delivery, "this worker can't work on it");
                 self.stop(Err(failure));
@@ -380,6 +391,7 @@ impl<'a> WorkRun<'a> {
                 self.ended += 1;
                 self.counts.unconfirmed += 1;
             }
+            Err(CommandError::Killed) => self.release(delivery, "its command was killed"),
             Err(CommandError::Wait(error)) => {
                 self.release(delivery, "the end of its command is not known");
                 self.stop(Err(Failure::failed(format!("can't wait for the command for {name}: {error}"))));
@@ -410,17 +422,15 @@ impl<'a> WorkRun<'a> {
         self.confirmations.push(confirmation.map(move |result| (name, verdict, result)).boxed_local());
     }
 
-    /// Kills the running commands, which releases their records.
+    /// Kills the running commands, and releases their records.
     async fn kill_commands(&mut self) {
-        self.commands.abort_all();
-        let mut killed = 0;
+        self.kill.send_replace(());
+        self.stop(Err(Failure::failed(format!("{} command(s) were killed", self.commands.len()))));
         while let Some(ended) = self.commands.join_next().await {
-            match ended {
-                Ok((delivery, result)) => self.on_command_end(delivery, result),
-                Err(_) => killed += 1,
+            if let Ok((delivery, result)) = ended {
+                self.on_command_end(delivery, result);
             }
         }
-        self.stop(Err(Failure::failed(format!("{killed} command(s) were killed; their records are released"))));
     }
 }
 

@@ -76,6 +76,8 @@ impl Drop for RunningCommand {
 pub enum CommandError {
     /// The command was killed, because its record's lock has expired. Has the error of the last renewal, if one failed.
     LockExpired(Option<AcknowledgeError>),
+    /// The command was killed at the user's request.
+    Killed,
     Wait(io::Error),
 }
 
