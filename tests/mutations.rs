@@ -59,6 +59,9 @@ const fn scenario(faults: &'static str, workloads: &'static str, seeds: &'static
 /// No seed is tried before the others.
 const ANY: &[u64] = &[];
 
+/// The workloads that most bugs of queues need.
+const QUEUES: &str = "queue,ordered-queue";
+
 /// Returns the faults and workloads without which a bug does not show, and seeds that are known to catch it. Returns
 /// `None` for the bugs that only [`rule_of`] catches.
 const fn setup_of(mutation: Mutation) -> Option<Setup> {
@@ -128,15 +131,15 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::LostDiskNeverReturns => setup("unmounted", "none"),
         M::DenyIgnored | M::StaleDecisions | M::NodeIdNotCompared => scenario("none", "permissions", ANY),
         M::EpochsNotTruncated => scenario("stale-epoch-cache", "acks", &[6, 10, 4, 8, 9, 12]),
-        M::AcknowledgedBeforeSave | M::DueTimesNotSaved | M::FinishedBeforeDeadLetter => {
-            setup("crash,network,restart", "queue,ordered-queue")
-        }
-        M::ShareOwnerNotChecked => setup("network,hang,moves", "queue,ordered-queue"),
-        M::ShareUpdateNumberReused => setup("crash,restart", "queue,ordered-queue"),
-        M::ShareLocksNotSaved | M::ShareStartNotStored => setup("moves,restart", "queue,ordered-queue"),
-        M::DisconnectReleasesOrdered => setup("members", "ordered-queue"),
-        M::ShareStateNotTruncated => setup("power", "fast-queue"),
-        M::AbortedRecordsShared => scenario("none", "queue,ordered-queue", ANY),
+        M::AcknowledgedBeforeSave | M::DueTimesNotSaved => setup("crash,network,restart", QUEUES),
+        M::FinishedBeforeDeadLetter => Setup { seeds: &[18], ..setup("crash,network,restart", QUEUES) },
+        M::ShareOwnerNotChecked => setup("network,hang,moves", QUEUES),
+        M::ShareUpdateNumberReused => setup("crash,restart", QUEUES),
+        M::ShareLocksNotSaved => Setup { seeds: &[5], ..setup("moves,restart", QUEUES) },
+        M::ShareStartNotStored => Setup { seeds: &[13], ..setup("moves,restart", QUEUES) },
+        M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },
+        M::ShareStateNotTruncated => Setup { minutes: "0.2", ..setup("power", "pruned-queue,fast-queue") },
+        M::AbortedRecordsShared => scenario("none", QUEUES, ANY),
     })
 }
 
