@@ -20,6 +20,7 @@ async fn queues_work_from_the_command_line() {
     a_command_whose_lock_expires_is_killed(&at, directory.path()).await;
     a_second_ctrl_c_names_the_record_that_it_makes_the_queue_skip(&at, directory.path()).await;
     a_redrive_that_can_not_store_its_progress_delivers_nothing(&at, directory.path()).await;
+    concurrent_redrives_take_turns(&at, directory.path()).await;
     pending_dead_letters_are_not_dropped_by_accident(&at, directory.path()).await;
     a_topic_that_has_gone_does_not_count_as_empty(&at, directory.path()).await;
 
@@ -189,6 +190,22 @@ async fn a_redrive_that_can_not_store_its_progress_delivers_nothing(at: &str, di
     Worker::start(at, directory, "post --until-empty", "exit 65").end(0).await;
     assert!(fails(at, "queue redrive post", "", 1).contains("post.redrive"));
     assert_eq!(lag(at, "post"), Some(0));
+}
+
+async fn concurrent_redrives_take_turns(at: &str, directory: &Path) {
+    succeeds(at, "topic create parcels -p 3", "");
+    succeeds(at, "topic create dlq.parcels -p 3 --config errors.deadletterqueue.group.enable=true", "");
+    succeeds(at, "queue create courier -t parcels --dead-letters dlq.parcels", "");
+    for partition in 0..3 {
+        succeeds(at, &format!("produce parcels --partition {partition}"), "1\n2\n");
+    }
+    Worker::start(at, directory, "courier --until-empty", "exit 65").end(0).await;
+    let redrive = || json(&succeeds(at, "queue redrive courier --timeout 60 -o json", ""))["redriven"].as_u64();
+    let mut counts = std::thread::scope(|scope| {
+        [(); 4].map(|()| scope.spawn(redrive)).map(|thread| thread.join().expect("it succeeds"))
+    });
+    counts.sort_unstable();
+    assert_eq!(counts, [0, 0, 0, 6].map(Some));
 }
 
 async fn pending_dead_letters_are_not_dropped_by_accident(at: &str, directory: &Path) {

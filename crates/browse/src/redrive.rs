@@ -8,18 +8,23 @@
 //! deleted the original of 2. The redrive delivers 0 and 1 again, commits offset 2, and reports that 3 and 4 wait. The
 //! next one can republish the copy in 2, or skip it.
 
+mod progress;
+
+pub use progress::dead_letters_to_redrive;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::{
-    Admin, AdminError, Client, ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode, InvalidSetting, IsolationLevel,
-    Offset, OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicId, TopicName, TopicRef,
+    AdminError, Client, CommitError, ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode, InvalidSetting,
+    IsolationLevel, Offset, OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicId,
+    TopicName, TopicRef,
 };
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::reset::committed_offsets;
-use crate::{DeadLetter, OffsetRange, RecordContent, apply_reset, offset_ranges};
+use self::progress::Progress;
+use crate::{DeadLetter, OffsetRange, RecordContent, offset_ranges};
 
 /// The most dead letters that are redriven between two commits.
 const BATCH_RECORDS_MAX: usize = 500;
@@ -44,7 +49,7 @@ pub struct Redrive {
     pub skips_missing: bool,
     /// Changes nothing. The report then does not know of originals that compaction has removed.
     pub is_dry_run: bool,
-    /// The longest wait for the next dead letter, and for the acknowledgement of a republished one.
+    /// The longest wait for the end of another redrive, for the next dead letter, and for the acknowledgement of a republished one.
     pub timeout: Duration,
 }
 
@@ -109,34 +114,15 @@ pub enum RedriveError {
     #[error(transparent)]
     Consume(#[from] ConsumeError),
     #[error(transparent)]
+    Commit(#[from] CommitError),
+    #[error(transparent)]
     Produce(#[from] ProduceError),
     #[error(transparent)]
     Setting(#[from] InvalidSetting),
     #[error("no dead letter of {topic}/{partition} came within {waited:?}; does the partition have a leader?")]
     Silence { topic: String, partition: PartitionId, waited: Duration },
-}
-
-/// Returns the id of the consumer group whose offsets say how far a queue's dead letters are redriven.
-fn redrive_group(queue: &str) -> String {
-    format!("{queue}.redrive")
-}
-
-/// Returns the offsets of the dead-letter topic that the next redrive of a queue reads. If several queues share the
-/// topic, their dead letters are among them.
-pub async fn dead_letters_to_redrive(
-    admin: &Admin,
-    queue: &str,
-    dead_letter_topic: &str,
-) -> Result<BTreeMap<PartitionId, OffsetRange>, AdminError> {
-    let committed = committed_offsets(admin, &redrive_group(queue), dead_letter_topic).await?;
-    let mut ranges = offset_ranges(admin, dead_letter_topic, IsolationLevel::ReadUncommitted).await?;
-    for (id, range) in &mut ranges {
-        // An offset beyond the end belongs to a log that was truncated since.
-        if let Some(committed) = committed.get(id).filter(|committed| **committed <= range.end) {
-            range.start = range.start.max(*committed);
-        }
-    }
-    Ok(ranges)
+    #[error("another redrive is still running after {waited:?}, or another consumer is a member of group {group:?}")]
+    Busy { group: String, waited: Duration },
 }
 
 /// A topic that the queue reads, as it is at the start of the redrive.
@@ -155,8 +141,24 @@ fn place_of(letter: &DeadLetter<'_>) -> Place {
 }
 
 impl Redrive {
-    /// Redrives the dead letters, and counts them in `report`, also if it fails half way.
+    /// Redrives the dead letters, and counts them in `report`, also if it fails half way. Waits while another redrive
+    /// of the queue runs.
     pub async fn run(&self, client: &Client, report: &mut RedriveReport) -> Result<(), RedriveError> {
+        if self.is_dry_run {
+            return self.redrive_all(client, None, report).await;
+        }
+        let (progress, member) = Box::pin(Progress::lock(client, self)).await?;
+        let result = self.redrive_all(client, Some(&progress), report).await;
+        let closed = member.close().await;
+        result.and(closed.map_err(RedriveError::from))
+    }
+
+    async fn redrive_all(
+        &self,
+        client: &Client,
+        progress: Option<&Progress>,
+        report: &mut RedriveReport,
+    ) -> Result<(), RedriveError> {
         let admin = client.admin();
         let ranges = dead_letters_to_redrive(&admin, &self.group, &self.dead_letter_topic).await?;
         let mut sources = BTreeMap::new();
@@ -181,6 +183,7 @@ impl Redrive {
             sources,
             other_topics: BTreeMap::new(),
             producer,
+            progress,
             report,
             left: self.records_max,
         };
@@ -198,6 +201,8 @@ struct RedriveRun<'a> {
     /// The other topics that dead letters have named, and why their originals are missing.
     other_topics: BTreeMap<TopicName, MissingReason>,
     producer: Option<Producer>,
+    /// `None` in a dry run.
+    progress: Option<&'a Progress>,
     report: &'a mut RedriveReport,
     /// The number of the queue's dead letters that may still be read.
     left: u64,
@@ -247,12 +252,9 @@ impl RedriveRun<'_> {
     }
 
     /// Commits the offset at which the next redrive begins. Does nothing in a dry run.
-    async fn store_progress(&self, partition: PartitionId, next: Offset) -> Result<(), AdminError> {
-        let Redrive { group, dead_letter_topic: topic, is_dry_run, .. } = self.options;
-        if *is_dry_run {
-            return Ok(());
-        }
-        apply_reset(&self.client.admin(), &redrive_group(group), topic, [(partition, next)]).await
+    async fn store_progress(&self, partition: PartitionId, next: Offset) -> Result<(), RedriveError> {
+        let Some(progress) = self.progress else { return Ok(()) };
+        progress.store(partition, next).await
     }
 
     /// Finds out why the description of the queue lacks topics. It also leaves out those that the user may not see.

@@ -20,7 +20,8 @@ const MISSING_SHOWN_MAX: usize = 10;
 ///
 /// The records are delivered from their original topic, so other queues and consumers see no duplicates. The consumer
 /// group QUEUE.redrive remembers which dead letters are done. If an original is not in its topic any more, the command
-/// stops there and fails, unless --republish or --skip-missing say what to do.
+/// stops there and fails, unless --republish or --skip-missing say what to do. While another redrive of the queue runs,
+/// this one waits, for at most --timeout.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -131,8 +132,9 @@ fn to_failure(error: RedriveError) -> Failure {
             .with_note("let workers finish some records; this command then goes on where it stopped"),
         RedriveError::Admin(error) => error.into(),
         RedriveError::Consume(error) => error.into(),
+        RedriveError::Commit(error) => error.into(),
         RedriveError::Produce(error) => error.into(),
         RedriveError::Setting(error) => Failure::usage(error),
-        RedriveError::Silence { .. } => Failure::failed(error),
+        RedriveError::Silence { .. } | RedriveError::Busy { .. } => Failure::failed(error),
     }
 }

@@ -1,0 +1,82 @@
+//! Stores how far the dead letters of a queue are redriven, and lets one redrive run at a time.
+//!
+//! The progress is the committed offsets of the consumer group `QUEUE.redrive`. Every redrive joins that group as the same
+//! static member (KIP-345). The coordinator admits only one at a time, and the others retry until it has left or its
+//! session has expired. As different members they would each get some partitions of the dead-letter topic.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use highwater_client::{
+    Admin, AdminError, Client, GroupCommitter, GroupConfig, GroupConsumer, IsolationLevel, LeaderEpoch, Offset,
+    OffsetToCommit, PartitionId, Position,
+};
+use tokio::time::Instant;
+
+use super::{POLL_WAIT, Redrive, RedriveError};
+use crate::reset::committed_offsets;
+use crate::{OffsetRange, offset_ranges};
+
+const INSTANCE_ID: &str = "redrive";
+/// The longest time for which a redrive keeps the others waiting. After it, its commits are rejected.
+const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Returns the id of the consumer group whose offsets say how far a queue's dead letters are redriven.
+fn redrive_group(queue: &str) -> String {
+    format!("{queue}.redrive")
+}
+
+/// Returns the offsets of the dead-letter topic that the next redrive of a queue reads. If several queues share the
+/// topic, their dead letters are among them.
+pub async fn dead_letters_to_redrive(
+    admin: &Admin,
+    queue: &str,
+    dead_letter_topic: &str,
+) -> Result<BTreeMap<PartitionId, OffsetRange>, AdminError> {
+    let committed = committed_offsets(admin, &redrive_group(queue), dead_letter_topic).await?;
+    let mut ranges = offset_ranges(admin, dead_letter_topic, IsolationLevel::ReadUncommitted).await?;
+    for (id, range) in &mut ranges {
+        // An offset beyond the end belongs to a log that was truncated since.
+        if let Some(committed) = committed.get(id).filter(|committed| **committed <= range.end) {
+            range.start = range.start.max(*committed);
+        }
+    }
+    Ok(ranges)
+}
+
+/// The exclusive right to store the progress of a queue's redrives.
+pub(super) struct Progress {
+    committer: GroupCommitter,
+    topic: String,
+}
+
+impl Progress {
+    /// Waits until no other redrive of the queue runs, for at most the timeout in `options`. The lock lasts
+    /// until the returned member is closed.
+    pub async fn lock(client: &Client, options: &Redrive) -> Result<(Self, GroupConsumer), RedriveError> {
+        let Redrive { group: queue, dead_letter_topic: topic, timeout, .. } = options;
+        let partitions = client.admin().describe_topic(topic).await?.partitions.len();
+        let config = GroupConfig::new(redrive_group(queue)).auto_commit(false).max_poll_interval(DURATION_MAX);
+        // A member retries in silence, so a coordinator that is away would look like another redrive.
+        client.admin().group_offsets(&config.group_id).await?;
+        let began = Instant::now();
+        let mut member = client.group_consumer(config.instance_id(Some(INSTANCE_ID.to_owned())))?;
+        member.subscribe(topic.as_str());
+        while member.assignment().len() < partitions {
+            if began.elapsed() > *timeout {
+                member.close().await?;
+                return Err(RedriveError::Busy { group: redrive_group(queue), waited: *timeout });
+            }
+            member.poll(POLL_WAIT).await?;
+        }
+        member.assignment().into_iter().try_for_each(|(_, partition)| member.pause(topic, partition))?;
+        Ok((Self { committer: member.committer(), topic: topic.clone() }, member))
+    }
+
+    /// Commits the offset at which the next redrive begins. Fails if the lock has been lost.
+    pub async fn store(&self, partition: PartitionId, next: Offset) -> Result<(), RedriveError> {
+        let position = Position { offset: next, leader_epoch: LeaderEpoch::NONE };
+        let offset = OffsetToCommit { topic: self.topic.clone(), partition, position, metadata: String::new() };
+        Ok(self.committer.commit(&[offset]).await?)
+    }
+}
