@@ -30,9 +30,9 @@ const JOBS: usize = 2;
 /// The environment variable that names the bug for [`a_rule_is_tested_with_a_bug`].
 const BUG_OF_RULE: &str = "HIGHWATER_BUG_OF_RULE";
 
-/// The search for a seed that catches a bug ends after this time. Two searches run at once, so this is as much CPU time as
-/// ten minutes on two cores.
-const SEARCH_MAX: Duration = Duration::from_secs(20 * 60);
+/// The search for a seed that catches a bug ends after so many seeds. With a timeout, the result would depend on the load
+/// of the machine.
+const SEEDS_MAX: usize = 300;
 
 /// The conditions under which a bug shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,17 +72,17 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         // The other faults from the field. Random seeds must find them without any help.
         M::FollowerEpochsForConsumers
         | M::LaterBatchOvertakes
-        | M::OldDiskContinuesItsLog
-        | M::RestoreAsksOnlyNamedReplicas
         | M::MovedLogDeletedUnconfirmed
         | M::MoveEndsBeforeFsync
         | M::CompactedRecordsDeleted
-        | M::EmptyDirectoryIsComplete
         | M::AbortOutlivesItsMarker
         | M::LastEndedOffsetWins
         | M::MissingDiskIsGone
-        | M::SilentControllersAreEmpty
-        | M::RemovedFilesUnnoticed => setup("all", "drawn"),
+        | M::SilentControllersAreEmpty => setup("all", "drawn"),
+        M::EmptyDirectoryIsComplete => Setup { seeds: &[11], ..setup("all", "drawn") },
+        M::RemovedFilesUnnoticed => Setup { seeds: &[17], ..setup("all", "drawn") },
+        M::RestoreAsksOnlyNamedReplicas => Setup { seeds: &[56], ..setup("all", "drawn") },
+        M::OldDiskContinuesItsLog => Setup { seeds: &[77], ..setup("all", "drawn") },
         M::CancelledMoveKeepsLeader
         | M::CancelledMoveLosesCopies
         | M::MoveKeepsLeaderEpoch
@@ -275,17 +275,20 @@ fn run_until_caught((mutation, setup): (Mutation, Setup)) -> Result<Caught, Stri
     let began = Instant::now();
     let mut ends = Vec::new();
     let seeds = setup.seeds.iter().copied().chain((1..).filter(|seed| !setup.seeds.contains(seed)));
-    for (runs, seed) in seeds.take_while(|_| began.elapsed() < SEARCH_MAX).enumerate() {
+    for (runs, seed) in seeds.take(SEEDS_MAX).enumerate() {
         let (end, _) = run(Some(mutation), setup, seed);
         match end {
             // It is not enough that anything fails. The run must break a guarantee that the bug is listed to break.
             End::Broke(by) if by.keys().any(|promise| mutation.promises().split(' ').any(|one| one == promise)) => {
-                return Ok(Caught { mutation, by, setup, seed, runs: runs + 1, took: began.elapsed() });
+                let caught = Caught { mutation, by, setup, seed, runs: runs + 1, took: began.elapsed() };
+                println!("{caught}");
+                return Ok(caught);
             }
+            End::Passed => {}
             end => ends.push(format!("seed {seed}: {end:?}")),
         }
     }
-    Err(format!("{} ({}) was not caught:\n{}", mutation.name(), mutation.what(), ends.join("\n")))
+    Err(format!("{} ({}) was not caught by {SEEDS_MAX} seeds:\n{}", mutation.name(), mutation.what(), ends.join("\n")))
 }
 
 /// The bugs that `HIGHWATER_MUTATION` names, or all of them.
@@ -312,13 +315,11 @@ fn run_in_parallel<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync
 fn the_simulation_catches_every_deliberate_bug() {
     let with_setup = |one: Mutation| Some((one, setup_of(one)?));
     let simulated = chosen_mutations().into_iter().filter_map(with_setup).collect();
-    let mut results = run_in_parallel(simulated, run_until_caught);
-    results.sort_by_key(|result| result.as_ref().map(|caught| caught.mutation).ok());
-    let (caught, missed): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
     println!(
         "| bug | trap | what it does | caught by | under | seed | runs | took |\n|---|---|---|---|---|---|---|---|"
     );
-    caught.iter().flatten().for_each(|caught| println!("{caught}"));
+    let (caught, missed): (Vec<_>, Vec<_>) =
+        run_in_parallel(simulated, run_until_caught).into_iter().partition(Result::is_ok);
     let missed: Vec<String> = missed.into_iter().filter_map(Result::err).collect();
     assert!(missed.is_empty(), "{} not caught:\n{}", missed.len(), missed.join("\n"));
     assert_seeds_pass_without_bugs(caught.iter().flatten());

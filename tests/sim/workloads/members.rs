@@ -57,7 +57,7 @@ impl Members {
             sim.host(host(number), move || {
                 let group = group.clone();
                 let world = world.clone();
-                async move { group.run(&world, number).await.map_err(boxed) }
+                async move { Box::pin(group.run(&world, number)).await.map_err(boxed) }
             });
         }
         group

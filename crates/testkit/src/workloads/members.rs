@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::readers::read_event;
 use super::{Fallible, OwnRuntime, PAUSE};
 use crate::history::{Event, History, PartitionName, reader_of};
+use crate::oracle::Excuses;
 
 /// A member commits after about this many records, and at least this often.
 const COMMIT_EVERY: usize = 50;
@@ -86,9 +87,14 @@ pub async fn run_member(
     mut stopping: watch::Receiver<bool>,
 ) {
     let group: Arc<str> = config.group_id.as_str().into();
-    let mut consumer = client.group_consumer(config.auto_commit(false)).expect("the settings of a test's member");
     let recorder = Arc::new(MemberRecorder { history, group, number, state: Mutex::default() });
-    consumer.subscribe_with(topic, AssignmentRecorder(Arc::clone(&recorder)));
+    let config = config.auto_commit(false);
+    let join = || {
+        let mut consumer = client.group_consumer(config.clone()).expect("the settings of a test's member");
+        consumer.subscribe_with(topic, AssignmentRecorder(Arc::clone(&recorder)));
+        consumer
+    };
+    let mut consumer = join();
     let mut last_commit = Instant::now();
     loop {
         let polled = tokio::select! {
@@ -108,6 +114,16 @@ pub async fn run_member(
                     Ok(()) | Err(ConsumeError::NotAssigned { .. }) => {}
                     Err(error) => panic!("member {number} can't go back: {error}"),
                 }
+            }
+            // The coordinator has lost this static member, and remembers its predecessor. As in Kafka, the error is
+            // fatal, and the application starts a new consumer.
+            Err(error)
+                if error.code() == ErrorCode::FencedInstanceId
+                    && Excuses::gather(&recorder.history.events())
+                        .covers_group_state(Duration::ZERO..=Duration::MAX) =>
+            {
+                let _ = consumer.close().await;
+                consumer = join();
             }
             Err(error) => panic!("member {number} can't go on: {error}"),
         }
