@@ -69,6 +69,7 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
     Some(match mutation {
         M::EmptyReplicaIsCandidate => return None,
         M::EmptyMemberIdUnfenced => setup("members", "kafka-classic-pipeline"),
+        M::OldDiskContinuesItsLog => Setup { seeds: &[11], ..setup("old-disk", "table") },
         // The other faults from the field. Random seeds must find them without any help.
         M::FollowerEpochsForConsumers
         | M::LaterBatchOvertakes
@@ -82,7 +83,6 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::EmptyDirectoryIsComplete => Setup { seeds: &[11], ..setup("all", "drawn") },
         M::RemovedFilesUnnoticed => Setup { seeds: &[17], ..setup("all", "drawn") },
         M::RestoreAsksOnlyNamedReplicas => Setup { seeds: &[56], ..setup("all", "drawn") },
-        M::OldDiskContinuesItsLog => Setup { seeds: &[77], ..setup("all", "drawn") },
         M::CancelledMoveKeepsLeader
         | M::CancelledMoveLosesCopies
         | M::MoveKeepsLeaderEpoch
