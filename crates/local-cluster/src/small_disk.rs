@@ -51,10 +51,12 @@ impl SmallDisk {
             if take == 0 {
                 return Ok(());
             }
-            match rustix::fs::fallocate(&filler, FallocateFlags::empty(), 0, take) {
+            // A call that fails frees all that it has taken. A large one would fail as long as the broker writes.
+            let end = filler.metadata()?.len();
+            match rustix::fs::fallocate(&filler, FallocateFlags::empty(), end, take.min(1 << 20)) {
                 // The broker has written something since the free space was measured. Measure it again.
-                Err(Errno::NOSPC) => {}
-                taken => return Ok(taken?),
+                Ok(()) | Err(Errno::NOSPC) => {}
+                Err(error) => return Err(error.into()),
             }
         }
     }
