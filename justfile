@@ -71,6 +71,11 @@ simulation:
     cargo test --workspace --locked --test simulation --no-run
     "{{ target }}/debug/highwater-sim" --seeds 4 --seed {{ first_seed }}
 
+# Test the client of object stores with a real server: minio or seaweedfs
+[group("debug build")]
+s3 server="minio":
+    timeout 900 tests/s3/run.sh {{ server }}
+
 # Build the production binary
 [group("release binary")]
 release:

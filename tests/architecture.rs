@@ -23,6 +23,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("env", &["types"]),
     ("tls", &["types", "env"]),
     ("storage", &["types", "metrics", "record"]),
+    ("tier", &["types", "record", "env"]),
     ("protocol", &["types", "security", "record"]),
     ("transport", &["types", "settings", "metrics", "metadata", "env"]),
     ("controller", &["types", "settings", "metrics", "metadata", "protocol", "env", "storage", "transport"]),
@@ -239,6 +240,7 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
 #[test]
 fn runtime_crates_reach_network_clock_and_randomness_only_through_env() {
     for krate in [
+        "tier",
         "transport",
         "controller",
         "replica",

@@ -1,0 +1,215 @@
+//! The real buckets, S3 and a directory, through the crate `object_store`.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use highwater_env::Net;
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
+
+use super::http::Connector;
+use super::{Bucket, BucketError, BucketErrorKind, BucketUrl, InvalidBucket, Listed, Operation, Upload};
+
+/// The retries within one call, for a connection that breaks or a response such as `503 Slow Down`.
+const RETRIES: usize = 2;
+
+/// How to reach an S3-compatible store. A directory needs none of it.
+pub struct S3Options {
+    /// The URL of the server, such as `https://minio.example.org:9000`. `None`: AWS.
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    /// The environment variables of the process. Those of AWS's tools name the credentials: `AWS_ACCESS_KEY_ID` and
+    /// `AWS_SECRET_ACCESS_KEY`, or `AWS_WEB_IDENTITY_TOKEN_FILE` and `AWS_ROLE_ARN`. Without them, the credentials are
+    /// those of the container or the instance. The fields above take precedence over `AWS_ENDPOINT` and `AWS_REGION`.
+    pub variables: Vec<(String, String)>,
+    /// The network for URLs that begin with `http://`.
+    pub http: Arc<dyn Net>,
+    /// The network for all other URLs. It must add TLS.
+    pub https: Arc<dyn Net>,
+}
+
+/// A bucket in S3, in a compatible store, or in a directory.
+pub struct StoreBucket {
+    store: Box<dyn ObjectStore>,
+    calls: Calls,
+}
+
+impl StoreBucket {
+    /// Checks the options, and sends nothing: [`check_bucket`](super::check_bucket) does that. `timeout` is for each
+    /// call with its retries, and for each 1,000 objects of a listing.
+    ///
+    /// A directory must exist. If it were created here, a network file system that is not mounted would get the objects
+    /// on the local disk. Blocks to find that out.
+    pub fn open(url: &BucketUrl, options: S3Options, timeout: Duration) -> Result<Self, InvalidBucket> {
+        let store = match url {
+            BucketUrl::S3 { bucket, prefix } => open_s3(bucket, prefix, options),
+            BucketUrl::Directory(path) if !path.is_dir() => Err("the directory does not exist".to_owned()),
+            BucketUrl::Directory(path) => match LocalFileSystem::new_with_prefix(path) {
+                Ok(directory) => Ok(Box::new(directory.with_fsync(true)) as _),
+                Err(error) => Err(error.to_string()),
+            },
+        };
+        let store = store.map_err(|problem| InvalidBucket { url: url.to_string(), problem })?;
+        Ok(Self { store, calls: Calls { url: url.to_string().into(), timeout } })
+    }
+}
+
+fn open_s3(bucket: &str, prefix: &str, options: S3Options) -> Result<Box<dyn ObjectStore>, String> {
+    let S3Options { endpoint, region, variables, http, https } = options;
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in variables.into_iter().filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()) {
+        if let Ok(key) = name.to_ascii_lowercase().parse() {
+            builder = builder.with_config(key, value);
+        }
+    }
+    if let Some(endpoint) = endpoint {
+        let is_url = |uri: hyper::Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some();
+        if !endpoint.parse().is_ok_and(is_url) {
+            return Err(format!("the endpoint {endpoint:?} is not a URL such as https://s3.example.org:9000"));
+        }
+        // `AWS_ENDPOINT_URL_S3` would take precedence over `with_endpoint`.
+        builder = builder.with_config(object_store::aws::AmazonS3ConfigKey::S3Endpoint, endpoint);
+    }
+    if let Some(region) = region {
+        builder = builder.with_region(region);
+    }
+    let s3 = builder
+        .with_bucket_name(bucket)
+        .with_allow_http(true)
+        // Some compatible stores lack the call that deletes many objects.
+        .with_disable_bulk_delete(true)
+        .with_retry(RetryConfig { max_retries: RETRIES, ..RetryConfig::default() })
+        .with_http_connector(Connector { http, https })
+        .build()
+        .map_err(|error| error.to_string())?;
+    Ok(Box::new(PrefixStore::new(s3, prefix)))
+}
+
+/// Gives the calls to one bucket their timeout and their errors.
+#[derive(Clone)]
+struct Calls {
+    url: Arc<str>,
+    timeout: Duration,
+}
+
+impl Calls {
+    async fn run<T>(
+        &self,
+        operation: Operation,
+        key: &str,
+        call: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, BucketError> {
+        let (kind, message) = match tokio::time::timeout(self.timeout, call).await {
+            Ok(Ok(result)) => return Ok(result),
+            Ok(Err(error)) => describe(&error),
+            Err(_) => (BucketErrorKind::Failed, format!("timeout after {:?}", self.timeout)),
+        };
+        Err(self.error(operation, key, kind, message))
+    }
+
+    fn error(&self, operation: Operation, key: &str, kind: BucketErrorKind, message: String) -> BucketError {
+        BucketError { operation, target: format!("{}/{key}", self.url), kind, message }
+    }
+}
+
+/// Returns the kind of an error, and one line about it.
+fn describe(error: &object_store::Error) -> (BucketErrorKind, String) {
+    use object_store::Error as E;
+    let (kind, text) = match error {
+        E::NotFound { source, .. } => (BucketErrorKind::NotFound, source.to_string()),
+        E::PermissionDenied { source, .. } | E::Unauthenticated { source, .. } => {
+            (BucketErrorKind::Denied, source.to_string())
+        }
+        E::Generic { source, .. } => (BucketErrorKind::Failed, source.to_string()),
+        other => (BucketErrorKind::Failed, other.to_string()),
+    };
+    // The rest of S3's XML can repeat the signed request, with the session token in it.
+    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let line = match (element("Code"), element("Message")) {
+        (Some(code), Some(message)) => format!("{code}: {message}"),
+        (Some(code), None) => code.to_owned(),
+        (None, _) if text.contains("/latest/api/token") => {
+            format!("the environment has no credentials, and the instance has none either: {text}")
+        }
+        (None, _) => text,
+    };
+    (kind, line.lines().next().unwrap_or_default().to_owned())
+}
+
+#[async_trait]
+impl Bucket for StoreBucket {
+    async fn put(&self, key: &str, chunks: Vec<Bytes>) -> Result<(), BucketError> {
+        let path = Path::from(key);
+        self.calls.run(Operation::PutObject, key, self.store.put(&path, chunks.into_iter().collect())).await.map(drop)
+    }
+
+    async fn begin_upload(&self, key: &str) -> Result<Box<dyn Upload>, BucketError> {
+        let path = Path::from(key);
+        let upload = self.calls.run(Operation::CreateMultipartUpload, key, self.store.put_multipart(&path)).await?;
+        Ok(Box::new(StoreUpload { upload, key: key.to_owned(), calls: self.calls.clone() }))
+    }
+
+    async fn get(&self, key: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let path = Path::from(key);
+        let get = async {
+            match self.store.get_range(&path, range.clone()).await {
+                Ok(bytes) => Ok(Some(bytes).filter(|bytes| bytes.len() as u64 == range.end - range.start)),
+                // `object_store` has no error of its own for a range that begins after the object's end.
+                Err(error @ object_store::Error::Generic { .. }) => match self.store.head(&path).await {
+                    Ok(object) if object.size < range.end => Ok(None),
+                    _ => Err(error),
+                },
+                Err(error) => Err(error),
+            }
+        };
+        self.calls.run(Operation::GetObject, key, get).await?.ok_or_else(|| {
+            let message = format!("the object has fewer than {} bytes", range.end);
+            self.calls.error(Operation::GetObject, key, BucketErrorKind::TooShort, message)
+        })
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<Listed>, BucketError> {
+        let mut objects = self.store.list(Some(&Path::from(directory)));
+        let mut listed = Vec::new();
+        while let Some(object) = self.calls.run(Operation::ListObjects, directory, objects.try_next()).await? {
+            listed.push(Listed { key: object.location.into(), bytes: object.size });
+        }
+        listed.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        Ok(listed)
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), BucketError> {
+        match self.calls.run(Operation::DeleteObject, key, self.store.delete(&Path::from(key))).await {
+            Err(error) if error.kind == BucketErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+}
+
+struct StoreUpload {
+    upload: Box<dyn MultipartUpload>,
+    key: String,
+    calls: Calls,
+}
+
+#[async_trait]
+impl Upload for StoreUpload {
+    async fn put_part(&mut self, chunks: Vec<Bytes>) -> Result<(), BucketError> {
+        self.calls.run(Operation::UploadPart, &self.key, self.upload.put_part(chunks.into_iter().collect())).await
+    }
+
+    async fn complete(&mut self) -> Result<(), BucketError> {
+        self.calls.run(Operation::CompleteMultipartUpload, &self.key, self.upload.complete()).await.map(drop)
+    }
+
+    async fn abort(&mut self) -> Result<(), BucketError> {
+        self.calls.run(Operation::AbortMultipartUpload, &self.key, self.upload.abort()).await
+    }
+}

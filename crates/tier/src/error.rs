@@ -1,0 +1,38 @@
+//! The errors of reads from a tier.
+
+use highwater_types::Offset;
+
+use crate::{BucketError, BucketErrorKind, ObjectKey};
+
+/// The reason why a part of a tier can't be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TierError {
+    /// The store has failed, or has rejected the call. A retry may succeed.
+    #[error(transparent)]
+    Bucket(BucketError),
+    /// The object may have expired since the caller learned the tier's start. Otherwise its records are lost.
+    #[error("the object {0} is not in the bucket; was it deleted by hand, or by a lifecycle rule?")]
+    Missing(ObjectKey),
+    #[error("the object {object} is corrupt: {problem}")]
+    Corrupt { object: ObjectKey, problem: String },
+    /// A newer version of Highwater has written the object.
+    #[error("the object {object} has the format version {version}, which needs a newer version of Highwater")]
+    NewerFormat { object: ObjectKey, version: u16 },
+    #[error("offset {offset} is not in the tier, which has the offsets {start}..{end}")]
+    OutOfRange { offset: Offset, start: Offset, end: Offset },
+}
+
+impl TierError {
+    pub(crate) fn corrupt(object: &ObjectKey, problem: impl ToString) -> Self {
+        Self::Corrupt { object: object.clone(), problem: problem.to_string() }
+    }
+
+    /// Interprets the failure of a read of a range that `object` is known to have had.
+    pub(crate) fn of_get(object: &ObjectKey, error: BucketError) -> Self {
+        match error.kind {
+            BucketErrorKind::NotFound => Self::Missing(object.clone()),
+            BucketErrorKind::TooShort => Self::corrupt(object, "it is truncated"),
+            BucketErrorKind::Denied | BucketErrorKind::Failed => Self::Bucket(error),
+        }
+    }
+}

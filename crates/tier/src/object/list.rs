@@ -1,0 +1,66 @@
+//! The list of earlier objects in a footer. It grows with the logarithm of their number.
+//!
+//! An entry stands for a run of objects, and names the last of them. That object's footer lists the others in more
+//! detail. 32 entries of one level become one entry of the next level.
+//!
+//! **Example**, with 3 instead of 32: the footer of object 9 lists `1-3, 4-6, 7, 8`, and that of object 10 lists `1-9`.
+//! A search for a record of object 5 reads the footers of the objects 10, 9, 6 and 5.
+//!
+//! Objects expire oldest first. So the object that an entry names exists as long as any other of its run.
+
+use highwater_types::{Offset, TimestampMs};
+use serde::{Deserialize, Serialize};
+
+use super::ObjectRef;
+
+const FAN_OUT: usize = 32;
+
+/// A run of objects that follow each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Run {
+    pub last: ObjectRef,
+    /// 0 for a single object.
+    pub level: u8,
+    pub max_timestamp: TimestampMs,
+    /// The bytes of batches that the partition has ever uploaded, up to the end of the run.
+    pub uploaded_bytes: u64,
+}
+
+/// What a search looks for: the first object that meets all three conditions.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Wanted {
+    /// It ends after this offset.
+    pub offset: Offset,
+    /// It has a batch with this timestamp or a later one.
+    pub timestamp: TimestampMs,
+    /// At its end, the partition had uploaded at least these bytes.
+    pub uploaded_bytes: u64,
+}
+
+impl Wanted {
+    pub fn offset(offset: Offset) -> Self {
+        Self { offset, timestamp: TimestampMs::new(i64::MIN), uploaded_bytes: 0 }
+    }
+
+    /// Returns false if no object of the run is wanted. For a single object, true is exact too.
+    pub fn may_be_in(&self, run: &Run) -> bool {
+        run.last.key.end > self.offset
+            && run.max_timestamp >= self.timestamp
+            && run.uploaded_bytes >= self.uploaded_bytes
+    }
+}
+
+/// Returns the list for the object after `newest`, without the runs that end at or before `start`.
+pub(super) fn extended(earlier: &[Run], newest: Run, start: Offset) -> Vec<Run> {
+    let mut runs: Vec<Run> = earlier.iter().cloned().chain([newest]).filter(|run| run.last.key.end > start).collect();
+    // Levels never rise along the list, so the entries between two of one level have that level too.
+    while let Some(first) = runs.len().checked_sub(FAN_OUT)
+        && runs[first].level == runs[runs.len() - 1].level
+    {
+        let merge =
+            |earlier: Run, later: Run| Run { max_timestamp: earlier.max_timestamp.max(later.max_timestamp), ..later };
+        let merged = runs.drain(first..).reduce(merge).expect("there are 32");
+        runs.push(Run { level: merged.level.saturating_add(1), ..merged });
+    }
+    runs
+}

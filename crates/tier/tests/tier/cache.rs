@@ -1,0 +1,71 @@
+//! The requests and the memory of readers. The clock is simulated, so times count the requests that follow each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use highwater_tier::*;
+use highwater_types::Offset;
+use tokio::time::{Instant, timeout};
+
+use crate::partition::Partition;
+
+const BLOCK_BYTES: u64 = 128 << 10;
+
+/// Returns partitions with one object each.
+async fn partitions(count: u32, blocks: i64, latency: Duration) -> (SimulatedBucket, Vec<Partition>) {
+    let bucket = SimulatedBucket::new(1);
+    let mut partitions: Vec<_> = (0..count).map(|id| Partition::new(Arc::new(bucket.clone()), "c", id)).collect();
+    for partition in &mut partitions {
+        (0..blocks).for_each(|time| partition.append(1, BLOCK_BYTES as usize - 100, time));
+        partition.upload(1).await;
+    }
+    bucket.set_faults(BucketFaults { latency, ..BucketFaults::default() });
+    (bucket, partitions)
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_readers_of_one_partition_load_each_block_once_and_ahead() {
+    let latency = Duration::from_millis(30);
+    let (bucket, partitions) = partitions(1, 81, latency).await;
+    let (reader, began) = (TierReader::new(Arc::new(bucket.clone()), 64 * BLOCK_BYTES), Instant::now());
+    let read = || partitions[0].check_reads(&reader, usize::MAX);
+    assert_eq!(tokio::join!(read(), read()), (Ok(()), Ok(())));
+    assert_eq!(bucket.calls(Operation::GetObject), 1 + 81);
+    assert!(began.elapsed() <= latency * 13, "the footer, one block, and then eight at a time");
+}
+
+/// A consumer fetches all its partitions at once, and gives up after 500 ms. The store needs longer for each request, and
+/// the cache has memory for a third of the partitions.
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_and_a_small_cache_starve_no_partition() {
+    let (bucket, partitions) = partitions(42, 12, Duration::from_millis(1_200)).await;
+    let reader = TierReader::new(Arc::new(bucket.clone()), 16 * BLOCK_BYTES);
+    let mut offsets = vec![Offset::ZERO; partitions.len()];
+    for fetch in 0.. {
+        let behind = partitions.iter().zip(&mut offsets).filter(|(partition, offset)| **offset < partition.log_end());
+        let reads = behind.map(async |(partition, offset)| {
+            if let Ok(read) =
+                timeout(Duration::from_millis(500), reader.read(&partition.tier(), *offset, usize::MAX)).await
+            {
+                *offset = read.unwrap().end;
+            }
+        });
+        if join_all(reads).await.is_empty() {
+            break;
+        }
+        assert!(reader.cached_bytes() <= 16 * BLOCK_BYTES);
+        assert!(fetch < 1_000, "{offsets:?}");
+    }
+    let calls = bucket.calls(Operation::GetObject);
+    assert!(calls < 2 * 42 * 13, "{calls} requests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_has_gone_frees_its_memory() {
+    let (bucket, partitions) = partitions(2, 1, Duration::from_millis(30)).await;
+    // Each block is larger than the cache.
+    let reader = TierReader::new(Arc::new(bucket), BLOCK_BYTES / 2);
+    timeout(Duration::from_millis(45), partitions[0].check_reads(&reader, 0)).await.unwrap_err();
+    timeout(Duration::from_secs(10), partitions[1].check_reads(&reader, 0)).await.unwrap().unwrap();
+}
