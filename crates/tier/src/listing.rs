@@ -1,4 +1,4 @@
-//! What follows from the keys in a partition's directory alone. Objects with other keys are ignored.
+//! Finds the newest and the expired objects of a partition by their keys alone. Ignores keys of another form.
 
 use crate::{Bucket, BucketError, Directory, ObjectKey, ObjectRef, Tier};
 

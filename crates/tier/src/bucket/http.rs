@@ -117,7 +117,7 @@ impl Write for Stream {
         Pin::new(&mut self.0).poll_write_vectored(cx, slices)
     }
 
-    /// Without this, hyper copies each body into a buffer of its own.
+    /// Reports whether the connection has vectored writes. Without them, hyper copies each body into its own buffer.
     fn is_write_vectored(&self) -> bool {
         self.0.is_write_vectored()
     }

@@ -85,7 +85,7 @@ pub struct BucketError {
     /// The URL of the object or directory.
     pub target: String,
     pub kind: BucketErrorKind,
-    /// What the store has responded, or why it has not.
+    /// The store's error message, or the reason why no response came.
     pub message: String,
 }
 

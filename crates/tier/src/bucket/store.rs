@@ -20,7 +20,7 @@ use super::{Bucket, BucketError, BucketErrorKind, BucketUrl, InvalidBucket, List
 /// The retries within one call, for a connection that breaks or a response such as `503 Slow Down`.
 const RETRIES: usize = 2;
 
-/// How to reach an S3-compatible store. A directory needs none of it.
+/// The address, credentials and networks of an S3-compatible store. A bucket in a directory ignores them.
 pub struct S3Options {
     /// The URL of the server, such as `https://minio.example.org:9000`. `None`: AWS.
     pub endpoint: Option<String>,

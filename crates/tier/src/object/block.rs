@@ -64,7 +64,7 @@ impl Section {
     }
 }
 
-/// What the footer says about a block.
+/// The entry of a block in the footer's index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BlockEntry {
     /// The offset after the block's last record.

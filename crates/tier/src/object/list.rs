@@ -26,14 +26,14 @@ pub(crate) struct Run {
     pub uploaded_bytes: u64,
 }
 
-/// What a search looks for: the first object that meets all three conditions.
+/// The conditions of a search, which finds the first object that meets all three.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted {
-    /// It ends after this offset.
+    /// The object ends after this offset.
     pub offset: Offset,
-    /// It has a batch with this timestamp or a later one.
+    /// The object has a batch with this timestamp or a later one.
     pub timestamp: TimestampMs,
-    /// At its end, the partition had uploaded at least these bytes.
+    /// At the object's end, the partition had uploaded at least these bytes.
     pub uploaded_bytes: u64,
 }
 

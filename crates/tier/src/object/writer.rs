@@ -27,7 +27,7 @@ pub struct ObjectPlan {
     pub tier_start: Offset,
 }
 
-/// What a replica needs to continue the log at the end of an object.
+/// The state of the log at the end of an object. A replica needs it to continue the log there.
 #[derive(Debug, Clone, Default)]
 pub struct EndState {
     /// The leader epochs of the log. The footer keeps those from the tier's start to the object's end.

@@ -21,16 +21,16 @@ use crate::TierError;
 /// An entry that nobody has used for so long has the lowest priority. Its reader has probably gone.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
-/// How likely an entry is to be used soon.
+/// The rank of an entry for eviction. Entries that are less likely to be used soon are evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
-    /// Its reader has gone on.
+    /// The entry's reader has read past it.
     Passed,
-    /// Nobody has asked for it yet.
+    /// The entry was read ahead, and no reader has asked for it yet.
     Ahead,
-    /// A reader has used it, and may need it again.
+    /// A reader has used the entry, and may need it again.
     InUse,
-    /// A reader has asked for it, and has not got it yet.
+    /// A reader has asked for the entry, and has not got it yet.
     Awaited,
 }
 

@@ -34,7 +34,7 @@ impl Tier {
 /// The result of [`TierReader::read`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TierRecords {
-    /// One whole batch or more. The first one has the requested offset.
+    /// The record batches, all whole and at least one. The first batch has the requested offset.
     pub batches: Bytes,
     /// The offset after the last batch.
     pub end: Offset,

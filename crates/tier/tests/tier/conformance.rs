@@ -1,4 +1,4 @@
-//! What every [`Bucket`] must do.
+//! The conformance suite that every implementation of [`Bucket`] must pass.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What an upload rejects and leaves behind, and what may be deleted.
+//! Tests that uploads reject bad input and free their parts, and that only expired objects are deleted.
 
 use std::sync::Arc;
 
