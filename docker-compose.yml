@@ -3,6 +3,7 @@
 #   docker compose run --rm cli topic create orders --partitions 6
 #   docker compose run --rm -T cli produce orders < lines.txt
 #   docker compose --profile observability up -d     # with Prometheus at 127.0.0.1:9090 and Grafana at 127.0.0.1:3000
+#   HIGHWATER_TIER_BUCKET=s3://highwater docker compose --profile tiered up -d     # with an S3 server for tiered storage
 #   docker compose down                              # data stays, in one volume for each node; `down -v` deletes it
 #
 # The first start creates certificates. All connections use TLS, and clients authenticate. `cli` acts as the user `admin`, who may do
@@ -98,6 +99,11 @@ x-broker-settings: &broker-settings
   HIGHWATER_SECURITY_CLIENT_CA: /certificates/clients-ca.pem
   HIGHWATER_SECURITY_PROTOCOLS: DEFAULT:SASL_SSL,HOST:SASL_SSL
   HIGHWATER_SECURITY_SUPER_USERS: User:admin
+  # Without a bucket, the other three have no effect.
+  HIGHWATER_TIER_BUCKET: ${HIGHWATER_TIER_BUCKET:-}
+  HIGHWATER_TIER_ENDPOINT: ${HIGHWATER_TIER_ENDPOINT:-http://s3:9000}
+  AWS_ACCESS_KEY_ID: &s3-user ${S3_USER:-highwater}
+  AWS_SECRET_ACCESS_KEY: &s3-password ${S3_PASSWORD:-only-for-trials}
 
 services:
   # Creates the certificates and the token for metrics at the first start. Later starts change nothing.
@@ -192,6 +198,26 @@ services:
     environment: {<<: *admin, HIGHWATER_BOOTSTRAP: "broker-1:9092,broker-2:9092,broker-3:9092"}
     volumes: ["certificates:/certificates:ro"]
 
+  # With --profile tiered: MinIO with the bucket `highwater`. It is for trials, has no TLS, and is in the network only.
+  s3:
+    <<: *contained
+    image: ${MINIO_IMAGE:-quay.io/minio/minio:RELEASE.2025-01-20T14-49-07Z}
+    profiles: [tiered]
+    entrypoint: ["sh", "-c", "mkdir -p /var/tmp/s3/highwater && exec minio server /var/tmp/s3"]
+    user: "65534:65534"
+    stop_grace_period: 30s
+    mem_limit: 1g
+    cpus: 1.0
+    healthcheck:
+      test: ["CMD", "mc", "ready", "local"]
+      interval: 5s
+      timeout: 4s
+      retries: 12
+      start_period: 60s
+    environment: {HOME: /tmp, MINIO_ROOT_USER: *s3-user, MINIO_ROOT_PASSWORD: *s3-password, MINIO_BROWSER: "off", MINIO_UPDATE: "off"}
+    # A new volume gets the permissions of its directory in the image, and every user may write to this one.
+    volumes: ["s3:/var/tmp"]
+
   # With --profile observability. Their ports are open to this machine only.
   prometheus:
     <<: *contained
@@ -244,6 +270,7 @@ services:
     depends_on: [prometheus]
 
 volumes:
+  s3:
   prometheus:
   grafana:
   certificates:

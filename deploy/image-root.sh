@@ -18,3 +18,8 @@ done
 echo 'highwater:x:65532:65532:highwater:/data:/highwater' > "$root/etc/passwd"
 echo 'highwater:x:65532:' > "$root/etc/group"
 echo 'hosts: files dns' > "$root/etc/nsswitch.conf"
+# The public CAs, for object stores and identity providers.
+for cas in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt; do
+  [ ! -f "$cas" ] || install -D -m 644 "$cas" "$root/etc/ssl/certs/ca-certificates.crt"
+done
+[ -d "$root/etc/ssl" ] || echo "warning: this machine has no bundle of CAs, so the image has none" >&2

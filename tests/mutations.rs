@@ -79,10 +79,10 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         | M::AbortOutlivesItsMarker
         | M::LastEndedOffsetWins
         | M::MissingDiskIsGone
-        | M::SilentControllersAreEmpty => setup("all", "drawn"),
-        M::EmptyDirectoryIsComplete => Setup { seeds: &[11], ..setup("all", "drawn") },
-        M::RemovedFilesUnnoticed => Setup { seeds: &[17], ..setup("all", "drawn") },
-        M::RestoreAsksOnlyNamedReplicas => Setup { seeds: &[56], ..setup("all", "drawn") },
+        | M::SilentControllersAreEmpty => setup("all", "drawn-untiered"),
+        M::EmptyDirectoryIsComplete => Setup { seeds: &[11], ..setup("all", "drawn-untiered") },
+        M::RemovedFilesUnnoticed => Setup { seeds: &[17], ..setup("all", "drawn-untiered") },
+        M::RestoreAsksOnlyNamedReplicas => Setup { seeds: &[56], ..setup("all", "drawn-untiered") },
         M::CancelledMoveKeepsLeader
         | M::CancelledMoveLosesCopies
         | M::MoveKeepsLeaderEpoch
@@ -92,7 +92,7 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::OldReplicaGoesTooEarly | M::RemovedReplicaInIsr => setup("moves,crash", "none"),
         M::LastSegmentNotCopied => scenario("log-moves", "none", ANY),
         M::DirectoryNotSynced => setup("power", "none"),
-        M::JournalAckedBeforeSync | M::JournalReusedEarly => setup("all", "drawn"),
+        M::JournalAckedBeforeSync | M::JournalReusedEarly => setup("all", "drawn-untiered"),
         // The load lasts beyond the first regular checkpoint.
         M::RecoveryPointPassesFlushed => Setup { minutes: "1.2", ..scenario("power,configs,disk", "table", &[15]) },
         M::ReadAboveHighWatermark => setup("crash,network", "none"),
@@ -140,6 +140,14 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },
         M::ShareStateNotTruncated => Setup { minutes: "0.2", ..setup("power", "pruned-queue,fast-queue") },
         M::AbortedRecordsShared => scenario("none", QUEUES, ANY),
+        M::TierDeletesBeforeCommit
+        | M::TierUploadsUncommitted
+        | M::TierEpochNotCompared
+        | M::TierForgetsProducers
+        | M::TierForgetsEpochs
+        | M::TierSizeCountedTwice
+        | M::TierTrustsRestoredMetadata
+        | M::RestoreKeepsLaterOffsets => setup("all", "drawn-tiered"),
     })
 }
 

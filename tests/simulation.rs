@@ -53,6 +53,32 @@ fn the_guarantees_of_queues_hold_while_their_topics_lose_records() {
     assert_passed(&simulate(&[&run[..], &["--faults", "power"]].concat()));
 }
 
+#[test]
+fn tiered_topics_keep_their_records_while_the_bucket_is_away_and_are_restored() {
+    let run = ["--seed", "1", "--workloads", "tiered,held,trims,retention,table", "--minutes", "0.1"];
+    assert_passed(&simulate(&[&run[..], &["--faults", "bucket-outage"]].concat()));
+}
+
+#[test]
+fn a_replica_that_starts_at_the_end_of_the_tier_recognizes_retries() {
+    assert_passed(&simulate(&[
+        "--seed",
+        "1",
+        "--workloads",
+        "tiered",
+        "--minutes",
+        "0.1",
+        "--faults",
+        "retry-at-tier-end",
+    ]));
+}
+
+#[test]
+fn the_winner_of_an_unclean_election_continues_the_tier() {
+    let run = ["--seed", "1", "--workloads", "tiered,acks", "--minutes", "0.1"];
+    assert_passed(&simulate(&[&run[..], &["--faults", "diverged-from-tier"]].concat()));
+}
+
 /// A failure can only be studied if its seed gives the same history again.
 #[test]
 fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {

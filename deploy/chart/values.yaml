@@ -54,6 +54,20 @@ controllers:
     className: ""
   podTemplate: {}
 
+# The bucket for tiered storage and backups (docs/guides/tiered-storage.md). Other tier.* settings go into brokers.settings.
+tier:
+  # As in s3://records/prod. Empty: the cluster has no bucket.
+  bucket: ""
+  # The URL of an S3-compatible server. Empty: AWS.
+  endpoint: ""
+  region: ""
+  # A Secret whose keys become variables of the brokers: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  credentialsSecret: ""
+  # For a web identity: annotations of the ServiceAccount RELEASE-broker, as in {eks.amazonaws.com/role-arn: ARN}.
+  serviceAccountAnnotations: {}
+  # A Secret with ca.crt, the CA of the server's certificate. Empty: the public CAs.
+  caSecret: ""
+
 # The pods of the hooks, and of the renewal of certificates.
 jobs:
   resources:

@@ -66,6 +66,16 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }}: 1 of 100 fsyncs of {{ $labels.dir }} takes {{ $value }} s or more"}
+      - alert: HighwaterTierStalled
+        expr: sum by (code) (highwater_findings{code=~"tier_unreachable|tier_behind|tier_bucket_missing|tier_buckets_differ"}) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations: {summary: "records do not reach the bucket, or can't be read from it ({{ $labels.code }}); highwater explain says why"}
+      - alert: HighwaterBackupFailing
+        expr: sum by (code) (highwater_findings{code=~"backup_failing"}) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations: {summary: "catalogs or snapshots are not uploaded, so a restore would be out of date; highwater explain says why"}
       - alert: HighwaterGroupStalled
         expr: sum by (code) (highwater_findings{code=~"member_stalled|record_blocks_group|group_rebalancing|group_falls_behind|partitions_unassigned|group_without_members"}) > 0
         for: 5m

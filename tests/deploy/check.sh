@@ -19,7 +19,7 @@ found=0
 for compose in "docker compose" docker-compose; do
   $compose version >/dev/null 2>&1 || continue
   $compose config -q || fail "$compose does not take docker-compose.yml"
-  $compose --profile observability --profile cli config -q || fail "$compose does not take its profiles"
+  $compose --profile observability --profile tiered --profile cli config -q || fail "$compose does not take its profiles"
   echo "$compose: takes docker-compose.yml"
   found=1
 done

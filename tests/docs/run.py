@@ -34,6 +34,7 @@ PAGES = [
         "docs/guides/rust-workers.md",
         "docs/guides/queues.md",
     ],
+    ["docs/guides/tiered-storage.md"],
     ["docs/guides/security.md", "docs/guides/cluster-tls.md"],
 ]
 # The example in crates/client/examples that a page shows, and a text that it must print.

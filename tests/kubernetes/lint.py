@@ -22,6 +22,10 @@ EVERYTHING = {
     "image": {"pullSecrets": ["registry"]},
     "brokers": {"rackFrom": "nodeLabel", "settings": {"broker.offsets_retention_ms": 604800000}, "storage": {"className": "ssd"}},
     "external": {"enabled": True, "host": "192.0.2.1", "annotations": {"name": "kafka-{id}"}},
+    "tier": {
+        "bucket": "s3://records/prod", "endpoint": "https://s3.example.org", "region": "eu-west-1", "credentialsSecret": "s3",
+        "caSecret": "s3-ca", "serviceAccountAnnotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/hw"},
+    },
     "monitoring": {"serviceMonitor": True, "alerts": True, "labels": {"release": "prometheus"}},
     "topics": [{"name": "orders", "partitions": 6, "replicationFactor": 3, "configs": {"retention.ms": 604800000}}],
     "users": [{"name": "billing", "passwordSecret": {"name": "billing"}, "acls": ["--producer --topic orders"]}],
@@ -73,7 +77,7 @@ class Chart(unittest.TestCase):
         for objects in RENDERED:
             for name in ["hw-broker", "hw-controller"]:
                 _, *flags = pod_of(objects, "StatefulSet", name)["containers"][0]["args"]
-                checked = highwater("config", "check", "--config", os.devnull, *[flag.replace("$(NODE_ID)", "2") for flag in flags])
+                checked = highwater("config", "check", "--offline", "--config", os.devnull, *[flag.replace("$(NODE_ID)", "2") for flag in flags])
                 self.assertEqual(checked.returncode, 0, checked.stderr)
 
     def test_the_binary_knows_the_commands_of_all_jobs(self):
@@ -86,6 +90,7 @@ class Chart(unittest.TestCase):
         for values, reason in [
             ({"broker": {"replicas": 4}}, "broker"),
             ({"controllers": {"replicas": 2}}, "replicas"),
+            ({"tier": {"bucket": "records"}}, "bucket"),
             ({"external": {"enabled": True}}, "external.host"),
             ({"external": {"enabled": True, "host": "kafka", "port": 9094}}, "external.host"),
             ({"external": {"enabled": True, "host": "kafka"}, "brokers": {"replicas": 10}}, "300910"),
@@ -181,6 +186,19 @@ class Chart(unittest.TestCase):
         (container,) = pod_of(render({"brokers": brokers}), "StatefulSet", "hw-broker")["containers"]
         self.assertEqual([mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == "data"], ["/data", "/tmp"])
         self.assertIn("--security-super-users=User:admin,User:ops", container["args"])
+
+    def test_only_brokers_get_the_bucket_and_its_credentials(self):
+        objects = render({"tier": EVERYTHING["tier"]})
+        pod = pod_of(objects, "StatefulSet", "hw-broker")
+        (container,) = pod["containers"]
+        self.assertLessEqual({"--tier-bucket=s3://records/prod", "--tier-ca=/tier-ca/ca.crt"}, set(container["args"]))
+        self.assertEqual(container["envFrom"], [{"secretRef": {"name": "s3"}}])
+        self.assertEqual((container["volumeMounts"][-1]["mountPath"], pod["volumes"][-1]["secret"]["secretName"]), ("/tier-ca", "s3-ca"))
+        account = objects["ServiceAccount", pod["serviceAccountName"]]
+        self.assertEqual(account["metadata"]["annotations"], EVERYTHING["tier"]["serviceAccountAnnotations"])
+        self.assertNotIn("ClusterRole", [kind for kind, _ in objects])
+        self.assertEqual(objects["StatefulSet", "hw-controller"], RENDERED[0]["StatefulSet", "hw-controller"])
+        self.assertEqual(render({"tier": None}), RENDERED[0])
 
     def test_the_platform_can_choose_the_user(self):
         rendered = json.dumps(list(render({"podUser": dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"])}).values()))

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of `crates/tier` that need a real S3 server. MinIO is reached by TLS.
 #   tests/s3/run.sh [minio|seaweedfs]
-# Installs the server with micromamba, unless S3_TOOLS names an environment that has it. Needs openssl and curl.
+# install.sh provides the server. Needs openssl and curl.
 set -euo pipefail
 server=${1:-minio}
 cd "$(dirname "$0")/../.."
@@ -9,15 +9,10 @@ work=$(mktemp -d)
 pid=''
 trap '[ -z "$pid" ] || { kill -9 "$pid"; wait "$pid"; } 2>/dev/null || true; rm -rf "$work"' EXIT
 trap 'exit 1' INT TERM
-tools=${S3_TOOLS:-$work/tools}
+program=$(tests/s3/install.sh "$server")
 unset "${!AWS_@}"
 export AWS_ACCESS_KEY_ID=testkey AWS_SECRET_ACCESS_KEY=testsecret S3_CA=$work/ca.crt S3_OTHER_CA=$work/other.crt
 
-install() { # package
-  [ ! -d "$tools" ] || return 0
-  command -v micromamba >/dev/null || { echo "install micromamba, or set S3_TOOLS to a directory whose bin/ has $server"; exit 1; }
-  micromamba create --yes --quiet --prefix "$tools" --channel conda-forge "$1"
-}
 free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 certificate() { # name, further arguments
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj "/CN=$1" \
@@ -29,7 +24,6 @@ certificate other
 mkdir "$work/data"
 case $server in
   minio)
-    install minio-server
     certificate public -CA "$S3_CA" -CAkey "$work/ca.key" \
       -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE
     mkdir "$work/certs"
@@ -37,17 +31,15 @@ case $server in
     mv "$work/public.key" "$work/certs/private.key"
     export S3_ENDPOINT=https://127.0.0.1:$(free_port)
     MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MINIO_BROWSER=off MINIO_UPDATE=off \
-      "$tools/bin/minio" server --certs-dir "$work/certs" --address "${S3_ENDPOINT#*//}" "$work/data" >"$work/log" 2>&1 &
+      "$program" server --certs-dir "$work/certs" --address "${S3_ENDPOINT#*//}" "$work/data" >"$work/log" 2>&1 &
     arguments=()
     ;;
   seaweedfs)
-    install seaweedfs
     # It listens on eight fixed ports.
     export S3_ENDPOINT=http://127.0.0.1:8333
-    "$tools/bin/weed" server -dir="$work/data" -ip=127.0.0.1 -s3 -s3.port.iceberg=0 -master.volumeSizeLimitMB=256 >"$work/log" 2>&1 &
+    "$program" server -dir="$work/data" -ip=127.0.0.1 -s3 -s3.port.iceberg=0 -master.volumeSizeLimitMB=256 >"$work/log" 2>&1 &
     arguments=(--skip minio_)
     ;;
-  *) echo "usage: $0 [minio|seaweedfs]" >&2; exit 2 ;;
 esac
 pid=$!
 

@@ -38,10 +38,10 @@ pub struct Args {
     pub minutes: f64,
     /// Kinds of faults: all (the seed chooses some), none, or a list of crash, power, hang, disk, bits, network, clock,
     /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
-    /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs. Scenarios run only when they
-    /// are named, one after the other: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache, deposed,
-    /// power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped, cancelled,
-    /// returned.
+    /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs, bucket. Scenarios run only
+    /// when they are named, one after the other: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache,
+    /// deposed, power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped,
+    /// cancelled, returned, bucket-outage, deposed-uploader, retry-at-tier-end, diverged-from-tier.
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,
@@ -49,7 +49,8 @@ pub struct Args {
     /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends, kafka-transactions,
     /// kafka-trims, kafka-retention, kafka-table, kafka-lives, kafka-classic-group, kafka-consumer-group,
     /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets, and in both protocols queue, ordered-queue,
-    /// pruned-queue, fast-queue.
+    /// pruned-queue, fast-queue. With tiered in the list, all topics are tiered or backed up. drawn-tiered and
+    /// drawn-untiered let the seed decide all but that.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
     /// Injects only these faults of the seed, by the numbers that its story gives them. Without numbers, none.
@@ -109,7 +110,13 @@ impl Args {
     pub fn mix(&self) -> Mix {
         let swarm = Swarm::draw(self.seed.unwrap_or(1), &self.faults.set);
         let drawn = || mix::draw(swarm.seed).into_iter().filter(|workload| swarm.admits(*workload)).collect();
-        self.workloads.set.clone().unwrap_or_else(drawn)
+        let mut mix: Mix = self.workloads.set.clone().unwrap_or_else(drawn);
+        let needs_bucket = self.faults.set != Kind::swarm() && self.faults.set.iter().any(|kind| kind.needs_bucket());
+        let is_drawn = mix.remove(&Workload::Tiered);
+        if self.workloads.is_tiered.unwrap_or(is_drawn || needs_bucket) {
+            mix.insert(Workload::Tiered);
+        }
+        mix
     }
 
     /// The arguments that run `seed` as these arguments do, with only the faults `only`.
@@ -121,7 +128,7 @@ impl Args {
         if self.faults.text != "all" {
             flags.extend(["--faults".to_owned(), self.faults.text.clone()]);
         }
-        if self.workloads.set.is_some() {
+        if self.workloads.text != "drawn" {
             flags.extend(["--workloads".to_owned(), self.workloads.text.clone()]);
         }
         if let Some(only) = only {
@@ -162,6 +169,8 @@ impl FaultsArg {
 pub struct WorkloadsArg {
     /// `None`: the seed decides.
     pub set: Option<Mix>,
+    /// Overrides whether the seed draws [`Workload::Tiered`].
+    is_tiered: Option<bool>,
     /// The value as it was given, to pass it on to other processes.
     pub text: String,
 }
@@ -169,12 +178,13 @@ pub struct WorkloadsArg {
 impl WorkloadsArg {
     fn parse(text: &str) -> Result<Self, String> {
         let set = match text {
-            "drawn" => None,
+            "drawn" | "drawn-tiered" | "drawn-untiered" => None,
             "all" => Some(Workload::value_variants().iter().copied().collect()),
             "none" => Some(Mix::new()),
             list => Some(list.split(',').map(|name| Workload::from_str(name.trim(), true)).collect::<Result<_, _>>()?),
         };
-        Ok(Self { set, text: text.to_owned() })
+        let is_tiered = text.strip_prefix("drawn-").map(|choice| choice == "tiered");
+        Ok(Self { set, is_tiered, text: text.to_owned() })
     }
 }
 

@@ -14,6 +14,7 @@ use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_types::{BrokerId, ControllerId, HostPort};
 
 use crate::node::{Node, Storage, Switch};
+use crate::tier;
 use crate::workloads::mix::{Mix, Workload};
 use crate::workloads::permissions;
 use crate::world::World;
@@ -132,8 +133,8 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         node.switch.end_use();
     }
     let (plain, swarm) = (BrokerConfig::default(), &world.swarm);
-    let has_retention =
-        !mix.is_disjoint(&[Workload::Retention, Workload::KafkaRetention, Workload::PrunedQueue].into());
+    let has_retention = !mix
+        .is_disjoint(&[Workload::Retention, Workload::KafkaRetention, Workload::PrunedQueue, Workload::Tiered].into());
     let settings = BrokerSettings {
         id: BrokerId::new(id),
         listen: HostPort::new(host.clone(), PORT),
@@ -152,7 +153,11 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
     let security = if mix.contains(&Workload::Permissions) { permissions::security() } else { plain.security };
     // With small segments, the coordinators' logs are compacted during a run.
     let internal_segment_bytes = if world.seed().is_multiple_of(3) { plain.internal_segment_bytes } else { 4 << 10 };
-    let config = BrokerConfig { settings, security, internal_segment_bytes, ..plain };
+    let mut config = BrokerConfig { settings, security, internal_segment_bytes, ..plain };
+    if mix.contains(&Workload::Tiered) {
+        config.tier = tier::settings(world.seed());
+        config.bucket = Some(Arc::new(world.bucket.clone()));
+    }
     let world = world.clone();
     let switch = node.switch.clone();
     let name = host.clone();

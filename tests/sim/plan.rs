@@ -8,8 +8,8 @@ use crate::workloads;
 pub fn print(args: &Args) {
     let first = args.seed.unwrap_or(1);
     for seed in first..first.saturating_add(args.seeds.unwrap_or(1)) {
-        let swarm = Swarm::draw(seed, &args.faults.set);
         let mix = Args { seed: Some(seed), ..args.clone() }.mix();
+        let swarm = Swarm::draw(seed, &args.faults.set).for_mix(&mix);
         println!("seed {seed}: {swarm}; workloads {mix:?}");
         workloads::queues::plans(seed, &mix).filter(|_| !args.brief).for_each(|plan| println!("{plan:?}"));
         let schedule = Plan { swarm, lasts: args.load(), clients: workloads::hosts() }.draw();

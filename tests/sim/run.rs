@@ -11,13 +11,14 @@ use highwater_testkit::history::Event;
 use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Violation};
 
 use crate::cluster;
-use crate::disks::DiskWatch;
+use crate::disks::{DiskWatch, SharedDiskWatch};
 use crate::faults::{Fault, FaultInjector, Kind, MESSAGE_MAX, Plan, Schedule};
 use crate::operator::Operator;
+use crate::restore::Restore;
 use crate::scaler::Scaler;
 use crate::story::Story;
 use crate::swarm::Swarm;
-use crate::workloads::mix::Mix;
+use crate::workloads::mix::{Mix, Workload};
 use crate::workloads::{self, Workloads};
 use crate::world::World;
 
@@ -41,9 +42,13 @@ pub struct RunConfig {
 }
 
 impl RunConfig {
+    fn swarm(&self) -> Swarm {
+        Swarm::draw(self.seed, &self.kinds).for_mix(&self.mix)
+    }
+
     /// The faults of the run.
     pub fn schedule(&self) -> Schedule {
-        Plan { swarm: Swarm::draw(self.seed, &self.kinds), lasts: self.load, clients: workloads::hosts() }.draw()
+        Plan { swarm: self.swarm(), lasts: self.load, clients: workloads::hosts() }.draw()
     }
 }
 
@@ -91,12 +96,12 @@ impl Progress {
 pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let story = progress.story.clone();
     let mut sim = new_simulation(task);
-    let world = World::new(Swarm::draw(task.seed, &task.kinds));
+    let world = World::new(task.swarm());
     let schedule = task.schedule();
     let nodes = cluster::build(&mut sim, &world, &task.mix, schedule.changes_brokers());
     let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &story));
-    let watch = DiskWatch::start(&nodes, &history);
+    let watch = DiskWatch::start(&nodes, &world.bucket, &history);
     let operator = Operator::start(&mut sim, &world, &story, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &task.mix, &history, &operator);
     while !work.is_ready() {
@@ -104,6 +109,10 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     }
     let start = sim.elapsed();
     story.tell_at(start, format!("the load begins, with {}", world.swarm));
+    let mut restore = task
+        .mix
+        .contains(&Workload::Tiered)
+        .then(|| Restore::draw(&world, &nodes, &watch, &story, start..start + task.load));
     let mut injector = FaultInjector::new(world.clone(), nodes, workloads::hosts(), watch.clone());
     let mut agenda = schedule.agenda(task.only.as_ref());
     let mut is_over = false;
@@ -114,6 +123,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         if !watch.borrow_mut().advance(now, change.as_ref()) {
             give_up(&history, &format!("at {now:?}: a check of the disks has failed"), "");
         }
+        restore.iter_mut().for_each(|restore| restore.advance(now));
         change.iter().for_each(|change| agenda.on_change(now - start, change));
         while let Some((number, fault)) = agenda.next_due(now - start, || injector.stage(&world.swarm)) {
             if let Err(why) = injector.apply(&mut sim, &fault) {
@@ -148,11 +158,38 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     }
     story.tell_at(sim.elapsed(), "everything works again, and all records were read back");
     watch.borrow_mut().check_replicas();
+    if let Some(restore) = restore {
+        run_restore(&mut sim, progress, restore, &world, &watch);
+    }
     let expectations = progress.expectations.get_or_init(|| {
         Expectations { knows_all_deletions: true, ..Expectations::default() }.recovers(RECOVERY, work.signals())
     });
     let report = history.assert_keeps(expectations);
     Outcome { history: history.to_json_lines(), report }
+}
+
+/// Waits until the recovered cluster has uploaded all records, and restores a new cluster.
+fn run_restore(
+    sim: &mut turmoil::Sim<'_>,
+    progress: &Progress,
+    restore: Restore,
+    world: &World,
+    watch: &SharedDiskWatch,
+) {
+    let (history, deadline) = (&progress.history, sim.elapsed() + RECOVERY);
+    let log_ends = watch.borrow().tiered_log_ends();
+    loop {
+        let change = world.metadata.record_changes(history, sim.elapsed());
+        watch.borrow_mut().advance(sim.elapsed(), change.as_ref());
+        let lacks_backup = || (!restore.has_backup()).then(|| "the bucket lacks a catalog or a snapshot".to_owned());
+        let Some(missing) = watch.borrow().tier_behind(&log_ends).or_else(lacks_backup) else { break };
+        if sim.elapsed() > deadline {
+            give_up_recovery(history, sim.elapsed(), &missing);
+        }
+        step(sim, progress, history);
+    }
+    restore.start(sim, history);
+    while !step(sim, progress, history) {}
 }
 
 /// Adds a fault to the history. `wrong_clocks`: the hosts whose clocks are wrong.
@@ -205,17 +242,16 @@ fn step(sim: &mut turmoil::Sim<'_>, progress: &Progress, history: &History) -> b
     progress.set_simulated(sim.elapsed());
     match catch_unwind(AssertUnwindSafe(|| sim.step())) {
         Ok(Ok(is_over)) => is_over,
-        Ok(Err(error)) => {
-            let at = sim.elapsed().as_secs_f64();
-            give_up(
-                history,
-                &format!("at {at:.3} s: {error}"),
-                &format!("\n liveness\n  NotRecovered (at {at:.3} s): {error}"),
-            )
-        }
+        Ok(Err(error)) => give_up_recovery(history, sim.elapsed(), &error.to_string()),
         // The panic's place and message are printed already.
         Err(_) => give_up(history, &format!("at {:?}: a panic", sim.elapsed()), ""),
     }
+}
+
+/// Ends a run in which something does not work again after the faults.
+fn give_up_recovery(history: &History, at: Duration, why: &str) -> ! {
+    let at = at.as_secs_f64();
+    give_up(history, &format!("at {at:.3} s: {why}"), &format!("\n liveness\n  NotRecovered (at {at:.3} s): {why}"))
 }
 
 /// Ends a run that could not be finished. The panic has the violations that the history shows so far, because they

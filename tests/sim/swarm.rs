@@ -11,7 +11,7 @@ use highwater_client::NewTopic;
 use crate::cluster::BROKERS;
 use crate::dice::Dice;
 use crate::faults::Kind;
-use crate::workloads::mix::Workload;
+use crate::workloads::mix::{Mix, Workload};
 use crate::workloads::{REPLICAS, TOPICS_WITHOUT_COORDINATORS};
 
 /// The chances, in percent, with which a seed has each kind. The seed draws one of them.
@@ -20,6 +20,8 @@ const DENSITIES: [u64; 4] = [12, 25, 35, 55];
 const COMMON_PERCENT: u64 = 55;
 /// The chance that a seed whose faults destroy disks lets them destroy the last copy of a partition.
 const RECKLESS_PERCENT: u64 = 20;
+/// The chance of [`Kind::Bucket`] in a tiered run.
+const BUCKET_PERCENT: u64 = 70;
 
 #[derive(Debug, Clone)]
 pub struct Swarm {
@@ -60,7 +62,7 @@ impl Swarm {
     /// Draws a subset of the kinds if `asked` is [`Kind::swarm`], and otherwise takes all that are asked for.
     pub fn draw(seed: u64, asked: &BTreeSet<Kind>) -> Self {
         let dice = Dice::new(seed, "swarm");
-        let mut kinds = if *asked == Kind::swarm() { draw_kinds(&dice) } else { asked.clone() };
+        let mut kinds = if *asked == Kind::swarm() { draw_kinds(seed, &dice) } else { asked.clone() };
         // The guides cover lost disks of controllers only for a quorum that does not change at the same time.
         if kinds.contains(&Kind::ControllerDisks) || kinds.contains(&Kind::Restore) {
             kinds.remove(&Kind::Membership);
@@ -70,9 +72,10 @@ impl Swarm {
         Self {
             seed,
             // Corruption of the only copy needs an operator to give up single batches, which is not simulated.
-            is_reckless: kinds.iter().any(|kind| kind.destroys_disks())
-                && !has(Kind::Bits)
-                && dice.chance(RECKLESS_PERCENT),
+            is_reckless: has(Kind::DivergedFromTier)
+                || (kinds.iter().any(|kind| kind.destroys_disks())
+                    && !has(Kind::Bits)
+                    && dice.chance(RECKLESS_PERCENT)),
             brokers: if is_shaped { dice.pick(&[3, 3, 4, 5, 5]) } else { BROKERS },
             data_dirs: if has(Kind::LogMoves) || (is_shaped && dice.chance(15)) { 2 } else { 1 },
             internal_partitions: (*asked == Kind::swarm() || is_shaped).then(|| dice.pick(&[1, 2, 3, 5])),
@@ -80,6 +83,12 @@ impl Swarm {
             journal_bytes: dice.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
             kinds,
         }
+    }
+
+    /// Leaves out the faults of the bucket if the workloads use none.
+    pub fn for_mix(mut self, mix: &Mix) -> Self {
+        self.kinds.retain(|kind| *kind != Kind::Bucket || mix.contains(&Workload::Tiered));
+        self
     }
 
     pub fn has(&self, kind: Kind) -> bool {
@@ -124,13 +133,15 @@ impl Swarm {
     }
 }
 
-fn draw_kinds(dice: &Dice) -> BTreeSet<Kind> {
+fn draw_kinds(seed: u64, dice: &Dice) -> BTreeSet<Kind> {
     let density = dice.pick(&DENSITIES);
     let is_common = |kind: &Kind| matches!(kind, Kind::Moves | Kind::Configs);
     loop {
         let is_drawn = |kind: &Kind| dice.chance(if is_common(kind) { COMMON_PERCENT } else { density });
-        let kinds: BTreeSet<Kind> = Kind::swarm().into_iter().filter(is_drawn).collect();
+        let mut kinds: BTreeSet<Kind> =
+            Kind::swarm().into_iter().filter(|kind| *kind != Kind::Bucket).filter(is_drawn).collect();
         if !kinds.iter().all(is_common) {
+            kinds.extend(Dice::new(seed, "bucket").chance(BUCKET_PERCENT).then_some(Kind::Bucket));
             return kinds;
         }
     }

@@ -1,4 +1,5 @@
-//! The state that all hosts of a simulation share: the seed, the connections, the clocks, and a view of the metadata.
+//! The state that all hosts of a simulation share: the seed, the connections, the clocks, the bucket, and a view of
+//! the metadata.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,9 +9,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use highwater_env::{CertificateNames, Env, SeededEntropy, WallClock};
 use highwater_testkit::sim_net::Connections;
+use highwater_tier::{BucketFaults, SimulatedBucket};
 
 use crate::committed::CommittedMetadata;
+use crate::faults::BucketFault;
 use crate::swarm::Swarm;
+use crate::tier;
 
 /// Clones are the same world.
 #[derive(Clone)]
@@ -18,6 +22,8 @@ pub struct World {
     pub swarm: Rc<Swarm>,
     pub connections: Connections,
     pub metadata: CommittedMetadata,
+    /// Only the brokers of a tiered run use it.
+    pub bucket: SimulatedBucket,
     /// How far each host's wall clock is off, in milliseconds.
     skews: Rc<RefCell<BTreeMap<String, Arc<AtomicI64>>>>,
 }
@@ -35,12 +41,21 @@ impl WallClock for SimClock {
 
 impl World {
     pub fn new(swarm: Swarm) -> Self {
-        Self {
+        let world = Self {
+            bucket: SimulatedBucket::new(swarm.seed),
             swarm: Rc::new(swarm),
             connections: Connections::default(),
             metadata: CommittedMetadata::default(),
             skews: Rc::default(),
-        }
+        };
+        world.set_bucket_faults(&[]);
+        world
+    }
+
+    /// Replaces the faults that the bucket has.
+    pub fn set_bucket_faults(&self, faults: &[BucketFault]) {
+        let healthy = BucketFaults { latency: tier::latency(self.seed()), ..BucketFaults::default() };
+        self.bucket.set_faults(faults.iter().fold(healthy, |others, fault| fault.added_to(others)));
     }
 
     pub fn seed(&self) -> u64 {

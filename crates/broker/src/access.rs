@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use highwater_findings::ClientErrorKind;
 use highwater_metadata::{Access, ClusterImage, DEFAULT_LISTENER, TopicState};
-use highwater_security::{AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, ResourceType};
+use highwater_security::{Acl, AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, ResourceType};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{ErrorCode, MetadataVersion, PUBLISHER_PREFIX, RequestError};
 use parking_lot::RwLock;
@@ -247,6 +247,13 @@ impl AccessControl {
             Some(rules) => Some(rules.index),
             None => Some(self.prepare(Arc::clone(&image.access))),
         }
+    }
+
+    /// Returns whether `caller` could alter the cluster if these were all its ACLs.
+    pub(crate) fn would_allow_altering<'a>(&self, caller: &Caller, acls: impl Iterator<Item = &'a Acl>) -> bool {
+        let index = AclIndex::new(acls, self.super_users.iter().cloned(), self.allow_everyone_if_no_acl);
+        caller.is_node
+            || index.allows(&caller.principal, caller.address, Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)
     }
 
     /// Returns who `caller` is, if ACLs decide which topics it may see.

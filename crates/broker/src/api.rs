@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::AccessControl;
 use crate::authentication::Authentication;
+use crate::backup::BackupRequests;
 use crate::clients::Clients;
 use crate::config::BrokerConfig;
 use crate::controller_link::ClusterLink;
@@ -34,6 +35,8 @@ pub struct BrokerApi {
     pub link: ClusterLink,
     /// Requests about topics, brokers and controllers.
     pub admin: Arc<AdminRequests>,
+    /// Restores from the bucket.
+    pub backups: Arc<BackupRequests>,
     /// Requests about groups and transactions that this broker coordinates.
     pub coordinator: Arc<CoordinatorRequests>,
     /// Reports that explain the whole cluster.

@@ -247,6 +247,7 @@ impl Description {
             AdminCommand::AlterGroupConfigs { group, set, unset, .. } => {
                 ("alter group configs", group.to_string(), list(describe_configs(set, unset), ", ", String::from))
             }
+            AdminCommand::RestoreTopic(restore) => ("restore topic", restore.name.clone(), describe_restore(restore)),
             AdminCommand::EnableQueues => ("enable queues", "the cluster".to_owned(), String::new()),
         };
         Some(Self { action, resource, details: Some(details).filter(|details| !details.is_empty()) })
@@ -265,6 +266,11 @@ fn or_all_topics(partitions: String) -> String {
 
 fn describe_configs(set: &BTreeMap<String, String>, unset: &BTreeSet<String>) -> impl Iterator<Item = String> {
     set.iter().map(|(key, value)| format!("{key}={value}")).chain(unset.iter().map(|key| format!("{key} unset")))
+}
+
+fn describe_restore(restore: &highwater_metadata::TopicRestore) -> String {
+    let ownership = if restore.inherited.is_empty() { "" } else { ", as the owner of its objects" };
+    format!("from topic {}{ownership}", restore.source)
 }
 
 /// Leaves out the credential itself, which is a secret.

@@ -1,11 +1,14 @@
 //! The configuration of a broker.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_settings::{
-    BrokerSettings, DEFAULT_REPLICATION_FACTOR, GatewayLimits, KafkaSettings, Limits, SecuritySettings, TracingSettings,
+    BrokerSettings, DEFAULT_REPLICATION_FACTOR, GatewayLimits, KafkaSettings, Limits, SecuritySettings, TierSettings,
+    TracingSettings,
 };
+use highwater_tier::Bucket;
 use highwater_types::HostPort;
 
 use crate::error::StartError;
@@ -22,6 +25,10 @@ pub struct BrokerConfig {
     pub security: SecuritySettings,
     /// The section `[tracing]`.
     pub tracing: TracingSettings,
+    /// The section `[tier]`.
+    pub tier: TierSettings,
+    /// The bucket that `tier` names. `None`: topics can't be tiered or backed up.
+    pub bucket: Option<Arc<dyn Bucket>>,
     /// The section `[gateway]`.
     pub gateway: GatewayLimits,
     /// The section `[kafka]`.
@@ -85,6 +92,8 @@ impl Default for BrokerConfig {
             limits: Limits::default(),
             security: SecuritySettings::default(),
             tracing: TracingSettings::default(),
+            tier: TierSettings::default(),
+            bucket: None,
             gateway: GatewayLimits::default(),
             kafka: KafkaSettings::default(),
             listeners: Vec::new(),

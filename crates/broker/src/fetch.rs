@@ -261,7 +261,8 @@ impl RecordRequests {
         read: PartitionRead,
         is_file_missing: &mut bool,
     ) -> Result<Fetched, PartitionError> {
-        let PartitionRead { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred } = read;
+        let PartitionRead { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred, .. } =
+            read;
         let fetched =
             |records| Fetched { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred };
         match records.read().await {
@@ -292,6 +293,10 @@ impl RecordRequests {
 /// and waiting would add nothing. Records in files are always enough, because their size is known only after the read.
 fn available_bytes(from: &FetchFrom, bounds: ReadBounds<'_>, read: &PartitionRead) -> usize {
     let Some(found) = read.records.cached_bytes() else { return usize::MAX };
+    if read.is_from_tier {
+        // A fetch gets one block from the bucket, so waiting would add nothing.
+        return if found > 0 { usize::MAX } else { 0 };
+    }
     let readable_below = match from.isolation {
         IsolationLevel::ReadUncommitted => read.high_watermark,
         IsolationLevel::ReadCommitted => read.last_stable,

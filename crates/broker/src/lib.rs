@@ -8,6 +8,7 @@
 //! - [`requests`]: all other requests of clients.
 //! - [`authentication`], [`access`], `audit` and [`quotas`]: who a client is, what it may do, and how much.
 //! - [`coordinator`] and `transaction`: the coordinators of groups and transactions, and their work at other brokers.
+//! - [`backup`]: catalogs and snapshots in the bucket, and restores.
 //! - [`controller_link`]: registration, heartbeats and metadata.
 //! - [`clients`]: the traffic and the errors of each client.
 //! - `insight` and `scrape`: reports that explain the state of the cluster, and metrics.
@@ -17,6 +18,7 @@ pub mod access;
 mod api;
 mod audit;
 pub mod authentication;
+pub mod backup;
 mod client_errors;
 pub mod clients;
 mod config;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use highwater_env::Env;
 use highwater_replica::partition::Verifier;
-use highwater_replica::{FollowerContext, LastRun, ProducerLoad, ReplicaEvents, Replicas, start_following};
+use highwater_replica::{FollowerContext, LastRun, ProducerLoad, ReplicaEvents, Replicas, Tiering, start_following};
 use highwater_storage::Disk;
 use highwater_transport::ConnectionLimiter;
 use highwater_types::TRANSACTIONS_TOPIC;
@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access::AccessControl;
 use crate::api::BrokerApi;
 use crate::authentication::{Authentication, TokenVerifier};
+use crate::backup::{BackupContext, BackupRequests};
 use crate::clients::Clients;
 use crate::config::BrokerConfig;
 use crate::controller_link::ClusterLink;
@@ -30,7 +31,8 @@ use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, Other
 use crate::scrape::BrokerScrape;
 use crate::share::{NodeCalls, ShareRequests};
 use crate::tasks::{
-    carry_proposals, confirm_moves, follow_access, follow_metadata, measure, ping_brokers, report_disks, report_traffic,
+    carry_proposals, commit_tiers, confirm_moves, follow_access, follow_metadata, measure, ping_brokers, purge_tiers,
+    report_disks, report_traffic,
 };
 use crate::transaction::complete;
 use crate::transaction::driver::ClusterLeaders;
@@ -72,7 +74,10 @@ impl BrokerParts {
     ) -> Result<(Self, LastRun, ReplicaEvents), StartError> {
         config.check()?;
         let config = Arc::new(config);
-        let (replicas, last_run, events) = Replicas::open(&config.settings, &config.tracing, env, disk).await?;
+        let tiering =
+            config.bucket.clone().map(|bucket| Tiering::new(bucket, config.tier.clone(), env.entropy.clone()));
+        let (replicas, last_run, events) =
+            Replicas::open(&config.settings, &config.tracing, tiering, env, disk).await?;
         let Replicas { partitions, clock, read_budget, tracer, .. } = replicas.clone();
         let security = &config.security;
         let access = Arc::new(AccessControl::new(security.super_users.clone(), security.allow_everyone_if_no_acl));
@@ -88,6 +93,7 @@ impl BrokerParts {
             quotas: Arc::default(),
             clients: Arc::default(),
             uncreated_topics: Arc::default(),
+            backups: Arc::default(),
             measurements: Measurements::new(Duration::from_millis(config.settings.progress_time_max_ms)),
         });
         let clients = Arc::clone(&observer.clients);
@@ -162,6 +168,7 @@ impl BrokerParts {
             records: self.records.clone(),
             shares: shares.clone(),
             link: link.clone(),
+            backups: Arc::new(BackupRequests::new(self.start_backups(link, env), admin.clone(), coordinators.clone())),
             admin: Arc::new(admin),
             coordinator: Arc::new(coordinator),
             insight: insight.clone(),
@@ -183,6 +190,7 @@ impl BrokerParts {
             connections: self.connections.metrics.clone(),
             group_topics: Arc::default(),
             queue_metrics: Arc::default(),
+            backups: self.observer.backups.clone(),
             shares: api.shares.clone(),
             link: link.clone(),
             coordinators: coordinators.clone(),
@@ -201,6 +209,10 @@ impl BrokerParts {
         tasks.spawn(follow_metadata::run(partitions.clone(), throttles.clone(), quotas, fatal, link.clone()));
         tasks.spawn(follow_access::run(self.access.clone()));
         tasks.spawn(carry_proposals::run(partitions.clone(), link.clone(), events.proposals));
+        tasks.spawn(commit_tiers::run(partitions.clone(), link.clone(), events.tier_proposals));
+        if let Some(tiering) = partitions.tiering() {
+            tasks.spawn(purge_tiers::run(tiering.clone(), clock.clone(), link.clone()));
+        }
         tasks.spawn(report_disks::run(partitions.clone(), link.clone()));
         tasks.spawn(report_traffic::run(partitions.clone(), clock.clone(), link.clone()));
         self.start_local_tasks();
@@ -221,6 +233,16 @@ impl BrokerParts {
         };
         start_following(tasks, context, events.following);
         verifier
+    }
+
+    /// Starts the tasks for catalogs and snapshots. Returns `None` if the broker has no bucket.
+    fn start_backups(&self, link: &ClusterLink, env: &Env) -> Option<BackupContext> {
+        let Replicas { partitions, clock, tasks, .. } = self.replicas.clone();
+        let (tiering, status) = (partitions.tiering()?.clone(), self.observer.backups.clone());
+        let (link, entropy) = (link.clone(), env.entropy.clone());
+        let context = BackupContext { tiering, partitions, link, clock, entropy, status };
+        context.start_tasks(&tasks);
+        Some(context)
     }
 
     /// Starts the coordinators, and the tasks that sample the lag of their groups and end their transactions.

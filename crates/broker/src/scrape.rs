@@ -2,6 +2,7 @@
 
 mod groups;
 mod queues;
+mod tier;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use highwater_types::{ErrorCode, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TopicId};
 
 use self::groups::{GroupTopics, TopicProgress};
 use self::queues::QueueMetrics;
+use crate::backup::BackupStatus;
 use crate::controller_link::ClusterLink;
 use crate::coordinator::Coordinators;
 use crate::metrics::{Api, BrokerMetrics};
@@ -42,6 +44,7 @@ pub struct BrokerScrape {
     pub(crate) link: ClusterLink,
     pub(crate) coordinators: Arc<Coordinators>,
     pub(crate) insight: Arc<InsightRequests>,
+    pub(crate) backups: Arc<BackupStatus>,
 }
 
 impl BrokerScrape {
@@ -56,6 +59,7 @@ impl BrokerScrape {
             kafka(page);
         }
         self.disks(page);
+        self.tiers(page).await;
         self.cluster(page);
         self.groups(page).await;
         self.lags(page).await;

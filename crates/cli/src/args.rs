@@ -502,6 +502,7 @@ mod tests {
     fn configs_take_units_and_settings_take_text_without_quotes() {
         let pair = |name: &str, value: &str| Ok((name.to_owned(), value.to_owned()));
         assert_eq!(parse_topic_config("retention.ms=7d"), pair("retention.ms", "604800000"));
+        assert_eq!(parse_topic_config("local.retention.ms=1h"), pair("local.retention.ms", "3600000"));
         assert_eq!(parse_topic_config("retention.ms=-1"), pair("retention.ms", "-1"));
         assert!(parse_topic_config("retention.ms=7days").is_err_and(|error| error.contains("12h or 7d")));
         assert!(parse_topic_config("retention.bytes=1gb").is_err_and(|error| error.contains("10GiB")));

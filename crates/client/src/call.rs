@@ -40,6 +40,23 @@ where
     F: Fn(BrokerChannel) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
+    call_any_broker_with(client, what, deadline, || attempt_deadline(deadline), send, may_retry).await
+}
+
+/// Returns the deadline of an attempt that begins now.
+fn attempt_deadline(deadline: Instant) -> Instant {
+    deadline.min(Instant::now() + ATTEMPT_WAIT)
+}
+
+/// Does the same as [`call_any_broker`]. Each attempt lasts until the result of `attempt_deadline`.
+pub(crate) async fn call_any_broker_with<T, Fut: Future<Output = Result<Response<T>, Status>>>(
+    client: &ClientInner,
+    what: &str,
+    deadline: Instant,
+    attempt_deadline: impl Fn() -> Instant,
+    send: impl Fn(BrokerChannel) -> Fut,
+    may_retry: impl Fn(&AdminError) -> bool,
+) -> Result<T, AdminError> {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
     let mut next_broker = client.env.entropy.next_u64() as usize;
     let mut last = AdminError::new(what, ErrorCode::Unavailable, "no broker is known");
@@ -54,7 +71,7 @@ where
             next_broker = next_broker.wrapping_add(1);
             if let Some(channel) = client.channel(broker) {
                 let AttemptError { error, is_tls_rejection } =
-                    match try_broker(client, what, broker, deadline, send(channel)).await {
+                    match try_broker(client, what, broker, attempt_deadline(), send(channel)).await {
                         Ok(response) => return Ok(response),
                         Err(failed) => failed,
                     };
@@ -148,7 +165,7 @@ where
         let Some(broker) = target() else { return Ok(None) };
         let Some(channel) = client.channel(broker) else { return Ok(None) };
         let AttemptError { error, is_tls_rejection } =
-            match try_broker(client, what, broker, deadline, send(channel)).await {
+            match try_broker(client, what, broker, attempt_deadline(deadline), send(channel)).await {
                 Ok(response) => return Ok(Some(response)),
                 Err(failed) => failed,
             };
@@ -169,10 +186,10 @@ pub(crate) async fn call_broker_once<T>(
     deadline: Instant,
     request: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, AdminError> {
-    try_broker(client, what, broker, deadline, request).await.map_err(|failed| failed.error)
+    try_broker(client, what, broker, attempt_deadline(deadline), request).await.map_err(|failed| failed.error)
 }
 
-/// Does the same as [`call_broker_once`], and also tells whether TLS has rejected the connection.
+/// Makes one attempt until `deadline`. The error also tells whether TLS has rejected the connection.
 async fn try_broker<T>(
     client: &ClientInner,
     what: &str,
@@ -180,7 +197,7 @@ async fn try_broker<T>(
     deadline: Instant,
     request: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, AttemptError> {
-    match timeout_at(deadline.min(Instant::now() + ATTEMPT_WAIT), request).await {
+    match timeout_at(deadline, request).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => {
             Err(explain_connection_error(client, broker, AdminError::from_status(what, &status), &status))

@@ -54,8 +54,9 @@ pub use admin::{
     ClusterEvent, ControllerCheck, ControllerDescription, DataDirCheck, DataDirContents, EventFilter, Explanation,
     Finding, GroupActivity, GroupAlteration, GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol,
     HangingTransaction, MemberDescription, MovePlan, MovingPartition, NewTopic, PartitionDescription, PartitionLag,
-    ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, ReplicaProgress, Severity,
-    Subject, TopicActivity, TopicAlteration, TopicConfigEntry, TransactionDescription, UserDescription,
+    ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, ReplicaProgress,
+    RestoredCluster, Severity, Subject, TopicActivity, TopicAlteration, TopicConfigEntry, TransactionDescription,
+    UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -72,10 +73,13 @@ pub use highwater_security::{
     Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, ClientIdentity, Operation, PatternFilter, PatternType,
     Permission, Principal, PrincipalError, QuotaEntity, QuotaError, QuotaKey, ResourceType, ScramMechanism,
 };
+pub use highwater_types::backup::{
+    BackedUpRecords, BackedUpTopic, Backup, RestoreOptions, RestoredPartition, RestoredTopic,
+};
 pub use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 pub use highwater_types::{
     BrokerId, ControllerId, ErrorCode, HostPort, IsolationLevel, LeaderEpoch, MoveReason, Offset, OffsetAt, Outcome,
-    PartitionId, TimestampMs, TopicId, TopicName, TopicPartition,
+    PartitionId, TierProblem, TierProblemKind, TierStatus, TimestampMs, TopicId, TopicName, TopicPartition,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

@@ -168,7 +168,7 @@ fn summarize_topic(topic: &TopicState, activity: Option<&TopicActivity>, lag: Op
         name: topic.name.clone(),
         partitions: topic.partitions.len(),
         replicas: topic.replication_factor(),
-        size_bytes: activity.led_bytes,
+        size_bytes: activity.size_bytes(),
         traffic: ByteRates { bytes_in: activity.bytes_in_per_second, bytes_out: activity.bytes_out_per_second },
         records_in: activity.records_in_per_second,
         lag,

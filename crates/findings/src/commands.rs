@@ -18,6 +18,8 @@ pub const MOVES: &str = "highwater cluster moves";
 pub const OPEN_TRANSACTIONS: &str = "highwater transaction list --open";
 /// Lists the clients, with their rates and errors.
 pub const CLIENTS: &str = "highwater client list";
+/// Shows the uploads of all tiered topics.
+pub const TIER_STATUS: &str = "highwater tier status";
 /// Lists all quotas.
 pub const QUOTAS: &str = "highwater quota list";
 /// Lists all users that have a password.
@@ -143,4 +145,9 @@ pub fn set_config(topic: &TopicName, key: &str, value: impl std::fmt::Display) -
 /// Creates a topic with the default settings.
 pub fn create_topic(topic: &TopicName) -> String {
     format!("highwater topic create {topic}")
+}
+
+/// Shows which records of a topic are in the bucket.
+pub fn tier_status(topic: &TopicName) -> String {
+    format!("{TIER_STATUS} {topic}")
 }

@@ -314,7 +314,11 @@ fn response_facts(response: &BrokerReport) -> Vec<String> {
 
 fn size_fact(activity: &TopicActivity) -> String {
     let (records, replicas) = (format_bytes(activity.led_bytes), format_bytes(activity.replica_bytes));
-    format!("The records take {records}, and {replicas} with all replicas.")
+    let local = format!("The records take {records}, and {replicas} with all replicas.");
+    match activity.bucket_only_bytes {
+        0 => local,
+        bytes => format!("{local} Another {} is only in the bucket.", format_bytes(bytes)),
+    }
 }
 
 fn traffic_fact(activity: &TopicActivity) -> String {

@@ -64,6 +64,17 @@ finding_kinds! {
         "Consumers that read only committed records get no new ones. A transaction has been open for longer than any \
          producer may keep it open.",
         "Abort the transaction.";
+    TIER_OBJECT_MISSING = Outage, "tier_object_missing",
+        "Old records can't be read, because an object in the bucket is missing or corrupt. Consumers stop there.",
+        "Bring the object back from the bucket's versioning. Or give up all records up to its end, with `highwater \
+         topic delete-records`.";
+    TIER_BLOCKS_PARTITION = Outage, "tier_blocks_partition",
+        "A partition can be neither written nor read. After an unclean election or a restore, its leader has to read \
+         from the bucket first, and that fails.",
+        "Remove the cause that the error names. The leader retries by itself.";
+    RESTORE_STALLED = Outage, "restore_stalled",
+        "A restored partition can be neither written nor read, because its leader can't load its snapshot.",
+        "Remove the cause that the error names. If the snapshot is gone, delete the topic, and restore it again.";
     NO_ACTIVE_CONTROLLER = Risk, "no_active_controller",
         "No controller is active, although enough of them respond. Until one is, no leader can be elected.",
         "Wait some seconds. If that does not help, look at the logs of the controllers.";
@@ -116,6 +127,22 @@ finding_kinds! {
     DISK_SLOW = Risk, "disk_slow",
         "Half of the fsyncs of a disk take more than 100 ms. Producers wait for them, whichever replica leads.",
         "Look at the disk and at what else uses it. Stop the broker if the disk can't be repaired soon.";
+    TIER_UNREACHABLE = Risk, "tier_unreachable",
+        "Calls to the bucket fail. Uploads, retention and reads of old records wait, so tiered topics grow on the disks.",
+        "Repair the store, the network or the credentials. `highwater config check` on a broker tries each call.";
+    TIER_BEHIND = Risk, "tier_behind",
+        "Records have waited for their upload for twice `tier.upload_interval_ms`, or fill four objects. They stay on \
+         the disks, and a restore would lose them.",
+        "End the open transaction, if the finding names one. Otherwise look at the bandwidth to the store.";
+    TIER_BUCKET_MISSING = Risk, "tier_bucket_missing",
+        "Topics are tiered or backed up, but a broker has no bucket. It uploads nothing, and serves no old records.",
+        "Give all brokers the same section `[tier]`, and restart them.";
+    TIER_BUCKETS_DIFFER = Risk, "tier_buckets_differ",
+        "Brokers have different values of `tier.bucket`. A new leader does not find what the old one has uploaded.",
+        "Give all brokers the same bucket and prefix, and copy the objects of the other buckets into it.";
+    BACKUP_FAILING = Risk, "backup_failing",
+        "The upload of the catalog or of a snapshot fails. A restore would bring back an older state.",
+        "Remove the cause that the error names. The broker retries by itself.";
     ACCESS_CONTROL_MISSING = Risk, "access_control_missing",
         "A broker has no super users, although other brokers have some or the cluster has ACLs. Without ACLs, every \
          client may do everything through that broker.",

@@ -47,6 +47,7 @@ pub(crate) fn sentence(clause: &str) -> String {
     let mut rest = clause.chars();
     match rest.next() {
         None => String::new(),
+        Some(first) if clause.ends_with('?') => format!("{}{}", first.to_uppercase(), rest.as_str()),
         Some(first) => format!("{}{}.", first.to_uppercase(), rest.as_str()),
     }
 }

@@ -45,6 +45,7 @@ pub(super) fn described_partition(
         high_watermark: described.high_watermark.get(),
         log_end_offset: described.log_end.get(),
         size_bytes: described.size_bytes,
+        tier: described.tier.map(Into::into),
         replicas: described.replicas.into_iter().map(replica).collect(),
     }
 }
@@ -70,6 +71,7 @@ pub(super) fn described_partition_from_wire(
         high_watermark: Offset::new(it.high_watermark),
         log_end: Offset::new(it.log_end_offset),
         size_bytes: it.size_bytes,
+        tier: it.tier.map(Into::into),
         replicas: it.replicas.into_iter().map(replica).collect(),
     };
     (partition, Ok(described))

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use highwater_broker::BrokerParts;
 use highwater_broker::access::Caller;
 use highwater_protocol::{Inbound, MESSAGE_SIZE_MAX, PartitionKey, ProtocolError, topic_id_bytes, v1, vectored};
-use highwater_replica::partition::PartitionError;
+use highwater_replica::partition::{OFFSET_SEARCHES_PARALLEL_MAX, PartitionError, SearchDeadline};
 use highwater_transport::{ConnectionInfo, ConnectionMemory};
 use highwater_types::{IsolationLevel, LeaderEpoch, OffsetAt, TimestampMs};
 use tonic::body::Body;
@@ -121,10 +122,13 @@ async fn list_offsets(
     check_partition_count(&data, request.partitions.len())?;
     let isolation = fetch_session::isolation(request.isolation_level);
     let isolation = isolation.map_err(highwater_protocol::status_from_error)?;
-    let mut partitions = Vec::with_capacity(request.partitions.len());
-    for asked in request.partitions {
-        partitions.push(list_offset(&data, &caller, &asked, isolation).await?);
-    }
+    let deadline = SearchDeadline::from_now();
+    let find = |index: usize| list_offset(&data, &caller, &request.partitions[index], isolation, deadline);
+    let partitions = stream::iter(0..request.partitions.len())
+        .map(find)
+        .buffered(OFFSET_SEARCHES_PARALLEL_MAX)
+        .try_collect()
+        .await?;
     Ok(Response::new(v1::ListOffsetsResponse { partitions }))
 }
 
@@ -133,6 +137,7 @@ async fn list_offset(
     caller: &Caller,
     asked: &v1::ListOffsetsPartition,
     isolation: IsolationLevel,
+    deadline: SearchDeadline,
 ) -> Result<v1::ListOffsetsPartitionResult, Status> {
     use v1::list_offsets_partition::At;
     let tp = asked.topic_partition().map_err(malformed)?;
@@ -152,7 +157,9 @@ async fn list_offset(
         leader_epoch: LeaderEpoch::NONE.get(),
     };
     let found = match data.records.find_described(caller, tp) {
-        Ok(partition) => partition.find_offset(LeaderEpoch::new(asked.leader_epoch), at, isolation).await,
+        Ok(partition) => {
+            partition.find_offset_until(LeaderEpoch::new(asked.leader_epoch), at, isolation, deadline).await
+        }
         Err(error) => Err(error),
     };
     Ok(match found {

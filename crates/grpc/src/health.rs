@@ -5,7 +5,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
 /// The names that health checks can ask for. The empty name stands for the whole broker.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 8] = [
     "",
     "highwater.v1.Data",
     "highwater.v1.Metadata",
@@ -13,6 +13,7 @@ const SERVICES: [&str; 7] = [
     "highwater.v1.Coordinator",
     "highwater.v1.Queues",
     "highwater.v1.Insight",
+    "highwater.v1.Backups",
 ];
 
 /// Tells health checks whether the broker serves. Clones share the state.

@@ -214,7 +214,7 @@ fn topic_activity(report: &ClusterReport, topic: &TopicState) -> v1::TopicActivi
     v1::TopicActivity {
         topic: topic.name.to_string(),
         partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
-        size_bytes: activity.led_bytes,
+        size_bytes: activity.size_bytes(),
         bytes_in_per_second: activity.bytes_in_per_second,
         records_in_per_second: activity.records_in_per_second,
         bytes_out_per_second: activity.bytes_out_per_second,

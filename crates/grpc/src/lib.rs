@@ -5,6 +5,7 @@ mod access_wire;
 mod admin;
 mod admin_check;
 mod admin_wire;
+mod backups;
 mod budget_wait;
 mod caller;
 mod coordinator;

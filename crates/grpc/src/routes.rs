@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use highwater_broker::{BrokerApi, BrokerParts, JoinedBroker};
+use highwater_protocol::internal::group_backups_server::GroupBackupsServer;
 use highwater_protocol::internal::reports_server::ReportsServer;
 use highwater_protocol::internal::share_partitions_server::SharePartitionsServer;
 use highwater_protocol::internal::transaction_markers_server::TransactionMarkersServer;
 use highwater_protocol::v1::admin_server::AdminServer;
+use highwater_protocol::v1::backups_server::BackupsServer;
 use highwater_protocol::v1::coordinator_server::CoordinatorServer;
 use highwater_protocol::v1::insight_server::InsightServer;
 use highwater_protocol::v1::metadata_server::MetadataServer;
@@ -23,6 +25,7 @@ use super::metadata::MetadataService;
 use super::queues::QueuesService;
 use super::reports::ReportsService;
 use super::share_partitions::SharePartitionsService;
+use crate::backups::{BackupsService, GroupBackupsService};
 
 /// Returns the services for clients.
 pub fn client_routes(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Routes {
@@ -36,6 +39,10 @@ pub fn node_routes(parts: &BrokerParts, joined: &JoinedBroker, health: &Health) 
         .add_service(TransactionMarkersServer::new(MarkersService::new(Arc::clone(&joined.coordinators))))
         .add_service(
             SharePartitionsServer::new(SharePartitionsService(joined.share_calls.clone()))
+                .max_decoding_message_size(MESSAGE_SIZE_MAX),
+        )
+        .add_service(
+            GroupBackupsServer::new(GroupBackupsService(Arc::clone(&joined.coordinators)))
                 .max_decoding_message_size(MESSAGE_SIZE_MAX),
         )
         .add_service(ReportsServer::new(ReportsService(Arc::clone(&joined.own_report))))
@@ -52,6 +59,7 @@ fn shared_services(parts: &BrokerParts, api: &BrokerApi, health: &Health) -> Rou
         .add_service(CoordinatorServer::new(coordinator).max_decoding_message_size(MESSAGE_SIZE_MAX))
         .add_service(QueuesService::new(parts, api))
         .add_service(InsightServer::new(InsightService(Arc::clone(insight))))
+        .add_service(BackupsServer::new(BackupsService(Arc::clone(&api.backups))))
         .add_service(health.service())
 }
 

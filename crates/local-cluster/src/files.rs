@@ -23,10 +23,21 @@ pub struct ClusterLayout {
     internal: BTreeMap<u32, u16>,
     /// The ports of the brokers' consoles, by broker id.
     consoles: BTreeMap<u32, u16>,
+    /// The brokers have a bucket in [`BUCKET_DIRECTORY`].
+    #[serde(default)]
+    is_tiered: bool,
 }
 
 const LAYOUT_FILE: &str = "cluster.json";
 const CONSOLE_SETTING: &str = "node.console_listen";
+const BUCKET_DIRECTORY: &str = "bucket";
+/// The settings of `[tier]` that are so short that a user sees their effect.
+const TIER_INTERVALS_MS: [(&str, u64); 4] = [
+    ("upload_interval_ms", 5_000),
+    ("catalog_interval_ms", 10_000),
+    ("snapshot_interval_ms", 30_000),
+    ("delete_delay_ms", 30_000),
+];
 
 impl ClusterLayout {
     /// Reads the layout of the cluster in `dir`, and adds brokers if `config` has more. Creates a layout if there is
@@ -50,6 +61,7 @@ impl ClusterLayout {
                 layout
             }
         };
+        layout.is_tiered |= config.tiered;
         let first = config.first_port;
         for id in 1..=config.brokers {
             if !layout.brokers.contains_key(&id) {
@@ -182,6 +194,10 @@ impl ClusterLayout {
             let file = |source| ClusterError::File { what: "write", path: path.to_owned(), source };
             std::fs::write(path, text).map_err(file)
         };
+        if self.is_tiered {
+            let path = dir.join(BUCKET_DIRECTORY);
+            std::fs::create_dir_all(&path).map_err(|source| ClusterError::File { what: "create", path, source })?;
+        }
         for (id, port) in self.nodes() {
             let node = self.node(id, port, dir, config);
             std::fs::create_dir_all(&node.dir).map_err(|source| ClusterError::File {
@@ -189,14 +205,14 @@ impl ClusterLayout {
                 path: node.dir.clone(),
                 source,
             })?;
-            put(&node.config_path(), &self.config_text(&node, config))?;
+            put(&node.config_path(), &self.config_text(&node, dir, config))?;
         }
         let json = serde_json::to_string_pretty(self).expect("maps of numbers are valid JSON");
         put(&dir.join(LAYOUT_FILE), &json)
     }
 
     /// Returns the text of a node's configuration file.
-    fn config_text(&self, node: &NodeProcess, config: &LocalClusterConfig) -> String {
+    fn config_text(&self, node: &NodeProcess, dir: &Path, config: &LocalClusterConfig) -> String {
         let data_dir = toml_string(&node.data_dir().display().to_string());
         let listen = toml_string(&format!("127.0.0.1:{}", node.port));
         let advertised = (node.advertised != node.port).then(|| toml_string(&format!("127.0.0.1:{}", node.advertised)));
@@ -239,6 +255,11 @@ impl ClusterLayout {
                 set("broker", "internal_topics_replication_factor", self.brokers.len().clamp(1, 3).to_string());
                 if let Some(port) = self.consoles.get(&id.get()) {
                     set("node", "console_listen", toml_string(&format!("127.0.0.1:{port}")));
+                }
+                if self.is_tiered {
+                    set("tier", "bucket", toml_string(&format!("file://{}", dir.join(BUCKET_DIRECTORY).display())));
+                    set("broker", "retention_interval_ms", "2000".to_owned());
+                    TIER_INTERVALS_MS.iter().for_each(|(key, ms)| set("tier", key, ms.to_string()));
                 }
                 if !config.racks.is_empty() {
                     let rack = &config.racks[(id.get() as usize - 1) % config.racks.len()];
@@ -296,6 +317,17 @@ mod tests {
             let rejected = ClusterLayout::load_or_create(dir.path(), &config(controllers, brokers));
             assert!(matches!(rejected, Err(ClusterError::OtherCluster { .. })));
         }
+    }
+
+    #[test]
+    fn a_cluster_keeps_its_bucket_when_it_starts_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let has_bucket = |tiered| {
+            let config = LocalClusterConfig { tiered, ..config(1, 1) };
+            ClusterLayout::load_or_create(dir.path(), &config).unwrap().write(dir.path(), &config).unwrap();
+            std::fs::read_to_string(dir.path().join("broker-1/highwater.toml")).unwrap().contains("bucket = \"file:///")
+        };
+        assert_eq!([false, true, false].map(has_bucket), [false, true, true]);
     }
 
     #[test]

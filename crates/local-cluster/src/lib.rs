@@ -67,6 +67,8 @@ pub struct LocalClusterConfig {
     /// True if clients and other nodes reach each node through a proxy, so that the network between them can be
     /// impaired: see [`LocalCluster::network`].
     pub proxied: bool,
+    /// True if the brokers get a bucket in the cluster's directory, with short intervals. A cluster keeps its bucket.
+    pub tiered: bool,
     /// Brokers that keep their data on a small in-memory file system, with its size in bytes. Such a file system can be
     /// filled up: see [`LocalCluster::disk`]. Only for processes that may mount file systems.
     pub small_disks: BTreeMap<NodeId, u64>,
@@ -85,6 +87,7 @@ impl LocalClusterConfig {
             settings: Vec::new(),
             racks: Vec::new(),
             proxied: false,
+            tiered: false,
             small_disks: BTreeMap::new(),
         }
     }

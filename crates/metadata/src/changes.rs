@@ -53,6 +53,11 @@ impl Changes {
             | Record::LoginSecretChosen { .. }
             | Record::QuotaChanged(_)
             | Record::GroupConfigured { .. }
+            | Record::TieringEnabled { .. }
+            | Record::TieringDisabled { .. }
+            | Record::TierChanged { .. }
+            | Record::BackupChanged { .. }
+            | Record::PurgeChanged { .. }
             | Record::MoveThrottleChanged(_) => {}
         }
     }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaKey, QuotaValue, ScramCredential, ScramMechanism};
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, HostPort, IncarnationId, LeaderEpoch, MoveReason,
-    Offset, PartitionEpoch, ProducerId, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, HostPort, IncarnationId, LeaderEpoch, MetadataVersion,
+    MoveReason, Offset, PartitionEpoch, ProducerId, TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
+use crate::backup::TopicRestore;
 use crate::decide::Unreachable;
 use crate::error::CommandError;
 use crate::event::FenceReason;
@@ -16,6 +17,7 @@ use crate::history::MetadataHistory;
 use crate::image::{JsonError, NamedEndpoint, TopicState};
 use crate::replica_condition::ReplicaReport;
 use crate::throttles::MoveThrottle;
+use crate::tier::TierCommit;
 
 /// A broker's request to register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,6 +271,7 @@ pub enum AdminCommand {
     /// Raises the feature level to [`FeatureLevel::QUEUES`], unless the cluster has it. A coordinator needs that level
     /// before it stores a share group.
     EnableQueues,
+    RestoreTopic(TopicRestore),
 }
 
 /// A change that follows from the brokers' sessions and reports, or from the membership of the controllers' quorum.
@@ -338,6 +341,22 @@ pub enum NodeCommand {
         broker: BrokerId,
         broker_epoch: BrokerEpoch,
     },
+    /// Changes the tiers of partitions that the broker leads.
+    CommitTiers {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        commits: Vec<TierCommit>,
+    },
+    /// Allows the sender to delete the objects that it has listed for a [`crate::Purge`], or reports that they are deleted.
+    AdvancePurge {
+        topic: TopicId,
+        since: MetadataVersion,
+        is_complete: bool,
+    },
+    /// Chooses [`crate::Backups::generation`], unless the cluster has one.
+    BeginBackups,
+    /// A restored partition has committed all records of its source's snapshot, and has a snapshot of its own.
+    ReleaseSnapshot(TopicPartition),
     /// Adds a controller, or changes its endpoint.
     AddController {
         controller: ControllerId,
@@ -434,6 +453,10 @@ pub enum CommandResponse {
         first: ProducerId,
         count: u32,
     },
+    /// For each commit of the command, whether it is in effect. A rejected commit is outdated.
+    TiersCommitted {
+        accepted: Vec<bool>,
+    },
     /// For each filter of the command, the ACLs that it matched.
     AclsDeleted {
         deleted: Vec<Vec<Acl>>,
@@ -459,6 +482,7 @@ impl AdminCommand {
             | Self::DeleteAcls { .. }
             | Self::AlterCredentials { .. }
             | Self::AlterMoveThrottles { .. }
+            | Self::RestoreTopic(_)
             | Self::EnableQueues => false,
         }
     }

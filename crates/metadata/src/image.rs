@@ -10,12 +10,14 @@ use highwater_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
+use crate::backup::Backups;
 use crate::event::Event;
 use crate::group_configs::GroupConfigs;
 use crate::history::MetadataTerm;
 use crate::partition_state::PartitionState;
 use crate::quotas::ClientQuotas;
 use crate::throttles::MoveThrottles;
+use crate::tier::Tiers;
 
 /// The name of the listener that every broker has.
 pub const DEFAULT_LISTENER: &str = "DEFAULT";
@@ -197,6 +199,12 @@ pub struct ClusterImage {
     /// The configs of groups. A change creates a new `Arc`, as for `access`.
     #[serde(default, skip_serializing_if = "GroupConfigs::is_empty")]
     pub group_configs: Arc<GroupConfigs>,
+    /// The records in the bucket.
+    #[serde(default, skip_serializing_if = "Tiers::is_empty")]
+    pub tiers: Tiers,
+    /// The name of the cluster's backup, and the sources of restored topics.
+    #[serde(default, skip_serializing_if = "Backups::is_empty")]
+    pub backups: Backups,
     /// The limits that operators have set for the rate of moves.
     pub throttles: MoveThrottles,
     /// The brokers that were removed, each with its last process. That process can't register again. A later one with
@@ -291,7 +299,7 @@ impl ClusterImage {
 
     /// Returns the brokers on which new partitions may have replicas: all but those that have returned after their
     /// removal.
-    pub(crate) fn member_brokers(&self) -> impl Iterator<Item = &BrokerState> {
+    pub fn member_brokers(&self) -> impl Iterator<Item = &BrokerState> {
         self.brokers.values().filter(|broker| !self.removed_brokers.contains_key(&broker.id))
     }
 

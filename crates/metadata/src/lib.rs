@@ -27,8 +27,10 @@
 
 mod access;
 mod auto_balance;
+mod backup;
 mod balance;
 mod broker_reports;
+mod catalog;
 mod changes;
 mod command;
 mod copies_found;
@@ -50,12 +52,15 @@ mod record;
 mod replica_condition;
 mod snapshot;
 mod throttles;
+mod tier;
 mod traffic;
 
 pub use access::{ACLS_MAX, Access};
 pub use auto_balance::{AutoBalancer, BalanceLimits, BalanceMove, BalanceObstacle};
+pub use backup::{BackupChange, Backups, TopicOrigin, TopicRestore};
 pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
+pub use catalog::{Catalog, CatalogGroup, CatalogTopic, CoordinatorGroups};
 pub use changes::Changes;
 pub use command::{
     AdminCommand, AlterPartition, AlteredPartition, Command, CommandResponse, CredentialChange, Election,
@@ -87,4 +92,5 @@ pub use replica_condition::{
 };
 pub use snapshot::SnapshotError;
 pub use throttles::{MoveThrottle, MoveThrottles};
+pub use tier::{NewestObject, Purge, TierCommit, TierObject, TierState, Tiers, TopicTiers};
 pub use traffic::{BrokerTraffic, ClusterTraffic};

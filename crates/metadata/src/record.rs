@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use highwater_security::Acl;
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, MetadataVersion, ProducerId, TimestampMs, TopicId,
-    TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, MetadataVersion, ProducerId, TimestampMs, TopicConfig,
+    TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
+use crate::backup::BackupChange;
 use crate::command::{CredentialChange, QuotaChange, ThrottleChange};
 use crate::event::{FenceReason, derive_events};
 use crate::features::{UnsupportedLevel, deserialize_supported};
@@ -17,6 +18,7 @@ use crate::image::{
     BrokerEpochCounter, BrokerState, ClusterImage, ControllerState, JsonError, ProducerIdCounter, TopicState,
 };
 use crate::partition_state::PartitionState;
+use crate::tier::{Purge, TierState, TopicTiers};
 
 /// The number of deleted topics that an image remembers. If more topics are deleted while a broker is away, it keeps
 /// the directories of the oldest ones.
@@ -131,6 +133,26 @@ pub enum Record {
         group: GroupId,
         configs: BTreeMap<String, String>,
     },
+    /// The topic is tiered from here on. `inherited` is [`TopicTiers::inherited`].
+    TieringEnabled {
+        topic: TopicId,
+        inherited: Vec<String>,
+    },
+    TieringDisabled {
+        topic: TopicId,
+    },
+    TierChanged {
+        partition: TopicPartition,
+        state: TierState,
+    },
+    /// `None`: the purge is complete or cancelled.
+    PurgeChanged {
+        topic: TopicId,
+        purge: Option<Purge>,
+    },
+    BackupChanged {
+        change: BackupChange,
+    },
     /// From here on, the metadata is only for nodes that support this level.
     FeatureRaised {
         #[serde(deserialize_with = "deserialize_supported")]
@@ -159,6 +181,11 @@ impl Record {
     /// level, because older releases can't parse it.
     pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
+            Self::TopicCreated { topic: TopicState { configs, .. } } | Self::TopicConfigured { configs, .. }
+                if TopicConfig::from_overrides(configs).is_ok_and(|config| config.tier.uses_bucket()) =>
+            {
+                FeatureLevel::TIERS
+            }
             Self::ClusterCreated { .. }
             | Self::BrokerRegistered { .. }
             | Self::BrokerChanged { .. }
@@ -183,6 +210,11 @@ impl Record {
             | Self::MoveThrottleChanged(_)
             | Self::FeatureRaised { .. } => FeatureLevel::INITIAL,
             Self::GroupConfigured { .. } => FeatureLevel::QUEUES,
+            Self::TieringEnabled { .. }
+            | Self::TieringDisabled { .. }
+            | Self::TierChanged { .. }
+            | Self::BackupChanged { .. }
+            | Self::PurgeChanged { .. } => FeatureLevel::TIERS,
         }
     }
 
@@ -259,6 +291,8 @@ impl ClusterImage {
             Record::TermBegan { id, .. } => self.begin_term(*id),
             Record::MetadataRestored { at, restorations, next_broker_epoch, next_producer_id } => {
                 self.restored_at.insert(*at);
+                // The lost history may have cancelled a purge, and may use its objects.
+                self.tiers.purges.clear();
                 self.restorations = self.restorations.max(*restorations);
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(*next_broker_epoch));
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next_producer_id));
@@ -281,6 +315,15 @@ impl ClusterImage {
             Record::GroupConfigured { group, configs } => {
                 Arc::make_mut(&mut self.group_configs).replace(group, configs);
             }
+            Record::TieringEnabled { topic, inherited } => {
+                let tiers = TopicTiers { since: version, partitions: BTreeMap::new(), inherited: inherited.clone() };
+                self.tiers.topics.insert(*topic, Arc::new(tiers));
+            }
+            Record::TieringDisabled { topic } => _ = self.tiers.topics.remove(topic),
+            Record::TierChanged { partition, state } => self.set_tier(*partition, state)?,
+            Record::PurgeChanged { topic, purge: Some(purge) } => _ = self.tiers.purges.insert(*topic, purge.clone()),
+            Record::PurgeChanged { topic, purge: None } => _ = self.tiers.purges.remove(topic),
+            Record::BackupChanged { change } => self.replay_backup_change(change),
             Record::FeatureRaised { level } => {
                 UnsupportedLevel::check(*level)?;
                 self.feature_level = *level;
@@ -300,11 +343,20 @@ impl ClusterImage {
         let version = self.version;
         let removed = self.topics.remove(&topic).ok_or(ReplayError::UnknownTopic { version, topic })?;
         self.names.remove(&removed.name);
+        self.tiers.topics.remove(&topic);
+        self.backups.origins.remove(&topic);
         let deleted = Arc::make_mut(&mut self.deleted_topics);
         deleted.insert(version, topic);
         if deleted.len() > DELETED_TOPICS_MAX {
             deleted.pop_first();
         }
+        Ok(())
+    }
+
+    fn set_tier(&mut self, partition: TopicPartition, state: &TierState) -> Result<(), ReplayError> {
+        let unknown = ReplayError::UnknownPartition { version: self.version, partition };
+        let tiers = self.tiers.topics.get_mut(&partition.topic).ok_or(unknown)?;
+        Arc::make_mut(tiers).partitions.insert(partition.partition, state.clone());
         Ok(())
     }
 

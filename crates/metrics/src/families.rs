@@ -82,6 +82,23 @@ families! {
     KAFKA_CLOSED: Counter "highwater_kafka_connections_closed_total" ["reason"]
         "Connections of Kafka clients that the broker closed.";
 
+    // Tiered storage.
+    TIER_BYTES: Gauge "highwater_tier_bytes" [] "Size in the bucket of the partitions that this broker leads.";
+    TIER_WAITING_BYTES: Gauge "highwater_tier_waiting_bytes" []
+        "Records of tiered partitions led here that are not uploaded yet.";
+    TIER_WAITING_SECONDS: Gauge "highwater_tier_waiting_seconds" []
+        "The longest time for which a partition led here has had records that are not uploaded.";
+    TIER_UPLOADS: Counter "highwater_tier_uploads_total" ["result"] "Uploads of objects: done or failed.";
+    TIER_UPLOADED_BYTES: Counter "highwater_tier_uploaded_bytes_total" [] "Bytes uploaded to the bucket.";
+    TIER_READ_BYTES: Counter "highwater_tier_read_bytes_total" [] "Bytes of records served from the bucket or its cache.";
+    TIER_READ_FAILURES: Counter "highwater_tier_read_failures_total" [] "Reads from the bucket that have failed.";
+    TIER_DELETED_OBJECTS: Counter "highwater_tier_deleted_objects_total" [] "Objects deleted from the bucket.";
+    TIER_CACHE_BYTES: Gauge "highwater_tier_cache_bytes" [] "Memory in use of tier.cache_bytes.";
+    BACKUP_FAILURES: Counter "highwater_backup_failures_total" []
+        "Uploads of catalogs and snapshots, and downloads of snapshots, that have failed.";
+    BACKUP_CATALOG_AGE: Gauge "highwater_backup_catalog_age_seconds" []
+        "Time since the last catalog, on the broker that writes catalogs; 0 on the others.";
+
     // Replication.
     PARTITIONS: Gauge "highwater_partitions" [] "Partitions with a replica on this broker.";
     PARTITIONS_LED: Gauge "highwater_partitions_led" [] "Partitions that this broker leads.";

@@ -5,12 +5,14 @@
 //! statuses here and nowhere else.
 
 mod access;
+mod backup;
 mod certificate;
 mod error;
 mod ids;
 mod inbound;
 mod move_reason;
 pub mod queue;
+mod tier_status;
 pub mod vectored;
 
 // The modules are nested as the proto packages are, because the generated code refers to itself by such paths.

@@ -139,6 +139,14 @@ pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: ProducerEpoch, base
     put_crc(batch);
 }
 
+/// Turns `batch` into one without a producer and outside of any transaction. `batch` must be exactly one batch. Panics if
+/// it is shorter than a header.
+pub fn remove_producer(batch: &mut [u8]) {
+    let bits = Attributes::without_transaction(i16::from_be_bytes(header::field(batch, at::ATTRIBUTES)));
+    header::put(batch, at::ATTRIBUTES, bits.to_be_bytes());
+    set_producer(batch, ProducerId::NONE, ProducerEpoch::NONE, Sequence::NONE);
+}
+
 /// Gives all records of `batch` the timestamp `now` (`message.timestamp.type=LogAppendTime`) and recomputes the
 /// CRC. `batch` must be exactly one batch. Panics if it is shorter than a header.
 pub fn set_append_time(batch: &mut [u8], now: TimestampMs) {

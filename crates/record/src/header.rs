@@ -99,6 +99,9 @@ impl Attributes {
     pub(crate) const fn has_unknown_bits(self) -> bool {
         self.bits & !Self::KNOWN != 0
     }
+    pub(crate) const fn without_transaction(bits: i16) -> i16 {
+        bits & !Self::TRANSACTIONAL
+    }
     pub(crate) const fn with_append_time(bits: i16) -> i16 {
         bits | Self::APPEND_TIME
     }

@@ -26,7 +26,7 @@ mod sliding;
 mod validate;
 mod varint;
 
-pub use batch::{Batch, set_append_time, set_producer, split, split_prefix, stamp};
+pub use batch::{Batch, remove_producer, set_append_time, set_producer, split, split_prefix, stamp};
 pub use builder::BatchBuilder;
 pub use compact::{FILLER_OFFSETS_MAX, Unpacked, filler};
 pub use compression::{Compression, UnknownCompression};

@@ -7,6 +7,7 @@
 //! - `replication`: followers fetch from leaders.
 //! - `throttles`: limit the rate at which old records are copied.
 //! - `tasks`: checkpoints, retention, compaction, moves of logs, and watching the disks.
+//! - `tiering`: uploads records to the bucket, downloads them, and deletes them there.
 //! - `traces`: show where the time of slow requests went.
 //! - `replicas`: opens and starts all of this.
 
@@ -19,6 +20,7 @@ mod replication;
 mod tasks;
 pub mod testing;
 mod throttles;
+mod tiering;
 mod traces;
 
 pub use clock::{Clock, ClusterTime};
@@ -28,4 +30,5 @@ pub use replicas::{ReplicaEvents, Replicas};
 pub use replication::{FollowerContext, ReplicationService, start_following};
 pub use tasks::{Tasks, every};
 pub use throttles::{ProducerLoad, Throttles};
+pub use tiering::{TierMetrics, TierProposal, Tiering, tier_object};
 pub use traces::{FetchTrace, ProduceTrace, Tracer};

@@ -46,7 +46,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use crate::partition::{Assignment, Partition, PartitionContext, PartitionError, Verifier};
+use crate::partition::{Assignment, Partition, PartitionContext, PartitionError, TierView, Verifier};
+use crate::tiering::Tiering;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
@@ -311,6 +312,11 @@ impl Partitions {
         self.dirs.iter().filter_map(by_dir).collect()
     }
 
+    /// Returns the broker's bucket, if it has one.
+    pub fn tiering(&self) -> Option<&Arc<Tiering>> {
+        self.context.tiering.as_ref()
+    }
+
     pub fn me(&self) -> BrokerId {
         self.context.me
     }
@@ -355,6 +361,7 @@ impl Partitions {
         let map = self.all();
         let brokers_changed = !changes.brokers.is_empty();
         let mut topics = changes.topics;
+        topics.extend(image.tiers.changed_since(&before.tiers).chain(image.backups.changed_since(&before.backups)));
         topics.extend(self.creation.lock().postponed_topics());
         if is_first || brokers_changed {
             // The set of brokers that may join an ISR has changed, which concerns every partition.
@@ -373,7 +380,9 @@ impl Partitions {
                     let view = partition_view(state);
                     let config = Arc::clone(&config);
                     let alive = Arc::clone(&alive);
-                    let assignment = Assignment { view, config, internal, alive };
+                    let snapshot_end = image.source_snapshot(tp).map(|snapshot| snapshot.end);
+                    let tier = TierView::new(image, tp);
+                    let assignment = Assignment { view, config, internal, alive, tier, snapshot_end };
                     match map.get(&tp) {
                         Some(partition) if self.must_begin_empty(tp, image) => {
                             outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, state)));

@@ -20,6 +20,7 @@ use crate::tasks::{
     watch_syncs,
 };
 use crate::throttles::{ProducerLoad, Throttles};
+use crate::tiering::{self, TierProposal, Tiering};
 use crate::traces::Tracer;
 
 /// Bytes that all streams together may read from files at the same time.
@@ -34,6 +35,8 @@ pub struct Replicas {
     /// `None`: no request is traced.
     pub tracer: Option<Arc<Tracer>>,
     pub throttles: Arc<Throttles>,
+    /// `None`: the broker has no bucket.
+    pub tiering: Option<Arc<Tiering>>,
     /// Limits the bytes of records that are being read from files, for followers and consumers together.
     pub read_budget: Budget,
     pub tasks: Tasks,
@@ -45,6 +48,8 @@ pub struct ReplicaEvents {
     pub proposals: mpsc::UnboundedReceiver<IsrProposal>,
     /// Tells which partitions this broker follows, and their leaders.
     pub following: mpsc::UnboundedReceiver<FollowChange>,
+    /// The changes of the tiers that this broker leads.
+    pub tier_proposals: mpsc::UnboundedReceiver<TierProposal>,
 }
 
 impl Replicas {
@@ -52,6 +57,7 @@ impl Replicas {
     pub async fn open(
         settings: &BrokerSettings,
         tracing: &TracingSettings,
+        tiering: Option<Arc<Tiering>>,
         env: &Env,
         disk: &Arc<dyn Disk>,
     ) -> Result<(Self, LastRun, ReplicaEvents), DataDirsError> {
@@ -60,6 +66,7 @@ impl Replicas {
         let tracer = Tracer::new(tracing, env, &metrics);
         let (proposals, proposals_to_carry) = mpsc::unbounded_channel();
         let (following, to_follow) = mpsc::unbounded_channel();
+        let (tier_proposals, to_commit) = mpsc::unbounded_channel();
         let context = PartitionContext {
             me: settings.id,
             clock: clock.clone(),
@@ -67,6 +74,8 @@ impl Replicas {
             cache_bytes: settings.cache_bytes,
             proposals,
             following,
+            tiering: tiering.clone(),
+            tier_proposals,
             unusable: Notify::new(),
             verifier: OnceLock::new(),
             metrics: Arc::clone(&metrics),
@@ -79,10 +88,15 @@ impl Replicas {
             clock,
             metrics,
             tracer,
+            tiering,
             read_budget: Budget::new(READ_BUDGET_BYTES),
             tasks: Tasks::default(),
         };
-        Ok((this, last_run, ReplicaEvents { proposals: proposals_to_carry, following: to_follow }))
+        Ok((
+            this,
+            last_run,
+            ReplicaEvents { proposals: proposals_to_carry, following: to_follow, tier_proposals: to_commit },
+        ))
     }
 
     /// Starts the tasks that work on logs. Old records are copied more slowly if `producer_load` shows that producers
@@ -109,6 +123,9 @@ impl Replicas {
         tasks.spawn(watch_storage::run(partitions(), settings.journal_bytes, on_all_offline));
         tasks.spawn(watch_syncs::run(partitions(), millis(settings.sync_time_max_ms)));
         tasks.spawn(remember_metadata::run(partitions()));
+        if let Some(tiering) = &self.tiering {
+            tasks.spawn(tiering::run(self.clone(), Arc::clone(tiering)));
+        }
         if let Some(tracer) = &self.tracer {
             tasks.spawn(export_traces::run(partitions(), Arc::clone(metrics), Arc::clone(tracer)));
         }

@@ -99,7 +99,7 @@ impl TestReplicas {
     /// Opens the replicas on `disk`, and starts their tasks. Their first metadata is `image`.
     pub async fn start_with(disk: SimDisk, image: ClusterImage, settings: &BrokerSettings) -> Self {
         let (replicas, last_run, events) =
-            Replicas::open(settings, &Default::default(), &Env::real(), &disk.mount()).await.unwrap();
+            Replicas::open(settings, &Default::default(), None, &Env::real(), &disk.mount()).await.unwrap();
         replicas.start_tasks(settings, ProducerLoad::default, drop);
         Self::new(replicas, last_run, events, disk, image).await
     }
@@ -112,7 +112,7 @@ impl TestReplicas {
         disk: SimDisk,
         image: ClusterImage,
     ) -> Self {
-        let ReplicaEvents { proposals, following } = events;
+        let ReplicaEvents { proposals, following, .. } = events;
         let this = Self { replicas, disk, image, last_run, proposals, following, next_topic: 0x100 };
         this.apply().await;
         this

@@ -18,6 +18,8 @@ pub struct Throttles {
     me: BrokerId,
     /// Limits the rate at which replicas that are not in sync get old records.
     pub copying: ReplicationThrottle,
+    /// Limits the rate at which a backlog is uploaded to the bucket. The limits for moves do not apply, or disks would fill.
+    pub(crate) uploads: ReplicationThrottle,
     /// Kafka's throttles: a limit for replicas that a move adds, in addition to that of `copying`.
     pub(crate) replica_moves: ReplicationThrottle,
     /// A limit for logs that move between the data dirs, in addition to that of `copying`.
@@ -29,6 +31,7 @@ impl Throttles {
         Self {
             me: settings.id,
             copying: ReplicationThrottle::new(clock.clone(), settings.move_bytes_per_second_max),
+            uploads: ReplicationThrottle::new(clock.clone(), 0),
             replica_moves: ReplicationThrottle::unlimited(clock.clone()),
             log_moves: LogMoveThrottle::new(clock.clone()),
         }

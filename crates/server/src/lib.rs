@@ -6,6 +6,7 @@
 //! - `broker`: binds the ports of a broker, and connects the protocols to its request layer.
 
 mod broker;
+mod bucket;
 pub mod config;
 mod descriptors;
 mod end_signal;
@@ -24,6 +25,7 @@ mod tests;
 mod token_keys;
 mod web_console;
 
+pub use bucket::check_configured_bucket;
 pub use end_signal::EndSignal;
 pub use error::ServerError;
 pub use metrics_token::{TokenFileError, check_token_file, read_token};

@@ -13,6 +13,7 @@ use highwater_controller::{Controller, ControllerConfig, ControllerHandle, MetaS
 use highwater_env::Env;
 use highwater_settings::{BrokerSettings, Config, ControllerSettings, Limits};
 use highwater_storage::{Disk, RealDisk};
+use highwater_tier::Bucket;
 use highwater_types::HostPort;
 use tokio::time::Instant;
 
@@ -70,10 +71,11 @@ impl NodeSetup {
         env: Env,
         shares: DescriptorShares,
         tokens: Option<Arc<dyn TokenVerifier>>,
+        bucket: Option<Arc<dyn Bucket>>,
         console_port: Option<u16>,
     ) -> Self {
         let controller = || ControllerSetup { config: controller_config(config), store: None };
-        let broker = || BrokerSetup { config: broker_config(config, shares, console_port), disk: None, tokens };
+        let broker = || BrokerSetup { config: broker_config(config, shares, bucket, console_port), disk: None, tokens };
         let roles = &config.node.roles;
         Self { env, controller: roles.controller().then(controller), broker: roles.broker().then(broker) }
     }
@@ -189,7 +191,12 @@ fn controller_config(config: &Config) -> ControllerConfig {
     ControllerConfig { settings, ..ControllerConfig::default() }
 }
 
-fn broker_config(config: &Config, shares: DescriptorShares, console_port: Option<u16>) -> BrokerConfig {
+fn broker_config(
+    config: &Config,
+    shares: DescriptorShares,
+    bucket: Option<Arc<dyn Bucket>>,
+    console_port: Option<u16>,
+) -> BrokerConfig {
     let given = &config.broker;
     let settings = BrokerSettings {
         controllers: config.controllers_of_broker(),
@@ -203,6 +210,8 @@ fn broker_config(config: &Config, shares: DescriptorShares, console_port: Option
         limits: Limits { connections_max: shares.connections_max, ..config.limits.clone() },
         security: config.security.clone(),
         tracing: config.tracing.clone(),
+        tier: config.tier.clone(),
+        bucket,
         gateway: config.gateway.clone(),
         kafka: config.kafka.clone(),
         listeners: additional_listeners(config),

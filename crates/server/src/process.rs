@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use crate::broker::BrokerHandle;
+use crate::bucket::open_at_start;
 use crate::config::{find_unknown_variables, variable_names};
 use crate::descriptors::{self, DescriptorShares};
 use crate::end_signal::EndSignal;
@@ -81,6 +82,7 @@ async fn serve(config: Config, shares: DescriptorShares) -> Result<(), ServerErr
     };
     let tokens = if config.node.roles.broker() { token_verifier(&config.security).await? } else { None };
     let metrics_token = watch_token_file(&config.node)?;
+    let bucket = open_at_start(&config).await?;
     // These ports, too, are bound before the node writes any file.
     let metrics_listener = match &config.node.metrics_listen {
         Some(at) => Some((bind_metrics_listener(&env, at).await?, at)),
@@ -88,7 +90,7 @@ async fn serve(config: Config, shares: DescriptorShares) -> Result<(), ServerErr
     };
     let console = BoundConsole::bind(&config, &env).await?;
     let console_port = console.as_ref().map(BoundConsole::port);
-    let mut node = Node::start(NodeSetup::new(&config, env, shares, tokens, console_port)).await?;
+    let mut node = Node::start(NodeSetup::new(&config, env, shares, tokens, bucket, console_port)).await?;
     let readiness = Readiness::new(node.controller().map(ControllerHandle::progress));
     let scrape = Scrape { broker: None, controller: node.controller().map(ControllerHandle::scrape), tls, readiness };
     let observers = Observers { scrapes: watch::Sender::new(scrape), console: console.map(BoundConsole::serve) };

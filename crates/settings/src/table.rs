@@ -501,6 +501,50 @@ settings! {
         proto_dir: Option<PathBuf> = None;
     }
 
+    /// The bucket for tiered storage and backups. All brokers of a cluster need the same one. Credentials come from the
+    /// environment (AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY), a web identity or the instance.
+    [tier] TierSettings {
+        /// s3://BUCKET/PREFIX, or file:///DIRECTORY for a directory that all brokers share. Empty: topics can't be
+        /// tiered or backed up. gs:// and az:// name a bucket of Google or Azure, and are untested.
+        bucket: Option<String> = None;
+
+        /// The URL of an S3-compatible server, such as `https://minio.example.org:9000`. Empty: AWS.
+        endpoint: Option<String> = None;
+
+        /// The bucket's region. Empty: AWS_REGION, or us-east-1.
+        region: Option<String> = None;
+
+        /// A PEM file with the CA of the server's certificate. Empty: the CAs of this machine.
+        ca: Option<PathBuf> = None;
+
+        /// The timeout for one call to the store. A call transfers about 8 MiB at most.
+        timeout_ms: u64 = 30_000, allowed 100..;
+
+        /// A partition uploads an object once this many bytes wait.
+        object_bytes: u64 = 256 << 20, allowed 1..=16 << 30;
+
+        /// A partition with fewer new bytes uploads them at this interval. A restore loses the records of this time.
+        upload_interval_ms: u64 = 900_000, allowed 100..;
+
+        /// The memory for records that are read from the bucket.
+        cache_bytes: u64 = 64 << 20, allowed 4 << 20..;
+
+        /// The time for which expired objects stay in the bucket, for readers that have yet to learn of the expiry.
+        delete_delay_ms: u64 = 600_000;
+
+        /// The time for which the objects of a deleted topic stay in the bucket, so that it can be restored.
+        deleted_topics_keep_ms: u64 = 86_400_000;
+
+        /// The interval at which the catalog is uploaded: topics, configs, ACLs, quotas and the offsets of groups.
+        catalog_interval_ms: u64 = 300_000, allowed 100..;
+
+        /// Whether the catalog has the users' SCRAM credentials. Whoever can read them can guess passwords offline.
+        catalog_credentials: bool = false;
+
+        /// The interval at which a topic with backup.enable=true is uploaded, if it has changed.
+        snapshot_interval_ms: u64 = 21_600_000, allowed 100..;
+    }
+
     /// Traces, which show where the time of a slow request went. A broker sends them to an OpenTelemetry collector.
     [tracing] TracingSettings {
         /// The address at which the collector takes OTLP by gRPC, usually with port 4317. The connection has no TLS, so

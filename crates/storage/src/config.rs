@@ -53,6 +53,11 @@ impl LogConfig {
         let deletes = topic.cleanup_policy.deletes();
         self.retention_ms = topic.retention_ms.filter(|_| deletes);
         self.retention_bytes = topic.retention_bytes.filter(|_| deletes);
+        if topic.tier.is_enabled {
+            // The leader applies `retention.*` to the tier, and the log follows the tier's start.
+            self.retention_ms = topic.tier.local_retention_ms;
+            self.retention_bytes = topic.tier.local_retention_bytes;
+        }
         self.compaction = topic.cleanup_policy.compacts().then_some(CompactionConfig {
             delete_retention_ms: topic.delete_retention_ms,
             lag_min_ms: topic.compaction_lag_ms_min,

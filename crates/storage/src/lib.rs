@@ -64,7 +64,7 @@ pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
     Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, FileRead, HealJob, Healed, Log,
     LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RestoredFiles, SyncJob, TimestampFound,
-    TimestampSearch,
+    TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;
 pub use producers::{

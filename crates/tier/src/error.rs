@@ -36,3 +36,16 @@ impl TierError {
         }
     }
 }
+
+impl TierError {
+    /// Returns the kind of problem as which operators see this error.
+    pub const fn problem_kind(&self) -> highwater_types::TierProblemKind {
+        use highwater_types::TierProblemKind as Kind;
+        match self {
+            Self::Bucket(_) => Kind::Unreachable,
+            Self::Missing(_) | Self::Corrupt { .. } | Self::NewerFormat { .. } | Self::OutOfRange { .. } => {
+                Kind::ObjectLost
+            }
+        }
+    }
+}

@@ -12,19 +12,23 @@
 //! - An object is deleted only because it ends at or before the tier's start, and never because no footer names it.
 
 mod bucket;
+mod catalogs;
 mod error;
 mod listing;
 mod object;
 mod reader;
+mod verify;
 
 pub use bucket::{
-    Bucket, BucketError, BucketErrorKind, BucketFaults, BucketUrl, InvalidBucket, Listed, Operation, S3Options,
-    SimulatedBucket, StoreBucket, Upload, check_bucket,
+    Bucket, BucketError, BucketErrorKind, BucketFaults, BucketUrl, InvalidBucket, Listed, Operation, SimulatedBucket,
+    StoreApi, StoreBucket, StoreOptions, Upload, check_bucket,
 };
+pub use catalogs::{BackupName, CatalogKey, CatalogRef, expired_catalogs, list_catalogs};
 pub use error::TierError;
-pub use listing::{delete_expired, find_newest};
+pub use listing::{Listing, delete_expired, list_directory, write_start};
 pub use object::{
     Aborted, Directory, EndState, Footer, FooterError, InvalidKey, ObjectKey, ObjectPlan, ObjectRef, ObjectWriter,
     PART_BYTES, UploadError,
 };
 pub use reader::{Tier, TierReader, TierRecords};
+pub use verify::{LostObject, find_lost_object};

@@ -72,6 +72,27 @@ impl CleanupPolicy {
     }
 }
 
+/// The ways in which a topic uses the bucket (KIP-405, KIP-950).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TierConfig {
+    /// The topic is tiered: its records are uploaded, and old ones may be only in the bucket.
+    pub is_enabled: bool,
+    /// The age in milliseconds from which uploaded segments leave the disks. `None`: only `retention.ms` counts.
+    pub local_retention_ms: Option<u64>,
+    /// The size of a replica in bytes above which uploaded segments leave its disk. `None`: only `retention.bytes` counts.
+    pub local_retention_bytes: Option<u64>,
+    /// Tiering may be disabled although that deletes the records in the bucket.
+    pub deletes_on_disable: bool,
+    /// The topic is not tiered, and is uploaded as a whole at intervals.
+    pub is_backed_up: bool,
+}
+
+impl TierConfig {
+    pub const fn uses_bucket(self) -> bool {
+        self.is_enabled || self.is_backed_up
+    }
+}
+
 /// The effective configuration of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicConfig {
@@ -106,6 +127,7 @@ pub struct TopicConfig {
     pub unclean_election: UncleanElection,
     /// Share groups may write their dead letters to this topic.
     pub accepts_dead_letters: bool,
+    pub tier: TierConfig,
 }
 
 impl Default for TopicConfig {
@@ -133,6 +155,7 @@ impl Default for TopicConfig {
                 UncleanElection::None
             },
             accepts_dead_letters: false,
+            tier: TierConfig::default(),
         }
     }
 }
@@ -202,6 +225,16 @@ topic_config_keys! {
          time to return (balanced), at once (proactive)";
     "errors.deadletterqueue.group.enable", "false", "true or false",
         "whether queues may write their dead letters to this topic; its name must also begin with \"dlq.\"";
+    "remote.storage.enable", "false", "true or false",
+        "whether records are uploaded to the bucket (tiered storage); not for compacted topics";
+    "local.retention.ms", "-2", "-2 or -1 (as retention.ms), or a whole number of milliseconds",
+        "with remote.storage.enable: an uploaded segment leaves the disks once its newest record has this age";
+    "local.retention.bytes", "-2", "-2 or -1 (as retention.bytes), or a whole number of bytes",
+        "with remote.storage.enable: the oldest uploaded segments leave the disk while a replica is larger than this";
+    "remote.log.delete.on.disable", "false", "true or false",
+        "whether remote.storage.enable may be set to false, which deletes the topic's records in the bucket";
+    "backup.enable", "false", "true or false",
+        "whether snapshots of the whole topic are uploaded to the bucket; for compacted topics";
 }
 
 impl TopicConfig {
@@ -279,6 +312,11 @@ impl TopicConfig {
                 }
             }
             ACCEPTS_DEAD_LETTERS_KEY => self.accepts_dead_letters = value.parse().map_err(|_| bad())?,
+            "remote.storage.enable" => self.tier.is_enabled = value.parse().map_err(|_| bad())?,
+            "local.retention.ms" => self.tier.local_retention_ms = if value == "-2" { None } else { optional()? },
+            "local.retention.bytes" => self.tier.local_retention_bytes = if value == "-2" { None } else { optional()? },
+            "remote.log.delete.on.disable" => self.tier.deletes_on_disable = value.parse().map_err(|_| bad())?,
+            "backup.enable" => self.tier.is_backed_up = value.parse().map_err(|_| bad())?,
             _ => return Err(ConfigError::UnknownKey { key: key.to_owned() }),
         }
         Ok(())

@@ -23,8 +23,10 @@ impl FeatureLevel {
     pub const INITIAL: Self = Self(1);
     /// Group configs in the metadata, and share groups in `__consumer_offsets`.
     pub const QUEUES: Self = Self(2);
+    /// Tiers in the metadata. An older broker would apply retention to records that are not uploaded.
+    pub const TIERS: Self = Self(3);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::QUEUES;
+    pub const SUPPORTED: Self = Self::TIERS;
 
     pub const fn new(level: u32) -> Self {
         Self(level)

@@ -3,6 +3,7 @@
 //! This crate is pure: it has no clock, no randomness and no I/O. Every id and position is a type of its own,
 //! so that an offset can't be passed where an epoch is meant.
 
+pub mod backup;
 mod certificate;
 mod config;
 mod epoch;
@@ -23,6 +24,7 @@ pub mod reach;
 mod request_error;
 pub mod share;
 pub mod shell;
+mod tier_status;
 mod trace_parent;
 pub mod units;
 pub mod utc;
@@ -36,7 +38,7 @@ pub use config::kafka::{
 };
 pub use config::{
     ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability,
-    TOPIC_CONFIG_KEYS, TimestampType, TopicConfig, UncleanElection,
+    TOPIC_CONFIG_KEYS, TierConfig, TimestampType, TopicConfig, UncleanElection,
 };
 pub use epoch::{
     BrokerEpoch, Generation, GroupEpoch, LeaderEpoch, MemberEpoch, MetadataVersion, PartitionEpoch, ProducerEpoch,
@@ -56,4 +58,5 @@ pub use name::{GROUPS_TOPIC, NameError, TRANSACTIONS_TOPIC, TopicName, is_intern
 pub use node_name::{NodeName, NodeNameError};
 pub use offset::{Offset, OffsetAt, TimestampMs};
 pub use request_error::{CurrentLeader, RequestError, innermost_cause};
+pub use tier_status::{TierProblem, TierProblemKind, TierStatus};
 pub use trace_parent::TraceParent;

@@ -219,6 +219,22 @@ mutations! {
         "a rejected record is finished although its dead letter could not be written";
     AbortedRecordsShared = "aborted-records-shared", "T32", "P4",
         "a queue with share.isolation.level=read_committed delivers records of aborted transactions";
+    TierDeletesBeforeCommit = "tier-deletes-before-commit", "T72", "P1 P2",
+        "local retention deletes records whose upload the controllers have not committed";
+    TierUploadsUncommitted = "tier-uploads-uncommitted", "T73", "P1 P2 P4",
+        "a leader uploads up to the end of its log, and not only up to the last stable offset";
+    TierEpochNotCompared = "tier-epoch-not-compared", "T73", "P1 P2",
+        "a leader continues the tier although its log has records of another leader epoch at the tier's end";
+    TierForgetsProducers = "tier-forgets-producers", "T74", "P3",
+        "a replica that starts at the tier's end does not know the sequence numbers of producers";
+    TierForgetsEpochs = "tier-forgets-epochs", "T74", "P1 P2 L",
+        "a leader does not know the leader epochs of records that are only in the bucket";
+    TierSizeCountedTwice = "tier-size-counted-twice", "T75", "P1 P2",
+        "retention by size counts records twice that are both in the bucket and on the disk";
+    TierTrustsRestoredMetadata = "tier-trusts-restored-metadata", "T53", "P1 P2 L",
+        "after a restore of the metadata a tier ends where the older copy says";
+    RestoreKeepsLaterOffsets = "restore-keeps-later-offsets", "T76", "P5",
+        "a restore from the bucket commits offsets of groups that lie beyond the restored records";
 }
 
 #[cfg(not(feature = "mutations"))]

@@ -176,6 +176,14 @@ marks! {
         LoadedWhilePrepared = "a coordinator loads a transaction whose markers are being written";
         MarkerRepeated = "a partition gets a transaction marker that it does not need";
     }
+    "tier" {
+        TierRead = "a consumer gets records from the bucket";
+        FollowerStartsAtTierEnd = "a leader sends a follower to the tier's end";
+        LeaderStartsAtTierEnd = "a leader's log does not continue the tier, and restarts at its end";
+        TierFoundByListing = "after a restore of the metadata, a leader finds the tier's end by a listing";
+        HealedFromTier = "corrupt local records are repaired from the bucket";
+        TierCommitRejected = "the controllers reject the commit of an upload or of a new start";
+    }
 }
 
 static REACHED: [AtomicBool; Mark::ALL.len()] = [const { AtomicBool::new(false) }; Mark::ALL.len()];

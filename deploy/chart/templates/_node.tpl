@@ -1,3 +1,10 @@
+{{/* The values of the tier, as a map. It is empty for controllers, and without a bucket. */}}
+{{- define "highwater.tier" -}}
+{{- /* An upgrade from 0.3.0 with --reuse-values has no such values. */}}
+{{- $tier := (first .).Values.tier | default dict }}
+{{- if and $tier.bucket (eq (last .) "broker") }}{{ toYaml $tier }}{{ else }}{}{{ end }}
+{{- end }}
+
 {{/* The settings of a role that the chart sets, as a map. */}}
 {{- define "highwater.settings" -}}
 {{- $root := first . }}
@@ -41,6 +48,15 @@ node.console_listen: 127.0.0.1:8092
 security.protocols: DEFAULT:SASL_SSL{{ if $root.Values.external.enabled }},EXTERNAL:SASL_SSL{{ end }}
 security.super_users: User:admin
 {{- end }}
+{{- $tier := include "highwater.tier" . | fromYaml }}
+{{- range $key := list "bucket" "endpoint" "region" }}
+{{- with get $tier $key }}
+tier.{{ $key }}: {{ quote . }}
+{{- end }}
+{{- end }}
+{{- if $tier.caSecret }}
+tier.ca: /tier-ca/ca.crt
+{{- end }}
 {{- with $root.Values.external }}
 {{- if .enabled }}
 kafka.listeners: EXTERNAL://0.0.0.0:9094
@@ -69,6 +85,7 @@ kafka.advertised_listeners: {{ print "EXTERNAL://" .host ":" .port | replace "{i
 {{- $role := last . }}
 {{- $values := get $root.Values (print $role "s") }}
 {{- $hasTls := ne $root.Values.tls.source "none" }}
+{{- $tier := include "highwater.tier" . | fromYaml }}
 {{- $scheme := ternary "HTTPS" "HTTP" $hasTls -}}
 metadata:
   labels: {{- include "highwater.selector" . | nindent 4 }}
@@ -91,8 +108,10 @@ spec:
       whenUnsatisfiable: ScheduleAnyway
       labelSelector:
         matchLabels: {{- include "highwater.selector" . | nindent 10 }}
-  {{- if eq $values.rackFrom "nodeLabel" }}
+  {{- if or $tier (eq $values.rackFrom "nodeLabel") }}
   serviceAccountName: {{ include "highwater.name" $root }}-broker
+  {{- end }}
+  {{- if eq $values.rackFrom "nodeLabel" }}
   initContainers:
     - name: rack
       {{- include "highwater.containerDefaults" $root | nindent 6 }}
@@ -123,6 +142,10 @@ spec:
         {{- if eq $role "broker" }}
         {{- include "highwater.commandVariables" (list $root "127.0.0.1") | nindent 8 }}
         {{- end }}
+      {{- with $tier.credentialsSecret }}
+      envFrom:
+        - secretRef: {name: {{ quote . }}}
+      {{- end }}
       ports:
         - {name: metrics, containerPort: 9644}
         - {name: nodes, containerPort: {{ eq $role "broker" | ternary 9091 9093 }}}
@@ -158,7 +181,10 @@ spec:
         {{- if eq $values.rackFrom "nodeLabel" }}
         - {name: rack, mountPath: /rack, readOnly: true}
         {{- end }}
-  {{- if or $hasTls (eq $values.rackFrom "nodeLabel") }}
+        {{- if $tier.caSecret }}
+        - {name: tier-ca, mountPath: /tier-ca, readOnly: true}
+        {{- end }}
+  {{- if or $hasTls $tier.caSecret (eq $values.rackFrom "nodeLabel") }}
   volumes:
   {{- end }}
     {{- if $hasTls }}
@@ -166,6 +192,10 @@ spec:
       secret: {secretName: {{ include "highwater.secret" (list $root (print $role "Tls")) | quote }}, defaultMode: 0440}
     - name: metrics
       secret: {secretName: {{ include "highwater.secret" (list $root "metrics") | quote }}, defaultMode: 0440}
+    {{- end }}
+    {{- with $tier.caSecret }}
+    - name: tier-ca
+      secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}
     {{- end }}
     {{- if eq $values.rackFrom "nodeLabel" }}
     - {name: rack, emptyDir: {}}

@@ -45,6 +45,8 @@
   {{- /* A hook can't judge settings that depend on the variables of a node's pod. */}}
   {{- if not (or (contains "$(" $flags) (regexMatch `"HIGHWATER_|"envFrom"` $patch)) }}
     {{- $args := concat (list "config" "check" "--config=/dev/null") (fromYamlArray $flags) }}
+    {{- /* The hook lacks the brokers' credentials. Each broker checks the bucket when it starts. */}}
+    {{- if contains "--tier-bucket=" $flags }}{{ $args = append $args "--offline" }}{{ end }}
     {{- $checks = append $checks (dict "name" (print $role "-settings") "args" $args) }}
   {{- end }}
 {{- end }}

@@ -62,12 +62,18 @@ spec:
             matchLabels: {app.kubernetes.io/name: highwater, app.kubernetes.io/instance: {{ include "highwater.name" $ | quote }}}
 {{- end }}
 {{- end }}
-{{- if eq .Values.brokers.rackFrom "nodeLabel" }}
-{{- $clusterWideName := printf "%s-rack.%s" (include "highwater.name" .) .Release.Namespace }}
+{{- $tier := include "highwater.tier" (list . "broker") | fromYaml }}
+{{- if or $tier (eq .Values.brokers.rackFrom "nodeLabel") }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "highwater.metadata" (list . "broker" "-broker") | nindent 2 }}
+  {{- with $tier.serviceAccountAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+{{- end }}
+{{- if eq .Values.brokers.rackFrom "nodeLabel" }}
+{{- $clusterWideName := printf "%s-rack.%s" (include "highwater.name" .) .Release.Namespace }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

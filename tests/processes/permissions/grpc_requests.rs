@@ -9,6 +9,7 @@ use highwater_client::Operation::{
 use highwater_client::ResourceType;
 use highwater_protocol::error_from_status;
 use highwater_protocol::v1::admin_client::AdminClient;
+use highwater_protocol::v1::backups_client::BackupsClient;
 use highwater_protocol::v1::coordinator_client::CoordinatorClient;
 use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::v1::insight_client::InsightClient;
@@ -329,6 +330,10 @@ fn cluster() -> Vec<Row> {
         grpc!(AdminClient.create_acls, |target| CreateAclsRequest::default()),
         grpc!(AdminClient.delete_acls, |target| DeleteAclsRequest::default()),
         grpc!(AdminClient.alter_users, |target| AlterUsersRequest::default()),
+        grpc!(BackupsClient.list_backups, |target| ListBackupsRequest::default()),
+        grpc!(BackupsClient.restore_topic, |target| RestoreTopicRequest::default()),
+        grpc!(BackupsClient.restore_groups, |target| RestoreGroupsRequest::default()),
+        grpc!(BackupsClient.restore_access, |target| RestoreAccessRequest::default()),
     ];
     let mut rows = vec![
         grpc!(AdminClient.describe_cluster, |target| DescribeClusterRequest {})

@@ -36,9 +36,14 @@ impl DiskWatch {
             .flat_map(|(id, broker)| broker.disk.take_discarded().into_iter().map(move |discarded| (*id, discarded)))
             .collect();
         for (broker, (directory, files)) in discarded {
-            if let Some(partition) =
-                partition_of(&directory).filter(|partition| self.partitions.contains_key(partition))
-                && let Some(why) = self.why_still_needed(broker, partition, &LogImage::parse(files))
+            let Some(partition) = partition_of(&directory).filter(|partition| self.partitions.contains_key(partition))
+            else {
+                continue;
+            };
+            let (deleted, left) = (LogImage::parse(files), self.segments(broker, partition));
+            self.check_local_start(broker, partition, &left);
+            if deleted.first_missing_in(&[left], Offset::MAX, false).is_some()
+                && let Some(why) = self.why_still_needed(broker, partition, &deleted)
             {
                 self.report(
                     DiskFinding::DeletedWithoutCopy,
@@ -118,6 +123,7 @@ impl DiskWatch {
             let logs: Vec<_> = state.isr.iter().filter(is_intact).map(|id| (id, self.log(*id, partition))).collect();
             let committed = logs.iter().map(|(_, log)| log.committed_end()).max().unwrap_or_default();
             for (id, log) in &logs {
+                self.check_continues_tier(**id, partition, log);
                 let (first, first_log) = &logs[0];
                 if log.end() < committed {
                     let what = format!("broker {id} is in sync with a log up to {} of {committed}", log.end());
@@ -133,7 +139,7 @@ impl DiskWatch {
         }
     }
 
-    fn report(&mut self, finding: DiskFinding, partition: TopicPartition, what: &str) {
+    pub(super) fn report(&mut self, finding: DiskFinding, partition: TopicPartition, what: &str) {
         let what = format!("{}/{}: {what}", self.topic(partition).name, partition.partition);
         self.history.record_at(self.now, Event::WrongOnDisk { finding, what });
         self.has_found_violation = true;

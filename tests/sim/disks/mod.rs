@@ -2,9 +2,10 @@
 //!
 //! The watch keeps an [`ImpairmentLedger`] for each partition. That tells the injector whether a fault would destroy a last
 //! copy, the operator whether a partition may need an unclean election, and the oracle which loss is excusable.
-//! [`checks`] compares the disks with each other.
+//! [`checks`] compares the disks with each other, and [`tiers`] with the bucket.
 
 mod checks;
+mod tiers;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use highwater_storage::sim::{SimDisk, View};
 use highwater_testkit::History;
 use highwater_testkit::history::{Event, PartitionName};
 use highwater_testkit::oracle::disks::{Harm, Impairment, ImpairmentLedger, LogImage};
+use highwater_tier::SimulatedBucket;
 use highwater_types::{BrokerEpoch, BrokerId, Durability, LeaderEpoch, Offset, TopicPartition, UncleanElection};
 
 use crate::cluster::{DATA_DIRS, Nodes, broker_of};
@@ -34,6 +36,7 @@ pub struct DiskWatch {
     brokers: BTreeMap<BrokerId, WatchedBroker>,
     partitions: BTreeMap<TopicPartition, WatchedPartition>,
     image: Arc<ClusterImage>,
+    bucket: SimulatedBucket,
     history: History,
     now: Duration,
     has_found_violation: bool,
@@ -56,6 +59,7 @@ struct WatchedBroker {
 #[derive(Default)]
 struct WatchedPartition {
     ledger: ImpairmentLedger,
+    tier: tiers::WatchedTier,
     /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them.
     committed: Offset,
     /// The lowest offset from which an election has given up records that faults had destroyed.
@@ -81,7 +85,7 @@ struct Departure {
 }
 
 impl DiskWatch {
-    pub fn start(nodes: &Nodes, history: &History) -> SharedDiskWatch {
+    pub fn start(nodes: &Nodes, bucket: &SimulatedBucket, history: &History) -> SharedDiskWatch {
         let brokers = nodes.iter().filter_map(|(host, node)| {
             let (disk, switch) = (node.disk()?.clone(), node.switch.clone());
             disk.watch_discards(checks::may_discard_records);
@@ -100,6 +104,7 @@ impl DiskWatch {
             brokers: brokers.collect(),
             partitions: BTreeMap::new(),
             image: Arc::default(),
+            bucket: bucket.clone(),
             history: history.clone(),
             now: Duration::ZERO,
             has_found_violation: false,
@@ -113,6 +118,7 @@ impl DiskWatch {
             self.note_registrations(&change.after);
             self.image = Arc::clone(&change.after);
             self.partitions.retain(|partition, _| change.after.partition(*partition).is_some());
+            self.check_tiers(change);
             change.partitions().for_each(|(partition, before, after)| self.on_decided(partition, before, after));
         }
         self.check_deletions();
@@ -359,8 +365,9 @@ impl DiskWatch {
         watched.given_up = Some(watched.given_up.map_or(loss.from, |from| from.min(loss.from)));
         watched.ledger.on_given_up(loss.from);
         let partition = PartitionName::new(topic.name.as_str(), partition.partition.get());
-        self.history
-            .record_at(self.now, Event::Destroyed { partition, from: loss.from, by_power_loss: loss.by_power_loss });
+        // No fault excuses the loss of a record that was uploaded.
+        let from = loss.from.max(watched.tier.offsets.end);
+        self.history.record_at(self.now, Event::Destroyed { partition, from, by_power_loss: loss.by_power_loss });
     }
 
     /// Returns the logs that an unclean election does not wait for, as withheld ones: their brokers are fenced, and the

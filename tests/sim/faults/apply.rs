@@ -9,7 +9,7 @@ use highwater_testkit::oracle::disks::Harm;
 
 use super::expand::Stage;
 use super::mishaps::{Injected, Mishaps};
-use super::{BrokerChange, FAR_AHEAD_MS, Fault, Way};
+use super::{BrokerChange, BucketFault, FAR_AHEAD_MS, Fault, Way};
 use crate::cluster::{Nodes, broker_host, broker_of, controller_host};
 use crate::disks::SharedDiskWatch;
 use crate::node::{Node, Storage};
@@ -51,6 +51,7 @@ pub struct FaultInjector {
     failing_disks: BTreeMap<String, (u32, bool)>,
     /// The host whose clock is weeks ahead.
     far_ahead: Option<String>,
+    bucket_faults: Vec<BucketFault>,
     watch: SharedDiskWatch,
     mishaps: Mishaps,
 }
@@ -71,6 +72,7 @@ impl FaultInjector {
             stopping: BTreeMap::new(),
             failing_disks: BTreeMap::new(),
             far_ahead: None,
+            bucket_faults: Vec::new(),
         }
     }
 
@@ -161,6 +163,8 @@ impl FaultInjector {
                 self.node(&host).switch.end_use();
                 self.keep_down(sim, &host, true);
             }
+            Fault::Bucket(fault) => self.set_bucket_fault(*fault, true),
+            Fault::BucketRecovers(fault) => self.set_bucket_fault(*fault, false),
             // The administrator does this; see `operator` and `scaler`.
             Fault::AddController { .. }
             | Fault::RemoveController { .. }
@@ -266,6 +270,15 @@ impl FaultInjector {
             disk.fail_writes(None);
             disk.fail_reads(None);
         });
+    }
+
+    fn set_bucket_fault(&mut self, fault: BucketFault, begins: bool) {
+        if begins {
+            self.bucket_faults.push(fault);
+        } else if let Some(index) = self.bucket_faults.iter().position(|active| *active == fault) {
+            self.bucket_faults.remove(index);
+        }
+        self.world.set_bucket_faults(&self.bucket_faults);
     }
 
     /// Retention goes by the median of all clocks, which only one clock that is far ahead can't move.

@@ -5,13 +5,15 @@
 //! some partition, so the broker that a scenario calls the leader does lead one.
 
 mod brokers;
+mod quorum;
+mod tiers;
 
 use std::time::Duration;
 
 use highwater_env::{Entropy, SeededEntropy};
 
 use super::{Episode, Fault, Kind, Plan, Way};
-use crate::cluster::{CONTROLLERS, broker_host, brokers, controller_host, controllers};
+use crate::cluster::{broker_host, brokers, controllers};
 
 /// The pause before each scenario: a minimum, and a random part of less than the second value. In milliseconds.
 const PAUSE_MS: (u64, u64) = (800, 700);
@@ -61,6 +63,10 @@ impl Scenario<'_> {
             Kind::Wiped => self.wiped(),
             Kind::Cancelled => self.cancelled(),
             Kind::Returned => self.returned(),
+            Kind::BucketOutage => self.bucket_outage(),
+            Kind::DeposedUploader => self.deposed_uploader(),
+            Kind::RetryAtTierEnd => self.retry_at_tier_end(),
+            Kind::DivergedFromTier => self.diverged_from_tier(),
             // `draw` handles the kinds that are not scenarios.
             _ => {}
         }
@@ -348,30 +354,6 @@ impl Scenario<'_> {
         self.wait((800, 800));
     }
 
-    /// Of three controllers, one does not hear what the other two commit, such as the death of a leader. Then one of
-    /// those two loses its disk, and the other is off. So only the controller that is off knows what was committed.
-    /// The two that run must not elect a leader.
-    fn wiped(&mut self) {
-        let mut quorum: Vec<String> = (1..=CONTROLLERS).map(controller_host).collect();
-        let behind = [quorum.remove(self.random.below(quorum.len() as u64) as usize)];
-        let emptied = [quorum[0].clone()];
-        let off = [quorum[1].clone()];
-        self.cut(&behind, &quorum, Way::Both);
-        self.wait((800, 400));
-        let [leader, ..] = self.shuffled_brokers().map(|host| [host]);
-        self.kill(&leader);
-        self.wait((1_500, 500));
-        self.kill(&quorum);
-        self.inject(Fault::NewDisk { host: emptied[0].clone() });
-        self.heal(&behind, &quorum, Way::Both);
-        self.start(&emptied);
-        self.wait((1_500, 500));
-        self.start(&leader);
-        self.wait((800, 400));
-        self.start(&off);
-        self.wait((1_500, 500));
-    }
-
     /// All brokers lose power while their disks are slow or fail to sync, perhaps with the controllers. Nothing that
     /// was acknowledged may be missing (T43, T44).
     fn power_loss_during_fsync(&mut self) {
@@ -392,57 +374,6 @@ impl Scenario<'_> {
             self.inject(Fault::Restart { host });
         }
         self.wait((1_500, 1_000));
-    }
-
-    /// A leader dies. As soon as another one has taken over, all controllers die. They must not forget the change of
-    /// the leader (T45).
-    fn controllers_restart(&mut self) {
-        let [leader, ..] = self.shuffled_brokers().map(|host| [host]);
-        self.kill(&leader);
-        self.wait((200, 400));
-        self.kill(&controllers());
-        self.wait((100, 300));
-        self.start(&controllers());
-        self.wait((200, 1_000));
-        self.start(&leader);
-        self.wait((1_500, 1_000));
-    }
-
-    /// Tests that a controller has its vote on disk before it responds (T45).
-    ///
-    /// Example: controller 3 asks for votes in term 5. Controller 2 votes for it, and dies at its next write.
-    /// Controller 3 is elected, but reaches nobody. Now controllers 1 and 2 hold an election. If controller 2 has
-    /// forgotten its vote, it may elect controller 1 in term 5 as well, and the term has two leaders.
-    ///
-    /// A broker dies, so that the second leader has something to decide. Then controller 3 is connected again.
-    fn double_vote(&mut self) {
-        let mut others: Vec<String> = (1..CONTROLLERS).map(controller_host).collect();
-        let voter = [others.remove(self.random.below(others.len() as u64) as usize)];
-        // The first candidate has the highest id. If two controllers are elected in one term, the one with the higher
-        // id counts.
-        let first = [controller_host(CONTROLLERS)];
-        self.kill(&controllers());
-        self.cut(&first, &others, Way::Both);
-        self.wait((100, 100));
-        self.start(&first);
-        self.wait((200, 200));
-        self.start(&voter);
-        self.wait((2, 1));
-        self.inject(Fault::CrashAtCall { host: voter[0].clone(), calls: 1, power_loss: false });
-        self.wait((600, 200));
-        self.cut(&first, &voter, Way::Both);
-        self.start(&voter);
-        self.start(&others);
-        self.wait((800, 400));
-        let [leader, ..] = self.shuffled_brokers().map(|host| [host]);
-        self.kill(&leader);
-        self.wait((1_000, 500));
-        self.heal(&first, &others, Way::Both);
-        self.heal(&first, &voter, Way::Both);
-        self.wait((500, 500));
-        self.start(&leader);
-        self.start(&[controller_host(CONTROLLERS + 1)]);
-        self.wait((1_000, 500));
     }
 
     /// Takes a replica out of the ISR: restarts it, and holds back its messages to and from the others. It is up

@@ -29,7 +29,7 @@ impl Plan {
         let dice = Dice::new(self.swarm.seed, "schedule");
         let (directed, mut kinds): (Vec<Kind>, Vec<Kind>) =
             self.swarm.kinds.iter().partition(|kind| kind.is_directed());
-        kinds.retain(|kind| !matches!(kind, Kind::Scaling | Kind::Configs));
+        kinds.retain(|kind| !matches!(kind, Kind::Scaling | Kind::Configs | Kind::Bucket));
         let mut episodes = directed::draw(self, &directed);
         episodes.push(scaling::draw(self));
         episodes.extend(kinds.iter().map(|kind| self.draw_action(&dice, *kind)));
@@ -44,7 +44,17 @@ impl Plan {
         }
         episodes.retain(|episode| !episode.is_empty());
         episodes.sort_by_key(|episode| episode.first().map(|(at, _)| *at));
+        episodes.extend(self.draw_bucket_actions());
         Schedule(episodes)
+    }
+
+    /// These actions have dice of their own, so that a seed has the same other faults with and without a bucket.
+    fn draw_bucket_actions(&self) -> Vec<Episode> {
+        if !self.swarm.has(Kind::Bucket) {
+            return Vec::new();
+        }
+        let dice = Dice::new(self.swarm.seed, "bucket schedule");
+        (0..=dice.below(self.lasts.as_secs() / 5)).map(|_| self.draw_action(&dice, Kind::Bucket)).collect()
     }
 
     fn draw_action(&self, dice: &Dice, kind: Kind) -> Episode {

@@ -58,6 +58,8 @@ pub enum Kind {
     Restore,
     /// Topic configs and the shape of the cluster are drawn. This is not a fault.
     Configs,
+    /// The bucket is slow, rejects calls, loses responses, or is away. Only tiered runs have a bucket.
+    Bucket,
     /// All replicas die but one, which was cut off while the others went on.
     LeftBehind,
     /// All replicas die but one, which has just joined the ISR or is about to.
@@ -90,6 +92,14 @@ pub enum Kind {
     Cancelled,
     /// A broker is down while its replicas move away and back. Then it leads.
     Returned,
+    /// The bucket is away for longer than the local retention, while a disk is replaced and a leader dies.
+    BucketOutage,
+    /// A leader is replaced between an upload and its commit.
+    DeposedUploader,
+    /// Retries of uploaded batches reach a leader that has started at the tier's end.
+    RetryAtTierEnd,
+    /// An unclean election is won by a replica that has other records than the tier.
+    DivergedFromTier,
 }
 
 impl Kind {
@@ -101,6 +111,11 @@ impl Kind {
     /// Returns whether this kind is a scenario. Scenarios are drawn only when they are named.
     pub fn is_directed(self) -> bool {
         self >= Self::LeftBehind
+    }
+
+    /// Returns whether this kind tests tiered storage. A run is tiered if such a kind is named.
+    pub fn needs_bucket(self) -> bool {
+        self == Self::Bucket || self >= Self::BucketOutage
     }
 
     /// Whether faults of this kind destroy the logs of stopped brokers.

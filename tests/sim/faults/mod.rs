@@ -2,6 +2,7 @@
 
 mod action;
 mod apply;
+mod bucket;
 mod directed;
 mod draw;
 mod expand;
@@ -17,6 +18,7 @@ use highwater_types::{BrokerId, TopicPartition};
 
 pub use action::{Action, Agenda, Trigger};
 pub use apply::{FaultInjector, MESSAGE_MAX};
+pub use bucket::BucketFault;
 pub use draw::Plan;
 pub use kind::Kind;
 
@@ -221,6 +223,8 @@ pub enum Fault {
     },
     /// From now on, every broker is to get its share of the replicas.
     Balance,
+    Bucket(BucketFault),
+    BucketRecovers(BucketFault),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -297,6 +301,8 @@ impl fmt::Display for Fault {
             Self::MoveLogs { draw } => write!(f, "replicas are to change their data dirs, as {draw:x} says"),
             Self::MoveAmong { brokers, draw } => write!(f, "replicas are to move to {brokers:?}, as {draw:x} says"),
             Self::Broker { id, change } => write!(f, "broker {id} {change}"),
+            Self::Bucket(fault) => write!(f, "the bucket {fault}"),
+            Self::BucketRecovers(fault) => write!(f, "the bucket no longer {fault}"),
             Self::Balance => write!(f, "every broker is to get its share of the replicas"),
         }
     }
@@ -317,7 +323,7 @@ impl fmt::Display for BrokerChange {
 /// An action, or a whole scenario. Times count from the beginning of the load.
 pub type Episode = Vec<(Duration, Fault)>;
 
-/// The episodes of a run, in the order in which they begin.
+/// The episodes of a run, in the order in which they begin. Those of the bucket come last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule(pub Vec<Episode>);
 

@@ -8,6 +8,7 @@ use highwater_types::HostPort;
 use super::mix::Workload;
 use super::{CLIENT, PATIENCE, Workloads};
 use crate::cluster::{PORT, brokers};
+use crate::tier;
 
 /// Above the numbers of all other writers, readers and members.
 const FIRST_NUMBER: u32 = 1_000_000_000;
@@ -30,7 +31,7 @@ impl Workloads {
         };
         let shape = self.world.swarm.topic("kafka");
         let configs = [("segment.bytes", "4096")].into_iter().chain(shape.configs);
-        let config = SuiteConfig {
+        let mut config = SuiteConfig {
             workloads: self.mix.iter().filter_map(|workload| workload.of_suite()).collect(),
             replicas: shape.replicas,
             topic_configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
@@ -38,6 +39,10 @@ impl Workloads {
             first_number: FIRST_NUMBER,
             ..SuiteConfig::new("kafka-", self.world.seed())
         };
+        if self.has(Workload::Tiered) {
+            config.compacted_configs = tier::BACKED_UP.to_vec();
+            config.uncompacted_configs = tier::topic_configs(self.world.seed(), "kafka");
+        }
         Suite::new(context, config)
     }
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use highwater_client::{Acks, Client};
+use highwater_client::{Acks, Client, IsolationLevel};
 use highwater_env::SeededEntropy;
 use highwater_testkit::workloads::appends::{Writers, WritersConfig};
 use highwater_testkit::workloads::front::FrontReader;
 use highwater_testkit::workloads::readers::{Reader, Tail, read_and_seek_back};
+use highwater_testkit::workloads::replays::Replayer;
 use highwater_testkit::workloads::subscribers::Subscriber;
 use highwater_testkit::workloads::thin::Publisher;
 use highwater_testkit::workloads::transactors::{self, Transactor};
@@ -19,6 +20,7 @@ use super::{
     patient_producer, pipelines,
 };
 use crate::cluster::{self, PORT};
+use crate::dice::Dice;
 
 /// Clients that run until the load ends.
 #[derive(Default)]
@@ -115,7 +117,7 @@ impl Workloads {
             config.producer.delivery_timeout = SHORT_DELIVERY;
             load.lives = Some(BackgroundTask::start(|stopping| {
                 let client = client.clone();
-                let topic = self.topic(LIVES);
+                let topic = self.with_bucket(self.topic(LIVES), LIVES, false);
                 lives::recreate_repeatedly(client, history(), topic, config, numbers::LIVES, PATIENCE, stopping)
             }));
         }
@@ -195,7 +197,30 @@ impl Workloads {
                 load.writers.push(writers(&config));
             }
         }
+        if self.has(Workload::Tiered) {
+            load.others.extend(self.replayers(client));
+        }
         load
+    }
+
+    /// Starts the readers of old records.
+    fn replayers(&self, client: &Client) -> Vec<BackgroundTask> {
+        let topics = [
+            (true, TOPIC, IsolationLevel::ReadUncommitted),
+            (self.writes_ledger(), LEDGER, IsolationLevel::ReadCommitted),
+            (self.has(Workload::Trims), TRIMS, IsolationLevel::ReadUncommitted),
+            (self.has(Workload::Retention), RETAINED, IsolationLevel::ReadCommitted),
+            (self.has(Workload::Acks), FAST, IsolationLevel::ReadUncommitted),
+        ];
+        let existing = topics.into_iter().filter(|(exists, ..)| *exists);
+        let replayers = existing.zip(numbers::REPLAYERS..).map(|((_, topic, isolation), number)| Replayer {
+            client: client.clone(),
+            history: self.history.clone(),
+            reader: Reader { number, isolation },
+            topic: topic.into(),
+            random: SeededEntropy::new(Dice::new(self.world.seed(), &format!("replays of {topic}")).seed()),
+        });
+        replayers.map(|replayer| BackgroundTask::start(|stopping| replayer.run(stopping))).collect()
     }
 }
 

@@ -63,6 +63,9 @@ pub enum Workload {
     PrunedQueue,
     /// A queue on a topic whose replicas do not fsync.
     FastQueue,
+    /// Makes the topics of all other workloads tiered, or backed up if they are compacted. Adds readers of old records,
+    /// and a restore into a new cluster.
+    Tiered,
 }
 
 /// The workloads that run.
@@ -70,6 +73,8 @@ pub type Mix = BTreeSet<Workload>;
 
 /// The chance of each queue, in percent. About half of all seeds have at least one.
 const QUEUE_PERCENT: u64 = 15;
+/// The chance of [`Workload::Tiered`], in percent.
+const TIERED_PERCENT: u64 = 40;
 
 /// Draws the workloads from the seed, which also decides whether there are few or many. Those of Kafka's protocol are
 /// half again as likely as the others. With the clients that always run, about half of all clients then speak each protocol.
@@ -79,6 +84,7 @@ pub fn draw(seed: u64) -> Mix {
     let queue_dice = Dice::new(seed, "queues");
     let is_drawn = |work: &Workload| match work.queue() {
         Some(_) => queue_dice.chance(QUEUE_PERCENT),
+        None if *work == Workload::Tiered => Dice::new(seed, "tiered").chance(TIERED_PERCENT),
         None => dice.chance(if work.of_suite().is_some() { percent * 3 / 2 } else { percent }),
     };
     Workload::value_variants().iter().copied().filter(is_drawn).collect()

@@ -29,6 +29,7 @@ use tokio::time::Instant;
 
 use crate::cluster::bootstrap;
 use crate::operator::{self, Operator};
+use crate::tier;
 use crate::world::World;
 use members::Members;
 use mix::{Mix, Workload};
@@ -62,6 +63,8 @@ const FAST: &str = "fast";
 const HASTY: &str = "hasty";
 /// The topics that neither groups nor transactions use.
 pub const TOPICS_WITHOUT_COORDINATORS: [&str; 7] = [TABLE, TRIMS, LIVES, GROWTH, VAULT, FAST, HASTY];
+/// The topics that are deleted and created again.
+pub const RECREATED_TOPICS: [&str; 2] = [LIVES, "kafka-lives"];
 pub const PARTITIONS: u32 = 3;
 const PARTITIONS_MAX: u32 = 6;
 pub const REPLICAS: u32 = 3;
@@ -120,6 +123,8 @@ mod numbers {
     pub const RETAINED_FOLLOWER_OF_COMMITTED: u32 = 16;
     pub const RETAINED_LOOKER: u32 = 17;
     pub const ACCOUNTS_FOLLOWER: u32 = 18;
+    /// Each topic has a reader of old records, from this number on.
+    pub const REPLAYERS: u32 = 20;
     /// Each subscriber uses its number and as many after it as it needs.
     pub const SUBSCRIBERS: [u32; 2] = [4_000, 7_000];
 }
@@ -321,6 +326,11 @@ impl Workloads {
         shape.configure(topic.config("segment.bytes", shape.segment_bytes.to_string()))
     }
 
+    /// Returns the topic with a tier or with backups, if the run is tiered.
+    fn with_bucket(&self, topic: NewTopic, name: &str, is_compacted: bool) -> NewTopic {
+        if self.has(Workload::Tiered) { tier::configure(self.world.seed(), topic, name, is_compacted) } else { topic }
+    }
+
     /// Creates the topic with the configs that the seed has drawn for it.
     async fn create_topic(
         &self,
@@ -333,7 +343,8 @@ impl Workloads {
     ) -> Fallible<()> {
         let shape = self.world.swarm.topic(name);
         let synced = synced && !shape.is_replicated;
-        create(client, shape.configure(topic), PATIENCE).await?;
+        let topic = self.with_bucket(shape.configure(topic), name, [TABLE, ACCOUNTS].contains(&name));
+        create(client, topic, PATIENCE).await?;
         self.history.record(Event::Topic { topic: name.into(), synced, removal, dense });
         Ok(())
     }

@@ -70,7 +70,9 @@ impl Queues {
 impl Workloads {
     pub(super) async fn create_queues(&self, client: &Client) -> Fallible<()> {
         let topic = |name: &str, partitions| -> (NewTopic, bool) {
-            (self.topic_with(name, partitions), !self.world.swarm.topic(name).is_replicated)
+            let is_compacted = self.queues.0.iter().any(|queue| queue.compacts(name));
+            let topic = self.with_bucket(self.topic_with(name, partitions), name, is_compacted);
+            (topic, !self.world.swarm.topic(name).is_replicated)
         };
         for queue in self.queues.0.iter() {
             queue.create(client, topic).await?;

@@ -51,17 +51,34 @@ impl LongPoll {
 }
 
 impl Seen {
-    /// Returns `None` if the read sends the consumer to another replica.
+    /// Returns `None` if the read sends the consumer to another replica, or needs the bucket. Records from the bucket
+    /// are read only once, because the cache may drop them afterwards.
     fn new(from: &FetchFrom, bounds: ReadBounds<'_>, read: &PartitionRead) -> Option<Self> {
         let PartitionRead { high_watermark, last_stable, log_start, leader_epoch, preferred, .. } = *read;
         let (bytes, end) = (available_bytes(from, bounds, read), read.records.records_end().max(from.offset));
-        preferred.is_none().then_some(Self { bytes, end, high_watermark, last_stable, log_start, leader_epoch })
+        (preferred.is_none() && !read.is_from_tier).then_some(Self {
+            bytes,
+            end,
+            high_watermark,
+            last_stable,
+            log_start,
+            leader_epoch,
+        })
     }
 
     fn without_records(self) -> PartitionRead {
         let Self { high_watermark, last_stable, log_start, leader_epoch, .. } = self;
         let (records, aborted) = (ReadPlan::Empty, Vec::new());
-        PartitionRead { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred: None }
+        PartitionRead {
+            high_watermark,
+            last_stable,
+            aborted,
+            log_start,
+            leader_epoch,
+            records,
+            preferred: None,
+            is_from_tier: false,
+        }
     }
 }
 

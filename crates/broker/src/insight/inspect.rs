@@ -39,7 +39,8 @@ pub(super) async fn inspect_all(observer: &Observer, inspections: &[Inspection])
                 }
                 Unread::Record(..) | Unread::NothingBelow(_) | Unread::OpenTransaction => None,
             };
-            Some(Inspected { unread, log_bytes: partition.gauges().size_bytes, hot_key, fetches })
+            let log_bytes = partition.tier_status().map_or(partition.gauges().size_bytes, |tier| tier.total_bytes());
+            Some(Inspected { unread, log_bytes, hot_key, fetches })
         };
         results.push(if began.elapsed() < TIME_MAX { inspect.await } else { None });
         tokio::task::yield_now().await;
@@ -48,7 +49,12 @@ pub(super) async fn inspect_all(observer: &Observer, inspections: &[Inspection])
 }
 
 /// Plans a read of at least one batch, as a consumer would.
-fn read(partition: &Partition, offset: Offset, isolation: IsolationLevel, max_bytes: usize) -> Option<PartitionRead> {
+async fn read(
+    partition: &Partition,
+    offset: Offset,
+    isolation: IsolationLevel,
+    max_bytes: usize,
+) -> Option<PartitionRead> {
     let (leader_epoch, last_fetched_epoch) = (LeaderEpoch::NONE, LeaderEpoch::NONE);
     let from = FetchFrom {
         partition: partition.tp(),
@@ -59,17 +65,18 @@ fn read(partition: &Partition, offset: Offset, isolation: IsolationLevel, max_by
         max_bytes,
         no_redirect: true,
     };
-    partition.fetch(&from, ReadBounds { max_bytes, at_least_one: true, nearby: None, to_log_end: false }, None).ok()
+    let bounds = ReadBounds { max_bytes, at_least_one: true, nearby: None, to_log_end: false };
+    partition.fetch_with_download(&from, bounds, TIME_MAX).await.ok()
 }
 
 /// Searches for a record that consumers see, from offset `from` on. `None`: the partition can't be read here.
 async fn search(partition: &Partition, mut from: Offset) -> Option<Unread> {
     let asked = from;
     for _ in 0..BATCHES_MAX {
-        let mut planned = read(partition, from, IsolationLevel::ReadCommitted, 1)?;
+        let mut planned = read(partition, from, IsolationLevel::ReadCommitted, 1).await?;
         if asked > planned.last_stable {
             // The group has got past an open transaction, so it reads uncommitted records.
-            planned = read(partition, from, IsolationLevel::ReadUncommitted, 1)?;
+            planned = read(partition, from, IsolationLevel::ReadUncommitted, 1).await?;
         } else if from >= planned.last_stable && from < planned.high_watermark {
             return Some(Unread::OpenTransaction);
         }
@@ -92,7 +99,8 @@ fn is_visible(batch: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
 }
 
 async fn hot_key(partition: &Partition, from: Offset, shows_key: bool) -> Option<HotKey> {
-    let pieces = read(partition, from, IsolationLevel::ReadUncommitted, SAMPLE_BYTES)?.records.read().await.ok()?;
+    let pieces =
+        read(partition, from, IsolationLevel::ReadUncommitted, SAMPLE_BYTES).await?.records.read().await.ok()?;
     most_frequent_key(&split(pieces.concat().into()).ok()?, shows_key)
 }
 

@@ -15,6 +15,7 @@ mod own_report;
 mod queues;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod traffic;
 mod window;
 
@@ -73,6 +74,7 @@ pub(crate) struct Observer {
     pub quotas: Arc<QuotaMeter>,
     pub clients: Arc<Clients>,
     pub uncreated_topics: UncreatedTopics,
+    pub backups: Arc<crate::backup::BackupStatus>,
     pub measurements: Measurements,
 }
 

@@ -13,11 +13,11 @@ use highwater_findings::{
 };
 use highwater_replica::partition::{LaggingFollower, OldestTransaction, Partition};
 use highwater_storage::DataDir;
-use highwater_types::{TopicId, TopicName, TopicPartition};
+use highwater_types::{TierStatus, TopicId, TopicName, TopicPartition};
 
 use super::latencies::Latencies;
 use super::traffic::{TransferredByTopic, read_counters};
-use super::{BrokerSamples, Observer, groups, inspect, queues};
+use super::{BrokerSamples, Observer, groups, inspect, queues, tier};
 use crate::coordinator::Coordinators;
 use crate::requests::SelfReport;
 
@@ -72,8 +72,10 @@ impl SelfReport for OwnReporter {
 /// The sizes and the delays of all replicas on this broker.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaSurvey {
-    /// For each topic: the bytes of all replicas on this broker, and the bytes of those that lead.
-    sizes: BTreeMap<TopicId, (u64, u64)>,
+    /// The sizes of each topic, without its rates.
+    sizes: BTreeMap<TopicId, TopicActivity>,
+    /// The tiered partitions that this broker leads.
+    tiers: Vec<(TopicPartition, TierStatus)>,
     pub lagging: Vec<(TopicPartition, LaggingFollower)>,
     pub transactions: Vec<(TopicPartition, OldestTransaction)>,
 }
@@ -82,10 +84,14 @@ impl ReplicaSurvey {
     fn add(&mut self, partition: &Partition) {
         let tp = partition.tp();
         let delays = partition.delays();
-        let (all, led) = self.sizes.entry(tp.topic).or_default();
-        *all += delays.size_bytes;
+        let sizes = self.sizes.entry(tp.topic).or_default();
+        sizes.replica_bytes += delays.size_bytes;
+        if let Some(status) = partition.tier_status() {
+            sizes.bucket_only_bytes += status.total_bytes().saturating_sub(status.local_bytes);
+            self.tiers.push((tp, status));
+        }
         if let Some(held_up) = delays.led {
-            *led += delays.size_bytes;
+            sizes.led_bytes += delays.size_bytes;
             self.lagging.extend(held_up.lagging.into_iter().map(|follower| (tp, follower)));
             let transaction = held_up.oldest_transaction.filter(|oldest| oldest.held_records > 0);
             self.transactions.extend(transaction.map(|oldest| (tp, oldest)));
@@ -117,6 +123,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
     let counts = read_topics(observer);
     let (produce_took, cluster_time) = (observer.metrics.produce_took.counts(), observer.clock.cluster_timestamp());
     let clients = observer.clients.report(cluster_time);
+    let tier = tier::report(observer, &replicas.tiers);
     let samples = observer.measurements.0.lock();
     BrokerReport {
         data_dirs: data_dirs(observer, &samples),
@@ -140,6 +147,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         limits: connection_limits(observer),
         clock_offset_ms: observer.clock.timestamp().get().saturating_sub(cluster_time.get()),
         lacks_groups: false,
+        tier,
     }
 }
 
@@ -187,10 +195,11 @@ fn topics(
     now: Duration,
 ) -> BTreeMap<TopicId, TopicActivity> {
     let (since, before) = samples.topics.oldest();
-    let describe = |(topic, (replica_bytes, led_bytes)): (&TopicId, &(u64, u64))| {
+    let describe = |(topic, sizes): (&TopicId, &TopicActivity)| {
         let count_in = |counts: &TransferredByTopic| counts.get(&Some(*topic)).copied().unwrap_or_default();
-        let rates = count_in(counts).rates_since(count_in(before), now.saturating_sub(since));
-        (*topic, TopicActivity { replica_bytes: *replica_bytes, led_bytes: *led_bytes, ..rates })
+        let mut activity = count_in(counts).rates_since(count_in(before), now.saturating_sub(since));
+        activity += sizes;
+        (*topic, activity)
     };
     replicas.sizes.iter().map(describe).collect()
 }

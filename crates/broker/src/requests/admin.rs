@@ -11,8 +11,8 @@ use highwater_metadata::{
 };
 use highwater_security::Operation;
 use highwater_types::{
-    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TopicId,
-    TopicPartition, is_internal_topic,
+    ACCEPTS_DEAD_LETTERS_KEY, BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError,
+    TierStatus, TopicConfig, TopicId, TopicPartition, is_internal_topic,
 };
 
 use super::{Caller, LogDir, unexpected_response};
@@ -27,6 +27,9 @@ pub trait LocalPartitions: Send + Sync + 'static {
 
     /// Describes the data dirs of this broker.
     fn log_dirs(&self) -> Vec<LogDir>;
+
+    /// Returns whether this broker has the setting `tier.bucket`.
+    fn has_bucket(&self) -> bool;
 
     /// Begins to move the log of a partition to the data dir with this path.
     fn move_log(&self, tp: TopicPartition, path: &str) -> Result<(), RequestError>;
@@ -89,6 +92,8 @@ pub struct DescribedPartition {
     pub high_watermark: Offset,
     pub log_end: Offset,
     pub size_bytes: u64,
+    /// `None`: the topic is not tiered.
+    pub tier: Option<TierStatus>,
     pub replicas: Vec<DescribedReplica>,
 }
 
@@ -195,7 +200,7 @@ impl AdminRequests {
     }
 
     /// Has the active controller carry out a command of `caller`, which is authorized for it.
-    pub(super) async fn execute(
+    pub(crate) async fn execute(
         &self,
         caller: &Caller,
         command: AdminCommand,
@@ -209,6 +214,18 @@ impl AdminRequests {
     }
 
     async fn execute_for_topic(&self, caller: &Caller, command: AdminCommand) -> Result<TopicState, RequestError> {
+        if let AdminCommand::CreateTopic { configs, .. } | AdminCommand::AlterTopic { set_configs: configs, .. } =
+            &command
+            && TopicConfig::from_overrides(configs).is_ok_and(|config| config.tier.uses_bucket())
+            && !self.local.has_bucket()
+        {
+            let message = format!(
+                "remote.storage.enable and backup.enable need a bucket, and broker {} has none: set tier.bucket on \
+                 all brokers",
+                self.link.broker()
+            );
+            return Err(RequestError::new(ErrorCode::InvalidConfig, message));
+        }
         match self.execute(caller, command).await? {
             CommandResponse::Topic { topic } => Ok(topic),
             other => Err(unexpected_response(&other)),

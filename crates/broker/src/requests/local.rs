@@ -13,8 +13,8 @@ use super::{DescribedPartition, DescribedReplica, LocalPartitions, LogDir};
 
 impl LocalPartitions for Partitions {
     fn describe(&self, tp: TopicPartition) -> Result<DescribedPartition, RequestError> {
-        let described = self.find(tp).and_then(|partition| partition.describe());
-        let described = described.map_err(|error| partition_error(&error, &self.image()))?;
+        let described = self.find(tp).and_then(|partition| Ok((partition.describe()?, partition.tier_status())));
+        let (described, tier) = described.map_err(|error| partition_error(&error, &self.image()))?;
         let replica = |progress: &ReplicaProgress| DescribedReplica {
             broker: progress.broker,
             acknowledged: progress.log_end,
@@ -29,8 +29,13 @@ impl LocalPartitions for Partitions {
             high_watermark: described.high_watermark,
             log_end: described.log_end,
             size_bytes: described.size_bytes,
+            tier,
             replicas: described.replicas.iter().map(replica).collect(),
         })
+    }
+
+    fn has_bucket(&self) -> bool {
+        self.tiering().is_some()
     }
 
     fn log_dirs(&self) -> Vec<LogDir> {

@@ -91,7 +91,7 @@ impl LedSharePartition {
     }
 
     async fn read_into_cache(&self, offset: Offset, isolation: IsolationLevel) -> Result<(), RequestError> {
-        let (spans, result) = match self.read(offset, isolation).await {
+        let (spans, result) = match self.read(offset, isolation, None).await {
             Ok(spans) => (spans, Ok(())),
             Err(error) => (Vec::new(), Err(self.shares.partition_error(&error))),
         };

@@ -23,6 +23,8 @@ const READ_BYTES: usize = 1 << 20;
 const READ_MEMORY_MAX: usize = 4 << 20;
 /// The memory for the batches of all share-partitions. Beyond it, batches are kept only while a fetch uses them.
 const CACHE_BYTES_MAX: usize = 128 << 20;
+/// Timeout for records from the bucket, for dead letters and redrives. Fetches do not wait for them.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch is dropped after this time without use.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -120,8 +122,14 @@ impl Drop for BatchCache {
 
 impl LedSharePartition {
     /// Reads committed batches. The first span has `offset`. Returns none if the log can't be read there now, but may be
-    /// later: behind an open transaction, at a new leader, or while files are replaced.
-    pub(super) async fn read(&self, offset: Offset, isolation: IsolationLevel) -> Result<Vec<Span>, PartitionError> {
+    /// later: behind an open transaction, at a new leader, while files are replaced, or, without a
+    /// `download_wait`, while records come from the bucket.
+    pub(super) async fn read(
+        &self,
+        offset: Offset,
+        isolation: IsolationLevel,
+        download_wait: Option<Duration>,
+    ) -> Result<Vec<Span>, PartitionError> {
         let from = FetchFrom {
             partition: self.partition.tp(),
             offset,
@@ -132,7 +140,11 @@ impl LedSharePartition {
             no_redirect: true,
         };
         let bounds = ReadBounds { max_bytes: READ_BYTES, at_least_one: true, nearby: None, to_log_end: false };
-        let read = match self.partition.fetch(&from, bounds, None) {
+        let read = match download_wait {
+            Some(timeout) => self.partition.fetch_with_download(&from, bounds, timeout).await,
+            None => self.partition.fetch(&from, bounds, None),
+        };
+        let read = match read {
             Err(PartitionError::OffsetOutOfRange { .. } | PartitionError::OffsetNotAvailable) => return Ok(Vec::new()),
             read => read?,
         };
@@ -185,7 +197,7 @@ impl LedSharePartition {
         for offset in offsets {
             let is_deleted = offset < self.partition.leader_positions()?.log_start;
             if !is_deleted && spans.last().is_none_or(|last| last.next <= offset) {
-                spans = self.read(offset, isolation).await?;
+                spans = self.read(offset, isolation, Some(DOWNLOAD_TIMEOUT)).await?;
             }
             let span = spans.get(spans.partition_point(|span| span.next <= offset));
             let span = if is_deleted { None } else { Some(span.ok_or(PartitionError::OffsetNotAvailable)?) };

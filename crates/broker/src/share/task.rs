@@ -92,7 +92,8 @@ impl LedSharePartition {
         self.partition.subscribe(Arc::clone(&subscribed.1));
         loop {
             changes.take_changes();
-            if let Err(error) = self.serve(|_, _| ()) {
+            // The change may be the end of a download from the bucket.
+            if let Err(error) = self.serve(|loaded, _| loaded.readable_end = loaded.high_watermark) {
                 return error;
             }
             changes.changed().await;

@@ -2,10 +2,12 @@
 //! broker stops.
 
 pub(crate) mod carry_proposals;
+pub(crate) mod commit_tiers;
 pub(crate) mod confirm_moves;
 pub(crate) mod follow_access;
 pub(crate) mod follow_metadata;
 pub(crate) mod measure;
 pub(crate) mod ping_brokers;
+pub(crate) mod purge_tiers;
 pub(crate) mod report_disks;
 pub(crate) mod report_traffic;

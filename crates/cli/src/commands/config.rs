@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use highwater_server::config::{SettingFlags, find_unknown_variables, load, print_default, variable_names};
-use highwater_server::{check_certificates, check_token_file};
+use highwater_server::{check_certificates, check_configured_bucket, check_token_file};
 
+use crate::args::block_on;
 use crate::failure::{Failure, Outcome};
 use crate::output::{print_line, print_message};
 
@@ -24,6 +25,9 @@ enum ConfigCommand {
 
 /// Say what is wrong with a configuration, with line numbers, and with the certificates that it names; exit with 2 if
 /// anything is.
+///
+/// If a bucket is configured, a small object is written to it, read, listed and deleted. The exit code is 1 if the store
+/// does not respond.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
@@ -32,6 +36,9 @@ struct Check {
     /// The file to check.
     #[arg(long, short = 'c', value_name = "FILE")]
     config: PathBuf,
+    /// Do not call the bucket: for a machine that lacks the broker's credentials or network.
+    #[arg(long)]
+    offline: bool,
     #[command(flatten)]
     settings: SettingFlags,
 }
@@ -60,6 +67,9 @@ impl Config {
                 for note in [check_certificates(&config)?, check_token_file(&config.node)?].into_iter().flatten() {
                     print_message(format!("note: {note}"));
                     verdict = "the settings are valid, but no server starts without that file";
+                }
+                if !check.offline {
+                    block_on(async { Ok(check_configured_bucket(&config).await?) })?;
                 }
                 let roles = config.node.roles.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
                 print_line(format!("{}, for a {roles}: {verdict}", check.config.display()))

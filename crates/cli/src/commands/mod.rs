@@ -20,9 +20,11 @@ mod produce;
 mod queue;
 mod quickstart;
 mod quota;
+mod restore;
 mod server;
 #[cfg(test)]
 mod suggested;
+mod tier;
 mod top;
 mod topic;
 mod transaction;
@@ -70,11 +72,13 @@ enum Command {
     Top(top::Top),
     Events(events::Events),
     Topic(topic::Topic),
+    Tier(tier::Tier),
     Produce(produce::Produce),
     Consume(consume::Consume),
     Group(group::Group),
     Queue(queue::Queue),
     Transaction(transaction::Transaction),
+    Restore(restore::Restore),
     Client(client::ClientCommands),
     User(user::User),
     Acl(acl::AclCommands),
@@ -113,11 +117,13 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Events(command) => command.run(),
         Command::Certificates(command) => command.run(),
         Command::Topic(command) => command.run(),
+        Command::Tier(command) => command.run(),
         Command::Produce(command) => command.run(),
         Command::Consume(command) => command.run(),
         Command::Group(command) => command.run(),
         Command::Queue(command) => command.run(),
         Command::Transaction(command) => command.run(),
+        Command::Restore(command) => command.run(),
         Command::Client(command) => command.run(),
         Command::User(command) => command.run(),
         Command::Acl(command) => command.run(),

@@ -21,6 +21,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::QUOTAS,
         commands::USERS,
         commands::CLIENTS,
+        commands::TIER_STATUS,
     ];
     let with_names = [
         commands::explain_broker(broker),
@@ -33,6 +34,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::allow_unclean_elections(&topic),
         commands::keep_newest(&topic, 5120),
         commands::cancel_moves(&topic),
+        commands::tier_status(&topic),
         commands::describe_group(&group),
         commands::delete_group(&group),
         commands::describe_queue(&group),

@@ -22,7 +22,8 @@ pub use out::TopicOut;
 use out::ConfigOut;
 
 /// The topic configs that decide how many records a topic retains.
-const RETENTION_CONFIGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+const RETENTION_CONFIGS: [&str; 4] =
+    ["cleanup.policy", "remote.log.delete.on.disable", "retention.bytes", "retention.ms"];
 
 /// Create, list, describe, alter and delete topics.
 #[derive(Debug, Args)]

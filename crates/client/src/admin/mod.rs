@@ -6,6 +6,7 @@
 //! harmless. Otherwise the error says that the outcome is unknown.
 
 mod access;
+mod backups;
 mod check;
 mod groups;
 mod insight;
@@ -18,6 +19,7 @@ mod transactions;
 mod types;
 
 pub use access::{QuotaDescription, UserDescription};
+pub use backups::RestoredCluster;
 pub use check::{BrokerCheck, BrokerStatus, ClusterCheck, ControllerCheck, DataDirCheck};
 pub use groups::{GroupDescription, GroupListing, GroupProtocol, MemberDescription};
 pub use insight::{

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use highwater_protocol::v1;
-use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, LeaderEpoch, MetadataVersion, Offset, PartitionId};
+use highwater_types::{
+    BrokerId, ControllerId, ErrorCode, HostPort, LeaderEpoch, MetadataVersion, Offset, PartitionId, TierStatus,
+};
 
 use crate::metadata::{BrokerMetadata, broker_from_wire};
 
@@ -92,8 +94,10 @@ pub struct PartitionDescription {
     pub high_watermark: Offset,
     /// The log end offset: the offset after the leader's last record.
     pub log_end_offset: Offset,
-    /// The size of the leader's log, in bytes.
+    /// The size of the log on the leader's disk, in bytes.
     pub size_bytes: u64,
+    /// The records in the bucket. `None`: the topic is not tiered.
+    pub tier: Option<TierStatus>,
     /// The progress of each replica.
     pub replicas: Vec<ReplicaProgress>,
 }
@@ -131,6 +135,7 @@ impl From<v1::PartitionDescription> for PartitionDescription {
             high_watermark: Offset::new(wire.high_watermark),
             log_end_offset: Offset::new(wire.log_end_offset),
             size_bytes: wire.size_bytes,
+            tier: wire.tier.map(Into::into),
             replicas: replicas.collect(),
         }
     }

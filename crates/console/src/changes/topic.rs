@@ -18,7 +18,8 @@ use crate::problem::Problem;
 use crate::views::preview::{Preview, comparison, facts};
 
 /// The configs that decide how many records a topic retains.
-const RETENTION_CONFIGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+const RETENTION_CONFIGS: [&str; 4] =
+    ["cleanup.policy", "remote.log.delete.on.disable", "retention.bytes", "retention.ms"];
 
 /// Returns the broker's requests about topics, with the viewer's quota `controller_mutation_rate`.
 fn requests(context: &PageContext) -> PartitionQuota<'_> {

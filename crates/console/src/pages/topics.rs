@@ -133,6 +133,7 @@ fn lane_offsets(state: &DescribedPartition, readers: Vec<(usize, i64)>) -> LaneO
         end: state.log_end.get(),
         replicas: std::iter::once(leader).chain(followers).collect(),
         readers,
+        tier: state.tier.clone(),
     }
 }
 

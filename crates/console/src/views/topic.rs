@@ -5,7 +5,7 @@ use std::time::Duration;
 use highwater_findings::{Finding, QueueReport};
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
-use highwater_types::{BrokerId, MoveReason};
+use highwater_types::{BrokerId, MoveReason, TierStatus};
 use maud::{Markup, html};
 
 use super::forms::{TopicActions, change_topic};
@@ -54,6 +54,8 @@ pub struct LaneOffsets {
     pub replicas: Vec<LaneReplica>,
     /// Groups by their index in [`TopicView::groups`], each with the offset that it reads next.
     pub readers: Vec<(usize, i64)>,
+    /// `None`: the topic is not tiered.
+    pub tier: Option<TierStatus>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,6 +115,9 @@ impl TopicView<'_> {
             section {
                 h2 { "Partitions" }
                 (self.lane_table())
+                @if self.lanes.iter().flat_map(|lane| &lane.offsets).any(|offsets| offsets.tier.is_some()) {
+                    p.quiet { "The underlined part of a bar is uploaded. The dashed part is only in the bucket." }
+                }
                 (Paging::new(topic.partitions, self.params.get("page")).links(&path, self.params))
             }
             section {
@@ -157,6 +162,7 @@ impl TopicView<'_> {
                                     td.number { (thousands(offsets.end)) }
                                     td.wide {
                                         (offsets.replica_state())
+                                        @if let Some(tier) = &offsets.tier { (tier_state(tier)) }
                                         @if let Some(reason) = lane.move_reason {
                                             div.quiet { "moving" (reason.because()) }
                                         }
@@ -208,6 +214,14 @@ impl LaneOffsets {
         html! {
             svg role="img" aria-label={ "Offsets " (self.start) " to " (self.end) } {
                 rect.log y="18" height="12" rx="3" width=(percent(place(self.end))) {}
+                @if let Some(tier) = &self.tier {
+                    rect.remote y="18" height="12" rx="3" width=(percent(place(tier.local_start.get()))) {
+                        title { "Only in the bucket: offsets below " (thousands(tier.local_start.get())) }
+                    }
+                    rect.uploaded y="27" height="3" width=(percent(place(tier.end.get()))) {
+                        title { "Uploaded: offsets below " (thousands(tier.end.get())) }
+                    }
+                }
                 @for mark in join_marks(self.replicas.iter().enumerate().map(replica).collect()) {
                     (mark.draw("replica", 15, 33, 11))
                 }
@@ -233,6 +247,14 @@ impl LaneOffsets {
                 }
             }
         }
+    }
+}
+
+/// Says how much of a partition is in the bucket, and what is wrong with that.
+fn tier_state(tier: &TierStatus) -> Markup {
+    html! {
+        div.quiet { (format_bytes(tier.bytes)) " in the bucket" }
+        @if let Some(problem) = &tier.problem { div.risk title=(problem.message) { "bucket error" } }
     }
 }
 
@@ -302,7 +324,7 @@ mod tests {
     #[test]
     fn a_replica_that_lacks_records_has_a_mark_of_its_own() {
         let replicas = vec![replica(2, Some(1000), true), replica(1, Some(990), true), replica(3, Some(400), false)];
-        let offsets = LaneOffsets { start: 0, end: 1000, replicas, readers: vec![(0, 500)] };
+        let offsets = LaneOffsets { start: 0, end: 1000, replicas, readers: vec![(0, 500)], tier: None };
         let picture = offsets.picture(2000).into_string();
         assert!(picture.contains("width=\"50.00%\"") && picture.contains("x=\"20.00%\""), "{picture}");
         assert_eq!(picture.matches("class=\"mark replica").count(), 2, "replicas 1 and 2 share a mark: {picture}");
@@ -311,7 +333,8 @@ mod tests {
 
     #[test]
     fn empty_partitions_and_those_without_a_leader_have_lanes() {
-        let empty = LaneOffsets { start: 0, end: 0, replicas: vec![replica(1, None, true)], readers: Vec::new() };
+        let empty =
+            LaneOffsets { start: 0, end: 0, replicas: vec![replica(1, None, true)], readers: Vec::new(), tier: None };
         let lanes = vec![
             Lane { partition: 0, move_reason: Some(MoveReason::Racks), offsets: Ok(empty) },
             Lane { partition: 1, move_reason: None, offsets: Err("partition 1 has <no> leader".to_owned()) },

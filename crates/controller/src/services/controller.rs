@@ -192,15 +192,21 @@ impl ControllerService for ControllerCalls {
     }
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
+        let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
         let command = Command::from_json(&request.into_inner().command).map_err(|error| invalid(error.to_string()))?;
         let settings = &self.config.settings;
         let command = match command {
             Command::Admin(command) => {
                 command.with_defaults(settings.default_partitions, settings.default_replication_factor).into()
             }
-            Command::Node(NodeCommand::AllocateProducerIds { .. }) => command,
+            Command::Node(NodeCommand::AllocateProducerIds { .. } | NodeCommand::AdvancePurge { .. }) => command,
+            Command::Node(NodeCommand::BeginBackups | NodeCommand::ReleaseSnapshot(_)) => command,
+            Command::Node(NodeCommand::CommitTiers { broker, .. }) => {
+                peer.check_is(NodeName::Broker(broker)).map_err(reject)?;
+                command
+            }
             // These follow from the brokers' sessions, or are the controller's own.
-            Command::Node(_) => return Err(invalid("only admin commands and requests for producer ids are allowed")),
+            Command::Node(_) => return Err(invalid("only admin commands, tiers and producer ids can be asked for")),
         };
         let is_visible_to_clients = matches!(command, Command::Admin(_));
         let decided = self.submit(command).await?;

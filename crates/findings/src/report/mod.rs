@@ -7,6 +7,7 @@ mod clients;
 mod groups;
 mod inspection;
 mod queues;
+mod tier;
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -25,6 +26,7 @@ pub use self::clients::{
 pub use self::groups::{Backlog, GroupPartition, GroupReport, GroupState, LostRecords};
 pub use self::inspection::{Fetches, HotKey, Inspected, Inspection, RepeatedFetch, Unread};
 pub use self::queues::{DeletedRecords, QueueBehind, QueuePartition, QueueReport, queue_backlog};
+pub use self::tier::{BackupFailure, BackupTransfer, TierReport, is_upload_behind};
 use crate::report_json::{known_entries, rate};
 
 /// The metadata, and the reports of the nodes that have responded.
@@ -133,6 +135,8 @@ pub struct BrokerReport {
     /// Some or all of this broker's groups were not described in time.
     #[serde(default)]
     pub lacks_groups: bool,
+    #[serde(default)]
+    pub tier: TierReport,
 }
 
 /// The median duration of an operation, as far as the buckets of a histogram show it.
@@ -201,8 +205,11 @@ pub struct DataDirReport {
 pub struct TopicActivity {
     /// The bytes of all replicas on this broker.
     pub replica_bytes: u64,
-    /// The bytes of the partitions that this broker leads.
+    /// The bytes of the partitions that this broker leads, on its disks.
     pub led_bytes: u64,
+    /// The bytes of these partitions that are only in the bucket.
+    #[serde(default)]
+    pub bucket_only_bytes: u64,
     #[serde(deserialize_with = "rate")]
     pub bytes_in_per_second: f64,
     #[serde(deserialize_with = "rate")]
@@ -213,11 +220,19 @@ pub struct TopicActivity {
     pub records_out_per_second: f64,
 }
 
+impl TopicActivity {
+    /// Returns the size of the records, wherever they are stored. Each record counts once.
+    pub const fn size_bytes(&self) -> u64 {
+        self.led_bytes + self.bucket_only_bytes
+    }
+}
+
 /// Adds up the activity of several brokers or topics.
 impl AddAssign<&TopicActivity> for TopicActivity {
     fn add_assign(&mut self, other: &TopicActivity) {
         self.replica_bytes += other.replica_bytes;
         self.led_bytes += other.led_bytes;
+        self.bucket_only_bytes += other.bucket_only_bytes;
         self.bytes_in_per_second += other.bytes_in_per_second;
         self.records_in_per_second += other.records_in_per_second;
         self.bytes_out_per_second += other.bytes_out_per_second;

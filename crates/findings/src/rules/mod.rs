@@ -20,6 +20,7 @@ mod replicas;
 mod retention;
 mod space;
 mod stalls;
+mod tier;
 mod tls;
 mod transactions;
 
@@ -58,6 +59,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     found.extend(brokers::find(&scan, &blamed));
     found.extend(replicas::find(&scan, &blamed));
     found.extend(disks::find(report));
+    found.extend(tier::find(report));
     // The errors that clients get during an outage need no findings of their own.
     let has_cluster_fault = found.iter().any(|finding| finding.severity < Severity::Notice);
     found.extend(latency::find(report));

@@ -76,6 +76,24 @@ impl<'a> FillEstimate<'a> {
         Duration::try_from_secs_f64(seconds).ok().filter(|time| time.as_secs_f64() <= HORIZON_SECONDS)
     }
 
+    /// Returns the limits of a partition on the disks, in milliseconds and in bytes. Records of a tiered topic leave the
+    /// disks only after their upload, so it has no limits while uploads fail or are late.
+    fn retention_on_disk(&self, topic: &TopicState) -> (Option<u64>, Option<u64>) {
+        let config = topic.config();
+        if !config.tier.is_enabled {
+            return (config.retention_ms, config.retention_bytes);
+        }
+        let mut reported = self.report.brokers.values().flat_map(|broker| &broker.tier.partitions);
+        if reported.any(|(tp, status)| tp.topic == topic.id && status.waiting_bytes > 0) {
+            return (None, None);
+        }
+        let least = |total: Option<u64>, local: Option<u64>| total.into_iter().chain(local).min();
+        (
+            least(config.retention_ms, config.tier.local_retention_ms),
+            least(config.retention_bytes, config.tier.local_retention_bytes),
+        )
+    }
+
     fn growth(&self, topic: &TopicState, activity: &TopicActivity) -> Option<TopicGrowth> {
         let total = self.topics.get(&topic.id)?;
         // The broker has this part of the topic's partitions.
@@ -84,9 +102,10 @@ impl<'a> FillEstimate<'a> {
         let size = activity.replica_bytes as f64;
         let config = topic.config();
         let size_max = if config.cleanup_policy.deletes() {
-            let by_age = config.retention_ms.map_or(f64::INFINITY, |ms| bytes_per_second * ms as f64 / 1000.0);
+            let (retention_ms, retention_bytes) = self.retention_on_disk(topic);
+            let by_age = retention_ms.map_or(f64::INFINITY, |ms| bytes_per_second * ms as f64 / 1000.0);
             let partitions = topic.partitions.len() as f64 * part;
-            config.retention_bytes.map_or(by_age, |bytes| by_age.min(bytes as f64 * partitions))
+            retention_bytes.map_or(by_age, |bytes| by_age.min(bytes as f64 * partitions))
         } else {
             // Compaction begins once half of the log is new, unless the topic is configured otherwise.
             size * 2.0
@@ -126,7 +145,7 @@ fn seconds_until_full(mut free_bytes: f64, mut growths: Vec<TopicGrowth>) -> Opt
 
 /// The effect of keeping only the newest half of each partition of a topic.
 pub(super) struct Saving {
-    /// The value of `retention.bytes` for that.
+    /// The value of `retention.bytes` for that, or of `local.retention.bytes` if the topic is tiered.
     pub limit_mebibytes: u64,
     /// The bytes that one broker has free again.
     pub freed_bytes: u64,

@@ -84,3 +84,19 @@ fn a_disk_that_is_offline_is_reported_with_its_error() {
     );
     assert_eq!(find(&scene.report)[0].subjects, [Subject::Broker(b(2))]);
 }
+
+#[test]
+fn a_tiered_topic_fills_a_disk_only_while_its_uploads_wait_and_is_told_to_lower_local_retention() {
+    let mut scene = scene();
+    crate::tier::enable(&mut scene, "clicks");
+    scene.topic("clicks").configs.insert("local.retention.ms".to_owned(), "3600000".to_owned());
+    let (partition, bytes_in_per_second) = (scene.partition_id("clicks", 0), MIB as f64);
+    scene.broker(1).topics.get_mut(&partition.topic).unwrap().bytes_in_per_second = bytes_in_per_second;
+    scene.broker(1).traffic =
+        vec![TrafficSample { at: scene.report.now, bytes_in_per_second, bytes_out_per_second: 0.0 }; 20];
+    scene.broker(2).data_dirs[0].free_bytes = 5 * GIB;
+    assert_eq!(scene.texts(), Vec::<String>::new());
+    scene.broker(1).tier.partitions.push((partition, crate::tier::status(None)));
+    let text = &scene.texts()[0];
+    assert!(text.starts_with("disk_filling") && text.ends_with("--config local.retention.bytes=5120MiB"), "{text}");
+}

@@ -13,6 +13,7 @@ mod rebalances;
 mod scene;
 mod selection;
 mod symptoms;
+mod tier;
 
 use highwater_findings::{Finding, Subject, find, summary};
 

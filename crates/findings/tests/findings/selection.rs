@@ -65,6 +65,7 @@ fn the_facts_of_a_topic_say_where_it_is_and_who_uses_it() {
     let activity = TopicActivity {
         replica_bytes: 3 << 30,
         led_bytes: 1 << 30,
+        bucket_only_bytes: 0,
         bytes_in_per_second: 2048.0,
         records_in_per_second: 10.0,
         bytes_out_per_second: 1024.0,

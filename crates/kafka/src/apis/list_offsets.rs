@@ -1,6 +1,8 @@
 //! ListOffsets: finds the first offset, the last offset, or the offset of a timestamp.
 
+use futures::{StreamExt, stream};
 use highwater_metadata::ClusterImage;
+use highwater_replica::partition::{OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};
 use highwater_security::Operation;
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, OffsetAt, TimestampMs};
 use kafka_protocol::error::ResponseError;
@@ -17,9 +19,9 @@ use crate::layout::{Layout, array, int8, int32, int64, text};
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
-/// The first offset on the broker's own disks (KIP-405). Nothing is tiered, so this is the first offset of the log.
+/// The first offset on the broker's own disks (KIP-405).
 const EARLIEST_LOCAL: i64 = -4;
-/// The last offset in tiered storage (KIP-1005). Nothing is tiered, so there is none.
+/// The last offset in tiered storage (KIP-1005). A partition without records in the bucket has none.
 const LATEST_TIERED: i64 = -5;
 /// The first version whose response has the leader epoch of the offset.
 const LEADER_EPOCH_SINCE: i16 = 4;
@@ -48,11 +50,15 @@ impl Handler for ListOffsets {
             _ => IsolationLevel::ReadUncommitted,
         };
         let mut response = ListOffsetsResponse::default();
+        let deadline = SearchDeadline::from_now();
         for topic in request.topics {
-            let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for partition in topic.partitions {
-                partitions.push(find_offset(call, &image, &topic.name, &partition, isolation).await);
-            }
+            let find =
+                |index: usize| find_offset(call, &image, &topic.name, &topic.partitions[index], isolation, deadline);
+            let partitions = stream::iter(0..topic.partitions.len())
+                .map(find)
+                .buffered(OFFSET_SEARCHES_PARALLEL_MAX)
+                .collect()
+                .await;
             response.topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
         }
         Ok(response)
@@ -65,10 +71,11 @@ async fn find_offset(
     name: &TopicName,
     request: &ListOffsetsPartition,
     isolation: IsolationLevel,
+    deadline: SearchDeadline,
 ) -> ListOffsetsPartitionResponse {
     let at = match request.timestamp {
         LATEST => Ok(OffsetAt::Latest),
-        // The look-up for `LATEST_TIERED` only checks that this broker leads, in the epoch that the client knows.
+        // For the offsets of a tier, the look-up checks that this broker leads, in the epoch that the client knows.
         EARLIEST | EARLIEST_LOCAL | LATEST_TIERED => Ok(OffsetAt::Earliest),
         MAX_TIMESTAMP => Ok(OffsetAt::MaxTimestamp),
         time if time >= 0 => Ok(OffsetAt::Timestamp(TimestampMs::new(time))),
@@ -81,17 +88,22 @@ async fn find_offset(
         let epoch = LeaderEpoch::new(request.current_leader_epoch);
         let partition = call.listener.api.records.find_described(&call.caller(), tp);
         let partition = partition.map_err(|error| topics::partition_error(image, &error, false))?;
-        let found = partition.find_offset(epoch, at, isolation).await;
-        found.map_err(|error| topics::partition_error(image, &error, false))
+        let found = partition.find_offset_until(epoch, at, isolation, deadline).await;
+        let mut found = found.map_err(|error| topics::partition_error(image, &error, false))?;
+        found.offset = match request.timestamp {
+            EARLIEST_LOCAL => found.offset.max(partition.tier_status().map(|tier| tier.local_start)),
+            LATEST_TIERED => partition.tier_status().filter(|tier| tier.start < tier.end).map(|tier| tier.end.plus(-1)),
+            _ => found.offset,
+        };
+        Ok(found)
     };
     match found.await {
         Ok(found) => {
-            let offset = found.offset.filter(|_| request.timestamp != LATEST_TIERED);
             response
                 .with_error_code(error::NONE)
-                .with_offset(offset.map_or(-1, Offset::get))
+                .with_offset(found.offset.map_or(-1, Offset::get))
                 .with_timestamp(found.timestamp.get())
-                .with_leader_epoch(match offset {
+                .with_leader_epoch(match found.offset {
                     Some(_) if call.version >= LEADER_EPOCH_SINCE => found.leader_epoch.get(),
                     // Older versions have no field for the epoch. If no record matches, there is no epoch.
                     _ => LeaderEpoch::NONE.get(),

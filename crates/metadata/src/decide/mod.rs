@@ -1,6 +1,7 @@
 //! Turns commands into records. This is where everything about the cluster is decided.
 
 mod access;
+mod backups;
 mod brokers;
 mod cut;
 mod groups;
@@ -9,6 +10,7 @@ mod partitions;
 mod quotas;
 mod reassign;
 mod restored;
+mod tiers;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -24,9 +26,11 @@ use crate::image::{BrokerState, BrokerStatus, ClusterImage, ControllerState, Top
 use crate::partition_state::PartitionState;
 use crate::placement::mix;
 use crate::record::Record;
+use crate::tier::Purge;
 
 pub use cut::{Unreachable, cut_off_partitions};
 pub use leaders::{PreferredReturns, next_preferred_returns};
+pub(crate) use restored::LEADER_EPOCHS_SKIPPED;
 pub use restored::last_possibly_served;
 pub use topics::{PARTITIONS_PER_TOPIC_MAX, REPLICATION_FACTOR_MAX};
 
@@ -62,6 +66,7 @@ impl Decision {
                 | Record::BrokerDrained { at, .. }
                 | Record::BrokerUnregistered { at, .. }
                 | Record::TopicDeleted { at, .. }
+                | Record::PurgeChanged { purge: Some(Purge { deleted_at: Some(at), is_started: false, .. }), .. }
                 | Record::ControllerChanged { at, .. }
                 | Record::ControllerRemoved { at, .. } => *at = now,
                 Record::TopicCreated { topic: TopicState { partitions, .. } }
@@ -86,6 +91,11 @@ impl Decision {
                 | Record::QuotaChanged(_)
                 | Record::MoveThrottleChanged(_)
                 | Record::GroupConfigured { .. }
+                | Record::TieringEnabled { .. }
+                | Record::TieringDisabled { .. }
+                | Record::TierChanged { .. }
+                | Record::BackupChanged { .. }
+                | Record::PurgeChanged { .. }
                 | Record::FeatureRaised { .. } => {}
             }
         }
@@ -196,6 +206,7 @@ fn decide_admin_command(
         AdminCommand::AlterGroupConfigs { group, set, unset, validate_only: _ } => {
             groups::alter_group_configs(image, group, set, unset)
         }
+        AdminCommand::RestoreTopic(restore) => backups::restore_topic(image, disks, restore, seed),
         AdminCommand::EnableQueues => {
             let raised = raise_level(FeatureLevel::QUEUES, image, inputs.controller_levels)?;
             Ok(Decision::new(raised.into_iter().collect(), CommandResponse::Done))
@@ -238,6 +249,14 @@ fn decide_node_command(
         NodeCommand::AllocateProducerIds { broker, broker_epoch } => {
             brokers::allocate_producer_ids(image, *broker, *broker_epoch)
         }
+        NodeCommand::CommitTiers { broker, broker_epoch, commits } => {
+            tiers::commit_tiers(image, *broker, *broker_epoch, commits)
+        }
+        NodeCommand::AdvancePurge { topic, since, is_complete } => {
+            tiers::advance_purge(image, *topic, *since, *is_complete)
+        }
+        NodeCommand::BeginBackups => Ok(backups::begin_backups(image, seed)),
+        NodeCommand::ReleaseSnapshot(partition) => Ok(backups::release_snapshot(image, *partition)),
         NodeCommand::AddController { controller, endpoint } => {
             let state = ControllerState { id: *controller, endpoint: endpoint.clone() };
             let known = image.controllers.get(controller) == Some(&state);

@@ -34,7 +34,7 @@ use crate::partition_state::{LogSearch, PartitionState};
 use crate::record::Record;
 
 /// The leader epochs that a restore skips. No partition had as many leaders between the copy and its restore.
-const LEADER_EPOCHS_SKIPPED: i32 = 1 << 16;
+pub(crate) const LEADER_EPOCHS_SKIPPED: i32 = 1 << 16;
 /// The broker epochs that a restore skips. Brokers did not start as many times meanwhile.
 const BROKER_EPOCHS_SKIPPED: i64 = 1 << 20;
 /// The producer ids that a restore skips. Not as many were given out meanwhile.

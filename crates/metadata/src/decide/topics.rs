@@ -8,7 +8,7 @@ use highwater_types::{
     changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
 };
 
-use super::{Brokers, Decision};
+use super::{Brokers, Decision, tiers};
 use crate::command::{CommandResponse, ListChange};
 use crate::disks::ClusterDisks;
 use crate::election::CopyChanges;
@@ -110,6 +110,21 @@ pub(super) fn create_topic(
     configs: &BTreeMap<String, String>,
     seed: u64,
 ) -> Result<Decision, CommandError> {
+    let topic = new_topic(image, disks, name, size, configs, seed)?;
+    let mut records = vec![Record::TopicCreated { topic: topic.clone() }];
+    records.extend(tiers::apply_configs(image, &topic)?);
+    Ok(Decision::new(records, CommandResponse::Topic { topic }))
+}
+
+/// Checks a topic that is to be created, and places its replicas.
+pub(super) fn new_topic(
+    image: &ClusterImage,
+    disks: &ClusterDisks,
+    name: &str,
+    size: &TopicSize<'_>,
+    configs: &BTreeMap<String, String>,
+    seed: u64,
+) -> Result<TopicState, CommandError> {
     let name = TopicName::new(name).map_err(|e| CommandError::InvalidTopicName { message: e.to_string() })?;
     if image.topic_by_name(name.as_str()).is_some() {
         return Err(CommandError::TopicExists { name: name.as_str().to_owned() });
@@ -126,17 +141,15 @@ pub(super) fn create_topic(
     };
     check_file_descriptors(image, &replicas)?;
     let partitions = replicas.into_iter().map(|replicas| new_partition(image, disks, replicas)).collect();
-    let topic = TopicState { id: new_topic_id(image, &name, seed), name, partitions, configs: configs.clone() };
-    Ok(Decision::new(vec![Record::TopicCreated { topic: topic.clone() }], CommandResponse::Topic { topic }))
+    Ok(TopicState { id: new_topic_id(image, &name, seed), name, partitions, configs: configs.clone() })
 }
 
 pub(super) fn delete_topic(image: &ClusterImage, name: &str) -> Result<Decision, CommandError> {
-    let topic = find_topic(image, name)?.id;
+    let topic = find_topic(image, name)?;
     check_not_internal(name)?;
-    Ok(Decision::new(
-        vec![Record::TopicDeleted { topic, at: TimestampMs::NONE }],
-        CommandResponse::TopicDeleted { topic },
-    ))
+    let mut records = vec![Record::TopicDeleted { topic: topic.id, at: TimestampMs::NONE }];
+    records.extend(tiers::purge_deleted(image, topic));
+    Ok(Decision::new(records, CommandResponse::TopicDeleted { topic: topic.id }))
 }
 
 pub(super) fn delete_topic_by_id(image: &ClusterImage, topic: TopicId) -> Result<Decision, CommandError> {
@@ -162,6 +175,7 @@ pub(super) fn alter_topic(
     let mut records = Vec::new();
     if new.configs != old.configs {
         records.push(Record::TopicConfigured { topic: old.id, configs: new.configs.clone() });
+        records.extend(tiers::apply_configs(image, &new)?);
         apply_configs_to_partitions(image, old, &mut new, &mut records);
     }
     let current = u32::try_from(old.partitions.len()).unwrap_or(u32::MAX);
@@ -252,7 +266,7 @@ fn plan_new_partitions(
 
 /// Rejects a change of an internal topic. Without `__consumer_offsets` and `__transaction_state`, all groups would lose
 /// their committed offsets, and open transactions would never end.
-fn check_not_internal(name: &str) -> Result<(), CommandError> {
+pub(super) fn check_not_internal(name: &str) -> Result<(), CommandError> {
     if is_internal_topic(name) { Err(CommandError::InternalTopic { name: name.to_owned() }) } else { Ok(()) }
 }
 

@@ -76,6 +76,11 @@ fn derive_event(image: &ClusterImage, record: &Record) -> Option<Event> {
         | Record::QuotaChanged(_)
         | Record::MoveThrottleChanged(_)
         | Record::GroupConfigured { .. }
+        | Record::TieringEnabled { .. }
+        | Record::TieringDisabled { .. }
+        | Record::TierChanged { .. }
+        | Record::BackupChanged { .. }
+        | Record::PurgeChanged { .. }
         | Record::FeatureRaised { .. } => return None,
     };
     Some(Event { at, kind })

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod backups;
 mod balance;
 mod brokers;
 mod cluster;
@@ -17,3 +18,4 @@ mod partitions;
 mod placement;
 mod reassign;
 mod restored;
+mod tiers;

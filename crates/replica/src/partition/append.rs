@@ -252,9 +252,9 @@ impl LockedState {
         let is_oldest_retry = first.is_some_and(|first| self.rejected_batches.is_oldest_retry(first));
         let is_behind_rejected =
             first.is_some_and(|first| self.rejected_batches.is_behind_rejected(first, partition.context.clock.now()));
+        let log_start = self.log_start();
         let (leader, log) = self.as_leader(partition.context.me, to_append.leader_epoch)?;
         let leader_epoch = leader.leader_epoch();
-        let log_start = log.start_offset();
         let plan = plan_append(log, &batches, is_oldest_retry);
         if let Err(PartitionError::Producer(ProducerStateError::OutOfOrder { found, .. })) = plan {
             // A gap that this partition has caused is not the producer's fault.

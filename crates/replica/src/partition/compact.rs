@@ -14,7 +14,7 @@ impl Partition {
     pub(crate) fn compaction_due(&self, now: TimestampMs, keys_max: usize) -> Option<CompactionNeed> {
         let state = self.lock();
         let log = state.log.get().ok()?;
-        let config = log.config().compaction?;
+        let config = log.config().compaction.filter(|_| !state.snapshot.pauses_compaction())?;
         let need = log.compaction_need(&state.compaction_limits(now, keys_max))?;
         (need.is_overdue || need.dirty_millionths() >= u64::from(config.dirty_millionths_min)).then_some(need)
     }
@@ -22,6 +22,9 @@ impl Partition {
     /// See [`highwater_storage::Log::begin_compaction`].
     pub(crate) fn begin_compaction(&self, now: TimestampMs, keys_max: usize) -> Option<CompactionJob> {
         let mut state = self.lock();
+        if state.snapshot.pauses_compaction() {
+            return None;
+        }
         let limits = state.compaction_limits(now, keys_max);
         state.log.get_mut().ok()?.begin_compaction(limits)
     }
@@ -48,7 +51,7 @@ impl Partition {
 }
 
 impl LockedState {
-    fn compaction_limits(&self, now: TimestampMs, keys_max: usize) -> CompactionLimits {
+    pub(super) fn compaction_limits(&self, now: TimestampMs, keys_max: usize) -> CompactionLimits {
         let in_sync = |view: &highwater_replication::PartitionView| {
             view.replicas.iter().all(|replica| view.isr.contains(replica))
         };

@@ -36,10 +36,11 @@ impl Partition {
     /// Returns the partition's positions. Fails if this broker does not lead it.
     pub fn leader_positions(&self) -> Result<LeaderPositions, PartitionError> {
         let mut state = self.lock();
+        let log_start = state.log_start();
         let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
         Ok(LeaderPositions {
             leader_epoch: leader.leader_epoch(),
-            log_start: log.start_offset(),
+            log_start,
             high_watermark: leader.high_watermark(),
             log_end: log.end_offset(),
         })

@@ -37,10 +37,11 @@ impl Partition {
     /// Describes the partition. Fails if this broker does not lead it.
     pub fn describe(&self) -> Result<PartitionDescription, PartitionError> {
         let mut state = self.lock();
+        let log_start = state.log_start();
         let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
         Ok(PartitionDescription {
             leader_epoch: leader.leader_epoch(),
-            log_start: log.start_offset(),
+            log_start,
             high_watermark: leader.high_watermark(),
             log_end: log.end_offset(),
             size_bytes: log.size_bytes(),

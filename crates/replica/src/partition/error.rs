@@ -8,6 +8,7 @@ use highwater_metadata::ClusterImage;
 use highwater_record::BatchError;
 use highwater_replication::{AckOutcome, EpochEnd, FetchError};
 use highwater_storage::{AppendError, CorruptRange, LogError, ProducerStateError, ReadError};
+use highwater_tier::TierError;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{
     BrokerId, CurrentLeader, ErrorCode, LeaderEpoch, Offset, Outcome, ProducerEpoch, RequestError, Sequence,
@@ -96,8 +97,26 @@ pub enum PartitionError {
     Unusable(Arc<str>),
     #[error("{0} are corrupt on this replica, and are fetched again from its peers")]
     Corrupt(CorruptRange),
+    #[error("these records are only in the bucket, and can't be read: {0}")]
+    Tier(Box<TierError>),
+    #[error("these records are only in the bucket, which has not responded yet; ask again")]
+    TierTimeout,
+    #[error("these records are only in the bucket, and broker {0} lacks the setting tier.bucket")]
+    NoBucket(BrokerId),
+    #[error("the partition's new leader has to read from the bucket first; ask again, or run `highwater explain`")]
+    LeaderAwaitsBucket,
+    #[error(
+        "the controllers have not confirmed the partition's new start; the records may be deleted or not: ask again"
+    )]
+    StartNotCommitted,
     #[error("this broker is shutting down; ask another one")]
     ShuttingDown,
+}
+
+impl From<TierError> for PartitionError {
+    fn from(error: TierError) -> Self {
+        Self::Tier(Box::new(error))
+    }
 }
 
 fn leader_text(leader: Option<BrokerId>) -> String {
@@ -130,12 +149,12 @@ impl PartitionError {
             Self::UnknownTopicId(_) => ErrorCode::UnknownTopicId,
             Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,
             Self::NotLeader { .. } => ErrorCode::NotLeader,
-            Self::NoLeader { .. } => ErrorCode::LeaderNotAvailable,
+            Self::NoLeader { .. } | Self::LeaderAwaitsBucket => ErrorCode::LeaderNotAvailable,
             Self::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
             Self::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
             Self::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
             Self::NotAcknowledged(outcome) => outcome.error().unwrap_or(ErrorCode::Internal),
-            Self::NotDeletedEverywhere { .. } => ErrorCode::RequestTimedOut,
+            Self::NotDeletedEverywhere { .. } | Self::StartNotCommitted => ErrorCode::RequestTimedOut,
             Self::NotAuthorized(error) => error.code,
             Self::Internal => ErrorCode::InvalidRequest,
             Self::Batch(error) => error.code(),
@@ -153,7 +172,8 @@ impl PartitionError {
             Self::OffsetNotAvailable => ErrorCode::OffsetNotAvailable,
             Self::LogTruncated { .. } => ErrorCode::LogTruncated,
             Self::Fetch(error) => error.code(),
-            Self::Unusable(_) => ErrorCode::StorageOffline,
+            Self::Tier(error) if !matches!(**error, TierError::Bucket(_)) => ErrorCode::CorruptData,
+            Self::Tier(_) | Self::TierTimeout | Self::NoBucket(_) | Self::Unusable(_) => ErrorCode::StorageOffline,
             Self::Corrupt(_) => ErrorCode::CorruptData,
             Self::ShuttingDown => ErrorCode::BrokerShuttingDown,
         }
@@ -170,6 +190,7 @@ impl PartitionError {
             // The write failed half way, so some of the records may be on the disk.
             Self::Append(AppendError::Io(_)) => Outcome::Unknown,
             Self::Coordinator(_) | Self::Append(_) | Self::Unusable(_) | Self::Read(_) => Outcome::NotApplied,
+            Self::Tier(_) | Self::TierTimeout | Self::NoBucket(_) => Outcome::NotApplied,
             _ => self.code().outcome(),
         }
     }

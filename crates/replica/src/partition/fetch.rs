@@ -60,18 +60,24 @@ pub struct PartitionRead {
     pub records: ReadPlan,
     /// Another replica, which the reader should use instead. There are no records then.
     pub preferred: Option<BrokerId>,
+    /// The read needs the bucket. Its records are in memory, or there are none until their download has ended.
+    pub is_from_tier: bool,
 }
 
 impl PartitionRead {
+    /// Returns whether there are records at the offset, which have yet to come from the bucket.
+    pub fn awaits_download(&self) -> bool {
+        self.is_from_tier && matches!(self.records, ReadPlan::Empty)
+    }
+
     /// Returns the positions, without the records.
     pub fn without_records(self) -> Self {
         Self { records: ReadPlan::Empty, ..self }
     }
 }
 
-/// A log that this replica may serve to a consumer, and its limits.
-struct Readable<'a> {
-    log: &'a Log,
+/// The limits within which this replica may serve a consumer.
+struct Readable {
     leader_epoch: LeaderEpoch,
     high_watermark: Offset,
     preferred: Option<BrokerId>,
@@ -94,10 +100,20 @@ impl Partition {
     ) -> Result<PartitionRead, PartitionError> {
         let mut state = self.lock();
         let read = state.fetch(self, from, bounds)?;
+        let is_validated =
+            read.is_from_tier && state.epochs_back_to(state.log.get()?, from.last_fetched_epoch).is_some();
+        let in_tier = match state.tier.as_mut().filter(|_| read.is_from_tier) {
+            Some(tier) => tier.plan_fetch(from.offset, is_validated, self.context.clock.now())?,
+            None => None,
+        };
         if let Some(waiter) = waiter {
             state.waiting.wait_for_records(waiter);
         }
-        Ok(read)
+        drop(state);
+        match in_tier {
+            Some(plan) => self.fetch_from_tier(plan, from, bounds, read),
+            None => Ok(read),
+        }
     }
 
     /// Notes corruption that a read of a file has found. The replica is reported as unusable, and repaired from another
@@ -120,13 +136,22 @@ impl LockedState {
         bounds: ReadBounds<'_>,
     ) -> Result<PartitionRead, PartitionError> {
         let readable = self.readable(partition.context.me, from, bounds.nearby)?;
-        let Readable { log, leader_epoch, high_watermark, preferred, comparable_below, may_be_committed } = readable;
-        let start = log.start_offset();
+        let Readable { leader_epoch, high_watermark, preferred, comparable_below, may_be_committed } = readable;
+        if self.snapshot.is_partial_at(high_watermark) && !bounds.to_log_end {
+            return Err(PartitionError::OffsetNotAvailable);
+        }
+        let (log, start) = (self.log.get()?, self.log_start());
         let end = log.end_offset();
         let asked = from.offset;
+        let epochs = self.epochs_back_to(log, from.last_fetched_epoch);
+        let is_from_tier = self.tier.is_some() && (asked < log.start_offset() || epochs.is_none());
+        if is_from_tier && self.role.leader().is_none() {
+            return Err(self.not_leader_error(partition.context.me, from.leader_epoch));
+        }
         if from.last_fetched_epoch != LeaderEpoch::NONE
             && asked <= comparable_below
-            && let Some(diverging) = divergence_of_reader(log.epochs(), end, from.last_fetched_epoch, asked)
+            && let Some(epochs) = &epochs
+            && let Some(diverging) = divergence_of_reader(epochs, end, from.last_fetched_epoch, asked)
         {
             reach::mark(Mark::ConsumerDiverged);
             let asked_epoch = from.last_fetched_epoch;
@@ -135,7 +160,7 @@ impl LockedState {
         if asked < start {
             return Err(PartitionError::OffsetOutOfRange { asked, start, end: high_watermark });
         }
-        if asked > end {
+        if asked > end && !is_from_tier {
             return Err(if may_be_committed {
                 PartitionError::OffsetNotAvailable
             } else {
@@ -151,10 +176,11 @@ impl LockedState {
             log_start: start,
             leader_epoch,
             records: ReadPlan::Empty,
-            preferred,
+            preferred: preferred.filter(|_| !is_from_tier),
+            is_from_tier,
         };
         let readable = match from.isolation {
-            _ if preferred.is_some() => return Ok(nothing),
+            _ if preferred.is_some() || is_from_tier => return Ok(nothing),
             IsolationLevel::ReadUncommitted
                 if bounds.to_log_end || mutation::is_on(Mutation::ReadAboveHighWatermark) =>
             {
@@ -184,14 +210,14 @@ impl LockedState {
         me: BrokerId,
         from: &FetchFrom,
         nearby: Option<&NearbyBrokers>,
-    ) -> Result<Readable<'_>, PartitionError> {
+    ) -> Result<Readable, PartitionError> {
         if nearby.is_some() && self.role.follower().is_some() {
             if let Some(log) = self.log.open_mut() {
                 log.set_page_cache_use(PageCacheUse::Keep);
             }
             return self.readable_as_follower(me, from);
         }
-        let (leader, log) = self.as_leader(me, from.leader_epoch)?;
+        let (leader, _) = self.as_leader(me, from.leader_epoch)?;
         let elsewhere = nearby.filter(|_| !from.no_redirect);
         Ok(Readable {
             leader_epoch: leader.leader_epoch(),
@@ -201,13 +227,13 @@ impl LockedState {
             // T6: a new leader does not know yet how far its predecessor had committed.
             may_be_committed: !leader.high_watermark_is_certain(),
             comparable_below: Offset::MAX,
-            log,
         })
     }
 
-    fn readable_as_follower(&self, me: BrokerId, from: &FetchFrom) -> Result<Readable<'_>, PartitionError> {
+    fn readable_as_follower(&self, me: BrokerId, from: &FetchFrom) -> Result<Readable, PartitionError> {
         let asked = from.leader_epoch;
-        let (Some(follower), log) = (self.role.follower(), self.log.get()?) else {
+        self.log.get()?;
+        let Some(follower) = self.role.follower() else {
             return Err(self.not_leader_error(me, asked));
         };
         let current = follower.view().leader_epoch;
@@ -219,7 +245,6 @@ impl LockedState {
             _ => return Err(self.not_leader_error(me, asked)),
         };
         Ok(Readable {
-            log,
             leader_epoch: current,
             high_watermark,
             preferred: None,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use highwater_record::Batch;
 use highwater_replication::{EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse};
 use highwater_storage::{ReadError, ReadPlan};
+use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
@@ -53,13 +54,27 @@ impl Partition {
         self.with_state(|state, wakeups| {
             // The leader's state machine checks the leader epoch: its errors tell the follower more than `as_leader`
             // could.
-            let (leader, log) = match state.as_leader(self.context.me, LeaderEpoch::NONE) {
-                Ok(found) => found,
-                Err(_) => return Err(state.not_leader_error(self.context.me, fetch.leader_epoch)),
+            let mut log_start = state.log_start();
+            let (Some(leader), Some(log)) = (state.role.leader_mut(), state.log.open()) else {
+                return Err(state.not_leader_error(self.context.me, fetch.leader_epoch));
             };
+            let tier = state.tier.as_ref().filter(|_| fetch.leader_epoch == leader.leader_epoch());
+            if let Some(start) = tier.and_then(|tier| tier.start_for_follower(log, fetch)) {
+                reach::mark(Mark::FollowerStartsAtTierEnd);
+                return Err(PartitionError::OffsetOutOfRange {
+                    asked: fetch.fetch_offset,
+                    start,
+                    end: log.end_offset(),
+                });
+            }
+            let epochs = tier.and_then(|tier| tier.epochs_back_to(log, fetch.last_fetched_epoch));
             let had = self.context.is_traced.then(|| FollowerEnds::of(leader, fetch.follower));
-            let outcome = leader.on_fetch(fetch, self.context.clock.now(), log.epochs())?;
-            let log_start = log.start_offset();
+            let outcome =
+                leader.on_fetch(fetch, self.context.clock.now(), epochs.as_deref().unwrap_or(log.epochs()))?;
+            if outcome.diverging.is_some() {
+                // The follower can continue only from records on this disk.
+                log_start = log.start_offset();
+            }
             let log_end = log.end_offset();
             if let Some(had) = had {
                 state.note_acknowledgement(fetch.follower, had);
@@ -89,7 +104,7 @@ impl Partition {
             Err(error) => return Err(error.into()),
         };
         let can_wait = records.needs_io() && leader.can_copy_slowly(fetch.follower);
-        let (high_watermark, log_start) = (leader.high_watermark(), log.start_offset());
+        let (high_watermark, log_start) = (leader.high_watermark(), state.log_start());
         Ok(ReplicaRead { high_watermark, log_start, log_end, records, can_wait })
     }
 
@@ -105,7 +120,7 @@ impl Partition {
     pub fn replica_positions(&self, epoch: LeaderEpoch) -> Option<(Offset, Offset)> {
         let state = self.lock();
         let leader = state.role.leader().filter(|leader| leader.leader_epoch() == epoch)?;
-        Some((leader.high_watermark(), state.log.open()?.start_offset()))
+        state.log.open().map(|_| (leader.high_watermark(), state.log_start()))
     }
 
     /// Takes note that the replication stream of `follower` has ended. `silent_for`: the time for which the follower
@@ -157,9 +172,11 @@ impl Partition {
         })
     }
 
-    /// Returns what the log remembers of batches before its start, for a follower that has to begin there.
-    pub(crate) fn deleted_batches(&self) -> Vec<u8> {
-        self.lock().log.open().map(|log| log.deleted_batches()).unwrap_or_default()
+    /// Returns what the log remembers of batches before `start`, for a follower that has to begin there.
+    pub(crate) fn deleted_batches(&self, start: Offset) -> Vec<u8> {
+        let state = self.lock();
+        let forgets = state.tier.is_some() && mutation::is_on(Mutation::TierForgetsProducers);
+        state.log.open().filter(|_| !forgets).map(|log| log.batches_before(start)).unwrap_or_default()
     }
 
     /// Takes over the leader's [`Self::deleted_batches`], if this follower has begun an empty log at the leader's start.
@@ -167,9 +184,10 @@ impl Partition {
         if bytes.is_empty() {
             return;
         }
-        self.with_state(|state, _| {
+        self.with_state(|state, wakeups| {
             if let (Some(_), Some(log)) = (state.role.follower(), state.log.open_mut()) {
                 log.adopt_deleted_batches(bytes);
+                wakeups.request_flush();
             }
         });
     }
@@ -182,11 +200,15 @@ impl Partition {
             };
             let reaction = follower.on_error(error, log_offsets(log), log.epochs());
             if let FollowerReaction::RestartAt(offset) = reaction {
-                tracing::warn!(
-                    partition = %self.tp, %offset, end = %log.end_offset(),
-                    "the leader can't continue this replica's log: the records there were deleted, or are others; \
-                     deleting the log, and starting a new one at the leader's log start"
-                );
+                if log_offsets(log).is_empty() {
+                    tracing::debug!(partition = %self.tp, %offset, "this empty replica starts where its leader says");
+                } else {
+                    tracing::warn!(
+                        partition = %self.tp, %offset, end = %log.end_offset(),
+                        "the leader can't continue this replica's log: the records there were deleted, or are others; \
+                         deleting the log, and starting a new one at the leader's log start"
+                    );
+                }
                 state.apply_follower_effects(&[FollowerEffect::RestartAt(offset)], &[], wakeups)?;
             }
             Ok(reaction)

@@ -39,9 +39,11 @@ mod outcomes;
 mod rejected_batches;
 mod role;
 mod role_state;
+mod snapshot;
 mod stall;
 mod subscription;
 mod sync;
+mod tier;
 mod times;
 mod verifications;
 mod waiting;
@@ -75,13 +77,16 @@ pub use files::MISSING_FILE_PAUSE;
 pub use follow::{AcknowledgedFetch, AppliedResponse, ReplicaRead};
 pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
-pub use offsets::FoundOffset;
+pub use offsets::{FoundOffset, OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};
 pub(crate) use role::Assignment;
+pub use snapshot::SnapshotReader;
 pub use subscription::{ChangedPartitions, PartitionChange, Subscription};
+pub(crate) use tier::{Activity, Preparation, TierTerm, TierView, UploadPlan};
 pub use verifications::{InTransaction, TransactionGuard, Verification, Verifier};
 
 use crate::clock::Clock;
 use crate::metrics::{ReplicaMetrics, TopicCounters};
+use crate::tiering::{TierProposals, Tiering};
 use deferred_wakeups::DeferredWakeups;
 use idle::IdleProducers;
 use invariants::StateGuard;
@@ -117,6 +122,9 @@ pub(crate) struct PartitionContext {
     pub cache_bytes: usize,
     pub proposals: mpsc::UnboundedSender<IsrProposal>,
     pub following: mpsc::UnboundedSender<FollowChange>,
+    /// `None`: the broker has no bucket.
+    pub tiering: Option<Arc<Tiering>>,
+    pub tier_proposals: TierProposals,
     /// Notified when a partition becomes unusable or usable again, so that the controllers are told.
     pub unusable: Notify,
     /// Asks transaction coordinators. Unset until this broker can reach other brokers.
@@ -161,6 +169,9 @@ struct LockedState {
     awaiting_verification: Verifications<ToAppend>,
     rejected_batches: RejectedBatches,
     idle_producers: IdleProducers,
+    /// `None`: the topic is not tiered.
+    tier: Option<Box<tier::ReplicaTier>>,
+    snapshot: snapshot::SnapshotState,
 }
 
 impl Partition {
@@ -211,6 +222,8 @@ impl Partition {
                 awaiting_verification: Verifications::default(),
                 rejected_batches: RejectedBatches::default(),
                 idle_producers: IdleProducers::default(),
+                tier: None,
+                snapshot: snapshot::SnapshotState::default(),
             }),
         }
     }
@@ -355,6 +368,7 @@ impl LockedState {
         }
         match view.leader {
             None => PartitionError::NoLeader { leader_epoch: current },
+            Some(_) if self.is_leading_postponed() || self.snapshot.is_loading() => PartitionError::LeaderAwaitsBucket,
             Some(leader) if leader == me => self.log.error(),
             leader => PartitionError::NotLeader { leader, leader_epoch: current },
         }

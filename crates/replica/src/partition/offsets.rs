@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
+use highwater_metadata::{NewestObject, TierCommit};
 use highwater_replication::EpochEnd;
 use highwater_storage::{NewestSearch, ReadError, TimestampFound, TimestampSearch};
+use highwater_tier::Tier;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, OffsetAt, TimestampMs};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::fetch::last_stable;
 use super::{LockedState, Partition, PartitionError};
@@ -16,6 +19,22 @@ use super::{LockedState, Partition, PartitionError};
 const SEARCHES_MAX: usize = 3;
 /// Timeout for all in-sync replicas to delete the same records.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Timeout for a search in the bucket. Its downloads go on, and serve the retry.
+const TIER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The look-ups of one request that run at the same time. Each may wait for the bucket.
+pub const OFFSET_SEARCHES_PARALLEL_MAX: usize = 16;
+
+/// The time until which the look-ups of one request wait for the bucket, all together.
+#[derive(Debug, Clone, Copy)]
+pub struct SearchDeadline(Instant);
+
+impl SearchDeadline {
+    pub fn from_now() -> Self {
+        Self(Instant::now() + TIER_SEARCH_TIMEOUT)
+    }
+}
 
 /// The result of an offset look-up. `offset` is `None` if no record matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,10 +48,19 @@ enum OffsetLookUp {
     Found(FoundOffset),
     Search {
         search: Search,
+        /// The tier at the same moment, with its greatest timestamp, if it has records that the log lacks (KAFKA-17552).
+        tier: Option<(Tier, TimestampMs)>,
         leader_epoch: LeaderEpoch,
         /// False while a new leader does not know how far its predecessor had committed (T6).
         certain: bool,
     },
+}
+
+/// The rest of a delete-records request.
+enum Deletion {
+    /// The log has this start. The receiver resolves when every in-sync replica has it too.
+    Replicated(Offset, oneshot::Receiver<()>),
+    Tiered(TierCommit),
 }
 
 enum Search {
@@ -57,15 +85,30 @@ impl Partition {
         at: OffsetAt,
         isolation: IsolationLevel,
     ) -> Result<FoundOffset, PartitionError> {
+        self.find_offset_until(asked, at, isolation, SearchDeadline::from_now()).await
+    }
+
+    /// Does the same as [`find_offset`](Self::find_offset), for one of several partitions of a request.
+    pub async fn find_offset_until(
+        &self,
+        asked: LeaderEpoch,
+        at: OffsetAt,
+        isolation: IsolationLevel,
+        deadline: SearchDeadline,
+    ) -> Result<FoundOffset, PartitionError> {
         let mut searches = 0;
         loop {
             let look_up = self.lock().look_up(self.context.me, asked, at, isolation)?;
-            let (search, leader_epoch, certain) = match look_up {
+            let (search, tier, leader_epoch, certain) = match look_up {
                 OffsetLookUp::Found(found) => return Ok(found),
-                OffsetLookUp::Search { search, leader_epoch, certain } => (search, leader_epoch, certain),
+                OffsetLookUp::Search { search, tier, leader_epoch, certain } => (search, tier, leader_epoch, certain),
             };
             searches += 1;
-            match search.run().await {
+            let found = match (search.run().await, tier) {
+                (Ok(local), Some(tier)) => Ok(self.search_tier(tier, at, local, deadline).await?.or(local)),
+                (local, _) => local,
+            };
+            match found {
                 Ok(Some(found)) => {
                     let offset = Some(found.offset);
                     let timestamp = found.timestamp;
@@ -86,6 +129,31 @@ impl Partition {
         }
     }
 
+    /// Returns the record of the tier that takes precedence over `local`, which the same search has found in the log.
+    async fn search_tier(
+        &self,
+        (tier, greatest): (Tier, TimestampMs),
+        at: OffsetAt,
+        local: Option<TimestampFound>,
+        deadline: SearchDeadline,
+    ) -> Result<Option<TimestampFound>, PartitionError> {
+        let least = if let OffsetAt::Timestamp(timestamp) = at {
+            timestamp
+        } else {
+            local.map_or(TimestampMs::NONE, |local| local.timestamp)
+        };
+        if greatest < least {
+            return Ok(None);
+        }
+        let tiering = self.tiering()?;
+        let search = if at == OffsetAt::MaxTimestamp {
+            tiering.newest_record(&tier, least, greatest).boxed()
+        } else {
+            tiering.first_since(&tier, least).boxed()
+        };
+        Ok(timeout_at(deadline.0, search).await.map_err(|_| PartitionError::TierTimeout)??)
+    }
+
     /// Returns the offset at which `epoch` ends in the leader's log, so that a consumer can validate its position
     /// (KIP-320). If the log has no record of `epoch` but of an earlier one, the result names that one.
     ///
@@ -100,7 +168,9 @@ impl Partition {
         if epoch <= LeaderEpoch::NONE || epoch > leader.leader_epoch() {
             return Ok(None);
         }
-        let (epoch, end) = log.epochs().end_for_consumer(epoch, log.end_offset()).unwrap_or((epoch, log.end_offset()));
+        let log = state.log.get()?;
+        let epochs = state.epochs_back_to(log, epoch).ok_or(PartitionError::TierTimeout)?;
+        let (epoch, end) = epochs.end_for_consumer(epoch, log.end_offset()).unwrap_or((epoch, log.end_offset()));
         Ok(Some(EpochEnd { epoch, end }))
     }
 
@@ -108,11 +178,19 @@ impl Partition {
     /// the log.
     ///
     /// Waits until every in-sync replica has deleted the same records durably, and `min.insync.replicas` are in sync.
-    /// Neither a new leader nor a power failure can bring the records back then.
+    /// Neither a new leader nor a power failure can bring the records back then. In a tiered topic, the controllers
+    /// commit the new start instead.
     ///
     /// Fails unless `cleanup.policy` includes `delete`, as in Kafka: a topic that is only compacted holds state.
     pub async fn delete_records(&self, before: Option<Offset>) -> Result<Offset, PartitionError> {
-        let (start, done) = self.begin_delete(before)?;
+        let (start, done) = match self.begin_delete(before)? {
+            Deletion::Replicated(start, done) => (start, done),
+            Deletion::Tiered(commit) => {
+                let start = commit.start;
+                let is_committed = matches!(timeout(DELETE_TIMEOUT, self.commit_tier(commit)).await, Ok(Ok(true)));
+                return if is_committed { Ok(start) } else { Err(PartitionError::StartNotCommitted) };
+            }
+        };
         match timeout(DELETE_TIMEOUT, done).await {
             Ok(Ok(())) => Ok(start),
             // The time is over, or this broker stopped leading before all replicas had deleted the records.
@@ -120,16 +198,14 @@ impl Partition {
         }
     }
 
-    /// Moves the start of the log, which hides the records from readers at once. The receiver resolves when every
-    /// in-sync replica has done the same.
-    fn begin_delete(&self, before: Option<Offset>) -> Result<(Offset, oneshot::Receiver<()>), PartitionError> {
+    /// Checks the offset. Unless the topic is tiered, moves the start of the log, which hides the records at once.
+    fn begin_delete(&self, before: Option<Offset>) -> Result<Deletion, PartitionError> {
         self.with_state(|state, wakeups| {
-            let policy = state.config.cleanup_policy;
+            let (policy, start, term) = (state.config.cleanup_policy, state.log_start(), state.tier_term(self.tp));
             let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
             if !policy.deletes() && !mutation::is_on(Mutation::CompactedRecordsDeleted) {
                 return Err(PartitionError::OnlyCompacted);
             }
-            let start = log.start_offset();
             let end = leader.high_watermark();
             let before = match before {
                 // T6: this leader does not know yet where the committed records end, so it can't delete "all of them".
@@ -140,12 +216,15 @@ impl Partition {
             if before > end {
                 return Err(PartitionError::OffsetOutOfRange { asked: before, start, end });
             }
+            if let Some(term) = term {
+                return Ok(Deletion::Tiered(term.commit(before.max(start), None, NewestObject::Unchanged)));
+            }
             log.advance_start(before)?;
             let start = log.start_offset();
             let done = state.waiting.wait_for_deletion(start);
             state.log_start_moved(self, wakeups);
             state.complete_deletes();
-            Ok((start, done))
+            Ok(Deletion::Replicated(start, done))
         })
     }
 }
@@ -158,6 +237,7 @@ impl LockedState {
         at: OffsetAt,
         isolation: IsolationLevel,
     ) -> Result<OffsetLookUp, PartitionError> {
+        let (start, tier) = (self.log_start(), self.tier_to_search());
         let (leader, log) = self.as_leader(me, asked)?;
         let leader_epoch = leader.leader_epoch();
         let certain = leader.high_watermark_is_certain();
@@ -166,18 +246,18 @@ impl LockedState {
             IsolationLevel::ReadCommitted => last_stable(log, leader.high_watermark()),
         };
         let offset = match at {
-            OffsetAt::Earliest => log.start_offset(),
+            OffsetAt::Earliest => start,
             // T6: the high watermark of a new leader may be lower than one that its predecessor has shown.
             OffsetAt::Latest if !certain => return Err(PartitionError::OffsetNotAvailable),
             OffsetAt::Latest => end,
             OffsetAt::MaxTimestamp if !certain => return Err(PartitionError::OffsetNotAvailable),
             OffsetAt::MaxTimestamp => {
                 let search = Search::Newest(log.newest_record(end));
-                return Ok(OffsetLookUp::Search { search, leader_epoch, certain });
+                return Ok(OffsetLookUp::Search { search, tier, leader_epoch, certain });
             }
             OffsetAt::Timestamp(timestamp) => {
                 let search = Search::Timestamp(log.offset_for_timestamp(timestamp, end));
-                return Ok(OffsetLookUp::Search { search, leader_epoch, certain });
+                return Ok(OffsetLookUp::Search { search, tier, leader_epoch, certain });
             }
         };
         Ok(OffsetLookUp::Found(FoundOffset { offset: Some(offset), timestamp: TimestampMs::NONE, leader_epoch }))

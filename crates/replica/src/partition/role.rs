@@ -7,9 +7,9 @@ use highwater_metadata::PartitionLogEnd;
 use highwater_replication::{AliveBrokers, Follower, Leader, LeaderConfig, PartitionView, last_epoch};
 use highwater_storage::{AppendError, LogConfig, PageCacheUse};
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{BrokerId, LeaderEpoch, TopicConfig};
+use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicConfig};
 
-use super::{DeferredWakeups, FollowChange, LockedState, Partition, PartitionChange, log_offsets};
+use super::{DeferredWakeups, FollowChange, LockedState, Partition, PartitionChange, TierView, log_offsets};
 
 /// Followers keep no batches in memory. They serve few reads, and the page cache has those records. Batches that
 /// arrive over the network would keep whole receive buffers in memory.
@@ -17,6 +17,7 @@ const FOLLOWER_CACHE_BYTES: usize = 0;
 
 /// The controller's decision about one partition, with the topic's configuration and the brokers of the same metadata
 /// image (T16).
+#[derive(Clone)]
 pub(crate) struct Assignment {
     pub view: PartitionView,
     pub config: Arc<TopicConfig>,
@@ -24,6 +25,10 @@ pub(crate) struct Assignment {
     pub internal: bool,
     /// The unfenced brokers that are not shutting down, each with its newest broker epoch.
     pub alive: AliveBrokers,
+    /// `None`: the topic is not tiered.
+    pub tier: Option<TierView>,
+    /// The end of the snapshot from which the partition is being restored.
+    pub snapshot_end: Option<Offset>,
 }
 
 impl Partition {
@@ -75,7 +80,19 @@ impl Partition {
 }
 
 impl LockedState {
-    fn assign(&mut self, partition: &Arc<Partition>, assignment: &Assignment, wakeups: &mut DeferredWakeups) {
+    pub(super) fn assign(
+        &mut self,
+        partition: &Arc<Partition>,
+        assignment: &Assignment,
+        wakeups: &mut DeferredWakeups,
+    ) {
+        self.set_tier(assignment.tier.as_ref());
+        self.snapshot.assign(assignment);
+        self.assign_role(partition, assignment, wakeups);
+        self.apply_tier_start(partition, wakeups);
+    }
+
+    fn assign_role(&mut self, partition: &Arc<Partition>, assignment: &Assignment, wakeups: &mut DeferredWakeups) {
         let Assignment { view, config, alive, .. } = assignment;
         if self.config != *config {
             self.config = Arc::clone(config);
@@ -116,7 +133,7 @@ impl LockedState {
         if leader_id == partition.context.me {
             let Some(leader) = self.role.leader_mut().filter(|leader| leader.leader_epoch() == view.leader_epoch)
             else {
-                return self.become_leader(partition, view, leader_config, alive, wakeups);
+                return self.become_leader(partition, assignment, leader_config, wakeups);
             };
             let effects = leader.on_view(view, leader_config, alive, partition.context.clock.now());
             self.apply_effects(partition, effects, wakeups);
@@ -133,18 +150,21 @@ impl LockedState {
         }
     }
 
-    /// Begins to lead in the leader epoch of `view`.
+    /// Begins to lead in the leader epoch of `assignment`, unless the log has to wait for the bucket.
     fn become_leader(
         &mut self,
         partition: &Arc<Partition>,
-        view: &PartitionView,
+        assignment: &Assignment,
         config: LeaderConfig,
-        alive: &AliveBrokers,
         wakeups: &mut DeferredWakeups,
     ) {
         let high_watermark = self.high_watermark();
         self.end_role(partition, wakeups);
         self.waiting.notify(PartitionChange::ROLE, wakeups);
+        if self.postpone_leading(assignment) || self.postpone_for_snapshot(assignment) {
+            return;
+        }
+        let Assignment { view, alive, .. } = assignment;
         self.set_cache_bytes(partition.context.cache_bytes);
         let Some(log) = self.log.open_mut() else { return };
         log.set_page_cache_use(PageCacheUse::Keep);

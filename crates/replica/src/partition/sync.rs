@@ -108,13 +108,14 @@ impl Partition {
     }
 
     /// Starts a new segment if the current one is old enough. As leader, also deletes segments that exceed the topic's
-    /// retention. Followers delete when their leader's log start moves.
+    /// retention. Followers delete when their leader's log start moves. In a tiered topic, each replica deletes the
+    /// uploaded segments that exceed the local retention.
     pub(crate) fn apply_retention(&self, now: TimestampMs) {
         self.with_state(|state, wakeups| {
-            let high_watermark = state.high_watermark();
+            let deletable_below = state.deletable_below(self);
             let Some(log) = state.log.open_mut() else { return };
-            let rolled = log.roll_if_due(now).and_then(|_| match state.role.leader() {
-                Some(_) => log.apply_retention(now, high_watermark),
+            let rolled = log.roll_if_due(now).and_then(|_| match deletable_below {
+                Some(below) => log.apply_retention(now, below),
                 None => Ok(Vec::new()),
             });
             match rolled {

@@ -8,7 +8,7 @@ use highwater_metadata::ClusterImage;
 use highwater_types::{TopicPartition, is_internal_topic};
 
 use super::{Partitions, partition_view};
-use crate::partition::Assignment;
+use crate::partition::{Assignment, TierView};
 
 impl Partitions {
     pub(super) fn reopen_later(&self, tp: TopicPartition) {
@@ -71,6 +71,8 @@ fn assignment_of(image: &ClusterImage, tp: TopicPartition) -> Option<Assignment>
         config: Arc::new(topic.config()),
         internal: is_internal_topic(topic.name.as_str()),
         alive: Arc::new(image.active_brokers()),
+        tier: TierView::new(image, tp),
+        snapshot_end: image.source_snapshot(tp).map(|snapshot| snapshot.end),
     })
 }
 

@@ -20,6 +20,7 @@ use highwater_protocol::v1::data_client::DataClient;
 use highwater_protocol::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 use highwater_record::{Batch, split_prefix};
 use highwater_storage::{CorruptRange, HealError};
+use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::time::MissedTickBehavior;
 
@@ -55,9 +56,30 @@ pub(super) async fn run(context: Arc<FollowerContext>) {
                     break;
                 }
             }
-            give_up_lost_range(&partition, &mut noted).await;
+            if !heal_from_tier(&context, &partition).await {
+                give_up_lost_range(&partition, &mut noted).await;
+            }
         }
     }
+}
+
+/// Repairs corrupt records with those in the bucket. Returns whether the bucket should have the first range
+/// that is still corrupt, so that it must not be given up.
+async fn heal_from_tier(context: &FollowerContext, partition: &Arc<Partition>) -> bool {
+    while let Some((range, tier)) = partition.corruption_in_tier() {
+        let Some(tiering) = context.partitions.tiering() else { return true };
+        let heal = async {
+            let read = tokio::time::timeout(LOOK_PERIOD, tiering.reader.read(&tier, range.start, usize::MAX)).await;
+            let read = read.map_err(|_| "the bucket has not responded yet")?.map_err(|error| error.to_string())?;
+            write_range(partition, range, split_prefix(read.batches).map_err(|error| error.to_string())?).await
+        };
+        if let Err(why) = heal.await {
+            tracing::warn!(partition = %partition.tp(), %range, why, "corrupt records are not repaired from the bucket yet");
+            return true;
+        }
+        reach::mark(Mark::HealedFromTier);
+    }
+    false
 }
 
 /// The corruption of partitions that this broker leads, with the leader epoch and the time when it was first seen. Only

@@ -21,12 +21,18 @@ pub(super) struct ResponseBuilder {
 }
 
 impl ResponseBuilder {
+    /// Adds results without records. Those whose `deleted_batches` do not fit stay in `results`, for the next response.
+    pub(super) fn add_results(&mut self, results: &mut Vec<ReplicaFetchPartitionResult>) {
+        let fits = |result: &&ReplicaFetchPartitionResult| {
+            let is_first = self.deleted_batches_bytes == 0;
+            self.deleted_batches_bytes += result.deleted_batches.len();
+            is_first || self.deleted_batches_bytes <= DELETED_BATCHES_BYTES_MAX
+        };
+        let count = results.iter().take_while(fits).count();
+        results.drain(..count).for_each(|result| self.add(&result, &[]));
+    }
+
     pub(super) fn add(&mut self, result: &ReplicaFetchPartitionResult, records: &[Bytes]) {
-        let total = self.deleted_batches_bytes + result.deleted_batches.len();
-        if total > DELETED_BATCHES_BYTES_MAX {
-            return self.add(&ReplicaFetchPartitionResult { deleted_batches: Bytes::new(), ..result.clone() }, records);
-        }
-        self.deleted_batches_bytes = total;
         self.results += 1;
         self.message.field_with_payload(PARTITIONS_FIELD, result, RECORDS_FIELD, records);
     }

@@ -325,7 +325,7 @@ impl ReplicaFetchSession {
                         entry.response = ResponseState::Idle;
                         self.results.push(ReplicaFetchPartitionResult {
                             diverging: Some(wire::diverging_to_wire(diverging)),
-                            deleted_batches: entry.partition.deleted_batches().into(),
+                            deleted_batches: entry.partition.deleted_batches(acknowledged.log_start).into(),
                             high_watermark: acknowledged.high_watermark.get(),
                             log_start_offset: acknowledged.log_start.get(),
                             ..wire::result_head(tp, &fetch)
@@ -404,8 +404,8 @@ impl ReplicaFetchSession {
     fn reject(&mut self, tp: TopicPartition, fetch: &FollowerFetch, error: &PartitionError, wants: bool) {
         let was_open = self.forget(tp);
         if wants || was_open {
-            let deleted_batches = match self.context.partitions.find(tp) {
-                Ok(partition) if error.code() == ErrorCode::OffsetOutOfRange => partition.deleted_batches().into(),
+            let deleted_batches = match (self.context.partitions.find(tp), error.valid_offsets()) {
+                (Ok(partition), Some((start, _))) => partition.deleted_batches(start).into(),
                 _ => Bytes::new(),
             };
             let error = Some(partition_error(error, &self.context.partitions.image()).into());
@@ -429,9 +429,7 @@ impl ReplicaFetchSession {
     /// Puts a response together from all that is due and fits. `None` if nothing is due.
     fn build_response(&mut self) -> Option<VectoredMessage> {
         let mut response = ResponseBuilder::default();
-        for result in self.results.drain(..) {
-            response.add(&result, &[]);
-        }
+        response.add_results(&mut self.results);
         for read in std::mem::take(&mut self.finished_reads) {
             self.add_cold_read(read, &mut response);
         }
@@ -446,9 +444,7 @@ impl ReplicaFetchSession {
             self.add_cold_read(piece, &mut response);
         }
         // Reads that failed just now have added errors.
-        for result in self.results.drain(..) {
-            response.add(&result, &[]);
-        }
+        response.add_results(&mut self.results);
         self.add_positions(&mut response);
         if response.record_bytes > 0 {
             let pending = self.pending.get_or_insert_with(|| AwaitingResponse { since: Instant::now(), bytes: 0 });

@@ -24,6 +24,7 @@ pub(crate) async fn run(
     loop {
         interval.tick().await;
         throttles.copying.observe(producer_load());
+        throttles.uploads.observe(producer_load());
         partitions.for_each(|partition| partition.tick()).await;
         partitions.delete_replaced_logs();
     }

@@ -60,6 +60,8 @@ pub struct Leader {
     high_watermark: Offset,
     /// The log's end when this leader began: its own records start here.
     epoch_start: Offset,
+    /// See [`Leader::set_tier_start`].
+    tier_start: Option<Offset>,
     /// Every replica but this one.
     followers: BTreeMap<BrokerId, FollowerProgress>,
     alive: AliveBrokers,
@@ -86,6 +88,7 @@ impl Leader {
             log,
             high_watermark: high_watermark.clamp(log.start, log.end),
             epoch_start: log.end,
+            tier_start: None,
             followers: BTreeMap::new(),
             alive: Arc::clone(alive),
             proposals: IsrProposals::default(),
@@ -131,6 +134,12 @@ impl Leader {
                 propose_isr: None,
             }
         })
+    }
+
+    /// Sets the first offset in the bucket; `None` if no records are there. A follower must have deleted only the records
+    /// before it to join the ISR, and may keep more than this leader's disk. Returns whether the offset has changed.
+    pub fn set_tier_start(&mut self, start: Option<Offset>) -> bool {
+        std::mem::replace(&mut self.tier_start, start) != start
     }
 
     /// Handles a fetch of one follower. Returns whether the follower's log diverges, and what its acknowledgement

@@ -5,7 +5,10 @@ use std::path::Path;
 
 use highwater_broker::{DEFAULT_LISTENER, NODES_LISTENER};
 use highwater_schema::RegistryUrl;
-use highwater_settings::{ClientAuthMode, ClusterTls, Config, ConsoleAddress, SETTINGS, SecuritySettings};
+use highwater_settings::{
+    ClientAuthMode, ClusterTls, Config, ConsoleAddress, SETTINGS, SecuritySettings, TierSettings,
+};
+use highwater_tier::BucketUrl;
 use highwater_types::HostPort;
 
 use crate::key_source::KeySource;
@@ -18,7 +21,7 @@ pub fn check(config: &Config) -> Vec<SettingMistake> {
     let roles = &config.node.roles;
     let is_used = |section: &str| match section {
         "controller" => roles.controller(),
-        "broker" | "kafka" | "limits" => roles.broker(),
+        "broker" | "kafka" | "limits" | "tier" => roles.broker(),
         _ => true,
     };
     let mut mistakes = Vec::new();
@@ -40,6 +43,7 @@ pub fn check(config: &Config) -> Vec<SettingMistake> {
     if roles.broker() {
         check_broker(config, &mut mistakes);
         check_kafka(config, &mut mistakes);
+        check_tier(&config.tier, &mut mistakes);
     }
     mistakes
 }
@@ -243,6 +247,22 @@ fn check_kafka(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         if at.is_unspecified() || at.port == 0 {
             wrong("kafka.advertised_listeners", format!("has {name} at {at}, which nobody can connect to"));
         }
+    }
+}
+
+/// Checks the address of the bucket, without a call to it.
+fn check_tier(tier: &TierSettings, mistakes: &mut Vec<SettingMistake>) {
+    if let Some(Err(invalid)) = tier.bucket.as_deref().map(str::parse::<BucketUrl>) {
+        mistakes.push(("tier.bucket", format!("is no valid bucket: {}", invalid.problem)));
+    }
+    // Credentials in the URL would be shown in logs and reports.
+    let is_plain_url = |url: hyper::Uri| {
+        matches!(url.scheme_str(), Some("http" | "https"))
+            && url.authority().is_some_and(|authority| !authority.as_str().contains('@'))
+    };
+    if tier.endpoint.as_ref().is_some_and(|endpoint| !endpoint.parse().is_ok_and(is_plain_url)) {
+        let what = "must be a URL without credentials, such as https://s3.example.org:9000";
+        mistakes.push(("tier.endpoint", what.to_owned()));
     }
 }
 

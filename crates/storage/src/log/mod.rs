@@ -28,13 +28,14 @@ mod retention;
 mod sync;
 mod sync_job;
 mod truncate;
+mod upload;
 
 pub use append::Appended;
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
 pub(crate) use heal::copy_range;
 pub use heal::{HealJob, Healed};
 pub use newest::NewestSearch;
-pub use read::{FileRead, ReadPlan, TimestampFound, TimestampSearch};
+pub use read::{FileRead, ReadPlan, TimestampFound, TimestampSearch, find_in_batch};
 pub use restore::{LogFiles, RestoredFiles};
 pub use retention::{DeletedSegment, DeletionReason};
 pub use sync_job::{PageCacheUse, SyncJob};

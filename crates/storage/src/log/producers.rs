@@ -95,7 +95,12 @@ impl Log {
 
     /// Encodes what the log remembers of batches before its start, for [`Self::adopt_deleted_batches`] of another replica.
     pub fn deleted_batches(&self) -> Vec<u8> {
-        self.producers.states.encode_deleted(self.start)
+        self.batches_before(self.start)
+    }
+
+    /// Returns [`Self::deleted_batches`] as if the log started at `start`.
+    pub fn batches_before(&self, start: Offset) -> Vec<u8> {
+        self.producers.states.encode_deleted(start)
     }
 
     /// Takes over the leader's [`Self::deleted_batches`]. Does nothing unless this log is empty, and has the same start.

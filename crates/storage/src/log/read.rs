@@ -361,7 +361,13 @@ pub(super) fn search_segment(
     Ok(None)
 }
 
-fn find_in_batch(bytes: Bytes, header: &BatchHeader, timestamp: TimestampMs, first: Offset) -> Option<TimestampFound> {
+/// Returns the first record of a batch, from offset `first` on, whose timestamp is `timestamp` or later.
+pub fn find_in_batch(
+    bytes: Bytes,
+    header: &BatchHeader,
+    timestamp: TimestampMs,
+    first: Offset,
+) -> Option<TimestampFound> {
     use highwater_types::TimestampType;
     // Compaction leaves gaps between the offsets of records, and batches without records.
     let is_dense = header.record_count == header.last_offset_delta.saturating_add(1);

@@ -14,7 +14,7 @@ use super::snapshot::{decode, encode};
 use super::{ProducerState, ProducerStates};
 
 /// The most producers whose deleted batches are passed on. Those that wrote last are the ones that may still retry.
-const PRODUCERS_PASSED_MAX: usize = 256;
+const PRODUCERS_PASSED_MAX: usize = 2048;
 
 impl ProducerStates {
     /// Encodes the batches before the log start offset `start`. Returns no bytes if there are none.

@@ -197,6 +197,8 @@ impl std::fmt::Display for ReplicaRoles {
 pub enum DiskFinding {
     DeletedWithoutCopy,
     IncompleteReplica,
+    DeletedBeforeUpload,
+    IncompleteTier,
     ReplicasDiffer,
 }
 
@@ -271,6 +273,9 @@ pub enum Event {
     Sought { reader: u32, partition: PartitionName, to: Option<Offset> },
     /// A reader asked for `offset`, and was told that the log has only the offsets from `start` to `end` (exclusive).
     OutOfRange { reader: u32, partition: PartitionName, offset: Offset, start: Offset, end: Offset },
+    /// A reader was given records from `offset` on, although it stated `leader_epoch` for the record before that offset,
+    /// which has a later one.
+    DivergenceMissed { partition: PartitionName, offset: Offset, leader_epoch: LeaderEpoch },
     /// A request failed. `what` says what was asked, and `why` is the error's text.
     Failed { what: String, why: String },
     /// A lookup by time returned `offset` as the first record with `timestamp_ms` or a later time. `None`: there is
@@ -329,6 +334,8 @@ pub enum Event {
     ClockWrong { node: String },
     /// A fault begins or ends that can set the cluster's time back: a wrong clock, or late messages between nodes.
     ClusterTimeInDoubt,
+    /// A new cluster has restored a partition from the bucket.
+    Restored(Box<super::RestoredPartition>),
     /// All injected faults are over.
     Healed,
     /// A part of the cluster was seen to work.

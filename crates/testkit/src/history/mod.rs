@@ -7,6 +7,7 @@
 mod event;
 mod payload;
 mod queue;
+mod restore;
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ pub use event::{
 };
 pub use payload::{checksum, payload, record_id};
 pub use queue::{Decision, DeliveredRecord, DeliveryId, QueueEvent, QueueRules};
+pub use restore::RestoredPartition;
 
 use crate::oracle::{Expectations, Report, check};
 

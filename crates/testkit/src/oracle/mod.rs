@@ -26,6 +26,7 @@ mod p6_honest;
 mod p7_authorized;
 mod queues;
 mod report;
+mod restore;
 mod stock_producers;
 
 use std::collections::BTreeMap;
@@ -115,6 +116,7 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
         liveness::check,
         metadata::check,
         disks::check,
+        restore::check,
     ] {
         checker(&facts, &mut report.violations);
     }

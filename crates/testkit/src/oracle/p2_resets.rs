@@ -4,7 +4,8 @@
 //! Example: a consumer has read up to offset 20, and a new leader claims not to know the epoch of that position. With
 //! `auto.offset.reset=latest` the consumer continues at offset 70. It skips 50 records that are in the log.
 //!
-//! This checker also finds a delete-records that a compacted topic has carried out.
+//! This checker also finds a delete-records that a compacted topic has carried out, and a diverged position that a leader
+//! has accepted.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,13 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             {
                 let what = format!("{partition} is only compacted, and deleted its records before {start} on request");
                 violations.push(Violation::new(Anomaly::CompactedRecordsDeleted, timed.at, what));
+            }
+            Event::DivergenceMissed { partition, offset, leader_epoch }
+                if facts.partitions.get(partition).is_some_and(|known| known.start < *offset)
+                    && !facts.excuses.covers_any(partition) =>
+            {
+                let what = format!("{partition} was read from {offset} after epoch {leader_epoch}, which ends earlier");
+                violations.push(Violation::new(Anomaly::DivergenceMissed, timed.at, what));
             }
             Event::Reset { reader, partition, from, to, to_latest, cause } => {
                 let moves_to_start = !to_latest && to > from && *cause != ResetCause::EpochOfDeletedTopic;

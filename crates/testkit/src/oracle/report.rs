@@ -65,6 +65,12 @@ pub enum Anomaly {
     DeletedWithoutCopy,
     /// The disk of a leader, or of an in-sync replica after the faults, lacks committed records.
     IncompleteReplica,
+    /// A broker deleted records of a tiered topic before the controllers had committed their upload.
+    DeletedBeforeUpload,
+    /// The bucket lacks records of a committed tier, or a tier has become shorter.
+    IncompleteTier,
+    /// A restore from the bucket lacks records that were uploaded.
+    NotRestored,
 
     /// Two readers were given different records at one offset.
     Changed,
@@ -88,8 +94,12 @@ pub enum Anomaly {
     NeedlessReset,
     /// A topic that is only compacted has deleted records on request.
     CompactedRecordsDeleted,
-    /// Two in-sync replicas would give consumers different records.
+    /// Two in-sync replicas, or one and the tier, would give consumers different records.
     ReplicasDiffer,
+    /// A reader whose last record is not in the log was not told so.
+    DivergenceMissed,
+    /// A restore from the bucket has another record at an offset than the old cluster had.
+    RestoredOtherRecord,
 
     /// A record is stored more than once.
     Duplicated,
@@ -133,6 +143,8 @@ pub enum Anomaly {
     OffsetNeverCommitted,
     /// A committed offset has changed although nobody committed one.
     OffsetChangedByItself,
+    /// After a restore from the bucket, a group has an offset beyond the end of its partition.
+    OffsetBeyondRestore,
 
     /// A record is stored although its producer was told that it is not.
     RejectedButStored,
@@ -203,6 +215,9 @@ impl Anomaly {
             | Self::ValueLost
             | Self::BackFromTheDead
             | Self::DeletedWithoutCopy
+            | Self::DeletedBeforeUpload
+            | Self::IncompleteTier
+            | Self::NotRestored
             | Self::IncompleteReplica => Promise::P1Durable,
             Self::Changed
             | Self::Disappeared
@@ -215,6 +230,8 @@ impl Anomaly {
             | Self::NeedlessReset
             | Self::CompactedRecordsDeleted
             | Self::ReplicasDiffer
+            | Self::DivergenceMissed
+            | Self::RestoredOtherRecord
             | Self::Foreign => Promise::P2Immutable,
             Self::Duplicated | Self::Reordered => Promise::P3OrderedOnce,
             Self::Torn
@@ -234,6 +251,7 @@ impl Anomaly {
             | Self::CommitWentBack
             | Self::OffsetNeverCommitted
             | Self::OffsetChangedByItself
+            | Self::OffsetBeyondRestore
             | Self::CommitForgotten => Promise::P5OneOwner,
             Self::RejectedButStored
             | Self::AwaitingResponse

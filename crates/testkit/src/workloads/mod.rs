@@ -12,6 +12,7 @@ pub mod pipeline;
 pub mod probe;
 pub mod queues;
 pub mod readers;
+pub mod replays;
 pub mod retention;
 pub mod shape;
 pub mod subscribers;

@@ -8,8 +8,8 @@ mod url;
 
 pub use check::check_bucket;
 pub use simulated::{BucketFaults, SimulatedBucket};
-pub use store::{S3Options, StoreBucket};
-pub use url::{BucketUrl, InvalidBucket};
+pub use store::{StoreBucket, StoreOptions};
+pub use url::{BucketUrl, InvalidBucket, StoreApi};
 
 use std::fmt;
 use std::ops::Range;
@@ -37,6 +37,12 @@ pub trait Bucket: Send + Sync + 'static {
 
     /// Deletes an object. Succeeds if it does not exist.
     async fn delete(&self, key: &str) -> Result<(), BucketError>;
+}
+
+impl fmt::Debug for dyn Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Bucket")
+    }
 }
 
 /// An object that is written in parts (S3's multipart upload). It is invisible until it is completed.
@@ -96,7 +102,7 @@ pub enum BucketErrorKind {
     NotFound,
     /// The object ends before the end of the requested range.
     TooShort,
-    /// The credentials are wrong, or lack a permission.
+    /// The credentials or the region are wrong, or a permission is missing.
     Denied,
     /// Anything else, such as a timeout. It is unknown whether a write has taken effect.
     Failed,

@@ -1,6 +1,7 @@
-//! The real buckets, S3 and a directory, through the crate `object_store`.
+//! The real buckets, in object stores and in a directory, through the crate `object_store`.
 
 use std::ops::Range;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,25 +10,28 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use highwater_env::Net;
 use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::http::Connector;
-use super::{Bucket, BucketError, BucketErrorKind, BucketUrl, InvalidBucket, Listed, Operation, Upload};
+use super::{Bucket, BucketError, BucketErrorKind, BucketUrl, InvalidBucket, Listed, Operation, StoreApi, Upload};
 
 /// The retries within one call, for a connection that breaks or a response such as `503 Slow Down`.
 const RETRIES: usize = 2;
 
-/// The address, credentials and networks of an S3-compatible store. A bucket in a directory ignores them.
-pub struct S3Options {
-    /// The URL of the server, such as `https://minio.example.org:9000`. `None`: AWS.
+/// The address, credentials and networks of an object store. A bucket in a directory ignores them.
+pub struct StoreOptions {
+    /// The URL of the server, such as `https://minio.example.org:9000`. `None`: that of the cloud provider.
     pub endpoint: Option<String>,
     pub region: Option<String>,
     /// The environment variables of the process. Those of AWS's tools name the credentials: `AWS_ACCESS_KEY_ID` and
     /// `AWS_SECRET_ACCESS_KEY`, or `AWS_WEB_IDENTITY_TOKEN_FILE` and `AWS_ROLE_ARN`. Without them, the credentials are
     /// those of the container or the instance. The fields above take precedence over `AWS_ENDPOINT` and `AWS_REGION`.
+    /// The other providers use the variables that begin with `GOOGLE_` and `AZURE_`.
     pub variables: Vec<(String, String)>,
     /// The network for URLs that begin with `http://`.
     pub http: Arc<dyn Net>,
@@ -35,7 +39,7 @@ pub struct S3Options {
     pub https: Arc<dyn Net>,
 }
 
-/// A bucket in S3, in a compatible store, or in a directory.
+/// A bucket in an object store, or in a directory.
 pub struct StoreBucket {
     store: Box<dyn ObjectStore>,
     calls: Calls,
@@ -47,9 +51,9 @@ impl StoreBucket {
     ///
     /// A directory must exist. If it were created here, a network file system that is not mounted would get the objects
     /// on the local disk. Blocks to find that out.
-    pub fn open(url: &BucketUrl, options: S3Options, timeout: Duration) -> Result<Self, InvalidBucket> {
+    pub fn open(url: &BucketUrl, options: StoreOptions, timeout: Duration) -> Result<Self, InvalidBucket> {
         let store = match url {
-            BucketUrl::S3 { bucket, prefix } => open_s3(bucket, prefix, options),
+            BucketUrl::Remote { api, bucket, prefix } => open_remote(*api, bucket, prefix, options),
             BucketUrl::Directory(path) if !path.is_dir() => Err("the directory does not exist".to_owned()),
             BucketUrl::Directory(path) => match LocalFileSystem::new_with_prefix(path) {
                 Ok(directory) => Ok(Box::new(directory.with_fsync(true)) as _),
@@ -61,35 +65,76 @@ impl StoreBucket {
     }
 }
 
-fn open_s3(bucket: &str, prefix: &str, options: S3Options) -> Result<Box<dyn ObjectStore>, String> {
-    let S3Options { endpoint, region, variables, http, https } = options;
+fn open_remote(
+    api: StoreApi,
+    bucket: &str,
+    prefix: &str,
+    options: StoreOptions,
+) -> Result<Box<dyn ObjectStore>, String> {
+    let is_url = |uri: hyper::Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some();
+    if let Some(endpoint) = options.endpoint.as_ref().filter(|endpoint| !endpoint.parse().is_ok_and(is_url)) {
+        return Err(format!("the endpoint {endpoint:?} is not a URL such as https://s3.example.org:9000"));
+    }
+    let store = match api {
+        StoreApi::S3 => open_s3(bucket, options),
+        StoreApi::Google => open_google(bucket, options),
+        StoreApi::Azure => open_azure(bucket, options),
+    };
+    Ok(Box::new(PrefixStore::new(store.map_err(|error| error.to_string())?, prefix)))
+}
+
+/// Returns the variables that begin with `prefix` and that `object_store` knows, as its config keys.
+fn configs<Key: FromStr>(variables: Vec<(String, String)>, prefix: &str) -> impl Iterator<Item = (Key, String)> {
+    let set = variables.into_iter().filter(move |(name, value)| name.starts_with(prefix) && !value.is_empty());
+    set.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)))
+}
+
+fn retries() -> RetryConfig {
+    RetryConfig { max_retries: RETRIES, ..RetryConfig::default() }
+}
+
+fn open_s3(bucket: &str, options: StoreOptions) -> object_store::Result<Box<dyn ObjectStore>> {
+    let StoreOptions { endpoint, region, variables, http, https } = options;
     let mut builder = AmazonS3Builder::new();
-    for (name, value) in variables.into_iter().filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()) {
-        if let Ok(key) = name.to_ascii_lowercase().parse() {
-            builder = builder.with_config(key, value);
-        }
+    for (key, value) in configs(variables, "AWS_") {
+        builder = builder.with_config(key, value);
     }
     if let Some(endpoint) = endpoint {
-        let is_url = |uri: hyper::Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some();
-        if !endpoint.parse().is_ok_and(is_url) {
-            return Err(format!("the endpoint {endpoint:?} is not a URL such as https://s3.example.org:9000"));
-        }
         // `AWS_ENDPOINT_URL_S3` would take precedence over `with_endpoint`.
         builder = builder.with_config(object_store::aws::AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
     if let Some(region) = region {
         builder = builder.with_region(region);
     }
-    let s3 = builder
-        .with_bucket_name(bucket)
-        .with_allow_http(true)
-        // Some compatible stores lack the call that deletes many objects.
-        .with_disable_bulk_delete(true)
-        .with_retry(RetryConfig { max_retries: RETRIES, ..RetryConfig::default() })
-        .with_http_connector(Connector { http, https })
-        .build()
-        .map_err(|error| error.to_string())?;
-    Ok(Box::new(PrefixStore::new(s3, prefix)))
+    // Some compatible stores lack the call that deletes many objects.
+    let builder = builder.with_bucket_name(bucket).with_allow_http(true).with_disable_bulk_delete(true);
+    Ok(Box::new(builder.with_retry(retries()).with_http_connector(Connector { http, https }).build()?))
+}
+
+fn open_google(bucket: &str, options: StoreOptions) -> object_store::Result<Box<dyn ObjectStore>> {
+    let StoreOptions { endpoint, variables, http, https, .. } = options;
+    let mut builder = GoogleCloudStorageBuilder::new();
+    for (key, value) in configs(variables, "GOOGLE_") {
+        builder = builder.with_config(key, value);
+    }
+    if let Some(endpoint) = endpoint {
+        builder = builder.with_base_url(&endpoint);
+    }
+    let builder = builder.with_bucket_name(bucket);
+    Ok(Box::new(builder.with_retry(retries()).with_http_connector(Connector { http, https }).build()?))
+}
+
+fn open_azure(container: &str, options: StoreOptions) -> object_store::Result<Box<dyn ObjectStore>> {
+    let StoreOptions { endpoint, variables, http, https, .. } = options;
+    let mut builder = MicrosoftAzureBuilder::new();
+    for (key, value) in configs(variables, "AZURE_") {
+        builder = builder.with_config(key, value);
+    }
+    if let Some(endpoint) = endpoint {
+        builder = builder.with_endpoint(endpoint);
+    }
+    let builder = builder.with_container_name(container).with_allow_http(true);
+    Ok(Box::new(builder.with_retry(retries()).with_http_connector(Connector { http, https }).build()?))
 }
 
 /// Gives the calls to one bucket their timeout and their errors.
@@ -127,6 +172,7 @@ fn describe(error: &object_store::Error) -> (BucketErrorKind, String) {
         E::PermissionDenied { source, .. } | E::Unauthenticated { source, .. } => {
             (BucketErrorKind::Denied, source.to_string())
         }
+        E::Generic { source, .. } if is_denial(&source.to_string()) => (BucketErrorKind::Denied, source.to_string()),
         E::Generic { source, .. } => (BucketErrorKind::Failed, source.to_string()),
         other => (BucketErrorKind::Failed, other.to_string()),
     };
@@ -141,6 +187,20 @@ fn describe(error: &object_store::Error) -> (BucketErrorKind, String) {
         (None, _) => text,
     };
     (kind, line.lines().next().unwrap_or_default().to_owned())
+}
+
+/// Recognizes the rejections for which `object_store` has only a text: of a listing, of a web identity, of a wrong
+/// region, and of a directory without permission.
+fn is_denial(text: &str) -> bool {
+    const SIGNS: [&str; 6] = [
+        "status code: 401",
+        "status code: 403",
+        "<Code>InvalidIdentityToken<",
+        "<Code>AuthorizationHeaderMalformed<",
+        "incorrectly configured region",
+        "Permission denied",
+    ];
+    SIGNS.iter().any(|sign| text.contains(sign))
 }
 
 #[async_trait]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::block::{BlockEntry, Section};
 use super::list::Run;
-use super::{Aborted, ObjectKey, ObjectRef};
+use super::{ObjectKey, ObjectRef};
 use crate::{Bucket, TierError};
 
 const MAGIC: &[u8; 4] = b"HWTO";
@@ -31,7 +31,7 @@ pub(crate) struct Fields {
     pub blocks: Vec<BlockEntry>,
     pub producers: Section,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    pub aborted_at_end: Vec<Aborted>,
+    pub uploaded_at: TimestampMs,
     pub earlier: Vec<Run>,
 }
 
@@ -165,10 +165,19 @@ impl Footer {
         EpochHistory::from_entries(self.fields.epochs.iter().copied()).expect("the fields are consistent")
     }
 
-    /// Returns the transactions that are open at the object's end and were aborted later. The other open ones were
-    /// committed.
-    pub fn aborted_at_end(&self) -> &[Aborted] {
-        &self.fields.aborted_at_end
+    /// Returns [`ObjectPlan::uploaded_at`](super::ObjectPlan::uploaded_at).
+    pub fn uploaded_at(&self) -> TimestampMs {
+        self.fields.uploaded_at
+    }
+
+    /// Returns a timestamp that no record of the tier exceeds. The record that has it may have expired.
+    pub fn max_timestamp(&self) -> TimestampMs {
+        self.fields.earlier.iter().map(|run| run.max_timestamp).fold(self.run().max_timestamp, Ord::max)
+    }
+
+    /// Returns the size of the object's batches.
+    pub fn batch_bytes(&self) -> u64 {
+        self.run().uploaded_bytes - self.fields.uploaded_before
     }
 
     /// Reads [`EndState::producers`](super::EndState::producers).
@@ -178,11 +187,13 @@ impl Footer {
 
     /// Returns the entry for this object in the lists of later ones.
     pub(crate) fn run(&self) -> Run {
-        let Fields { blocks, uploaded_before, .. } = &self.fields;
+        let Fields { blocks, uploaded_before, uploaded_at, .. } = &self.fields;
+        let greatest = blocks.iter().map(|block| block.max_timestamp).max().unwrap_or(TimestampMs::NONE);
         Run {
             last: self.object(),
             level: 0,
-            max_timestamp: blocks.iter().map(|block| block.max_timestamp).max().unwrap_or(TimestampMs::NONE),
+            max_timestamp: greatest,
+            written_at: if greatest.get() < 0 { *uploaded_at } else { greatest.min(*uploaded_at) },
             uploaded_bytes: uploaded_before + blocks.iter().map(|block| block.batch_bytes).sum::<u64>(),
         }
     }

@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use highwater_types::{LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 /// The directory of the objects that one cluster has written for one partition.
@@ -12,9 +12,30 @@ use serde::{Deserialize, Serialize};
 pub struct Directory(Arc<str>);
 
 impl Directory {
+    pub fn new(cluster_id: &str, partition: TopicPartition) -> Self {
+        Self::inside(&Self::of_topic(cluster_id, partition.topic), partition.partition)
+    }
+
+    /// Returns the directory of a partition, inside the result of [`of_topic`](Self::of_topic).
+    pub fn inside(topic: &str, partition: PartitionId) -> Self {
+        Self(format!("{topic}/{partition}").into())
+    }
+
+    /// Returns `CLUSTER/TOPIC_ID`, which has all objects of a topic.
+    pub fn of_topic(cluster_id: &str, topic: TopicId) -> String {
+        format!("{}/{topic}", Self::of_cluster(cluster_id))
+    }
+
+    /// Returns the directory of a partition's snapshots.
+    pub fn of_snapshots(cluster_id: &str, tp: TopicPartition) -> Self {
+        Self::inside(&format!("{}/snapshots", Self::of_topic(cluster_id, tp.topic)), tp.partition)
+    }
+
+    /// Returns the directory of a cluster's topics.
+    ///
     /// Bytes of `cluster_id` other than letters, digits, `_` and `-` become a dot and two hexadecimal digits. So no
     /// cluster's directory lies inside another's.
-    pub fn new(cluster_id: &str, partition: TopicPartition) -> Self {
+    pub fn of_cluster(cluster_id: &str) -> String {
         let mut cluster = String::new();
         for byte in cluster_id.bytes() {
             if byte.is_ascii_alphanumeric() || b"_-".contains(&byte) {
@@ -23,7 +44,7 @@ impl Directory {
                 write!(cluster, ".{byte:02x}").expect("a string grows");
             }
         }
-        Self(format!("{cluster}/{}/{}", partition.topic, partition.partition).into())
+        cluster
     }
 
     pub fn as_str(&self) -> &str {
@@ -48,7 +69,7 @@ pub struct ObjectKey {
 
 impl ObjectKey {
     /// Returns the order in which the attempts in one directory have begun.
-    pub(crate) fn attempt(&self) -> (LeaderEpoch, u64) {
+    pub fn attempt(&self) -> (LeaderEpoch, u64) {
         (self.leader_epoch, self.number)
     }
 }

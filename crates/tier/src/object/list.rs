@@ -22,30 +22,37 @@ pub(crate) struct Run {
     /// 0 for a single object.
     pub level: u8,
     pub max_timestamp: TimestampMs,
+    /// The time from which retention counts: the greatest timestamp, or the time of the upload if that timestamp is missing
+    /// or lies in the future.
+    pub written_at: TimestampMs,
     /// The bytes of batches that the partition has ever uploaded, up to the end of the run.
     pub uploaded_bytes: u64,
 }
 
-/// The conditions of a search, which finds the first object that meets all three.
+/// The conditions of a search, which finds the first object that meets all of them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wanted {
     /// The object ends after this offset.
     pub offset: Offset,
     /// The object has a batch with this timestamp or a later one.
     pub timestamp: TimestampMs,
+    /// The object's [`Run::written_at`] is at least this.
+    pub written_at: TimestampMs,
     /// At the object's end, the partition had uploaded at least these bytes.
     pub uploaded_bytes: u64,
 }
 
 impl Wanted {
     pub fn offset(offset: Offset) -> Self {
-        Self { offset, timestamp: TimestampMs::new(i64::MIN), uploaded_bytes: 0 }
+        let any = TimestampMs::new(i64::MIN);
+        Self { offset, timestamp: any, written_at: any, uploaded_bytes: 0 }
     }
 
     /// Returns false if no object of the run is wanted. For a single object, true is exact too.
     pub fn may_be_in(&self, run: &Run) -> bool {
         run.last.key.end > self.offset
             && run.max_timestamp >= self.timestamp
+            && run.written_at >= self.written_at
             && run.uploaded_bytes >= self.uploaded_bytes
     }
 }
@@ -57,8 +64,11 @@ pub(super) fn extended(earlier: &[Run], newest: Run, start: Offset) -> Vec<Run> 
     while let Some(first) = runs.len().checked_sub(FAN_OUT)
         && runs[first].level == runs[runs.len() - 1].level
     {
-        let merge =
-            |earlier: Run, later: Run| Run { max_timestamp: earlier.max_timestamp.max(later.max_timestamp), ..later };
+        let merge = |earlier: Run, later: Run| Run {
+            max_timestamp: earlier.max_timestamp.max(later.max_timestamp),
+            written_at: earlier.written_at.max(later.written_at),
+            ..later
+        };
         let merged = runs.drain(first..).reduce(merge).expect("there are 32");
         runs.push(Run { level: merged.level.saturating_add(1), ..merged });
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use highwater_record::{BatchError, EpochHistory, split};
+use highwater_record::{BatchError, EpochHistory, EpochOrderError, split};
 use highwater_types::{Offset, TimestampMs, TopicName};
 
 use super::block::{BlockEntry, Section};
@@ -25,6 +25,8 @@ pub struct ObjectPlan {
     pub start: Offset,
     /// The tier's start, as it is committed. It may lie inside an object or a batch.
     pub tier_start: Offset,
+    /// The cluster's time when the upload begins.
+    pub uploaded_at: TimestampMs,
 }
 
 /// The state of the log at the end of an object. A replica needs it to continue the log there.
@@ -34,8 +36,6 @@ pub struct EndState {
     pub epochs: EpochHistory,
     /// The states of the producers at the object's end, encoded by the caller.
     pub producers: Bytes,
-    /// Aborted transactions. The footer keeps those that are open at the object's end.
-    pub aborted: Vec<Aborted>,
 }
 
 /// The reason why an attempt to upload an object has ended. The next attempt needs a new key.
@@ -52,6 +52,8 @@ pub enum UploadError {
     WrongEnd { planned: Offset, found: Offset },
     #[error("the object could not be read again: {0}")]
     Footer(#[from] FooterError),
+    #[error(transparent)]
+    Epochs(#[from] EpochOrderError),
 }
 
 /// An upload in progress. The object appears only with [`finish`](Self::finish). Dropping the writer aborts the upload
@@ -67,7 +69,7 @@ impl ObjectWriter {
     /// The object must begin where `previous` ends. If the tier's start has passed that end, or if there is no object yet,
     /// it must begin at or before the tier's start.
     pub fn begin(bucket: Arc<dyn Bucket>, plan: ObjectPlan, previous: Option<&Footer>) -> Result<Self, UploadError> {
-        let ObjectPlan { key, topic, start, tier_start } = plan;
+        let ObjectPlan { key, topic, start, tier_start, uploaded_at } = plan;
         let earlier = previous.map(|previous| list::extended(&previous.fields.earlier, previous.run(), tier_start));
         let lowest = previous.map_or(Offset::ZERO, Footer::end);
         let highest = lowest.max(tier_start);
@@ -84,7 +86,7 @@ impl ObjectWriter {
             blocks: Vec::new(),
             producers: Section { position: 0, bytes: 0, crc: 0 },
             epochs: Vec::new(),
-            aborted_at_end: Vec::new(),
+            uploaded_at,
             earlier: earlier.unwrap_or_default(),
         };
         Ok(Self { fields, parts })
@@ -127,13 +129,11 @@ impl ObjectWriter {
         if end != self.fields.key.end {
             return Err(UploadError::WrongEnd { planned: self.fields.key.end, found: end });
         }
-        let EndState { mut epochs, producers, mut aborted } = state;
+        let EndState { mut epochs, producers } = state;
         // An object without records keeps the epoch of the record before it, which a new replica must state.
         epochs.truncate_from(end);
         epochs.truncate_before(self.fields.tier_start.min(end.plus(-1)));
-        aborted.retain(|aborted| aborted.overlaps(end, end));
         self.fields.epochs = epochs.entries().to_vec();
-        self.fields.aborted_at_end = aborted;
         self.fields.producers = self.parts.add([producers]);
         let encoded = self.fields.encode();
         // Replicas delete their records once this object is committed, so no reader may reject its footer.

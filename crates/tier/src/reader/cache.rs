@@ -71,6 +71,13 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
 
     /// Returns a value, and loads it if necessary. `bytes` is its expected size. Errors are not cached.
     pub async fn get(self: &Arc<Self>, key: &K, bytes: u64, load: impl Fn() -> Load<V>) -> Result<V, TierError> {
+        let result = self.reserve(key, bytes, load).await;
+        self.set_priority(key, Priority::InUse);
+        result
+    }
+
+    /// Does the same as [`get`](Self::get), and keeps the value for a reader that is about to call `get`.
+    pub async fn reserve(self: &Arc<Self>, key: &K, bytes: u64, load: impl Fn() -> Load<V>) -> Result<V, TierError> {
         loop {
             let mut released = pin!(self.released.notified());
             released.as_mut().enable();
@@ -80,7 +87,6 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
             };
             // The task of a load ends without a result only when the runtime shuts down, which ends this one too.
             let Ok(result) = outcome.await else { return std::future::pending().await };
-            self.set_priority(key, Priority::InUse);
             return result;
         }
     }

@@ -54,6 +54,10 @@ pub struct TierReader {
     blocks: Arc<Cache<(ObjectKey, u64), Block>>,
 }
 
+fn lacks(object: &ObjectKey, offset: Offset) -> TierError {
+    TierError::corrupt(object, format_args!("it lacks offset {offset}"))
+}
+
 impl TierReader {
     /// An eighth of `cache_bytes` is for footers. A share is exceeded only by a single block that is larger, and by
     /// footers of more than 64 KiB, whose size is not known before they are read.
@@ -66,18 +70,35 @@ impl TierReader {
         self.footers.bytes() + self.blocks.bytes()
     }
 
-    /// Returns batches of one block, from the one that has `offset`. They have at most `bytes_max`, unless the first one
-    /// alone has more.
-    pub async fn read(&self, tier: &Tier, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
+    /// Loads the block that has `offset` into the cache, and keeps it there for a [`read`](Self::read) that follows soon.
+    pub async fn load(&self, tier: &Tier, offset: Offset) -> Result<(), TierError> {
+        let (footer, index) = self.find_block(tier, offset).await?;
+        let (key, entry) = (&footer.fields.key, &footer.fields.blocks[index]);
+        let block = (key.clone(), entry.section.position);
+        self.blocks.reserve(&block, entry.section.bytes, || self.load_block(key, entry)).await.map(drop)
+    }
+
+    /// Returns the footer of the object that has `offset`, and the index of the block.
+    async fn find_block(&self, tier: &Tier, offset: Offset) -> Result<(Arc<Footer>, usize), TierError> {
         let out_of_range = || TierError::OutOfRange { offset, start: tier.start, end: tier.end() };
         if offset < tier.start {
             return Err(out_of_range());
         }
         let footer = self.find_object(tier, Wanted::offset(offset)).await?.ok_or_else(out_of_range)?;
-        let (key, entries) = (&footer.fields.key, &footer.fields.blocks);
-        let missing = || TierError::corrupt(key, format_args!("it lacks offset {offset}"));
-        let (entry, later) =
-            entries[entries.partition_point(|entry| entry.end <= offset)..].split_first().ok_or_else(missing)?;
+        let index = footer.fields.blocks.partition_point(|entry| entry.end <= offset);
+        if index == footer.fields.blocks.len() {
+            return Err(lacks(&footer.fields.key, offset));
+        }
+        Ok((footer, index))
+    }
+
+    /// Returns batches of one block, from the one that has `offset`. They have at most `bytes_max`, unless the first one
+    /// alone has more. The future is ready at once if the cache has the block.
+    pub async fn read(&self, tier: &Tier, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
+        let (footer, index) = self.find_block(tier, offset).await?;
+        let (key, entry, later) =
+            (&footer.fields.key, &footer.fields.blocks[index], &footer.fields.blocks[index + 1..]);
+        let missing = || lacks(key, offset);
         let block = self.block(key, entry).await?;
         let mut headers = block.headers().skip_while(|(_, header)| header.next_offset() <= offset);
         let (from, first) = headers.next().filter(|(_, header)| header.base_offset <= offset).ok_or_else(missing)?;
@@ -92,8 +113,10 @@ impl TierReader {
                 self.blocks.load_ahead(&block, entry.section.bytes, || self.load_block(key, entry))
             });
         }
+        let batches = block.batches.slice(from..position + last.total_len());
         Ok(TierRecords {
-            batches: block.batches.slice(from..position + last.total_len()),
+            // A small slice would keep the whole block in memory, outside of the cache's limit.
+            batches: if batches.len() < block.batches.len() / 2 { Bytes::copy_from_slice(&batches) } else { batches },
             end,
             aborted: block.aborted().filter(|aborted| aborted.overlaps(offset, end)).collect(),
         })
@@ -133,7 +156,7 @@ impl TierReader {
 
     /// Returns the start of the tier without its oldest objects that have only records before `cutoff`.
     pub async fn start_by_time(&self, tier: &Tier, cutoff: TimestampMs) -> Result<Offset, TierError> {
-        self.start_at(tier, Wanted { timestamp: cutoff, ..Wanted::offset(tier.start) }).await
+        self.start_at(tier, Wanted { written_at: cutoff, ..Wanted::offset(tier.start) }).await
     }
 
     /// Returns the start of the tier without as many of its oldest objects as leave at least `bytes` of batches.
@@ -141,6 +164,11 @@ impl TierReader {
         let uploaded = self.footer(&tier.newest).await?.run().uploaded_bytes;
         let uploaded_bytes = (uploaded + 1).saturating_sub(bytes);
         self.start_at(tier, Wanted { uploaded_bytes, ..Wanted::offset(tier.start) }).await
+    }
+
+    /// Returns the latest cutoff for which [`start_by_time`](Self::start_by_time) keeps all objects.
+    pub async fn oldest_written_at(&self, tier: &Tier) -> Result<TimestampMs, TierError> {
+        Ok(self.find_block(tier, tier.start).await?.0.run().written_at)
     }
 
     async fn start_at(&self, tier: &Tier, first_kept: Wanted) -> Result<Offset, TierError> {

@@ -66,15 +66,15 @@ async fn a_tier_is_read_as_it_was_written(bucket: Arc<dyn Bucket>) {
     }
     assert!(partition.tier().newest.bytes > 2 * PART_BYTES as u64);
     partition.check_reads(&new_reader(&partition), 1 << 20).await.unwrap();
-    assert_eq!(find_newest(&*bucket, &partition.directory).await.unwrap(), Some(partition.tier().newest));
+    assert_eq!(list_directory(&*bucket, &partition.directory).await.unwrap().objects[0], partition.tier().newest);
     partition.start = partition.committed[0].end();
-    assert_eq!(delete_expired(&*bucket, &partition.directory, &partition.tier()).await.unwrap(), 1);
+    assert_eq!(delete_expired(&*bucket, &partition.directory, partition.start).await.unwrap(), 1);
     partition.check_reads(&new_reader(&partition), 1 << 20).await.unwrap();
 }
 
-pub fn plain_options(endpoint: Option<String>, variables: &[(&str, &str)]) -> S3Options {
+pub fn plain_options(endpoint: Option<String>, variables: &[(&str, &str)]) -> StoreOptions {
     let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    S3Options { endpoint, region: None, variables, http: Arc::new(TcpNet), https: Arc::new(TcpNet) }
+    StoreOptions { endpoint, region: None, variables, http: Arc::new(TcpNet), https: Arc::new(TcpNet) }
 }
 
 fn open(url: &str) -> Result<StoreBucket, InvalidBucket> {
@@ -106,7 +106,7 @@ fn a_wrong_url_is_explained() {
         let error = open(url).err().unwrap().to_string();
         assert!(error.contains(explanation), "{error}");
     }
-    for url in ["s3://backups", "s3://backups/prod/eu", "file:///var/lib/tier"] {
+    for url in ["s3://backups", "s3://backups/prod/eu", "gs://backups/prod", "az://backups", "file:///var/lib/tier"] {
         assert_eq!(url.parse::<BucketUrl>().unwrap().to_string(), url);
     }
     assert_eq!("s3://backups/prod/".parse::<BucketUrl>(), "s3://backups/prod".parse());

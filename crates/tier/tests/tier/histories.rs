@@ -55,27 +55,31 @@ async fn run(steps: Vec<Step>) {
             Step::Elect => partition.elect(),
             Step::Expire(offsets) => {
                 partition.start = partition.start.plus(offsets).min(partition.log_end());
-                let _ = delete_expired(&bucket, &partition.directory, &partition.tier()).await;
+                let _ = delete_expired(&bucket, &partition.directory, partition.start).await;
             }
         }
     }
     bucket.set_faults(BucketFaults::default());
+    if partition.start >= partition.tier().end() {
+        partition.append(1, 10, 0);
+        partition.upload(1).await;
+    }
     check(&partition).await;
 
     // The metadata is lost, and the latest attempt counts, whether it was committed or not.
-    let newest = find_newest(&bucket, &partition.directory).await.unwrap().unwrap();
+    let newest = list_directory(&bucket, &partition.directory).await.unwrap().objects.remove(0);
     assert!(newest.key.end >= partition.tier().end());
     if newest != partition.tier().newest {
         partition.committed.push(Footer::read(&bucket, &newest).await.unwrap());
     }
     check(&partition).await;
 
-    // When all has expired, only an object without records is left.
+    // When all has expired, only the start is left.
     partition.start = partition.log_end();
-    partition.upload(1).await;
-    delete_expired(&bucket, &partition.directory, &partition.tier()).await.unwrap();
+    delete_expired(&bucket, &partition.directory, partition.start).await.unwrap();
     assert_eq!(bucket.with_objects(|objects| objects.len()), 1);
-    check(&partition).await;
+    let listing = list_directory(&bucket, &partition.directory).await.unwrap();
+    assert_eq!(listing, Listing { start: partition.start, objects: Vec::new() });
 }
 
 async fn check(partition: &Partition) {
@@ -95,8 +99,6 @@ async fn check(partition: &Partition) {
     for offset in (tier.start.get().min(end.get() - 1)..end.get()).map(Offset::new) {
         assert_eq!(epochs.epoch_at(offset), partition.epochs.epoch_at(offset));
     }
-    let open = partition.aborted.iter().filter(|aborted| aborted.first_offset < end && aborted.last_offset >= end);
-    assert_eq!(footer.aborted_at_end(), open.copied().collect::<Vec<_>>());
 }
 
 async fn check_searches(partition: &Partition, reader: &TierReader) {
@@ -155,6 +157,6 @@ async fn a_thousand_objects_need_small_footers_and_few_requests() {
         assert!(bucket.calls(Operation::GetObject) - before <= 5, "four footers and a block");
     }
     partition.start = Offset::new(1_000);
-    assert_eq!(delete_expired(&bucket, &partition.directory, &partition.tier()).await.unwrap(), 1_000);
+    assert_eq!(delete_expired(&bucket, &partition.directory, partition.start).await.unwrap(), 1_000);
     check(&partition).await;
 }

@@ -77,7 +77,13 @@ impl Partition {
         self.attempts += 1;
         let (directory, leader_epoch) = (self.directory.clone(), self.epochs.latest().unwrap());
         let key = ObjectKey { directory, end: self.log_end(), leader_epoch, number: self.attempts, nonce: 0xabc };
-        ObjectPlan { key, topic: TopicName::new("orders").unwrap(), start, tier_start: self.start }
+        ObjectPlan {
+            key,
+            topic: TopicName::new("orders").unwrap(),
+            start,
+            tier_start: self.start,
+            uploaded_at: TimestampMs::new(10_000),
+        }
     }
 
     /// Writes an object with all that the tier lacks, and does not commit it.
@@ -90,7 +96,7 @@ impl Partition {
             writer = writer.append(concat(block), &self.aborted).await?;
         }
         let producers = Bytes::from(format!("producers at {}", self.log_end()));
-        writer.finish(EndState { epochs: self.epochs.clone(), producers, aborted: self.aborted.clone() }).await
+        writer.finish(EndState { epochs: self.epochs.clone(), producers }).await
     }
 
     pub async fn upload(&mut self, batches_per_block: usize) {

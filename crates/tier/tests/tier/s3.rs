@@ -18,13 +18,13 @@ fn variable(name: &str) -> String {
 }
 
 /// Returns the options for the server that `tests/s3/run.sh` has started.
-fn server_options() -> S3Options {
+fn server_options() -> StoreOptions {
     let https = TlsNet::web_client(Arc::new(TcpNet), Some(variable("S3_CA").as_ref())).unwrap();
     let options = plain_options(Some(variable("S3_ENDPOINT")), &[]);
-    S3Options { https: Arc::new(https), variables: std::env::vars().collect(), ..options }
+    StoreOptions { https: Arc::new(https), variables: std::env::vars().collect(), ..options }
 }
 
-async fn check_fails(url: &str, options: S3Options, timeout: Duration) -> BucketError {
+async fn check_fails(url: &str, options: StoreOptions, timeout: Duration) -> BucketError {
     check_bucket(&StoreBucket::open(&url.parse().unwrap(), options, timeout).unwrap(), 2).await.unwrap_err()
 }
 
@@ -52,12 +52,12 @@ async fn minio_reports_a_wrong_bucket_and_an_unknown_ca() {
     assert!(error.to_string().starts_with("PutObject of s3://no-such-bucket/"), "{error}");
     assert!(error.message.starts_with("NoSuchBucket: "), "{error}");
     let https = Arc::new(TlsNet::web_client(Arc::new(TcpNet), Some(variable("S3_OTHER_CA").as_ref())).unwrap());
-    let error = check_fails("s3://tier", S3Options { https, ..server_options() }, TIMEOUT).await;
+    let error = check_fails("s3://tier", StoreOptions { https, ..server_options() }, TIMEOUT).await;
     assert!(error.message.contains("certificate"), "{error}");
 }
 
 /// Starts a server that sends `response` to each request, and then nothing more.
-async fn server_that_responds(response: String) -> S3Options {
+async fn server_that_responds(response: String) -> StoreOptions {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
@@ -107,4 +107,32 @@ async fn a_closed_port_and_missing_credentials_are_named() {
     let options = plain_options(Some("minio:9000".to_owned()), &keys);
     let error = StoreBucket::open(&"s3://tier".parse().unwrap(), options, TIMEOUT).err().unwrap();
     assert!(error.problem.contains("is not a URL"), "{error}");
+}
+
+#[tokio::test]
+async fn a_rejected_listing_is_told_from_a_store_that_is_busy() {
+    for (status, kind) in [
+        ("403 Forbidden", BucketErrorKind::Denied),
+        ("301 Moved Permanently", BucketErrorKind::Denied),
+        ("503 Slow Down", BucketErrorKind::Failed),
+    ] {
+        let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        let bucket =
+            StoreBucket::open(&"s3://tier".parse().unwrap(), server_that_responds(response).await, TIMEOUT).unwrap();
+        assert_eq!(bucket.list("a").await.unwrap_err().kind, kind, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn google_and_azure_are_called_with_the_credentials_of_their_variables() {
+    let variables = [
+        ("GOOGLE_BEARER_TOKEN", "token"),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"),
+    ];
+    for url in ["gs://tier", "az://tier"] {
+        let server = server_that_responds("HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned()).await;
+        let error = check_fails(url, plain_options(server.endpoint, &variables), TIMEOUT).await;
+        assert!(error.kind == BucketErrorKind::Denied && error.message.contains("PUT http://127.0.0.1"), "{error}");
+    }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_tier::*;
-use highwater_types::Offset;
+use highwater_types::{Offset, TimestampMs};
 
 use crate::partition::{Partition, concat, new_reader, simulated};
 
@@ -60,12 +60,23 @@ async fn an_old_leader_deletes_nothing_that_a_new_one_needs() {
         partition.append(2, 5, 0);
         partition.upload(1).await;
     }
-    partition.start = partition.log_end();
-    let old = partition.tier();
-    partition.elect();
-    partition.upload(1).await;
-    assert_eq!(delete_expired(&bucket, &partition.directory, &old).await.unwrap(), 1);
-    assert_eq!(new_reader(&partition).footer(&partition.tier().newest).await.unwrap().start(), partition.log_end());
+    write_start(&bucket, &partition.directory, Offset::new(3)).await.unwrap();
+    assert_eq!(delete_expired(&bucket, &partition.directory, Offset::new(2)).await.unwrap(), 1);
+    let listing = list_directory(&bucket, &partition.directory).await.unwrap();
+    assert_eq!(listing, Listing { start: Offset::new(3), objects: vec![partition.tier().newest] });
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_without_a_usable_timestamp_expire_by_the_time_of_their_upload() {
+    for timestamp in [-1, i64::MAX / 2] {
+        let (_, mut partition) = simulated();
+        partition.append(2, 5, timestamp);
+        partition.upload(1).await;
+        for (cutoff, start) in [(10_000, 0), (10_001, 2)] {
+            let found = new_reader(&partition).start_by_time(&partition.tier(), TimestampMs::new(cutoff)).await;
+            assert_eq!(found, Ok(Offset::new(start)));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,8 +95,7 @@ async fn a_tier_continues_in_another_directory_and_deletes_only_its_own_objects(
     }
     restored.check_reads(&new_reader(&restored), 0).await.unwrap();
     restored.start = restored.log_end();
-    assert_eq!(delete_expired(&bucket, &original.directory, &restored.tier()).await.unwrap(), 0);
-    assert_eq!(delete_expired(&bucket, &restored.directory, &restored.tier()).await.unwrap(), 1);
+    assert_eq!(delete_expired(&bucket, &restored.directory, restored.start).await.unwrap(), 2);
     assert_eq!(bucket.with_objects(|objects| objects.len()), 4);
     original.check_reads(&new_reader(&original), 0).await.unwrap();
 }

@@ -94,12 +94,12 @@ const fn noted(key: &'static str, config_type: ConfigType, why: &'static str) ->
 }
 
 const FLUSH: &str = "the config durability decides when records are synced to disk";
-const TIERED: &str = "Highwater has no tiered storage";
 const THROTTLE: &str = "a throttle holds for all replicas that a move adds";
 const COMPRESSED: &str = "brokers store batches as the producer compressed them";
 
 /// All topic configs that Kafka clients can set and read, sorted by name.
 pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
+    honoured("backup.enable", ConfigType::Boolean),
     honoured("cleanup.policy", ConfigType::List),
     fixed("compression.gzip.level", ConfigType::Int, "-1", &["-1"], COMPRESSED),
     fixed("compression.lz4.level", ConfigType::Int, "9", &["9"], COMPRESSED),
@@ -120,8 +120,8 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
     noted("follower.replication.throttled.replicas", ConfigType::List, THROTTLE),
     honoured("index.interval.bytes", ConfigType::Int),
     noted("leader.replication.throttled.replicas", ConfigType::List, THROTTLE),
-    fixed("local.retention.bytes", ConfigType::Long, "-2", &["-2"], TIERED),
-    fixed("local.retention.ms", ConfigType::Long, "-2", &["-2"], TIERED),
+    honoured("local.retention.bytes", ConfigType::Long),
+    honoured("local.retention.ms", ConfigType::Long),
     mapped("max.compaction.lag.ms", ConfigType::Long, "max.compaction.lag.ms", ValueTranslation::LargestIsNone),
     honoured("max.message.bytes", ConfigType::Int),
     mapped(
@@ -141,7 +141,9 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
     honoured("min.compaction.lag.ms", ConfigType::Long),
     honoured("min.insync.replicas", ConfigType::Int),
     fixed("preallocate", ConfigType::Boolean, "true", &["true", "false"], "segment files are preallocated"),
-    fixed("remote.storage.enable", ConfigType::Boolean, "false", &["false"], TIERED),
+    fixed("remote.log.copy.disable", ConfigType::Boolean, "false", &["false"], "a tiered topic always uploads"),
+    honoured("remote.log.delete.on.disable", ConfigType::Boolean),
+    honoured("remote.storage.enable", ConfigType::Boolean),
     honoured("retention.bytes", ConfigType::Long),
     honoured("retention.ms", ConfigType::Long),
     honoured("segment.bytes", ConfigType::Int),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use highwater_metadata::{ClusterImage, PartitionState};
 use highwater_types::{BrokerId, TopicPartition, is_internal_topic};
 
-use super::{Action, Episode, Fault, Kind};
+use super::{Action, BucketFault, Episode, Fault, Kind};
 use crate::cluster::{broker_host, controllers};
 use crate::dice::Dice;
 use crate::swarm::Swarm;
@@ -55,6 +55,10 @@ pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
         Kind::Restore => script.restore_metadata(),
         Kind::Moves => script.move_replicas(),
         Kind::LogMoves => script.move_logs(),
+        Kind::Bucket => {
+            let fault = script.dice.pick(&BucketFault::ALL);
+            script.for_a_while(Fault::Bucket(fault), Fault::BucketRecovers(fault));
+        }
         kind => unreachable!("{kind} is not drawn as an action"),
     }
     script.steps

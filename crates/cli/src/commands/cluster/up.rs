@@ -21,6 +21,7 @@ Examples:
   highwater cluster up                              # 3 controllers, 3 brokers
   highwater cluster up --controllers 1 --brokers 1
   highwater cluster up --data-dir ./my-cluster      # goes on where it was left
+  highwater cluster up --tiered                     # with a bucket in a directory
   highwater cluster up --set broker.replica_lag_time_max_ms=2000")]
 pub struct Up {
     /// The number of controllers: 1, 3 or 5. [default: that of the cluster in the directory, or 3]
@@ -37,6 +38,10 @@ pub struct Up {
     /// browsers 1000 lower. A node whose port is in use takes any free one.
     #[arg(long, default_value = "9092")]
     port: u16,
+    /// Give the cluster a bucket in its directory, for tiered storage and backups, with uploads every 5 s. Later starts
+    /// keep the bucket.
+    #[arg(long)]
+    tiered: bool,
     /// A setting of every node, by its name in the configuration file and as TOML; can be given several times.
     #[arg(long, value_parser = parse_setting, value_name = "NAME=VALUE")]
     set: Vec<(String, String)>,
@@ -64,6 +69,7 @@ impl Up {
             first_port: Some(self.port),
             console_port: Some(console_port(self.port)),
             settings: self.set,
+            tiered: self.tiered,
             ..LocalClusterConfig::new(this_binary()?)
         };
         let mut end = EndSignal::new()?;
@@ -80,6 +86,11 @@ impl Up {
             .ok();
         print_cluster(&cluster)?;
         let dir = cluster.dir().display();
+        if self.tiered {
+            print_line("To keep the records of a topic in the bucket:")?;
+            print_line("  highwater topic alter orders -c remote.storage.enable=true -c local.retention.ms=10s")?;
+            print_line("  highwater tier status")?;
+        }
         // The example names the last broker: the default address of commands and the printed console are those of the
         // first. A single broker has no other that could take over.
         if let [_, .., last] = cluster.broker_ids()[..] {

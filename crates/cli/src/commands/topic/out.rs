@@ -3,6 +3,7 @@
 use highwater_client::{BrokerId, MoveReason, Offset, PartitionDescription, TopicMetadata};
 use serde::Serialize;
 
+use crate::commands::tier::TierOut;
 use crate::output::{format_bytes, format_facts, format_table, join_or_dash};
 
 /// A topic as it is printed.
@@ -57,6 +58,8 @@ struct LogOut {
     high_watermark: i64,
     log_end_offset: i64,
     size_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tier: Option<TierOut>,
     replica_progress: Vec<ProgressOut>,
 }
 
@@ -133,9 +136,22 @@ impl TopicOut {
                 high_watermark: it.high_watermark.get(),
                 log_end_offset: it.log_end_offset.get(),
                 size_bytes: it.size_bytes,
+                tier: it.tier.map(TierOut::from),
                 replica_progress: progress.collect(),
             });
         }
+    }
+
+    /// Formats a table of the records in the bucket. Returns an empty text if the topic is not tiered.
+    fn tier_text(&self) -> String {
+        let tiers = || self.partitions.iter().filter_map(|row| Some((row.partition, row.log.as_ref()?.tier.as_ref()?)));
+        if tiers().next().is_none() {
+            return String::new();
+        }
+        let rows = tiers().map(|(id, tier)| [id.to_string()].into_iter().chain(tier.cells()).collect());
+        let mut text = format!("\n\n{}", format_table(&[&["#partition"][..], &TierOut::HEADS].concat(), rows));
+        text.extend(tiers().filter_map(|(id, tier)| Some(format!("\npartition {id}: {}", tier.note()?))));
+        text
     }
 
     /// Formats the topic as text: its properties, a table of its partitions, and a table of its configs if there are
@@ -175,6 +191,7 @@ impl TopicOut {
                 text.push_str(&format!("\npartition {}: {error}", it.partition));
             }
         }
+        text.push_str(&self.tier_text());
         if !self.configs.is_empty() {
             let rows = self.configs.iter().map(|config| {
                 let set = if config.overridden { "yes" } else { "" };

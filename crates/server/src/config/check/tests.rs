@@ -209,3 +209,13 @@ fn directories_do_not_overlap_and_a_lone_broker_knows_a_controller() {
     assert_eq!(mistakes(|c| c.broker.data_dirs = vec!["highwater-data".into()]), ["broker.data_dirs"]);
     assert_eq!(mistakes(|c| c.node.roles = Roles::from_text("broker").unwrap()), ["broker.controllers"]);
 }
+
+#[test]
+fn the_bucket_and_its_endpoint_must_be_urls() {
+    let with = |bucket: &str, endpoint: &str| {
+        mistakes(|c| (c.tier.bucket, c.tier.endpoint) = (Some(bucket.into()), Some(endpoint.into())))
+    };
+    assert!(with("s3://records/prod", "https://s3:9000").is_empty());
+    assert_eq!(with("records", "s3:9000"), ["tier.bucket", "tier.endpoint"]);
+    assert_eq!(with("s3://records", "https://key:secret@s3"), ["tier.endpoint"]);
+}

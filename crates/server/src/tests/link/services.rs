@@ -40,8 +40,13 @@ struct Local {
 }
 
 impl LocalPartitions for Local {
+    fn has_bucket(&self) -> bool {
+        false
+    }
+
     fn describe(&self, _: TopicPartition) -> Result<DescribedPartition, RequestError> {
         Ok(DescribedPartition {
+            tier: None,
             leader: BrokerId::new(self.leader),
             leader_epoch: LeaderEpoch::FIRST,
             log_start: Offset::ZERO,

@@ -89,7 +89,7 @@ impl Cluster {
     pub async fn start_node(&mut self, id: u32, disk: SimDisk, change: impl FnOnce(&mut BrokerConfig)) {
         let mut config = config(id);
         change(&mut config);
-        let (server, _, ReplicaEvents { proposals, following }) = DataServer::start(config, &disk).await;
+        let (server, _, ReplicaEvents { proposals, following, .. }) = DataServer::start(config, &disk).await;
         let DataServer { parts, port, internal_port, stop_accepting: stop } = server;
         let (replicas, records) = (parts.replicas, parts.records);
         let pauses = Arc::new(Pauses::default());

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use super::consumer::OffsetReset;
 use super::group::Protocol;
 use super::{Context, Flavor};
-use crate::history::{Event, History, ProgressSignal};
+use crate::history::{Event, History, ProgressSignal, Removal};
 use crate::workloads::{Fallible, sleep_unless_stopped};
 use admin::Admin;
 use workload::TopicPlan;
@@ -53,6 +53,10 @@ pub struct SuiteConfig {
     pub replicas: u32,
     /// Further configs of all topics. A workload's own configs, such as `cleanup.policy`, take precedence.
     pub topic_configs: Vec<(String, String)>,
+    /// Further configs of the compacted topics.
+    pub compacted_configs: Vec<(&'static str, &'static str)>,
+    /// Further configs of the topics that are not compacted.
+    pub uncompacted_configs: Vec<(&'static str, &'static str)>,
     /// The average pause between two bursts of a writer, or between two transactions. A burst has a few records.
     pub pace: Duration,
     /// `request.timeout.ms` of consumers, pipelines, probes and the admin client. Other producers draw theirs.
@@ -79,6 +83,8 @@ impl SuiteConfig {
             partitions: 2,
             replicas: 3,
             topic_configs: Vec::new(),
+            compacted_configs: Vec::new(),
+            uncompacted_configs: Vec::new(),
             pace: Duration::from_millis(250),
             request_timeout: Duration::from_secs(5),
             session_timeout: Duration::from_secs(6),
@@ -224,10 +230,13 @@ impl Suite {
 
 impl Shared {
     async fn create_topic(&self, plan: &TopicPlan) -> Fallible<()> {
-        let SuiteConfig { partitions, replicas, topic_configs, .. } = &self.config;
+        let SuiteConfig { partitions, replicas, topic_configs, compacted_configs, uncompacted_configs, .. } =
+            &self.config;
+        let by_policy = if plan.removal == Removal::Compaction { compacted_configs } else { uncompacted_configs };
         let min_insync = ("min.insync.replicas", if *replicas >= 3 { "2" } else { "1" });
         let of_caller = topic_configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let configs = std::iter::once(min_insync).chain(of_caller).chain(plan.configs.iter().copied()).collect();
+        let configs =
+            std::iter::once(min_insync).chain(of_caller).chain(by_policy.iter().chain(plan.configs).copied()).collect();
         let topic = CreatableTopic::default()
             .with_name(text(&plan.name).into())
             .with_num_partitions(i32::try_from(*partitions)?)

@@ -63,6 +63,15 @@ impl LogImage {
         Self { start: other.start, high_watermark: other.high_watermark, batches: self.batches }
     }
 
+    pub(super) fn starting_at(self, start: Offset) -> Self {
+        Self { start, ..self }
+    }
+
+    /// The offset below which the records were deleted. A tier may still have them.
+    pub fn start(&self) -> Offset {
+        self.start
+    }
+
     /// The end of the last intact batch.
     pub fn last_end(&self) -> Offset {
         self.batches.last().map_or(self.start, |batch| batch.header().next_offset())

@@ -1,6 +1,7 @@
 //! The part of the oracle that needs the brokers' disks, which only a simulation can look at.
 //!
 //! - [`LogImage`] is a log as a disk has it, and compares logs.
+//! - [`ObjectImage`] is an object of a tier as the bucket has it.
 //! - [`ImpairmentLedger`] knows which copies of a partition the injected faults have impaired, and so which loss is excusable.
 //!
 //! The simulation adds their verdicts to the history, as [`Event::Destroyed`] and [`Event::WrongOnDisk`].
@@ -8,9 +9,11 @@
 mod journal_image;
 mod ledger;
 mod log_image;
+mod object_image;
 
 pub use ledger::{ExcusedLoss, Harm, Impairment, ImpairmentLedger};
 pub use log_image::LogImage;
+pub use object_image::ObjectImage;
 
 use super::facts::Facts;
 use super::{Anomaly, Violation};
@@ -22,6 +25,8 @@ pub(super) fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let anomaly = match finding {
             DiskFinding::DeletedWithoutCopy => Anomaly::DeletedWithoutCopy,
             DiskFinding::IncompleteReplica => Anomaly::IncompleteReplica,
+            DiskFinding::DeletedBeforeUpload => Anomaly::DeletedBeforeUpload,
+            DiskFinding::IncompleteTier => Anomaly::IncompleteTier,
             DiskFinding::ReplicasDiffer => Anomaly::ReplicasDiffer,
         };
         violations.push(Violation::new(anomaly, timed.at, what.clone()));

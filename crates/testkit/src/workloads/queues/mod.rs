@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::readers::{Reader, read_whole_as};
 use super::transactors::{TransactionLoad, Transactor};
 use super::{Fallible, PAUSE, create, retry, sleep_unless_stopped};
-use crate::history::{Event, History, PartitionName, ProgressSignal, QueueEvent, record_id};
+use crate::history::{Event, History, PartitionName, ProgressSignal, QueueEvent, Removal, record_id};
 use crate::kafka::{self, Context};
 pub(crate) use application::{Application, Ending};
 pub use plan::{QueueKind, QueuePlan};
@@ -85,6 +85,11 @@ impl Queue {
     /// The name of the group and of its topic.
     pub fn name(&self) -> &Arc<str> {
         self.0.plan.name()
+    }
+
+    /// Returns whether `topic` is the queue's topic, and is compacted.
+    pub fn compacts(&self, topic: &str) -> bool {
+        **self.name() == *topic && self.0.plan.removal == Removal::Compaction
     }
 
     /// Creates the queue. No fault may happen meanwhile. `topic` describes a topic by its name and its number of

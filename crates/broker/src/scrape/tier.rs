@@ -1,0 +1,38 @@
+//! The metrics of tiered storage and backups. They are 0 on a broker without a bucket.
+
+use std::time::Duration;
+
+use highwater_metrics::{Page, families as f};
+use highwater_replica::TierMetrics;
+
+use super::BrokerScrape;
+
+impl BrokerScrape {
+    pub(super) async fn tiers(&self, page: &mut Page) {
+        let (mut bytes, mut waiting_bytes, mut waiting_for) = (0, 0, Duration::ZERO);
+        let tiering = self.partitions.tiering();
+        if tiering.is_some() {
+            let survey = self.partitions.for_each(|partition| {
+                let Some(status) = partition.tier_status() else { return };
+                bytes += status.bytes;
+                waiting_bytes += status.waiting_bytes;
+                waiting_for = waiting_for.max(status.waiting_for);
+            });
+            survey.await;
+        }
+        page.add(&f::TIER_BYTES, &[], bytes);
+        page.add(&f::TIER_WAITING_BYTES, &[], waiting_bytes);
+        page.add(&f::TIER_WAITING_SECONDS, &[], waiting_for.as_secs_f64());
+        let zeroes = TierMetrics::default();
+        let metrics = tiering.map_or(&zeroes, |tiering| &tiering.metrics);
+        page.add(&f::TIER_UPLOADS, &["done"], metrics.uploads.get());
+        page.add(&f::TIER_UPLOADS, &["failed"], metrics.upload_failures.get());
+        page.add(&f::TIER_UPLOADED_BYTES, &[], metrics.uploaded_bytes.get());
+        page.add(&f::TIER_READ_BYTES, &[], metrics.read_bytes.get());
+        page.add(&f::TIER_READ_FAILURES, &[], metrics.read_failures.get());
+        page.add(&f::TIER_DELETED_OBJECTS, &[], metrics.deleted_objects.get());
+        page.add(&f::TIER_CACHE_BYTES, &[], tiering.map_or(0, |tiering| tiering.reader.cached_bytes()));
+        page.add(&f::BACKUP_FAILURES, &[], self.backups.failures.get());
+        page.add(&f::BACKUP_CATALOG_AGE, &[], self.backups.catalog_age().unwrap_or_default().as_secs_f64());
+    }
+}

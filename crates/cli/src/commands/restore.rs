@@ -1,0 +1,224 @@
+//! `highwater restore`: brings topics and whole clusters back from the bucket.
+
+use clap::{Args, Subcommand};
+use highwater_client::{BackedUpRecords, Backup, RestoreOptions, RestoredCluster, RestoredTopic, TimestampMs};
+use highwater_types::utc;
+use serde_json::json;
+
+use crate::args::{ConnectArgs, block_on, parse_topic_config};
+use crate::failure::{Failure, Outcome};
+use crate::output::{OutputArgs, format_bytes, format_facts, format_table, format_thousands, print_message};
+
+/// Restore topics or a whole cluster from the bucket.
+///
+/// The brokers read the bucket, so their tier.bucket must be that of the cluster that wrote the backup. All commands
+/// need permission to alter the cluster, and can be repeated.
+#[derive(Debug, Args)]
+pub struct Restore {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the backups in the bucket, with their topics.
+    #[command(
+        visible_alias = "ls",
+        after_help = "\
+Examples:
+  highwater restore list
+  highwater restore list --from prod --before 2026-01-31T12:00:00Z"
+    )]
+    List(SourceArgs),
+    /// Restore one topic of this cluster or of another one, without the offsets of its groups.
+    #[command(after_help = "\
+Examples:
+  highwater restore topic orders --own                # undo its deletion
+  highwater restore topic orders --from prod --as orders-copy -c retention.ms=-1")]
+    Topic {
+        /// The name or the id of the topic in the backup.
+        topic: String,
+        /// The name of the restored topic; by default the old one.
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<String>,
+        #[command(flatten)]
+        args: RestoreArgs,
+    },
+    /// Restore the topics, groups, users, quotas and ACLs of another cluster. Whatever this cluster has already stays.
+    #[command(after_help = "\
+Examples:
+  highwater restore cluster                           # a rehearsal; the old cluster may still run
+  highwater restore cluster --from prod --own         # the old cluster is gone")]
+    Cluster(RestoreArgs),
+}
+
+#[derive(Debug, Args)]
+struct SourceArgs {
+    /// The id of the cluster that wrote the backup, or the backup's name in `restore list`. Needed only if several fit.
+    #[arg(long, value_name = "CLUSTER_ID")]
+    from: Option<String>,
+    /// Use the last catalog and snapshots before this time, such as 2026-01-31T12:00:00Z. Tiered topics still get all
+    /// their records.
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| utc::parse(text).map(TimestampMs::new))]
+    before: Option<TimestampMs>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Debug, Args)]
+struct RestoreArgs {
+    /// Take the objects over, and delete them when they expire. Without this, they are only read, and their source may
+    /// delete them. Repeating a restore with --own takes them over later.
+    #[arg(long)]
+    own: bool,
+    /// Take the objects over although their cluster has written a catalog lately. It must never run again.
+    #[arg(long, requires = "own")]
+    force: bool,
+    /// If objects are missing or corrupt, restore the rest instead of failing.
+    #[arg(long)]
+    accept_loss: bool,
+    /// The number of replicas of each partition; by default the old one, or the number of brokers if that is lower.
+    #[arg(long, short = 'r', value_parser = clap::value_parser!(u32).range(1..))]
+    replication_factor: Option<u32>,
+    /// A topic config that replaces the old value; can be given several times.
+    #[arg(long = "config", short = 'c', value_parser = parse_topic_config, value_name = "NAME=VALUE")]
+    configs: Vec<(String, String)>,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+impl Restore {
+    pub fn run(self) -> Outcome {
+        block_on(async {
+            match self.command {
+                Command::List(source) => source.list().await,
+                Command::Topic { topic, new_name, args } => args.restore_topic(&topic, new_name.as_deref()).await,
+                Command::Cluster(args) => args.restore_cluster().await,
+            }
+        })
+    }
+}
+
+impl SourceArgs {
+    async fn list(&self) -> Outcome {
+        let from = self.from.as_deref().unwrap_or_default();
+        let backups = self.connect.connect().await?.admin().list_backups(from, self.before).await?;
+        self.output.print(&backups, |backups| match backups.as_slice() {
+            [] => "the bucket has no backups".to_owned(),
+            backups => backups.iter().map(format_backup).collect::<Vec<_>>().join("\n\n"),
+        })?;
+        Failure::join(backups.into_iter().filter_map(|backup| backup.problem.map(Failure::verification)).collect())
+    }
+}
+
+impl RestoreArgs {
+    fn options(&self) -> RestoreOptions {
+        RestoreOptions {
+            from: self.source.from.clone().unwrap_or_default(),
+            before: self.source.before,
+            own: self.own,
+            force: self.force,
+            accept_loss: self.accept_loss,
+            replication_factor: self.replication_factor,
+            configs: self.configs.iter().cloned().collect(),
+        }
+    }
+
+    async fn restore_topic(&self, topic: &str, new_name: Option<&str>) -> Outcome {
+        let client = self.source.connect.connect().await?;
+        let restored = client.admin().restore_topic(topic, new_name, &self.options()).await?;
+        self.source.output.print(&restored, |topic| {
+            let rows = topic.partitions.iter().enumerate().map(|(index, partition)| {
+                let offsets = format!("{}..{}", partition.start, partition.end);
+                vec![index.to_string(), offsets, format_time(partition.uploaded_at)]
+            });
+            let table = format_table(&["#partition", "offsets", "last upload"], rows);
+            format!("topic {}: {}\n{table}", topic.name, describe_result(topic))
+        })?;
+        print_warnings(&restored.warnings);
+        Ok(())
+    }
+
+    async fn restore_cluster(&self) -> Outcome {
+        let RestoredCluster { backup, topics, groups, acls, users, quotas, warnings, failures, .. } =
+            self.source.connect.connect().await?.admin().restore_cluster(&self.options()).await?;
+        let document = json!({
+            "backup": backup.name, "written_at": backup.written_at, "topics": topics, "groups": groups, "acls": acls,
+            "users": users, "quotas": quotas, "warnings": warnings,
+            "failures": failures.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        });
+        self.source.output.print(&document, |_| {
+            let heads = ["topic", "#partitions", "#offsets", "last upload", "result"];
+            format!(
+                "{}\nadded {} topic(s), {groups} group(s), {acls} ACL(s), {users} user(s) and {quotas} quota(s) from {}, as of {}",
+                format_table(&heads, topics.iter().map(topic_row)),
+                topics.iter().filter(|topic| !topic.existed).count(),
+                backup.name,
+                format_time(Some(backup.written_at)),
+            )
+        })?;
+        print_warnings(topics.iter().flat_map(|topic| &topic.warnings).chain(&warnings));
+        let failed = Failure::join(failures.into_iter().map(Failure::from).collect());
+        failed.map_err(|failure| {
+            failure.with_note("the restore is incomplete; repeating the command adds what is missing")
+        })
+    }
+}
+
+fn print_warnings<'a>(warnings: impl IntoIterator<Item = &'a String>) {
+    warnings.into_iter().for_each(|warning| print_message(format_args!("warning: {warning}")));
+}
+
+fn format_time(time: Option<TimestampMs>) -> String {
+    time.map_or_else(|| "-".to_owned(), |time| utc::format(time.get()))
+}
+
+fn describe_result(topic: &RestoredTopic) -> &'static str {
+    match topic.records {
+        _ if topic.existed => "restored earlier",
+        BackedUpRecords::None => "empty, because its records were not backed up",
+        BackedUpRecords::Tiered => "restored",
+        BackedUpRecords::Snapshots => "available once its snapshots are loaded",
+    }
+}
+
+fn topic_row(topic: &RestoredTopic) -> Vec<String> {
+    vec![
+        topic.name.clone(),
+        topic.partitions.len().to_string(),
+        format_thousands(topic.partitions.iter().map(|partition| partition.end.distance_from(partition.start)).sum()),
+        format_time(topic.partitions.iter().filter_map(|partition| partition.uploaded_at).max()),
+        describe_result(topic).to_owned(),
+    ]
+}
+
+fn format_backup(backup: &Backup) -> String {
+    let name = ("backup", format!("{}{}", backup.name, if backup.is_own { " (this cluster)" } else { "" }));
+    if backup.problem.is_some() {
+        return format_facts(&[name, ("catalog", "unreadable".to_owned())]);
+    }
+    let groups = match backup.groups_read_at {
+        None => format!("{}; some may be missing", backup.groups),
+        Some(at) if at < backup.written_at => format!("{}; some as of {}", backup.groups, format_time(Some(at))),
+        Some(_) => backup.groups.to_string(),
+    };
+    let facts = [
+        name,
+        ("catalog", format_time(Some(backup.written_at))),
+        ("groups", groups),
+        ("ACLs", backup.acls.to_string()),
+    ];
+    let rows = backup.topics.iter().map(|topic| {
+        let records = match topic.records {
+            BackedUpRecords::None => "not backed up".to_owned(),
+            BackedUpRecords::Tiered => format!("tiered, {}", format_bytes(topic.bytes)),
+            BackedUpRecords::Snapshots => "snapshots".to_owned(),
+        };
+        let (uploaded, deleted) = (format_time(topic.uploaded_at), format_time(topic.deleted_at));
+        vec![topic.name.clone(), topic.partitions.to_string(), records, uploaded, deleted]
+    });
+    let table = format_table(&["topic", "#partitions", "records", "last upload", "deleted"], rows);
+    format!("{}\n{table}", format_facts(&facts))
+}

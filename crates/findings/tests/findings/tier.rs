@@ -1,0 +1,105 @@
+//! Findings about the bucket.
+
+use std::time::Duration;
+
+use highwater_findings::{BackupFailure, BackupTransfer, is_upload_behind};
+use highwater_types::{Offset, TierProblem, TierProblemKind, TierStatus};
+
+use crate::scene::Scene;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+pub fn enable(scene: &mut Scene, topic: &str) {
+    scene.topic(topic).configs.insert("remote.storage.enable".to_owned(), "true".to_owned());
+    scene.report.brokers.values_mut().for_each(|broker| broker.tier.has_bucket = true);
+}
+
+pub fn status(problem: Option<TierProblemKind>) -> TierStatus {
+    TierStatus {
+        start: Offset::ZERO,
+        end: Offset::new(900),
+        bytes: 9 << 20,
+        local_start: Offset::new(800),
+        local_bytes: 3 << 20,
+        waiting_bytes: 2 << 20,
+        waiting_for: 40 * MINUTE,
+        is_held_by_transaction: false,
+        problem: problem.map(|kind| TierProblem { kind, message: "the error".to_owned(), lasted: 4 * MINUTE }),
+    }
+}
+
+/// Creates a cluster in which broker 1 reports the first status, broker 2 the second one, and so on.
+fn scene(statuses: &[TierStatus]) -> Scene {
+    let mut scene = Scene::with_payments();
+    enable(&mut scene, "payments");
+    for (id, status) in (0..).zip(statuses) {
+        let partition = scene.partition_id("payments", id);
+        scene.broker(id + 1).tier.partitions.push((partition, status.clone()));
+    }
+    scene
+}
+
+#[test]
+fn an_unreachable_store_is_one_finding_for_all_its_effects() {
+    let failing = status(Some(TierProblemKind::Unreachable));
+    let mut scene = scene(&[failing.clone(), failing, status(None)]);
+    scene.broker(1).tier.backup_failures.push(BackupFailure {
+        transfer: BackupTransfer::CatalogUpload,
+        message: "timeout".to_owned(),
+        lasted: MINUTE,
+    });
+    scene.assert_says(
+        "tier_unreachable: Brokers 1 and 2 can't use the bucket (since 09:56:00 UTC, 4 min ago). The error.",
+    );
+    scene.report.brokers.values_mut().for_each(|broker| broker.tier.partitions.clear());
+    scene.assert_says("backup_failing: Broker 1 can't upload the catalog");
+    scene.broker(1).tier.backup_failures[0].transfer =
+        BackupTransfer::SnapshotDownload(scene.partition_id("payments", 3));
+    scene.assert_says("restore_stalled: Broker 1 can't load the snapshot of partition 3 of topic payments");
+}
+
+#[test]
+fn a_lost_object_names_its_partition() {
+    scene(&[status(Some(TierProblemKind::ObjectLost))])
+        .assert_says("tier_object_missing: `payments`: old records of partition 0 can't be read");
+}
+
+#[test]
+fn a_late_upload_names_an_open_transaction() {
+    scene(&[status(None)])
+        .assert_says("tier_behind: `payments`: 2.0 MiB of partition 0 is not uploaded after 40 min. These");
+    scene(&[TierStatus { is_held_by_transaction: true, ..status(None) }])
+        .assert_says("Uploads stop at an open transaction");
+}
+
+#[test]
+fn uploads_are_behind_after_two_intervals_or_four_objects() {
+    let is_behind = |waiting_bytes, minutes: u32| {
+        is_upload_behind(
+            &TierStatus { waiting_bytes, waiting_for: minutes * MINUTE, ..status(None) },
+            15 * MINUTE,
+            1 << 30,
+        )
+    };
+    assert!(is_behind(1, 31) && is_behind(5 << 30, 1));
+    assert!(!is_behind(3 << 30, 29) && !is_behind(0, 31));
+}
+
+#[test]
+fn all_brokers_need_the_same_bucket() {
+    let mut scene = scene(&[status(Some(TierProblemKind::NoBucket))]);
+    scene.broker(1).tier.has_bucket = false;
+    scene.assert_says("tier_bucket_missing: Broker 1 has no bucket.");
+    scene.broker(1).tier.has_bucket = true;
+    for (id, url) in [(1, "s3://a"), (2, "s3://b"), (3, "s3://a/")] {
+        scene.broker(id).changed_settings.insert("tier.bucket".to_owned(), url.to_owned());
+    }
+    scene.assert_says("tier_buckets_differ: `tier.bucket` has one value on brokers 1 and 3, and another on broker 2.");
+}
+
+#[test]
+fn a_leader_that_waits_for_the_bucket_is_an_outage() {
+    let mut scene = scene(&[status(Some(TierProblemKind::Unreachable))]);
+    scene.broker(1).tier.blocked = vec![scene.partition_id("payments", 0)];
+    scene.assert_says("tier_blocks_partition: `payments`: partition 0 can be neither written nor read");
+}

@@ -1,0 +1,71 @@
+//! The Backups service for clients, and the GroupBackups service for other brokers.
+
+use std::sync::Arc;
+
+use highwater_broker::backup::{BackupRequests, RestoredAccess, RestoredGroups};
+use highwater_broker::coordinator::Coordinators;
+use highwater_metadata::CatalogGroup;
+use highwater_protocol::internal::group_backups_server::GroupBackups;
+use highwater_protocol::v1::backups_server::Backups;
+use highwater_protocol::{internal, status_from_error, v1};
+use highwater_types::{PartitionId, TimestampMs};
+use tonic::{Request, Response, Status};
+
+use super::caller::caller_of;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+pub(crate) struct BackupsService(pub Arc<BackupRequests>);
+
+#[tonic::async_trait]
+impl Backups for BackupsService {
+    async fn list_backups(&self, request: Request<v1::ListBackupsRequest>) -> Reply<v1::ListBackupsResponse> {
+        let (caller, request) = (caller_of(&request), request.into_inner());
+        let backups = self.0.list_backups(&caller, &request.from, request.before_ms.map(TimestampMs::new)).await;
+        let backups = backups.map_err(status_from_error)?.into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::ListBackupsResponse { backups }))
+    }
+
+    async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> Reply<v1::RestoreTopicResponse> {
+        let (caller, v1::RestoreTopicRequest { topic, new_name, options }) =
+            (caller_of(&request), request.into_inner());
+        let restored = self.0.restore_topic(&caller, &topic, new_name, &options.unwrap_or_default().into()).await;
+        Ok(Response::new(restored.map_err(status_from_error)?.into()))
+    }
+
+    async fn restore_groups(&self, request: Request<v1::RestoreGroupsRequest>) -> Reply<v1::RestoreGroupsResponse> {
+        let restored = self.0.restore_groups(&caller_of(&request), &request.get_ref().catalog).await;
+        let RestoredGroups { groups, warnings } = restored.map_err(status_from_error)?;
+        Ok(Response::new(v1::RestoreGroupsResponse { groups, warnings }))
+    }
+
+    async fn restore_access(&self, request: Request<v1::RestoreAccessRequest>) -> Reply<v1::RestoreAccessResponse> {
+        let restored = self.0.restore_access(&caller_of(&request), &request.get_ref().catalog).await;
+        let RestoredAccess { acls, users, quotas, warnings } = restored.map_err(status_from_error)?;
+        Ok(Response::new(v1::RestoreAccessResponse { acls, users, quotas, warnings }))
+    }
+}
+
+pub(crate) struct GroupBackupsService(pub Arc<Coordinators>);
+
+#[tonic::async_trait]
+impl GroupBackups for GroupBackupsService {
+    async fn export_groups(
+        &self,
+        request: Request<internal::ExportGroupsRequest>,
+    ) -> Reply<internal::ExportGroupsResponse> {
+        let groups = self.0.export_groups(PartitionId::new(request.get_ref().partition)).await;
+        let groups = groups.map_err(status_from_error)?.iter().map(|group| group.to_json().into()).collect();
+        Ok(Response::new(internal::ExportGroupsResponse { groups }))
+    }
+
+    async fn import_group(
+        &self,
+        request: Request<internal::ImportGroupRequest>,
+    ) -> Reply<internal::ImportGroupResponse> {
+        let group = CatalogGroup::from_json(&request.get_ref().group);
+        let group = group.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let is_changed = self.0.import_group(group).await.map_err(status_from_error)?;
+        Ok(Response::new(internal::ImportGroupResponse { is_changed }))
+    }
+}

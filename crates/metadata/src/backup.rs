@@ -1,0 +1,125 @@
+//! The metadata about backups, and about topics that were restored from them. `docs/internals/backup.md` has the design.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use highwater_types::backup::RestoredPartition;
+use highwater_types::{LeaderEpoch, PartitionId, TopicId, TopicPartition};
+use serde::{Deserialize, Serialize};
+
+use crate::image::ClusterImage;
+use crate::tier::{TierObject, TierState};
+
+/// The state of backups and restores.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Backups {
+    /// A random number that keeps this cluster's catalogs apart from those of other clusters with the same id. `None`
+    /// before the first catalog.
+    pub generation: Option<u32>,
+    /// An entry for each topic that a restore has created.
+    pub origins: BTreeMap<TopicId, Arc<TopicOrigin>>,
+}
+
+/// The source of a restored topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicOrigin {
+    /// The id of the topic in the catalog.
+    pub source: TopicId,
+    pub partitions: Vec<RestoredPartition>,
+    /// The snapshots that partitions still depend on. Such a partition serves nothing before it has all of its snapshot.
+    pub snapshots: BTreeMap<PartitionId, TierObject>,
+    /// The directories that the topic has taken over. Empty if it only reads the objects of its source.
+    pub inherited: Vec<String>,
+}
+
+/// A request to create a topic from objects in the bucket. Repeating it changes nothing, except by `inherited`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicRestore {
+    pub name: String,
+    /// The id of the topic in the catalog.
+    pub source: TopicId,
+    pub configs: BTreeMap<String, String>,
+    pub replication_factor: u32,
+    /// The records of each partition. The newest object is a snapshot unless `configs` make the topic tiered. The leader
+    /// epoch is the latest one that the source is known to have had.
+    pub partitions: Vec<TierState>,
+    /// The directories (`CLUSTER/TOPIC_ID`) to take over.
+    pub inherited: Vec<String>,
+}
+
+/// A change of [`Backups`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupChange {
+    GenerationChosen(u32),
+    /// The topic is about to be created. `snapshots` is a list, because records can't have maps with numbers as keys.
+    TopicRestored {
+        topic: TopicId,
+        source: TopicId,
+        partitions: Vec<RestoredPartition>,
+        snapshots: Vec<(PartitionId, TierObject)>,
+    },
+    /// A restored topic takes these directories over.
+    Inherited {
+        topic: TopicId,
+        directories: Vec<String>,
+    },
+    /// The partition does not need the snapshot of its source any more.
+    SnapshotReleased(TopicPartition),
+}
+
+impl Backups {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the restored topics whose origins differ from those in `before`.
+    pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicId> + 'a {
+        self.origins.iter().filter(|(id, origin)| before.origins.get(id) != Some(origin)).map(|(id, _)| *id)
+    }
+}
+
+impl TierState {
+    /// Returns the state of a partition without records, whose source was in `leader_epoch`.
+    pub const fn empty_in(leader_epoch: LeaderEpoch) -> Self {
+        Self { start: highwater_types::Offset::ZERO, newest: None, bytes: 0, leader_epoch }
+    }
+}
+
+impl ClusterImage {
+    /// Returns the snapshot from which a partition is restored, until the partition has released it.
+    pub fn source_snapshot(&self, tp: TopicPartition) -> Option<&TierObject> {
+        self.backups.origins.get(&tp.topic)?.snapshots.get(&tp.partition)
+    }
+
+    /// Returns the directories of other topics whose objects `topic` uses, and has to delete.
+    pub fn inherited_directories(&self, topic: TopicId) -> &[String] {
+        let loading = self.backups.origins.get(&topic).filter(|origin| !origin.snapshots.is_empty());
+        let of_tiers = self.tiers.topics.get(&topic).map(|tiers| &tiers.inherited);
+        of_tiers.or(loading.map(|origin| &origin.inherited)).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn replay_backup_change(&mut self, change: &BackupChange) {
+        let origins = &mut self.backups.origins;
+        match change.clone() {
+            BackupChange::GenerationChosen(generation) => self.backups.generation = Some(generation),
+            BackupChange::TopicRestored { topic, source, partitions, snapshots } => {
+                let snapshots = snapshots.into_iter().collect();
+                origins.insert(topic, Arc::new(TopicOrigin { source, partitions, snapshots, inherited: Vec::new() }));
+            }
+            BackupChange::Inherited { topic, directories } => {
+                if let Some(tiers) = self.tiers.topics.get_mut(&topic) {
+                    Arc::make_mut(tiers).inherited.clone_from(&directories);
+                }
+                if let Some(origin) = origins.get_mut(&topic) {
+                    Arc::make_mut(origin).inherited = directories;
+                }
+            }
+            BackupChange::SnapshotReleased(tp) => {
+                if let Some(origin) = origins.get_mut(&tp.topic) {
+                    Arc::make_mut(origin).snapshots.remove(&tp.partition);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Decides how topics begin and stop to use the bucket, and which changes of their tiers are committed.
+
+use std::collections::BTreeMap;
+
+use highwater_types::reach::{self, Mark};
+use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion, TierConfig, TimestampMs, TopicId};
+
+use super::topics::invalid_config;
+use super::{Decision, check_broker_epoch};
+use crate::{
+    ClusterImage, CommandError, CommandResponse, NewestObject, Purge, Record, TierCommit, TierState, TopicState,
+};
+
+/// Checks the configs that `topic` is about to get, and returns the records that follow from them. `image` has the
+/// earlier configs, unless the topic is new.
+pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<Vec<Record>, CommandError> {
+    let (id, name, config) = (topic.id, &topic.name, topic.config());
+    let (before, after) = (image.topic(id).map_or_else(TierConfig::default, |old| old.config().tier), config.tier);
+    let reject = |why: &str| Err(invalid_config(format!("topic {name}: {why}")));
+    if after.is_enabled && config.cleanup_policy.compacts() {
+        return reject("a compacted topic can't have remote.storage.enable=true; backup.enable=true backs it up");
+    }
+    if after.is_backed_up && (before.is_enabled || after.is_enabled) {
+        return reject(
+            "a topic with remote.storage.enable=true is backed up already, and can't have backup.enable=true",
+        );
+    }
+    if !after.is_backed_up && topic.iter().any(|(tp, _)| image.source_snapshot(tp).is_some()) {
+        return reject("it needs backup.enable=true until its restore is complete; try again later");
+    }
+    if after.uses_bucket() && image.tiers.purges.contains_key(&id) {
+        return reject("its earlier objects are still being deleted from the bucket; try again later");
+    }
+    let mut records = Vec::new();
+    if after.is_enabled && !before.is_enabled {
+        records.push(Record::TieringEnabled { topic: id, inherited: Vec::new() });
+    }
+    if before.is_enabled && !after.is_enabled {
+        let has_objects = topic.iter().any(|(tp, _)| image.tier(tp).is_some_and(|tier| tier.newest.is_some()));
+        if has_objects && !after.deletes_on_disable {
+            return reject(
+                "it has records in the bucket, and without remote.storage.enable=true those that are only there would \
+                 be lost. To delete them, also set remote.log.delete.on.disable=true",
+            );
+        }
+        records.push(Record::TieringDisabled { topic: id });
+    }
+    if before.uses_bucket() && !after.uses_bucket() {
+        records.push(schedule_purge(image, id, None));
+    }
+    Ok(records)
+}
+
+/// Returns the record that schedules the deletion of the objects of a topic that is being deleted, if it has any.
+pub(super) fn purge_deleted(image: &ClusterImage, topic: &TopicState) -> Option<Record> {
+    topic.config().tier.uses_bucket().then(|| schedule_purge(image, topic.id, Some(TimestampMs::NONE)))
+}
+
+fn schedule_purge(image: &ClusterImage, topic: TopicId, deleted_at: Option<TimestampMs>) -> Record {
+    let inherited = image.inherited_directories(topic).to_vec();
+    Record::PurgeChanged {
+        topic,
+        purge: Some(Purge { since: image.version, deleted_at, inherited, is_started: false }),
+    }
+}
+
+/// Starts a purge, or removes it if it `is_complete`. Fails if the purge is not pending any more.
+pub(super) fn advance_purge(
+    image: &ClusterImage,
+    topic: TopicId,
+    since: MetadataVersion,
+    is_complete: bool,
+) -> Result<Decision, CommandError> {
+    let Some(purge) = image.tiers.purges.get(&topic).filter(|purge| purge.since == since) else {
+        return Err(CommandError::InvalidRequest { message: format!("the purge of topic {topic} is not pending") });
+    };
+    // A record is written also if nothing changes: only its commit proves that this controller is still the active one.
+    let purge = (!is_complete).then(|| Purge { is_started: true, ..purge.clone() });
+    Ok(Decision::new(vec![Record::PurgeChanged { topic, purge }], CommandResponse::Done))
+}
+
+/// Accepts or rejects each commit by itself. A later commit of a partition builds on the earlier ones.
+pub(super) fn commit_tiers(
+    image: &ClusterImage,
+    broker: BrokerId,
+    broker_epoch: BrokerEpoch,
+    commits: &[TierCommit],
+) -> Result<Decision, CommandError> {
+    check_broker_epoch(image, broker, broker_epoch)?;
+    let mut changed = BTreeMap::new();
+    let mut apply = |commit: &TierCommit| {
+        let tp = commit.partition;
+        image
+            .partition(tp)
+            .filter(|state| (state.leader, state.leader_epoch) == (Some(broker), commit.leader_epoch))?;
+        image.tiers.topics.get(&tp.topic).filter(|tiers| tiers.since == commit.since)?;
+        let next = next_state(changed.get(&tp).or(image.tier(tp))?, commit)?;
+        changed.insert(tp, next);
+        Some(())
+    };
+    let accepted: Vec<bool> = commits.iter().map(|commit| apply(commit).is_some()).collect();
+    reach::mark_if(accepted.contains(&false), Mark::TierCommitRejected);
+    let records = changed.into_iter().map(|(partition, state)| Record::TierChanged { partition, state }).collect();
+    Ok(Decision::new(records, CommandResponse::TiersCommitted { accepted }))
+}
+
+/// Returns `None` if the commit was made for another state than `current`.
+fn next_state(current: &TierState, commit: &TierCommit) -> Option<TierState> {
+    let replace = |previous: &Option<String>, object| {
+        (*previous == current.newest_key() || object == current.newest).then_some(object)
+    };
+    let newest = match &commit.newest {
+        NewestObject::Listed { previous, object } => replace(previous, object.clone())?,
+        NewestObject::Unchanged | NewestObject::Uploaded { .. } if current.is_in_doubt(commit.leader_epoch) => {
+            return None;
+        }
+        NewestObject::Unchanged => current.newest.clone(),
+        NewestObject::Uploaded { object, .. } if object.end < current.end() => return None,
+        NewestObject::Uploaded { previous, object } => replace(previous, Some(object.clone()))?,
+    };
+    let start = current.start.max(commit.start);
+    let newest = newest.filter(|newest| newest.end > start);
+    let bytes = if newest.is_some() { commit.bytes.unwrap_or(current.bytes) } else { 0 };
+    Some(TierState { start, newest, bytes, leader_epoch: commit.leader_epoch })
+}

@@ -1,0 +1,148 @@
+//! The committed state of the records in the bucket. `docs/internals/tier.md` has the design.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
+use serde::{Deserialize, Serialize};
+
+use crate::ClusterImage;
+use crate::decide::LEADER_EPOCHS_SKIPPED;
+
+/// The tiers of all topics.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Tiers {
+    /// An entry for each topic with `remote.storage.enable=true`.
+    pub topics: BTreeMap<TopicId, Arc<TopicTiers>>,
+    /// The topics whose objects are to be deleted.
+    pub purges: BTreeMap<TopicId, Purge>,
+}
+
+/// The tiers of one topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicTiers {
+    /// The version at which tiering was enabled. Commits state it, because objects from before it are purged.
+    pub since: MetadataVersion,
+    /// The partitions that have had a commit.
+    pub partitions: BTreeMap<PartitionId, TierState>,
+    /// The directories (`CLUSTER/TOPIC_ID`) that a restore has taken over. The topic deletes their objects as its own.
+    pub inherited: Vec<String>,
+}
+
+/// The tier of one partition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierState {
+    /// Retention or delete-records has deleted the records before this offset.
+    pub start: Offset,
+    /// The object that ends the tier, after `start`. `None`: the tier has no records.
+    pub newest: Option<TierObject>,
+    /// The bytes of batches in the tier's objects, for display. It follows a new start with a delay.
+    pub bytes: u64,
+    /// The leader epoch of the last commit.
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// The newest object of a tier, with the facts that replicas need while the bucket is unreachable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierObject {
+    pub key: String,
+    /// The size of the object.
+    pub bytes: u64,
+    /// The offset after the object's last record.
+    pub end: Offset,
+    /// The leader epoch of that record.
+    pub last_epoch: LeaderEpoch,
+    /// No record of the whole tier has a later timestamp.
+    pub max_timestamp: TimestampMs,
+    /// The cluster's time when the upload began.
+    pub uploaded_at: TimestampMs,
+}
+
+/// The pending deletion of all objects of a topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Purge {
+    /// The version of the decision. It tells this purge from an earlier one of the same topic.
+    pub since: MetadataVersion,
+    /// When the topic was deleted. `None`: the topic exists, and has stopped using the bucket.
+    pub deleted_at: Option<TimestampMs>,
+    /// See [`TopicTiers::inherited`].
+    pub inherited: Vec<String>,
+    /// A broker may be deleting the objects, so the purge can't be cancelled.
+    pub is_started: bool,
+}
+
+/// A leader's request to change its tier. Repeating it has no further effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierCommit {
+    pub partition: TopicPartition,
+    pub leader_epoch: LeaderEpoch,
+    /// See [`TopicTiers::since`].
+    pub since: MetadataVersion,
+    /// The new start. A higher current one stays.
+    pub start: Offset,
+    /// The new [`TierState::bytes`]. `None`: unchanged.
+    pub bytes: Option<u64>,
+    pub newest: NewestObject,
+}
+
+/// The change of a tier's newest object. `previous` is the key of the current one, for a compare-and-set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum NewestObject {
+    Unchanged,
+    /// The leader has uploaded an object that continues the tier.
+    Uploaded {
+        previous: Option<String>,
+        object: TierObject,
+    },
+    /// The leader has listed the bucket. Only this change is accepted for a tier in doubt.
+    Listed {
+        previous: Option<String>,
+        object: Option<TierObject>,
+    },
+}
+
+impl TierState {
+    /// The state before the first commit.
+    pub const EMPTY: Self = Self { start: Offset::ZERO, newest: None, bytes: 0, leader_epoch: LeaderEpoch::FIRST };
+
+    /// Returns the offset below which all records are in the bucket, or deleted.
+    pub fn end(&self) -> Offset {
+        self.newest.as_ref().map_or(self.start, |newest| newest.end)
+    }
+
+    pub fn newest_key(&self) -> Option<String> {
+        self.newest.as_ref().map(|newest| newest.key.clone())
+    }
+
+    /// Returns whether the metadata was restored from an older copy since the last commit, so that the bucket may have
+    /// newer objects (T53). `leader_epoch` is the partition's current one, and each restore skips leader epochs.
+    pub fn is_in_doubt(&self, leader_epoch: LeaderEpoch) -> bool {
+        leader_epoch.get().saturating_sub(self.leader_epoch.get()) >= LEADER_EPOCHS_SKIPPED
+            && !mutation::is_on(Mutation::TierTrustsRestoredMetadata)
+    }
+}
+
+impl Tiers {
+    pub fn is_empty(&self) -> bool {
+        self.topics.is_empty() && self.purges.is_empty()
+    }
+
+    /// Returns the topics whose tiers differ from those in `before`.
+    pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicId> + 'a {
+        self.topics
+            .keys()
+            .chain(before.topics.keys())
+            .copied()
+            .filter(|id| before.topics.get(id) != self.topics.get(id))
+    }
+}
+
+impl ClusterImage {
+    /// Returns the tier of a partition. `None` if its topic is not tiered.
+    pub fn tier(&self, tp: TopicPartition) -> Option<&TierState> {
+        static EMPTY: TierState = TierState::EMPTY;
+        Some(self.tiers.topics.get(&tp.topic)?.partitions.get(&tp.partition).unwrap_or(&EMPTY))
+    }
+}

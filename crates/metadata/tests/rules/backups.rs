@@ -1,0 +1,123 @@
+//! Catalogs, and topics that are restored from the bucket.
+
+use highwater_metadata::*;
+use highwater_types::{GroupId, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
+
+use crate::cluster::{Cluster, strings};
+
+const TIERED: &[(&str, &str)] = &[("remote.storage.enable", "true")];
+const SOURCE: TopicId = TopicId::from_u128(5);
+
+/// Restores two partitions with the offsets 10..100, whose source was in leader epoch 3.
+fn restore(name: &str, source: TopicId, configs: &[(&str, &str)], own: bool) -> AdminCommand {
+    let (leader_epoch, time) = (LeaderEpoch::new(3), TimestampMs::new(1));
+    let (key, end) = ("key".to_owned(), Offset::new(100));
+    let newest =
+        Some(TierObject { key, bytes: 1, end, last_epoch: leader_epoch, max_timestamp: time, uploaded_at: time });
+    AdminCommand::RestoreTopic(TopicRestore {
+        name: name.to_owned(),
+        source,
+        configs: strings(configs),
+        replication_factor: 1,
+        partitions: vec![TierState { start: Offset::new(10), newest, bytes: 1, leader_epoch }; 2],
+        inherited: own.then(|| "c/source".to_owned()).into_iter().collect(),
+    })
+}
+
+fn partition(cluster: &Cluster, topic: &str, index: u32) -> TopicPartition {
+    TopicPartition::new(cluster.image.topic_by_name(topic).unwrap().id, PartitionId::new(index))
+}
+
+fn delete(cluster: &mut Cluster, name: &str) {
+    cluster.run(&AdminCommand::DeleteTopic { name: name.to_owned() }).unwrap();
+}
+
+#[test]
+fn no_image_has_a_restored_topic_without_its_tier() {
+    let mut cluster = Cluster::new(1);
+    for record in decide(&cluster.image, &restore("r", SOURCE, TIERED, true), 1).unwrap().records {
+        assert!(cluster.image.topics.is_empty());
+        cluster.image.replay(&Record::from_json(&record.to_json()).unwrap()).unwrap();
+    }
+    let tp = partition(&cluster, "r", 1);
+    let (tier, epoch) = (cluster.image.tier(tp).unwrap(), cluster.image.partition(tp).unwrap().leader_epoch);
+    assert_eq!((tier.start.get(), tier.end().get(), epoch.get(), tier.is_in_doubt(epoch)), (10, 100, 65_539, false));
+    assert_eq!(decide(&cluster.image, &restore("r", SOURCE, TIERED, true), 2).unwrap().records, []);
+    let other = cluster.run(&restore("r", TopicId::from_u128(6), TIERED, false));
+    assert!(matches!(other, Err(CommandError::TopicExists { .. })));
+}
+
+#[test]
+fn objects_have_one_owner_and_only_an_owner_cancels_their_purge() {
+    let mut cluster = Cluster::with_topic(1, TIERED);
+    let source = cluster.topic_partition().topic;
+    let rejection = |cluster: &mut Cluster| cluster.run(&restore("x", source, TIERED, true)).unwrap_err().to_string();
+    assert!(rejection(&mut cluster).contains("topic t owns"));
+    delete(&mut cluster, "t");
+    cluster.run(&restore("r", source, TIERED, false)).unwrap();
+
+    let (mut late, since) = (cluster.clone(), cluster.image.tiers.purges[&source].since);
+    let start_purge = NodeCommand::AdvancePurge { topic: source, since, is_complete: false };
+    late.run(&start_purge).unwrap();
+    assert!(rejection(&mut late).contains("being deleted"));
+    assert!(late.run(&restore("r", source, TIERED, true)).is_err());
+
+    cluster.run(&restore("r", source, TIERED, true)).unwrap();
+    assert!(cluster.run(&start_purge).is_err());
+    assert!(rejection(&mut cluster).contains("topic r owns"));
+    delete(&mut cluster, "r");
+    assert!(rejection(&mut cluster).contains("the deleted topic"));
+}
+
+#[test]
+fn only_inherited_snapshots_are_purged_once_all_partitions_have_released_them() {
+    for own in [false, true] {
+        let mut cluster = Cluster::new(1);
+        cluster.run(&restore("t", SOURCE, &[("backup.enable", "true")], own)).unwrap();
+        assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
+        assert!(cluster.alter(&[("backup.enable", "false")], 0).is_err());
+        for index in [0, 0, 1] {
+            assert!(cluster.image.tiers.purges.is_empty());
+            assert!(Catalog::new(&cluster.image, 1, false).topics[0].partitions[1].newest.is_some());
+            cluster.run(&NodeCommand::ReleaseSnapshot(partition(&cluster, "t", index))).unwrap();
+        }
+        assert_eq!(cluster.image.tiers.purges.contains_key(&SOURCE), own);
+    }
+}
+
+/// Returns the catalog of a cluster whose only group has committed `offset` in topic "t".
+fn catalog_with_group(cluster: &Cluster, offset: i64) -> Catalog {
+    let offsets = vec![(cluster.topic_partition(), Offset::new(offset), "note".to_owned())];
+    let groups = vec![CatalogGroup { id: GroupId::new("g").unwrap(), is_queue: false, offsets }];
+    let coordinators = vec![Some(CoordinatorGroups { read_at: TimestampMs::new(5), groups })];
+    Catalog { coordinators, ..Catalog::new(&cluster.image, 1, false) }
+}
+
+#[test]
+fn offsets_are_restored_only_into_restored_topics_and_up_to_their_ends() {
+    let (old, mut new) = (Cluster::with_topic(1, TIERED), Cluster::with_topic(2, TIERED));
+    assert_eq!(catalog_with_group(&old, 50).groups_to_restore(&new.image), []);
+    delete(&mut new, "t");
+    new.run(&restore("t", old.topic_partition().topic, TIERED, false)).unwrap();
+    for (committed, restored, note) in [(50, 50, "note"), (100, 100, "note"), (120, 100, "")] {
+        let groups = catalog_with_group(&old, committed).groups_to_restore(&new.image);
+        assert_eq!(groups[0].offsets, [(new.topic_partition(), Offset::new(restored), note.to_owned())]);
+    }
+}
+
+#[test]
+fn a_catalog_keeps_deleted_topics_and_the_groups_of_a_silent_coordinator() {
+    let mut cluster = Cluster::with_topic(1, TIERED);
+    let (previous, before, now) = (catalog_with_group(&cluster, 1), cluster.image.clone(), TimestampMs::new(9));
+    cluster.restart_clean(1);
+    assert!(!Catalog::is_outdated(&before, &cluster.image));
+    cluster.now = Some(now);
+    delete(&mut cluster, "t");
+    assert!(Catalog::is_outdated(&before, &cluster.image));
+
+    let mut catalog = Catalog { coordinators: vec![None], ..Catalog::new(&cluster.image, 1, false) };
+    assert_eq!(catalog.groups_read_at(now), None);
+    catalog.carry_over(previous, &cluster.image);
+    assert_eq!((catalog.groups().count(), catalog.groups_read_at(now)), (1, Some(TimestampMs::new(5))));
+    assert_eq!(catalog.topics[0].deleted_at, Some(now));
+}

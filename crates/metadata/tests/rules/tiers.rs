@@ -1,0 +1,103 @@
+//! Commits of tiers, the configs that enable them, and purges.
+
+use highwater_metadata::*;
+use highwater_types::{FeatureLevel, LeaderEpoch, Offset, TimestampMs};
+
+use crate::cluster::{Cluster, b};
+
+const ON: (&str, &str) = ("remote.storage.enable", "true");
+const OFF: (&str, &str) = ("remote.storage.enable", "false");
+
+fn object(end: i64) -> TierObject {
+    let (max_timestamp, uploaded_at, last_epoch) = (TimestampMs::NONE, TimestampMs::NONE, LeaderEpoch::FIRST);
+    TierObject { key: end.to_string(), bytes: 1, end: Offset::new(end), last_epoch, max_timestamp, uploaded_at }
+}
+
+fn uploaded(previous: Option<i64>, end: i64) -> NewestObject {
+    NewestObject::Uploaded { previous: previous.map(|end| end.to_string()), object: object(end) }
+}
+
+impl Cluster {
+    fn tier_commit(&self, start: i64, newest: NewestObject) -> TierCommit {
+        let (partition, leader_epoch) = (self.topic_partition(), self.partition().leader_epoch);
+        let since = self.image.tiers.topics[&partition.topic].since;
+        TierCommit { partition, leader_epoch, since, start: Offset::new(start), bytes: None, newest }
+    }
+
+    fn commit_as(&mut self, broker: u32, commits: Vec<TierCommit>) -> Vec<bool> {
+        match self.run(&NodeCommand::CommitTiers { broker: b(broker), broker_epoch: self.epoch(broker), commits }) {
+            Ok(CommandResponse::TiersCommitted { accepted }) => accepted,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn commit_tier(&mut self, start: i64, newest: NewestObject) -> bool {
+        self.commit_as(self.leader().unwrap(), vec![self.tier_commit(start, newest)]) == [true]
+    }
+
+    fn tier_range(&self) -> (i64, i64) {
+        let tier = self.image.tier(self.topic_partition()).unwrap();
+        (tier.start.get(), tier.end().get())
+    }
+}
+
+#[test]
+fn an_object_must_build_on_the_newest_one_and_the_start_only_grows() {
+    let mut cluster = Cluster::with_topic(3, &[ON]);
+    assert_eq!(cluster.image.feature_level, FeatureLevel::TIERS);
+    assert!(cluster.commit_tier(0, uploaded(None, 10)));
+    assert!(cluster.commit_tier(0, uploaded(None, 10)), "a retry");
+    assert!(!cluster.commit_tier(0, uploaded(None, 20)));
+    let both = vec![cluster.tier_commit(4, NewestObject::Unchanged), cluster.tier_commit(0, uploaded(Some(10), 20))];
+    assert_eq!((cluster.commit_as(1, both), cluster.tier_range()), (vec![true, true], (4, 20)));
+    assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
+
+    assert!(cluster.commit_tier(25, NewestObject::Unchanged));
+    assert!(!cluster.commit_tier(0, uploaded(None, 10)), "a delayed retry");
+    assert_eq!(cluster.tier_range(), (25, 25));
+}
+
+#[test]
+fn only_the_leader_commits_and_only_in_its_epoch() {
+    let mut cluster = Cluster::with_topic(3, &[ON]);
+    let old = cluster.tier_commit(0, uploaded(None, 10));
+    assert_eq!(cluster.commit_as(2, vec![old.clone()]), [false]);
+    cluster.fence(1);
+    for broker in 1..=3 {
+        assert_eq!(cluster.commit_as(broker, vec![old.clone()]), [false]);
+    }
+}
+
+#[test]
+fn a_tier_in_doubt_changes_only_by_a_listing() {
+    let mut cluster = Cluster::with_topic(1, &[ON]);
+    assert!(cluster.commit_tier(0, uploaded(None, 10)));
+    let epochs = vec![(cluster.topic_partition(), LeaderEpoch::new(9))];
+    cluster.run(&NodeCommand::ReportLaterEpochs { broker: b(1), broker_epoch: cluster.epoch(1), epochs }).unwrap();
+    cluster.report_end(1, 9, 50);
+    assert!(!cluster.commit_tier(5, NewestObject::Unchanged));
+    assert!(!cluster.commit_tier(0, uploaded(Some(10), 20)));
+    assert!(cluster.commit_tier(0, NewestObject::Listed { previous: Some("10".into()), object: Some(object(40)) }));
+    assert!(cluster.commit_tier(0, uploaded(Some(40), 50)));
+}
+
+#[test]
+fn disabling_needs_consent_and_enabling_again_waits_for_the_purge() {
+    let mut cluster = Cluster::with_topic(1, &[ON]);
+    let (topic, delayed) = (cluster.topic_partition().topic, cluster.tier_commit(0, uploaded(None, 10)));
+    assert!(cluster.commit_tier(0, uploaded(None, 10)));
+    for rejected in [OFF, ("cleanup.policy", "compact"), ("backup.enable", "true")] {
+        assert!(matches!(cluster.alter(&[rejected], 0), Err(CommandError::InvalidConfig { .. })), "{rejected:?}");
+    }
+    cluster.alter(&[OFF, ("remote.log.delete.on.disable", "true")], 0).unwrap();
+    assert!(cluster.alter(&[ON], 0).is_err());
+    let since = cluster.image.tiers.purges[&topic].since;
+    cluster.run(&NodeCommand::AdvancePurge { topic, since, is_complete: true }).unwrap();
+    cluster.alter(&[ON], 0).unwrap();
+    assert_eq!(cluster.commit_as(1, vec![delayed]), [false], "its object is purged");
+
+    cluster.now = Some(TimestampMs::new(7));
+    cluster.run(&AdminCommand::DeleteTopicById { topic }).unwrap();
+    assert!(cluster.run(&NodeCommand::AdvancePurge { topic, since, is_complete: false }).is_err(), "the earlier purge");
+    assert_eq!((cluster.image.tiers.purges[&topic].deleted_at, cluster.image.tiers.topics.len()), (cluster.now, 0));
+}

@@ -1,0 +1,92 @@
+//! Decides when a leader uploads which records, and reads them from its log.
+
+use bytes::Bytes;
+use highwater_settings::TierSettings;
+use highwater_storage::{Log, ReadPlan};
+use highwater_tier::Aborted;
+use highwater_types::mutation::{self, Mutation};
+use highwater_types::{Offset, TopicConfig};
+
+use super::{TierTerm, TierView};
+use crate::partition::fetch::last_stable;
+use crate::partition::{Partition, PartitionError};
+
+/// A short retention does not cause more frequent uploads than this, in milliseconds. Stores bill each call.
+const INTERVAL_MS_MIN: u64 = 10_000;
+
+/// The next object of a tier.
+pub(crate) struct UploadPlan {
+    /// The tier that the object continues.
+    pub view: TierView,
+    /// The tier's start with this object.
+    pub start: Offset,
+    pub from: Offset,
+    /// The object's end, which is the end of a batch.
+    pub end: Offset,
+    /// Several more objects wait, as after tiering was enabled or after an outage of the store.
+    pub is_backlog: bool,
+}
+
+/// Returns the waiting bytes, and the milliseconds since the last upload, from which an upload is due. Records can't
+/// be deleted before their upload, so a short retention lowers both.
+fn upload_limits(settings: &TierSettings, config: &TopicConfig) -> (u64, u64) {
+    let least = |limits: [Option<u64>; 2]| limits.into_iter().flatten().min().unwrap_or(u64::MAX);
+    let bytes = least([config.tier.local_retention_bytes, config.retention_bytes]).max(config.segment_bytes);
+    let ms = least([config.tier.local_retention_ms, config.retention_ms]).max(INTERVAL_MS_MIN);
+    (settings.object_bytes.min(bytes), settings.upload_interval_ms.min(ms))
+}
+
+impl Partition {
+    /// Returns the next object, if it is due.
+    pub(crate) fn plan_upload(&self, term: TierTerm, settings: &TierSettings) -> Option<UploadPlan> {
+        let state = &mut *self.lock();
+        state.tier_in(term).filter(|tier| !tier.view.is_in_doubt)?;
+        let (start, committed) = (state.log_start(), state.role.leader()?.high_watermark());
+        let (tier, log) = (state.tier.as_mut()?, state.log.open()?);
+        let from = tier.view.state.end().max(start);
+        tier.waiting_since = (from < committed).then(|| tier.waiting_since.unwrap_or(self.context.clock.now()));
+
+        let uncommitted = mutation::is_on(Mutation::TierUploadsUncommitted);
+        let stable = if uncommitted { log.end_offset() } else { last_stable(log, committed) };
+        let (bytes, interval_ms) = upload_limits(settings, &state.config);
+        let (waiting, now) = (log.estimate_bytes(from, stable), self.context.clock.cluster_timestamp());
+        let newest = tier.view.state.newest.as_ref();
+        let is_time = newest.is_none_or(|newest| now.get().abs_diff(newest.uploaded_at.get()) >= interval_ms);
+        let is_backlog = waiting / 2 > settings.object_bytes;
+        (from < stable && (is_time || waiting >= bytes)).then(|| {
+            let end = if is_backlog { log.segment_end_after(from, settings.object_bytes).min(stable) } else { stable };
+            UploadPlan { view: tier.view.clone(), start, from, end, is_backlog }
+        })
+    }
+
+    /// Plans the read of the next block of an object that ends at `end`, and returns its aborted transactions.
+    pub(crate) fn read_for_upload(
+        &self,
+        term: TierTerm,
+        (from, end): (Offset, Offset),
+        bytes_max: usize,
+    ) -> Result<(ReadPlan, Vec<Aborted>), PartitionError> {
+        let mut state = self.lock();
+        let (_, log) = state.as_leader(self.context.me, term.leader_epoch)?;
+        let plan = log.read(from, end, bytes_max, true)?;
+        let aborted = log.aborted_among(&plan, from, end).into_iter().map(|aborted| Aborted {
+            producer_id: aborted.producer_id,
+            first_offset: aborted.first_offset,
+            last_offset: aborted.last_offset,
+        });
+        Ok((plan, aborted.collect()))
+    }
+
+    /// Returns the producers' states for an object that ends at `end`. Fails if the leadership has ended, because the
+    /// log may then have been truncated while the upload read it.
+    pub(crate) fn producers_for_upload(&self, term: TierTerm, end: Offset) -> Result<Bytes, PartitionError> {
+        Ok(self.lock().as_leader(self.context.me, term.leader_epoch)?.1.batches_before(end).into())
+    }
+
+    /// Returns the bytes of the segments that have no record below `tier_end`. With the tier's, they count toward
+    /// `retention.bytes`; no record counts twice (KAFKA-17062).
+    pub(crate) fn bytes_beyond(&self, tier_end: Offset) -> u64 {
+        let from = if mutation::is_on(Mutation::TierSizeCountedTwice) { Offset::ZERO } else { tier_end };
+        self.lock().log.open().map_or(0, |log: &Log| log.segment_bytes_from(from))
+    }
+}

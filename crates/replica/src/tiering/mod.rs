@@ -1,0 +1,99 @@
+//! A broker's calls to the bucket for tiered partitions. `docs/internals/tier.md` has the design.
+//!
+//! Each tiered partition that the broker leads has one task (`task`), which ends with the leader epoch. The decisions
+//! that need the partition's lock are in `partition::tier`.
+
+mod prepare;
+mod retention;
+mod search;
+mod task;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use highwater_env::{Entropy, KeyedLogLimiter};
+use highwater_metadata::{TierCommit, TierObject};
+use highwater_metrics::Counter;
+use highwater_settings::TierSettings;
+use highwater_tier::{Bucket, Footer, TierReader};
+use highwater_types::{LeaderEpoch, RequestError};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+pub(crate) use self::task::run;
+
+/// The uploads of one broker at the same time. Each has one part of 8 MiB in memory.
+const UPLOADS_MAX: usize = 4;
+/// The listings and deletions of one broker at the same time.
+const CALLS_MAX: usize = 16;
+/// A failure of the store concerns all partitions, so each kind of failure is logged once in this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The bucket of a broker, with all that its partitions share.
+pub struct Tiering {
+    pub bucket: Arc<dyn Bucket>,
+    pub reader: TierReader,
+    pub settings: TierSettings,
+    pub metrics: TierMetrics,
+    /// Partitions get these permits in the order in which they have asked.
+    uploads: Semaphore,
+    calls: Semaphore,
+    /// Numbers the attempts to upload an object.
+    attempts: AtomicU64,
+    entropy: Arc<dyn Entropy>,
+    warnings: KeyedLogLimiter,
+}
+
+/// The traffic of a broker's tiers since its start.
+#[derive(Default)]
+pub struct TierMetrics {
+    pub uploads: Counter,
+    pub uploaded_bytes: Counter,
+    pub upload_failures: Counter,
+    /// The bytes of records from the bucket that fetches have got.
+    pub read_bytes: Counter,
+    pub read_failures: Counter,
+    pub deleted_objects: Counter,
+}
+
+/// A change of a tier, for the controller.
+pub struct TierProposal {
+    pub commit: TierCommit,
+    /// Gets whether the controller has accepted the change, once the partitions have applied the metadata with that
+    /// decision. After an error, the outcome is unknown.
+    pub outcome: oneshot::Sender<Result<bool, RequestError>>,
+}
+
+pub(crate) type TierProposals = mpsc::UnboundedSender<TierProposal>;
+
+impl Tiering {
+    pub fn new(bucket: Arc<dyn Bucket>, settings: TierSettings, entropy: Arc<dyn Entropy>) -> Arc<Self> {
+        Arc::new(Self {
+            reader: TierReader::new(Arc::clone(&bucket), settings.cache_bytes),
+            bucket,
+            settings,
+            metrics: TierMetrics::default(),
+            uploads: Semaphore::new(UPLOADS_MAX),
+            calls: Semaphore::new(CALLS_MAX),
+            attempts: AtomicU64::new(0),
+            entropy,
+            warnings: KeyedLogLimiter::new(WARNING_INTERVAL, 16),
+        })
+    }
+}
+
+/// Describes the object with this footer as the newest one of a tier.
+pub fn tier_object(footer: &Footer) -> TierObject {
+    let object = footer.object();
+    TierObject {
+        key: object.key.to_string(),
+        bytes: object.bytes,
+        end: footer.end(),
+        last_epoch: footer.epochs().latest().unwrap_or(LeaderEpoch::NONE),
+        max_timestamp: footer.max_timestamp(),
+        uploaded_at: footer.uploaded_at(),
+    }
+}

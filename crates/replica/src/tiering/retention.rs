@@ -1,0 +1,112 @@
+//! Moves a tier's start as `retention.ms` and `retention.bytes` say, and deletes the objects before a committed start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_metadata::NewestObject;
+use highwater_tier::{Directory, Tier, delete_expired, write_start};
+use highwater_types::{Offset, TimestampMs, TopicConfig};
+use tokio::time::Instant;
+
+use super::task::{StepError, TierTask, new_backoff};
+use crate::partition::{Activity, TierView};
+
+/// The result of a check in which nothing had expired. It saves calls to the bucket until something changes.
+struct Checked {
+    view: TierView,
+    config: Arc<TopicConfig>,
+    /// The time from which the age of the oldest object counts.
+    oldest: TimestampMs,
+}
+
+/// How far the bucket has followed the committed start, in this term.
+#[derive(Default)]
+struct Deletion {
+    written: Offset,
+    deleted: Offset,
+    /// The next start to delete up to, and when this leader saw it.
+    next: Option<(Offset, Instant)>,
+}
+
+impl TierTask {
+    pub(super) async fn apply_retention(&self) {
+        let (mut backoff, mut checked) = (new_backoff(), None);
+        loop {
+            let result = Box::pin(self.check_retention(&mut checked)).await;
+            self.pause_after(Activity::Retention, result.map(|()| false), &mut backoff).await;
+        }
+    }
+
+    async fn check_retention(&self, checked: &mut Option<Checked>) -> Result<(), StepError> {
+        let Some((view, config)) = self.partition.tier().filter(|(view, _)| !view.is_in_doubt) else { return Ok(()) };
+        let now = self.replicas.clock.expiry_time().get();
+        let cutoff = config.retention_ms.map(|ms| TimestampMs::new(now.saturating_sub_unsigned(ms)));
+        if checked
+            .as_ref()
+            .is_some_and(|last| last.view == view && last.config == config && cutoff <= Some(last.oldest))
+        {
+            return Ok(());
+        }
+        let (Some(mut tier), reader) = (view.objects(), &self.tiering.reader) else { return Ok(()) };
+        let by_time = match cutoff {
+            Some(cutoff) => reader.start_by_time(&tier, cutoff).await,
+            None => Ok(tier.start),
+        };
+        let by_size = match config.retention_bytes {
+            Some(bytes) => {
+                reader.start_by_size(&tier, bytes.saturating_sub(self.partition.bytes_beyond(tier.end()))).await
+            }
+            None => Ok(tier.start),
+        };
+        // A lost object that one limit would keep must not stop the other limit from passing it.
+        tier = match (by_time, by_size) {
+            (Ok(start), Err(_)) | (Err(_), Ok(start)) if start > tier.start => Tier { start, ..tier },
+            (by_time, by_size) => Tier { start: by_time?.max(by_size?), ..tier },
+        };
+        let bytes = reader.size(&tier).await?;
+        if (tier.start, bytes) == (view.state.start, view.state.bytes) {
+            *checked = Some(Checked { oldest: reader.oldest_written_at(&tier).await?, view, config });
+        } else if self.partition.tier().is_some_and(|(_, current)| current == config) {
+            // The commit is not repeated, because the configs may change meanwhile.
+            self.partition.commit_tier(self.term.commit(tier.start, Some(bytes), NewestObject::Unchanged)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete_objects(&self) {
+        let (mut backoff, mut deletion) = (new_backoff(), Deletion::default());
+        loop {
+            let result = self.follow_start(&mut deletion).await;
+            self.pause_after(Activity::Deletion, result.map(|()| false), &mut backoff).await;
+        }
+    }
+
+    async fn follow_start(&self, deletion: &mut Deletion) -> Result<(), StepError> {
+        let Some((view, _)) = self.partition.tier().filter(|(view, _)| !view.is_in_doubt) else { return Ok(()) };
+        let (bucket, start) = (&*self.tiering.bucket, view.state.start);
+        if deletion.written < start {
+            let _turn = self.tiering.calls.acquire().await;
+            write_start(bucket, &self.directory, start).await?;
+            deletion.written = start;
+        }
+        if deletion.deleted == start {
+            return Ok(());
+        }
+        let (start, seen_at) = *deletion.next.get_or_insert((start, Instant::now()));
+        if seen_at.elapsed() < Duration::from_millis(self.tiering.settings.delete_delay_ms) {
+            return Ok(());
+        }
+        let _turn = self.tiering.calls.acquire().await;
+        for directory in self.owned_directories() {
+            self.tiering.metrics.deleted_objects.add(delete_expired(bucket, &directory, start).await? as u64);
+        }
+        (deletion.deleted, deletion.next) = (start, None);
+        Ok(())
+    }
+
+    fn owned_directories(&self) -> Vec<Directory> {
+        let (image, tp) = (self.replicas.partitions.image(), self.term.partition);
+        let inherited = image.tiers.topics.get(&tp.topic).into_iter().flat_map(|tiers| &tiers.inherited);
+        inherited.map(|topic| Directory::inside(topic, tp.partition)).chain([self.directory.clone()]).collect()
+    }
+}

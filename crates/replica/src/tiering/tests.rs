@@ -1,0 +1,220 @@
+//! One broker with a simulated bucket. The test plays the controller, with its real rules.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use highwater_env::Env;
+use highwater_metadata::{ClusterImage, CommandResponse, NodeCommand, Record, decide};
+use highwater_settings::TierSettings;
+use highwater_storage::CorruptRange;
+use highwater_storage::sim::SimDisk;
+use highwater_tier::{BucketFaults, SimulatedBucket};
+use highwater_types::*;
+use tokio::sync::mpsc;
+
+use super::{TierProposal, Tiering};
+use crate::partition::{Acks, FetchFrom, Partition, PartitionError, ReadBounds};
+use crate::testing::{ME, TestReplicas, batch_at, broker, partition_of, producer_batch, settings, soon, three_brokers};
+use crate::{ProducerLoad, Replicas};
+
+const DOWN: BucketFaults = BucketFaults { latency: Duration::ZERO, rejected_percent: 100, lost_response_percent: 0 };
+
+struct Tiered {
+    replicas: TestReplicas,
+    bucket: SimulatedBucket,
+    proposals: mpsc::UnboundedReceiver<TierProposal>,
+}
+
+impl Tiered {
+    /// Starts a broker that leads one partition, whose records leave the disk as soon as they may.
+    async fn start() -> Self {
+        let mut this = Self::with_empty_disk(SimulatedBucket::new(1), three_brokers()).await;
+        let configs = [("remote.storage.enable", "true"), ("retention.ms", "-1"), ("local.retention.ms", "0")];
+        let topic = this.replicas.create_topic(1, &[ME], &configs).await;
+        this.replicas.replay(Record::TieringEnabled { topic, inherited: Vec::new() });
+        this.replicas.apply().await;
+        this
+    }
+
+    async fn with_empty_disk(bucket: SimulatedBucket, image: ClusterImage) -> Self {
+        let (disk, env, settings) = (SimDisk::new(7), Env::real(), settings(ME));
+        let tier = TierSettings { upload_interval_ms: 0, delete_delay_ms: 0, ..TierSettings::default() };
+        let tiering = Some(Tiering::new(Arc::new(bucket.clone()), tier, env.entropy.clone()));
+        let (replicas, last_run, mut events) =
+            Replicas::open(&settings, &Default::default(), tiering, &env, &disk.mount()).await.unwrap();
+        replicas.start_tasks(&settings, ProducerLoad::default, drop);
+        let proposals = std::mem::replace(&mut events.tier_proposals, mpsc::unbounded_channel().1);
+        Self { replicas: TestReplicas::new(replicas, last_run, events, disk, image).await, bucket, proposals }
+    }
+
+    fn partition(&self) -> Arc<Partition> {
+        self.replicas.partition(partition_of(*self.replicas.image.topics.keys().next().unwrap(), 0))
+    }
+
+    fn status(&self) -> TierStatus {
+        self.partition().apply_retention(self.replicas.clock.expiry_time());
+        self.partition().tier_status().unwrap()
+    }
+
+    /// Decides the broker's proposals until `condition` holds.
+    async fn commit_until(&mut self, condition: impl Fn(&Self) -> bool) {
+        soon(async {
+            while !condition(self) {
+                let Ok(Some(proposal)) = tokio::time::timeout(Duration::from_millis(10), self.proposals.recv()).await
+                else {
+                    continue;
+                };
+                let commits = vec![proposal.commit];
+                let command =
+                    NodeCommand::CommitTiers { broker: broker(ME), broker_epoch: BrokerEpoch::new(11), commits };
+                let decision = decide(&self.replicas.image, &command, 1).unwrap();
+                self.replicas.image.replay_all(&decision.records).unwrap();
+                self.replicas.apply().await;
+                let _ = proposal
+                    .outcome
+                    .send(Ok(decision.response == CommandResponse::TiersCommitted { accepted: vec![true] }));
+            }
+        })
+        .await;
+    }
+
+    async fn append(&self, batch: Bytes) -> i64 {
+        self.replicas.append(self.partition().tp(), Acks::All, None, batch).await.unwrap().base_offset.get()
+    }
+
+    /// Appends a batch, and waits until it is only in the bucket.
+    async fn archive(&mut self, batch: Bytes) {
+        let offset = self.append(batch).await;
+        self.commit_until(|this| this.status().local_start.get() > offset).await;
+    }
+
+    async fn delete_before(&mut self, offset: i64) {
+        let partition = self.partition();
+        let deleted = tokio::spawn(async move { partition.delete_records(Some(Offset::new(offset))).await });
+        self.commit_until(|_| deleted.is_finished()).await;
+        assert_eq!(deleted.await.unwrap().unwrap().get(), offset);
+    }
+
+    async fn skip_epochs(&mut self, epochs: i32) {
+        let tp = self.partition().tp();
+        self.replicas
+            .change(tp, |state| state.leader_epoch = LeaderEpoch::new(state.leader_epoch.get() + epochs))
+            .await;
+    }
+
+    /// Returns the end of the records that a fetch gets.
+    async fn fetch(&self, offset: i64, last_fetched_epoch: i32) -> Result<i64, PartitionError> {
+        let (partition, max_bytes) = (self.partition(), 1 << 20);
+        let from = FetchFrom {
+            partition: partition.tp(),
+            offset: Offset::new(offset),
+            leader_epoch: LeaderEpoch::NONE,
+            last_fetched_epoch: LeaderEpoch::new(last_fetched_epoch),
+            isolation: IsolationLevel::ReadCommitted,
+            max_bytes,
+            no_redirect: true,
+        };
+        let bounds = ReadBounds { max_bytes, at_least_one: true, nearby: None, to_log_end: false };
+        Ok(partition.fetch_with_download(&from, bounds, Duration::from_secs(20)).await?.records.records_end().get())
+    }
+
+    async fn find(&self, at: OffsetAt) -> Option<i64> {
+        let found = self.partition().find_offset(LeaderEpoch::NONE, at, IsolationLevel::ReadCommitted).await;
+        found.unwrap().offset.map(Offset::get)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_stay_on_disk_until_their_upload_is_committed() {
+    let mut tiered = Tiered::start().await;
+    tiered.append(batch_at(&["a", "b"], 5)).await;
+    let unanswered = soon(tiered.proposals.recv()).await.unwrap();
+    assert_eq!(tiered.status().local_start, Offset::ZERO);
+    drop(unanswered);
+    tiered.commit_until(|tiered| tiered.status().local_start.get() == 2).await;
+    assert_eq!(tiered.bucket.with_objects(|objects| objects.len()), 1, "the commit is repeated, and not the upload");
+    assert_eq!((tiered.fetch(0, -1).await.unwrap(), tiered.find(OffsetAt::Earliest).await), (2, Some(0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn searches_by_time_see_the_tier_from_its_start() {
+    let mut tiered = Tiered::start().await;
+    for timestamp in [900, 300, 700, 700] {
+        tiered.archive(batch_at(&["a", "b"], timestamp)).await;
+    }
+    tiered.append(batch_at(&["c"], 700)).await;
+    for (start, found) in [(0, 0), (1, 1), (2, 4), (8, 8)] {
+        tiered.delete_before(start).await;
+        for at in [OffsetAt::MaxTimestamp, OffsetAt::Timestamp(TimestampMs::new(301))] {
+            assert_eq!(tiered.find(at).await, Some(found), "{at:?} from {start}");
+        }
+    }
+    assert_eq!(tiered.fetch(7, -1).await.unwrap_err().code(), ErrorCode::OffsetOutOfRange);
+    tiered.commit_until(|tiered| tiered.replicas.tiering.as_ref().unwrap().metrics.deleted_objects.get() == 4).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_an_empty_disk_continues_the_tier_with_its_producers_and_epochs() {
+    let mut old = Tiered::start().await;
+    old.archive(batch_at(&["a", "b"], 5)).await;
+    old.skip_epochs(1).await;
+    let retried = producer_batch((7, 0), 0, &["c", "d"], false);
+    old.archive(retried.clone()).await;
+    old.skip_epochs(1).await;
+    old.replicas.tasks.stop().await;
+
+    old.bucket.set_faults(DOWN);
+    let mut new = Tiered::with_empty_disk(old.bucket, old.replicas.image).await;
+    new.commit_until(|new| new.status().problem.is_some()).await;
+    assert_eq!(new.fetch(0, -1).await.unwrap_err().code(), ErrorCode::LeaderNotAvailable);
+    new.bucket.set_faults(BucketFaults::default());
+    new.commit_until(|new| new.partition().is_leader()).await;
+    assert_eq!((new.append(retried).await, new.append(batch_at(&["e"], 5)).await), (2, 4));
+    assert_eq!(new.fetch(2, 0).await.unwrap(), 4);
+    let truncated = new.fetch(3, 0).await;
+    assert!(matches!(truncated, Err(PartitionError::LogTruncated { diverging, .. }) if diverging.end.get() == 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_metadata_finds_the_newer_objects_and_the_newer_start() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    let copy = tiered.replicas.image.tiers.clone();
+    tiered.archive(batch_at(&["b", "c"], 5)).await;
+    tiered.delete_before(2).await;
+    tiered.commit_until(|tiered| tiered.bucket.with_objects(|all| all.keys().any(|key| key.contains("start-")))).await;
+    tiered.replicas.image.tiers = copy;
+    tiered.skip_epochs(1 << 16).await;
+    assert!(!tiered.partition().is_leader());
+    tiered.commit_until(|tiered| tiered.partition().is_leader()).await;
+    assert_eq!((tiered.find(OffsetAt::Earliest).await, tiered.fetch(2, -1).await.unwrap()), (Some(2), 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_object_is_an_error_until_its_records_are_deleted() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    tiered.archive(batch_at(&["b"], 5)).await;
+    let (lost, _) = tiered.bucket.with_objects(|objects| objects.pop_first()).unwrap();
+    assert!(tiered.fetch(0, -1).await.unwrap_err().to_string().contains(&lost));
+    assert_eq!(tiered.fetch(1, -1).await.unwrap(), 2);
+    assert_eq!(tiered.status().problem.unwrap().kind, TierProblemKind::ObjectLost);
+    tiered.delete_before(1).await;
+    tiered.commit_until(|tiered| tiered.status().problem.is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_store_only_old_records_fail() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a", "b"], 5)).await;
+    tiered.bucket.set_faults(DOWN);
+    tiered.skip_epochs(1).await;
+    assert_eq!(tiered.append(batch_at(&["c"], 9)).await, 2);
+    assert_eq!(tiered.fetch(2, 0).await.unwrap(), 3);
+    assert_eq!(tiered.find(OffsetAt::Timestamp(TimestampMs::new(6))).await, Some(2));
+    assert_eq!(tiered.fetch(0, -1).await.unwrap_err().code(), ErrorCode::StorageOffline);
+    tiered.delete_before(1).await;
+    tiered.partition().note_corruption(CorruptRange { start: Offset::new(2), end: Offset::new(3) });
+    assert!(tiered.partition().corruption_in_tier().is_none(), "that record is not uploaded");
+}

@@ -1,0 +1,116 @@
+//! Uploads the next object of a tier, and commits it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use highwater_metadata::NewestObject;
+use highwater_record::{BatchHeader, EpochHistory, filler};
+use highwater_storage::ReadError;
+use highwater_tier::{Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectWriter, UploadError};
+use highwater_types::Offset;
+
+use super::task::{StepError, TierTask};
+use super::tier_object;
+use crate::partition::{PartitionError, UploadPlan};
+
+/// The size of a block. It is the default of Kafka's `max.partition.fetch.bytes`, so one fetch takes one block.
+const BLOCK_BYTES: usize = 1 << 20;
+
+impl TierTask {
+    /// Takes the next step toward an uploaded log. Returns false if none is due.
+    pub(super) async fn upload_next(&self) -> Result<bool, StepError> {
+        if let Some((step, view)) = self.partition.next_preparation(self.term) {
+            return self.prepare(step, view).await.map(|()| true);
+        }
+        let plan = || self.partition.plan_upload(self.term, &self.tiering.settings);
+        let is_due = plan().is_some();
+        self.load_epochs().await?;
+        if !is_due {
+            return Ok(false);
+        }
+        let turn = self.tiering.uploads.acquire().await;
+        let Some(plan) = plan() else { return Ok(false) };
+        let footer = self.write_object(&plan).await?;
+        drop(turn);
+        self.tiering.metrics.uploads.inc();
+        self.tiering.metrics.uploaded_bytes.add(footer.object().bytes);
+
+        let before = &plan.view.state;
+        let newest = NewestObject::Uploaded { previous: before.newest_key(), object: tier_object(&footer) };
+        self.commit(self.term.commit(plan.start, Some(before.bytes + footer.batch_bytes()), newest)).await?;
+        self.partition.set_tier_epochs(&footer);
+        Ok(true)
+    }
+
+    async fn write_object(&self, plan: &UploadPlan) -> Result<Footer, StepError> {
+        let previous = match plan.view.objects() {
+            Some(tier) => Some(self.tiering.reader.footer(&tier.newest).await?),
+            None => None,
+        };
+        let mut epochs = previous.as_ref().map_or_else(EpochHistory::new, |footer| footer.epochs());
+        let (mut batches, mut aborted) = self.read_block(plan, plan.from).await?;
+        let key = ObjectKey {
+            directory: self.directory.clone(),
+            end: plan.end,
+            leader_epoch: self.term.leader_epoch,
+            number: self.tiering.attempts.fetch_add(1, Ordering::Relaxed),
+            nonce: self.tiering.entropy.next_u64(),
+        };
+        let object = ObjectPlan {
+            key,
+            topic: self.topic.clone(),
+            // After delete-records, the tier's start may lie inside the first batch.
+            start: headers(&batches).next().map_or(plan.from, |first| first.base_offset),
+            tier_start: plan.start,
+            uploaded_at: self.replicas.clock.cluster_timestamp(),
+        };
+        let mut writer = ObjectWriter::begin(Arc::clone(&self.tiering.bucket), object, previous.as_deref())?;
+        loop {
+            for header in headers(&batches) {
+                epochs.assign(header.leader_epoch, header.base_offset).map_err(UploadError::from)?;
+            }
+            writer = writer.append(batches, &aborted).await?;
+            if writer.next_offset() >= plan.end {
+                let producers = self.partition.producers_for_upload(self.term, plan.end)?;
+                return Ok(writer.finish(EndState { epochs, producers }).await?);
+            }
+            (batches, aborted) = self.read_block(plan, writer.next_offset()).await?;
+        }
+    }
+
+    /// Reads at least one batch from the log.
+    async fn read_block(&self, plan: &UploadPlan, from: Offset) -> Result<(Bytes, Vec<Aborted>), StepError> {
+        // New records arrive no faster than producers write them. A backlog would take all that the disk can give.
+        let throttle = plan.is_backlog.then_some(&self.replicas.throttles.uploads);
+        match throttle {
+            Some(throttle) => throttle.begin(BLOCK_BYTES).await,
+            None => tokio::task::yield_now().await,
+        }
+        let (read, aborted) = self.partition.read_for_upload(self.term, (from, plan.end), BLOCK_BYTES)?;
+        let mut pieces = read.read().await.map_err(|error| {
+            match error {
+                ReadError::Corrupt(range) => self.partition.note_corruption(range),
+                ReadError::Gone => self.partition.note_missing_file(),
+                _ => {}
+            }
+            PartitionError::from(error)
+        })?;
+        let batches: Bytes = if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() };
+        throttle.inspect(|throttle| throttle.end(BLOCK_BYTES, batches.len()));
+        let first = headers(&batches).next().ok_or(UploadError::WrongEnd { planned: plan.end, found: from })?;
+        if first.base_offset < from && first.is_filler() {
+            // The topic was once compacted, and this replica has merged other batches than the previous leader.
+            return Ok((filler(from, first.next_offset(), first.leader_epoch), aborted));
+        }
+        Ok((batches, aborted))
+    }
+}
+
+fn headers(mut batches: &[u8]) -> impl Iterator<Item = BatchHeader> {
+    std::iter::from_fn(move || {
+        let header = BatchHeader::parse(batches).ok()?;
+        batches = batches.get(header.total_len()..)?;
+        Some(header)
+    })
+}

@@ -1,0 +1,35 @@
+//! What a cluster has that was restored from the bucket.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use highwater_types::Offset;
+use serde::{Deserialize, Serialize};
+
+use super::{PartitionName, RecordId};
+
+/// A partition of the restored cluster, before its first write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredPartition {
+    /// The topic's name is the real one, without the number of a life.
+    pub partition: PartitionName,
+    /// The tier that the old cluster had committed when its bucket was copied. `None`: the topic is not tiered, or
+    /// several topics have had its name.
+    pub uploaded: Option<Range<Offset>>,
+    /// From the log start offset to the high watermark.
+    pub offsets: Range<Offset>,
+    /// What a reader of everything was given: offsets, ids and checksums.
+    pub records: Vec<(Offset, Option<RecordId>, u32)>,
+    /// The offsets that a reader of committed records was given.
+    pub committed: BTreeSet<Offset>,
+    /// The committed offset of each group that has one.
+    pub groups: Vec<(Arc<str>, Offset)>,
+}
+
+impl RestoredPartition {
+    /// Describes a partition of which nothing was read yet.
+    pub fn new(partition: PartitionName, offsets: Range<Offset>) -> Self {
+        Self { partition, uploaded: None, offsets, records: Vec::new(), committed: BTreeSet::new(), groups: Vec::new() }
+    }
+}

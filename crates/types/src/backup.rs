@@ -1,0 +1,94 @@
+//! The requests and results of restores from the bucket, as brokers and clients exchange them.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::{Offset, TimestampMs, TopicId};
+
+/// The backup of one cluster, as one of its catalogs describes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Backup {
+    /// `CLUSTER_ID@GENERATION`. The generation tells clusters apart that were configured with the same id.
+    pub name: String,
+    /// The key of the catalog in the bucket.
+    pub catalog: String,
+    /// This is the backup of the cluster that was asked.
+    pub is_own: bool,
+    pub written_at: TimestampMs,
+    /// The reason why the catalog can't be read. The following fields are empty then.
+    pub problem: Option<String>,
+    pub topics: Vec<BackedUpTopic>,
+    pub acls: u32,
+    pub groups: u32,
+    /// The offsets of all groups are at least this new. `None`: groups may be missing.
+    pub groups_read_at: Option<TimestampMs>,
+}
+
+/// A topic in a catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct BackedUpTopic {
+    pub name: String,
+    pub id: TopicId,
+    pub partitions: u32,
+    pub records: BackedUpRecords,
+    /// The size of a tiered topic in the bucket.
+    pub bytes: u64,
+    /// The time of a tiered topic's last upload before the catalog.
+    pub uploaded_at: Option<TimestampMs>,
+    /// When the topic was deleted. Its objects stay for `tier.deleted_topics_keep_ms`.
+    pub deleted_at: Option<TimestampMs>,
+}
+
+/// The form in which the bucket has the records of a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackedUpRecords {
+    /// The topic is restored without records.
+    None,
+    /// `remote.storage.enable=true`
+    Tiered,
+    /// `backup.enable=true`
+    Snapshots,
+}
+
+/// Says from where and how topics are restored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// A cluster id, a [`Backup::name`] or a [`Backup::catalog`]. May be empty if only one backup fits.
+    pub from: String,
+    /// Ignores the catalogs and snapshots from this time on. Tiers are always restored to their ends.
+    pub before: Option<TimestampMs>,
+    /// The restored topics take the objects over, and delete them when they expire.
+    pub own: bool,
+    /// Allows `own` although the source has written a catalog lately.
+    pub force: bool,
+    /// Restores the intact part of a partition that has missing or corrupt objects, with a warning.
+    pub accept_loss: bool,
+    /// `None`: as in the source, but at most the number of brokers.
+    pub replication_factor: Option<u32>,
+    /// Topic configs that replace those of the source.
+    pub configs: BTreeMap<String, String>,
+}
+
+/// The result of the restore of one topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RestoredTopic {
+    pub name: String,
+    pub records: BackedUpRecords,
+    pub partitions: Vec<RestoredPartition>,
+    /// An earlier request has restored the topic.
+    pub existed: bool,
+    /// The differences from the source that the operator should know of.
+    pub warnings: Vec<String>,
+}
+
+/// The offsets that a restore has brought back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, serde::Deserialize)]
+pub struct RestoredPartition {
+    pub start: Offset,
+    /// The offset of the first record that is written after the restore.
+    pub end: Offset,
+    /// When the newest object was uploaded. Later records are lost. `None`: there is no object.
+    pub uploaded_at: Option<TimestampMs>,
+}

@@ -1,0 +1,166 @@
+#!/usr/bin/env python3
+"""Measures tiered storage: the cost of uploads, reads of old records, memory, and the time for a new replica.
+
+Runs three brokers and a store on this machine. The store has no TLS. Needs only Python, and about 15 GB in TMPDIR.
+"""
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from slow_store import SlowStore
+
+sys.path.append(str(Path(__file__).parents[1] / "kafka"))
+from cluster import Cluster, until  # noqa: E402
+
+RECORD_BYTES = 10_000
+MIB = 1 << 20
+
+
+def run(cluster, *arguments):
+    """Runs a command without a timeout, and returns its JSON."""
+    command = [cluster.binary, *map(str, arguments), "--bootstrap", cluster.bootstrap, "--output", "json"]
+    return json.loads(subprocess.check_output(command))
+
+
+def create(cluster, topic, *arguments):
+    cluster.command("topic", "create", topic, *(f"--config={word}" if "=" in str(word) else word for word in arguments))
+
+
+def produce(cluster, topic, seconds, rate_mb):
+    load = ["--duration", seconds, "--warm-up", "1ms", "--record-size", RECORD_BYTES, "--rate", int(rate_mb * 1e6 / RECORD_BYTES)]
+    return run(cluster, "bench", "produce", "--topic", topic, *load)
+
+
+def cpu_seconds(cluster):
+    stats = [Path(f"/proc/{broker.process.pid}/stat").read_text().rsplit(")", 1)[1].split() for broker in cluster.brokers.values()]
+    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
+
+
+def restart(cluster):
+    """Restarts all nodes, so that their caches are empty and their allocators hold no memory."""
+    cluster.end()
+    os.sync()
+    cluster.start()
+    until("a healthy cluster", cluster.is_healthy)
+
+
+def write_once(cluster, options, topic, is_tiered):
+    """Returns the brokers' cores, the p99 in ms, the largest broker in MiB, and the written and the uploaded MB/s."""
+    restart(cluster)
+    create(cluster, topic, "-p", options.partitions, "-r", options.replicas, f"remote.storage.enable={json.dumps(is_tiered)}")
+    produce(cluster, topic, options.seconds / 5, options.rate_mb)
+
+    def counters():
+        return time.monotonic(), cpu_seconds(cluster), sum(row["size_bytes"] for row in run(cluster, "tier", "status", topic))
+
+    before = counters()
+    report = produce(cluster, topic, options.seconds, options.rate_mb)
+    seconds, cpu, uploaded = (now - then for now, then in zip(counters(), before))
+    peak = max(broker.resident_bytes(most=True) for broker in cluster.brokers.values())
+    cluster.command("topic", "delete", topic, "--yes")
+    until("the logs are deleted", lambda: not any(name.endswith(".log") and name[0].isdigit() for *_, names in os.walk(cluster.directory) for name in names))
+    return cpu / seconds, report["latency_ms"]["p99"], peak / MIB, report["mb_per_second"], uploaded / 1e6 / seconds
+
+
+def measure_uploads(cluster, options):
+    results = {False: [], True: []}
+    for number in range(options.rounds):
+        # The order alternates, because the speed of a machine drifts.
+        for is_tiered in [number % 2 == 1, number % 2 == 0]:
+            result = write_once(cluster, options, f"load-{number}-{is_tiered}", is_tiered)
+            results[is_tiered].append(result)
+            line = "  {}: {:.2f} cores, p99 {:.1f} ms, {:.0f} MiB, {:.0f} MB/s written, {:.0f} MB/s uploaded"
+            print(line.format("tiered" if is_tiered else "local ", *result))
+    local, tiered = ([statistics.median(column) for column in zip(*rows)] for rows in results.values())
+    print(f"uploads of {tiered[4]:.0f} MB/s: {tiered[0] - local[0]:+.2f} cores, p99 of produce {tiered[1] / local[1] - 1:+.0%}")
+    print(f"memory for uploads: {tiered[2] - local[2]:+.0f} MiB")
+
+
+def fill(cluster, options, topic, megabytes):
+    """Creates a partition on broker 1 that has this much in the bucket, and little on the disk. Returns its status."""
+    size = options.object_mib * MIB
+    configs = ["remote.storage.enable=true", "durability=replicated", f"local.retention.bytes={size}", f"segment.bytes={size // 4}"]
+    create(cluster, topic, "--assignment", 1, *configs)
+
+    def status_below(field, limit):
+        time.sleep(0.2)
+        [status] = run(cluster, "tier", "status", topic)
+        return status[field] < limit and status
+
+    while (status := until("uploads", lambda: status_below("waiting_bytes", 8 * size), 300))["size_bytes"] < megabytes * 1e6:
+        missing = megabytes * 1e6 + size - status["size_bytes"] - status["waiting_bytes"]
+        if missing > 0:
+            produce(cluster, topic, min(3, missing / 200e6 + 0.01), 200)
+    until("the last upload", lambda: status_below("waiting_bytes", size), 300)
+    return until("local retention", lambda: status_below("local_bytes", 2 * size), 300)
+
+
+def measure_reads(cluster, options):
+    status = fill(cluster, options, "old", options.read_mb)
+    restart(cluster)
+    leader = cluster.brokers[1]
+    before, times = leader.forget_peak(), []
+    for fifth in range(5):
+        began = time.monotonic()
+        cluster.command("consume", "old", "--partition", 0, "--from", f"offset:{status['local_start_offset'] * fifth // 5}", "--max", 1, "--output", "json")
+        times.append(round(1000 * (time.monotonic() - began)))
+    print(f"first old record, with the start of the command: {times} ms")
+    report = run(cluster, "bench", "consume", "--topic", "old", "--repeat", 1)
+    print(f"one consumer: {report['mb_per_second']:.0f} MB/s, {status['local_start_offset'] / report['records']:.0%} from the bucket")
+    print(f"memory for reads: {(leader.resident_bytes(most=True) - before) / MIB:+.0f} MiB")
+
+
+def measure_new_replica(cluster, options):
+    status = fill(cluster, options, "large", options.replica_mb)
+    os.sync()
+    began = time.monotonic()
+    with subprocess.Popen([cluster.binary, "topic", "move", "large", "--to", "1,2", "-b", cluster.bootstrap], stdout=subprocess.DEVNULL):
+        until("the new replica in sync", lambda: 2 in cluster.describe("large")["partitions"][0]["isr"], 600)
+        took = time.monotonic() - began
+    print(f"new replica, {status['size_bytes'] / 1e9:.2f} GB in the bucket, {status['waiting_bytes'] / 1e6:.0f} MB beyond: in sync after {took:.1f} s")
+
+
+def main():
+    steps = {"uploads": measure_uploads, "reads": measure_reads, "replica": measure_new_replica}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("--only", choices=steps, action="append", help="run only this measurement")
+    for name, default, meaning in [
+        ("delay-ms", 30, "of each response of the store"),
+        ("object-mib", 64, "tier.object_bytes; below its default, so that a short run has many uploads"),
+        ("rate-mb", 50, "MB/s that are written"),
+        ("seconds", 15, "of each run of writes"),
+        ("rounds", 2, "pairs of runs, with and without uploads"),
+        ("partitions", 3, "of the topic that is written"),
+        ("replicas", 3, "of the topic that is written"),
+        ("read-mb", 1500, "in the bucket, for the consumer"),
+        ("replica-mb", 10_000, "in the bucket, for the new replica"),
+        ("port", 23092, "of the first broker"),
+    ]:
+        parser.add_argument(f"--{name}", type=int, default=default, help=meaning)
+    options = parser.parse_args()
+    sys.stdout.reconfigure(line_buffering=True)
+    os.environ.update(AWS_ACCESS_KEY_ID="unused", AWS_SECRET_ACCESS_KEY="unused")
+    for step in options.only or steps:
+        with tempfile.TemporaryDirectory() as directory, SlowStore(Path(directory, "store"), options.delay_ms / 1000) as store:
+            cluster = Cluster(options.binary.resolve(), Path(directory, "cluster"), options.port, settings=["controller.auto_balance=false"])
+            for broker in cluster.brokers.values():
+                broker.configure("tier", bucket="s3://bench", endpoint=store.endpoint, object_bytes=options.object_mib * MIB)
+                broker.configure("broker", retention_interval_ms=1000)
+            try:
+                cluster.start()
+                steps[step](cluster, options)
+            finally:
+                cluster.end()
+                store.shutdown()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,180 @@
+"""A cluster is killed, and stock clients go on in a smaller one that is restored from the bucket."""
+
+import contextlib
+import json
+import subprocess
+
+import confluent_kafka
+import pytest
+
+from clients import Confluent, KafkaPython, Record
+from cluster import SOON_S, Cluster, until
+from conftest import NOTHING_MOVES_BY_ITSELF, PORT
+
+TIERED = ["-c", "remote.storage.enable=true"]
+# These records fill several blocks of a snapshot.
+STATES = [Record(b"%09d," % number * 1000, key=b"%d" % number) for number in range(300)]
+
+
+@contextlib.contextmanager
+def running(binary, directory, port, brokers, bucket):
+    """Runs a cluster with the id "prod"."""
+    cluster = Cluster(binary, directory, port, brokers, [*NOTHING_MOVES_BY_ITSELF, "controller.cluster_id=prod"])
+    for broker in cluster.brokers.values():
+        intervals = {f"{name}_interval_ms": 300 for name in ("upload", "catalog", "snapshot")}
+        broker.configure("tier", bucket=f"file://{bucket}", catalog_credentials=True, **intervals)
+        broker.configure("security", super_users=["User:ANONYMOUS"])
+        broker.configure("broker", offsets_topic_partitions=3, transaction_topic_partitions=1)
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        for node in [*cluster.brokers.values(), cluster.controller]:
+            node.kill()
+
+
+def restore(cluster, *arguments):
+    return json.loads(cluster.command("restore", *arguments, "-o", "json"))
+
+
+def rejection(cluster, *arguments):
+    done = subprocess.run([cluster.binary, "restore", *arguments, "-b", cluster.bootstrap], capture_output=True, text=True)
+    assert done.returncode == 1, done
+    return done.stderr
+
+
+def uploaded(cluster, bucket, topic, end, directory="0"):
+    """Waits for the object that ends at `end`, and returns its file."""
+    directory = bucket / "prod" / cluster.describe(topic)["topic_id"] / directory
+    return until(f"{topic} uploaded", lambda: next(directory.glob(f"{end:020}-*-{'[0-9a-f]' * 16}"), None))
+
+
+def committed(cluster, group, topic, new_offset=None):
+    with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": group})) as consumer:
+        if new_offset is not None:
+            consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, new_offset)], asynchronous=False)
+        return consumer.committed([confluent_kafka.TopicPartition(topic, 0)], timeout=SOON_S)[0].offset
+
+
+def read(client, topic, count, start=0, committed_only=False):
+    return [(it.offset, it.value) for it in client.consume(topic, {0: start}, count, committed_only=committed_only)]
+
+
+@pytest.fixture(scope="module")
+def bucket(tmp_path_factory):
+    return tmp_path_factory.mktemp("bucket")
+
+
+@pytest.fixture(scope="module")
+def objects(binary, bucket, tmp_path_factory):
+    """Fills the bucket, and kills the cluster. Returns the files of some objects."""
+    with running(binary, tmp_path_factory.mktemp("old"), PORT + 800, 3, bucket) as old:
+        old.command("topic", "create", "orders", "clicks", "-p", 1, "-r", 3, *TIERED, "-c", "retention.ms=30d")
+        old.command("topic", "create", "states", "-p", 1, "-r", 3, "-c", "cleanup.policy=compact", "-c", "backup.enable=true")
+        old.command("topic", "create", "plain", "-p", 2, "-r", 3)
+        client, files = Confluent(old.kafka), {}
+        for end in (1, 2):
+            client.produce("clicks", [Record(b"click")])
+            files["clicks", end] = uploaded(old, bucket, "clicks", end)
+        client.produce("states", STATES)
+        producer = confluent_kafka.Producer({**client.config, "transactional.id": "writer"})
+        producer.init_transactions(SOON_S)
+        for value, end in [(b"aborted", producer.abort_transaction), (b"committed", producer.commit_transaction)]:
+            producer.begin_transaction()
+            for topic in ("orders", "states"):
+                producer.produce(topic, value, b"key")
+            producer.flush(SOON_S)
+            end(SOON_S)
+        uploaded(old, bucket, "orders", 4)
+        files["states"] = uploaded(old, bucket, "states", 304, "snapshots/0")
+        # The open transaction keeps offset 4 out of the bucket.
+        producer.begin_transaction()
+        producer.produce("orders", b"lost")
+        producer.flush(SOON_S)
+        old.command("user", "create", "alice", stdin=b"a long password\n")
+        old.command("acl", "create", "--allow", "User:alice", "--operation", "read", "--topic", "orders")
+        old.command("quota", "set", "--for-user", "alice", "producer_byte_rate=1MiB")
+        old.command("queue", "create", "workers", "--topic", "clicks", "--from", "end", "--attempts", 7)
+        committed(old, "behind", "orders", 2)
+        committed(old, "ahead", "orders", 5)
+        until("a catalog with all groups", lambda: [it["groups"] for it in restore(old, "list")] == [3])
+    return files
+
+
+@pytest.fixture(scope="module")
+def new(binary, bucket, objects, tmp_path_factory):
+    with running(binary, tmp_path_factory.mktemp("new"), PORT + 820, 2, bucket) as cluster:
+        yield cluster
+
+
+def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
+    restored = restore(new, "cluster")
+    assert {it["name"]: it["partitions"][0]["end"] for it in restored["topics"]} == {"clicks": 2, "orders": 4, "plain": 0, "states": 304}
+    assert [restored[it] for it in ("groups", "acls", "users", "quotas")] == [3, 1, 1, 1]
+    assert (committed(new, "behind", "orders"), committed(new, "ahead", "orders")) == (2, 4)
+    queue = json.loads(new.command("queue", "describe", "workers", "-o", "json"))
+    assert queue["partitions"][0]["start_offset"] == 2
+    assert '"7"' in new.command("queue", "describe", "workers", "--configs", "-o", "json")
+    client = Confluent(new.kafka)
+    assert client.produce("orders", [Record(b"new")]) == [(0, 4)]
+    assert read(client, "orders", 2, committed_only=True) == [(2, b"committed"), (4, b"new")]
+    assert read(KafkaPython(new.kafka), "states", 2, start=299) == [(299, STATES[-1].value), (302, b"committed")]
+
+    committed(new, "behind", "orders", 5)
+    until("a backup of each cluster", lambda: len(restore(new, "list", "--from", "prod")) == 2)
+    again = restore(new, "cluster", "--own", "--force")
+    assert all(it["existed"] for it in again["topics"]) and again["groups"] == 0
+    assert committed(new, "behind", "orders") == 5
+    assert "topic orders owns its objects" in rejection(new, "topic", "orders", "--as", "second", "--own", "--force")
+
+
+def test_a_snapshot_is_not_served_in_part_and_its_load_survives_kill_9(new, objects):
+    intact = objects["states"].read_bytes()
+    objects["states"].write_bytes(intact[:2_500_000] + b"corrupt" + intact[2_500_007:])
+    restore(new, "topic", "states", "--as", "loading")
+    leader = new.brokers[new.leader("loading")]
+    until("the load stops", lambda: f"{objects['states'].name} is corrupt" in (leader.directory / "node.log").read_text())
+    assert "read from the bucket first" in str(new.describe("loading")["partitions"])
+    for broker in new.brokers.values():
+        broker.kill()
+    objects["states"].write_bytes(intact)
+    for broker in new.brokers.values():
+        broker.start()
+    client = Confluent(new.kafka)
+    assert client.produce("loading", [Record(b"new", key=b"key")], **{"enable.idempotence": True}) == [(0, 304)]
+    expected = [*enumerate(it.value for it in STATES), (302, b"committed"), (304, b"new")]
+    assert read(client, "loading", len(expected), committed_only=True) == expected
+
+
+@pytest.mark.parametrize("lost, left", [(1, (1, 2)), (2, (0, 1))])
+def test_a_missing_object_fails_the_restore_unless_the_loss_is_accepted(new, objects, tmp_path, lost, left):
+    file, command = objects["clicks", lost], ["topic", "clicks", "--as", f"without-{lost}"]
+    away = file.rename(tmp_path / "away")
+    assert file.name in rejection(new, *command)
+    restored = restore(new, *command, "--accept-loss")
+    away.rename(file)
+    assert [(it["start"], it["end"]) for it in restored["partitions"]] == [left]
+    assert file.name in restored["warnings"][-1]
+    if lost == 2:
+        assert "without the offsets 1..2" in rejection(new, *command, "--own", "--force")
+
+
+def test_a_restore_warns_of_records_that_expire_at_once(new):
+    restored = restore(new, "topic", "clicks", "--as", "expiring", "-r", 1, "-c", "retention.ms=1")
+    assert "the offsets 0..2 of expiring-0 expire at once by retention.ms=1" in restored["warnings"]
+
+
+def test_the_deletion_of_a_topic_is_undone(new, bucket):
+    def deletions():
+        return [it["deleted_at"] for backup in restore(new, "list") for it in backup["topics"] if it["name"] == "oops"]
+
+    new.command("topic", "create", "oops", "-p", 1, "-r", 2, *TIERED)
+    client = Confluent(new.kafka)
+    client.produce("oops", [Record(b"kept")])
+    uploaded(new, bucket, "oops", 1)
+    until("the topic is in the catalog", deletions)
+    new.command("topic", "delete", "oops", "--yes")
+    until("the catalog has the deletion", lambda: any(deletions()))
+    restore(new, "topic", "oops", "--own")
+    assert read(client, "oops", 1) == [(0, b"kept")]
+    until("the purge is cancelled", lambda: deletions() == [None])
