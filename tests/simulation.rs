@@ -83,7 +83,7 @@ fn the_winner_of_an_unclean_election_continues_the_tier() {
 #[test]
 fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {
     let dir = TempDir::new().expect("a temporary directory");
-    // Seed 3 has queues.
+    // Seed 11 is tiered, and seed 3 has queues.
     let seeds = std::env::var("HIGHWATER_SIM_SEED").map_or_else(|_| vec!["11".to_owned(), "3".to_owned()], |s| vec![s]);
     for seed in seeds {
         let twice = ["first", "second"].map(|name| {

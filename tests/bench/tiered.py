@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures tiered storage: the cost of uploads, reads of old records, memory, and the time for a new replica.
+"""Measures tiered storage: the cost of uploads, reads of old records, memory, and the times for a new replica and a restore.
 
 Runs three brokers and a store on this machine. The store has no TLS. Needs only Python, and about 15 GB in TMPDIR.
 """
@@ -65,7 +65,7 @@ def write_once(cluster, options, topic, is_tiered):
     seconds, cpu, uploaded = (now - then for now, then in zip(counters(), before))
     peak = max(broker.resident_bytes(most=True) for broker in cluster.brokers.values())
     cluster.command("topic", "delete", topic, "--yes")
-    until("the logs are deleted", lambda: not any(name.endswith(".log") and name[0].isdigit() for *_, names in os.walk(cluster.directory) for name in names))
+    until("the logs are deleted", lambda: not any("topic-id" in names for *_, names in os.walk(cluster.directory)))
     return cpu / seconds, report["latency_ms"]["p99"], peak / MIB, report["mb_per_second"], uploaded / 1e6 / seconds
 
 
@@ -109,7 +109,8 @@ def measure_reads(cluster, options):
     before, times = leader.forget_peak(), []
     for fifth in range(5):
         began = time.monotonic()
-        cluster.command("consume", "old", "--partition", 0, "--from", f"offset:{status['local_start_offset'] * fifth // 5}", "--max", 1, "--output", "json")
+        position = ["--partition=0", f"--from=offset:{status['local_start_offset'] * fifth // 5}", "--max=1"]
+        subprocess.check_output([cluster.binary, "consume", "old", *position, "--bootstrap", cluster.bootstrap], stderr=subprocess.STDOUT)
         times.append(round(1000 * (time.monotonic() - began)))
     print(f"first old record, with the start of the command: {times} ms")
     report = run(cluster, "bench", "consume", "--topic", "old", "--repeat", 1)
@@ -127,8 +128,31 @@ def measure_new_replica(cluster, options):
     print(f"new replica, {status['size_bytes'] / 1e9:.2f} GB in the bucket, {status['waiting_bytes'] / 1e6:.0f} MB beyond: in sync after {took:.1f} s")
 
 
+def measure_restore(cluster, options):
+    create(cluster, "wide", "-p", 100, "-r", options.replicas, "remote.storage.enable=true", "local.retention.ms=1000")
+    records = b"".join(b"%d:value\n" % key for key in range(3000))
+    cluster.command("produce", "wide", "--key-separator", ":", stdin=records)
+    until("uploads", lambda: all(row["size_bytes"] > 0 for row in run(cluster, "tier", "status", "wide")))
+    cluster.command("group", "reset-offsets", "readers", "wide", "--to", "end")
+    create(cluster, "causes-a-catalog", "-p", 1)
+    until("a catalog", lambda: any(backup["groups"] for backup in run(cluster, "restore", "list")))
+    cluster.end()
+    new = Cluster(cluster.binary, cluster.directory.with_name("restored"), options.port)
+    for broker in new.brokers.values():
+        broker.configure("tier", **cluster.brokers[1].config["tier"])
+    try:
+        new.start()
+        began = time.monotonic()
+        run(new, "restore", "cluster")
+        took = time.monotonic() - began
+        new.command("produce", "wide", "--key-separator", ":", stdin=records)
+        print(f"restore of 100 partitions: {took:.1f} s; a write to each acknowledged after {time.monotonic() - began:.1f} s")
+    finally:
+        new.end()
+
+
 def main():
-    steps = {"uploads": measure_uploads, "reads": measure_reads, "replica": measure_new_replica}
+    steps = {"uploads": measure_uploads, "reads": measure_reads, "replica": measure_new_replica, "restore": measure_restore}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("binary", type=Path)
     parser.add_argument("--only", choices=steps, action="append", help="run only this measurement")

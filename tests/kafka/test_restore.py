@@ -113,7 +113,7 @@ def test_a_cluster_comes_back_and_repeating_the_restore_rewinds_nothing(new):
     assert [restored[it] for it in ("groups", "acls", "users", "quotas")] == [3, 1, 1, 1]
     assert (committed(new, "behind", "orders"), committed(new, "ahead", "orders")) == (2, 4)
     queue = json.loads(new.command("queue", "describe", "workers", "-o", "json"))
-    assert queue["partitions"][0]["start_offset"] == 2
+    assert queue["partitions"][0]["start"] == 2
     assert '"7"' in new.command("queue", "describe", "workers", "--configs", "-o", "json")
     client = Confluent(new.kafka)
     assert client.produce("orders", [Record(b"new")]) == [(0, 4)]
@@ -159,9 +159,39 @@ def test_a_missing_object_fails_the_restore_unless_the_loss_is_accepted(new, obj
         assert "without the offsets 1..2" in rejection(new, *command, "--own", "--force")
 
 
-def test_a_restore_warns_of_records_that_expire_at_once(new):
+def test_records_that_expire_at_once_give_a_warning_and_stop_a_later_takeover(new):
     restored = restore(new, "topic", "clicks", "--as", "expiring", "-r", 1, "-c", "retention.ms=1")
     assert "the offsets 0..2 of expiring-0 expire at once by retention.ms=1" in restored["warnings"]
+    again = ["topic", "clicks", "--as", "expiring", "--own", "--force"]
+    assert "would be deleted from the bucket" in rejection(new, *again)
+    assert "without retention.ms=-1" in rejection(new, *again, "-c", "retention.ms=-1")
+    assert "without replication factor 2" in rejection(new, *again, "-r", "2")
+    until("the records expire", lambda: json.loads(new.command("tier", "status", "expiring", "-o", "json"))[0]["start_offset"] == 2)
+    new.command("topic", "alter", "expiring", "-c", "retention.ms=-1")
+    until("the loss is noticed", lambda: "has dropped the offsets 0..2" in rejection(new, *again))
+
+
+def test_the_times_of_backups_are_shown_and_checked(new):
+    [old] = [it for it in restore(new, "list") if not it["is_own"]]
+    assert {it["name"] for it in old["topics"] if it["uploaded_at"]} == {"clicks", "orders", "states"}
+    too_early = ["--as", "early", "--before", "2020-01-01T00:00:00Z"]
+    assert "state a later time" in rejection(new, "topic", "clicks", *too_early)
+    assert "has no snapshot from before 2020" in rejection(new, "topic", "states", *too_early)
+
+
+def test_a_corrupt_catalog_does_not_block_other_backups(new, bucket):
+    [old] = [it for it in restore(new, "list") if not it["is_own"]]
+    new.command("topic", "create", "mine", "-p", 1, "-r", 1)
+    until("the topic is in the catalog", lambda: "'mine'" in str(restore(new, "list")))
+    corrupt = bucket / old["catalog"].replace("/prod/", "/other/")
+    corrupt.parent.mkdir(parents=True)
+    corrupt.write_bytes(b"corrupt")
+    try:
+        assert "was not searched" in restore(new, "topic", "mine", "--as", "mine-2")["warnings"][0]
+        assert "--from" in rejection(new, "topic", "plain", "--as", "plain-2")
+        restore(new, "topic", "plain", "--as", "plain-2", "--from", old["name"])
+    finally:
+        corrupt.unlink()
 
 
 def test_the_deletion_of_a_topic_is_undone(new, bucket):

@@ -59,8 +59,8 @@ pub struct Reader {
 
 /// The result of looking at each partition of a request once.
 pub struct Attempt {
-    /// Partitions with records, with an error, or with another replica that the consumer should read from. With
-    /// [`FetchRequest::with_empty`], partitions without records too.
+    /// Partitions with records, with an error, with a pending download, or with another replica that the consumer should
+    /// read from. With [`FetchRequest::with_empty`], partitions without records too.
     pub found: Vec<(FetchFrom, Result<PartitionRead, PartitionError>)>,
     /// The response can be sent now. Otherwise the request may wait for more records.
     is_enough: bool,
@@ -159,7 +159,8 @@ impl RecordRequests {
                     available = available_bytes(from, bounds, read).saturating_add(available);
                     attempt.is_enough |= available >= request.min_bytes.max(1);
                     match read.records.cached_bytes() {
-                        Some(0) if !request.with_empty => continue,
+                        // The positions tell a consumer that waits for the bucket that it is not at the end.
+                        Some(0) if !request.with_empty && !read.awaits_download() => continue,
                         Some(found) => {
                             attempt.cached_bytes += found;
                             bytes_left = bytes_left.saturating_sub(found);

@@ -119,8 +119,8 @@ pub enum RedriveError {
     Produce(#[from] ProduceError),
     #[error(transparent)]
     Setting(#[from] InvalidSetting),
-    #[error("no dead letter of {topic}/{partition} came within {waited:?}; does the partition have a leader?")]
-    Silence { topic: String, partition: PartitionId, waited: Duration },
+    #[error("no dead letter of {topic}/{partition} came within {waited:?}: {reason}")]
+    Silence { topic: String, partition: PartitionId, waited: Duration, reason: String },
     #[error("another redrive is still running after {waited:?}, or another consumer is a member of group {group:?}")]
     Busy { group: String, waited: Duration },
 }
@@ -224,7 +224,10 @@ impl RedriveRun<'_> {
             let records = consumer.poll(POLL_WAIT).await?;
             let (letters, Some(read_to)) = self.select_letters(&records, range.end) else {
                 if last_progress.elapsed() > *timeout {
-                    return Err(RedriveError::Silence { topic: topic.clone(), partition, waited: *timeout });
+                    let stall = consumer.stalled().pop();
+                    let reason =
+                        stall.map_or_else(|| "the broker has sent no records".to_owned(), |stall| stall.message);
+                    return Err(RedriveError::Silence { topic: topic.clone(), partition, waited: *timeout, reason });
                 }
                 continue;
             };

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use highwater_client::{
-    Admin, AdminError, ConsumeError, Consumer, ConsumerRecord, IsolationLevel, Offset, OffsetAt, PartitionId, StartAt,
+    Admin, AdminError, ConsumeError, Consumer, ConsumerRecord, IsolationLevel, Offset, OffsetAt, PartitionId,
+    StallTimeout, StalledPartition, StartAt,
 };
 use tokio::time::Instant;
 
@@ -60,7 +61,7 @@ pub struct ScanLimits {
 }
 
 /// The result of a scan.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScanResult {
     /// The records that match, in the order that was asked for.
     pub records: Vec<ConsumerRecord>,
@@ -68,6 +69,10 @@ pub struct ScanResult {
     pub rest: BTreeMap<NamedPartition, OffsetRange>,
     /// The number of records that were searched, whether they match or not.
     pub read_records: u64,
+    /// The timeout has ended the scan before it had the wanted records.
+    pub is_timed_out: bool,
+    /// The partitions that the scan was waiting for at the timeout, if the reason is known.
+    pub stalled: Vec<StalledPartition>,
 }
 
 impl OffsetRange {
@@ -107,6 +112,8 @@ pub async fn offset_ranges(
 }
 
 /// Reads records of `ranges` in this order, and returns those that match. Changes the consumer's assignment.
+///
+/// Fails if a partition can't be read any further, or after the [`StallTimeout`].
 pub async fn scan(
     consumer: &mut Consumer,
     ranges: BTreeMap<NamedPartition, OffsetRange>,
@@ -118,6 +125,7 @@ pub async fn scan(
     let mut merge = Merge::new(order, limits.records_max, ranges);
     let mut totals = ScanTotals::default();
     let mut window = FIRST_WINDOW;
+    let (mut is_timed_out, mut stalled) = (false, Vec::new());
     loop {
         let windows = merge.next_windows(window);
         if windows.is_empty() || totals.bytes >= limits.bytes_max {
@@ -131,13 +139,19 @@ pub async fn scan(
             merge.add(id, OffsetRange { start: window.start, end: window.end.min(reached) }, *window, records);
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            is_timed_out = !merge.next_windows(window).is_empty();
+            stalled = consumer.stalled();
+            stalled.retain(|stall| {
+                let window = windows.get(&(stall.topic.to_string(), stall.partition));
+                is_timed_out && window.is_some_and(|window| stall.offset < window.end)
+            });
             break;
         }
         let affordable = totals.records_within(limits.bytes_max.saturating_sub(totals.bytes)) / windows.len() as u64;
         window = window.saturating_mul(WINDOW_GROWTH).min(affordable).max(1);
     }
     let (records, rest) = merge.finish();
-    Ok(ScanResult { records, rest, read_records: totals.searched })
+    Ok(ScanResult { records, rest, read_records: totals.searched, is_timed_out, stalled })
 }
 
 /// The amount that a scan has read.
@@ -190,9 +204,13 @@ async fn read_windows(
     let is_read = |consumer: &Consumer, (topic, id): &NamedPartition, window: &OffsetRange| {
         consumer.position(topic, *id).is_some_and(|position| position.offset >= window.end)
     };
-    while !windows.iter().all(|(id, window)| is_read(consumer, id, window))
-        && deadline.is_none_or(|deadline| Instant::now() < deadline)
-    {
+    let (mut unread, mut stall_timeout) = (windows.clone(), StallTimeout::default());
+    while deadline.is_none_or(|deadline| Instant::now() < deadline) {
+        unread.retain(|id, window| !is_read(consumer, id, window));
+        if unread.is_empty() {
+            break;
+        }
+        stall_timeout.check(consumer, |topic, id| unread.contains_key(&(topic.to_owned(), id)))?;
         for record in consumer.poll(POLL_WAIT).await? {
             let now = Instant::now();
             if now - turn_began >= TURN_TIME {

@@ -62,7 +62,8 @@ pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
 pub use consumer::{
     Assignor, CommittedOffset, Consumer, ConsumerConfig, ConsumerRecord, GroupCommitter, GroupConfig, GroupConsumer,
-    GroupMetadata, NoListener, OffsetReset, OffsetToCommit, Position, RebalanceListener, StartAt, Subscription,
+    GroupMetadata, NoListener, OffsetReset, OffsetToCommit, Position, RebalanceListener, StallTimeout,
+    StalledPartition, StartAt, Subscription,
 };
 pub use error::{
     AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, FlushError, InvalidSetting, ProduceError,

@@ -40,6 +40,7 @@ pub(crate) struct OffsetLookup {
 
 type Response = Result<TimestampedOffset, AdminError>;
 
+/// The timeout of one attempt. A broker gives up a search in its bucket sooner, and says so.
 const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
 
 /// Looks up all of these offsets, within the client's request timeout. The responses have the order of `lookups`.
@@ -83,7 +84,12 @@ pub(crate) async fn look_up_offsets(
             .into_iter()
             .map(|(leader, indexes)| look_up_at_leader(client, leader, &lookups, indexes, isolation, deadline));
         for (index, response) in join_all(requests).await.into_iter().flatten() {
-            responses[index] = Some(response);
+            // An attempt that the deadline has interrupted says less than the error before it.
+            let is_interrupted = Instant::now() >= deadline
+                && response.as_ref().is_err_and(|error| error.code == ErrorCode::RequestTimedOut);
+            if !is_interrupted || responses[index].is_none() {
+                responses[index] = Some(response);
+            }
         }
         let done = responses.iter().all(|response| response.as_ref().is_some_and(|response| !may_retry(response)));
         let pause = backoff.next(&*client.env.entropy);
@@ -98,7 +104,7 @@ pub(crate) async fn look_up_offsets(
         .zip(responses)
         .map(|(lookup, response)| {
             let response = response.unwrap_or_else(|| pending(&lookup));
-            (lookup, response)
+            (lookup, response.map_err(AdminError::without_effect))
         })
         .collect()
 }

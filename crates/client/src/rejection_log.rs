@@ -20,9 +20,13 @@ pub(crate) struct RejectionLog(Mutex<Vec<(ErrorCode, Instant)>>);
 impl RejectionLog {
     /// Logs a warning with `error` if the call that began at `began` has been rejected for longer than is normal.
     pub fn record(&self, began: Instant, error: &AdminError) {
-        if began.elapsed() < NORMAL_REJECTION_TIME {
-            return;
+        if began.elapsed() >= NORMAL_REJECTION_TIME {
+            self.warn(error);
         }
+    }
+
+    /// Logs a warning with `error`, unless one with its code was logged recently.
+    pub fn warn(&self, error: &AdminError) {
         let mut logged = self.0.lock();
         logged.retain(|(_, at)| at.elapsed() < REPEAT_INTERVAL);
         if logged.iter().any(|(code, _)| *code == error.code) {

@@ -60,6 +60,11 @@ pub fn elect_unclean_leaders(topic: &TopicName) -> String {
     format!("highwater topic elect-leaders {topic} --unclean")
 }
 
+/// Restores the backup of a topic under another name.
+pub fn restore_copy(topic: &TopicName) -> String {
+    format!("highwater restore topic {topic} --as {topic}-restored")
+}
+
 /// Lets a topic go on without records of which no intact copy is left.
 pub fn allow_unclean_elections(topic: &TopicName) -> String {
     format!("highwater topic alter {topic} --config unclean.leader.election=balanced")

@@ -140,6 +140,9 @@ finding_kinds! {
     TIER_BUCKETS_DIFFER = Risk, "tier_buckets_differ",
         "Brokers have different values of `tier.bucket`. A new leader does not find what the old one has uploaded.",
         "Give all brokers the same bucket and prefix, and copy the objects of the other buckets into it.";
+    TIER_TAKEN_OVER = Risk, "tier_taken_over",
+        "Another cluster has taken objects of this one over with `restore --own`. This one does not delete them.",
+        "If the other cluster has replaced this one, stop this one. If it is gone for good, delete its claims.";
     BACKUP_FAILING = Risk, "backup_failing",
         "The upload of the catalog or of a snapshot fails. A restore would bring back an older state.",
         "Remove the cause that the error names. The broker retries by itself.";

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::{
-    Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, Offset, OffsetAt, Operation, PartitionId, StartAt,
+    Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, Offset, OffsetAt, Operation, PartitionId,
+    StallTimeout, StartAt,
 };
 use highwater_protocol::v1;
 use highwater_security::QuotaKey;
@@ -26,6 +27,7 @@ pub(crate) struct Reading {
     topic: String,
     /// The partitions that are not read to their ends yet, with these ends. `None` if the call follows the topic.
     ends: Option<BTreeMap<PartitionId, Offset>>,
+    stall_timeout: StallTimeout,
     /// The number of records that may still be returned.
     left: u64,
     response_bytes: usize,
@@ -65,6 +67,7 @@ impl Reading {
             consumer,
             topic: request.topic,
             ends: (!request.follow).then_some(ends),
+            stall_timeout: StallTimeout::default(),
             left: if request.records_max == 0 { u64::MAX } else { request.records_max },
             response_bytes: limits.response_bytes,
         };
@@ -91,12 +94,18 @@ impl Reading {
         Ok(())
     }
 
-    /// Returns the next responses in order, or `None` at the end. Fails if the client may no longer read the topic.
+    /// Returns the next responses in order, or `None` at the end. Fails if the client may no longer read the topic,
+    /// or if a call that does not follow the topic is stalled.
     /// Dropping this future before it is ready loses no record.
     pub async fn next(&mut self) -> Result<Option<Vec<v1::ReadResponse>>, v1::Error> {
         loop {
             if self.is_at_end() {
                 return Ok(None);
+            }
+            if let Some(ends) = &self.ends {
+                self.stall_timeout
+                    .check(&self.consumer, |_, id| ends.contains_key(&id))
+                    .map_err(|error| error.into_error())?;
             }
             let polled = match self.consumer.poll(POLL_WAIT).await {
                 Ok(polled) => polled,

@@ -7,7 +7,7 @@ use highwater_types::backup::RestoredPartition;
 use highwater_types::{LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
-use crate::image::ClusterImage;
+use crate::image::{ClusterImage, TopicState};
 use crate::tier::{TierObject, TierState};
 
 /// The state of backups and restores.
@@ -97,6 +97,22 @@ impl ClusterImage {
         let loading = self.backups.origins.get(&topic).filter(|origin| !origin.snapshots.is_empty());
         let of_tiers = self.tiers.topics.get(&topic).map(|tiers| &tiers.inherited);
         of_tiers.or(loading.map(|origin| &origin.inherited)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns a restored topic that still reads objects which the pending purge of `purged` would delete. The purge
+    /// does not start while there is one.
+    pub fn purge_waits_for(&self, purged: TopicId) -> Option<&TopicState> {
+        let purge = self.tiers.purges.get(&purged).filter(|purge| !purge.is_started)?;
+        let is_purged = |source: TopicId| {
+            source == purged || purge.inherited.iter().any(|directory| directory.ends_with(&format!("/{source}")))
+        };
+        self.backups.origins.iter().filter(|(_, origin)| is_purged(origin.source)).find_map(|(id, origin)| {
+            let topic = self.topic(*id)?;
+            let reads_tier = topic.iter().zip(&origin.partitions).any(|((tp, _), restored)| {
+                self.tier(tp).is_some_and(|tier| tier.newest.is_some() && tier.start < restored.end)
+            });
+            (reads_tier || !origin.snapshots.is_empty()).then_some(&**topic)
+        })
     }
 
     pub(crate) fn replay_backup_change(&mut self, change: &BackupChange) {

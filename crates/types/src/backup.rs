@@ -34,7 +34,7 @@ pub struct BackedUpTopic {
     pub records: BackedUpRecords,
     /// The size of a tiered topic in the bucket.
     pub bytes: u64,
-    /// The time of a tiered topic's last upload before the catalog.
+    /// The time of a tiered topic's last upload before the catalog, or of the last snapshot.
     pub uploaded_at: Option<TimestampMs>,
     /// When the topic was deleted. Its objects stay for `tier.deleted_topics_keep_ms`.
     pub deleted_at: Option<TimestampMs>,

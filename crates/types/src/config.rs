@@ -81,7 +81,7 @@ pub struct TierConfig {
     pub local_retention_ms: Option<u64>,
     /// The size of a replica in bytes above which uploaded segments leave its disk. `None`: only `retention.bytes` counts.
     pub local_retention_bytes: Option<u64>,
-    /// Tiering may be disabled although that deletes the records in the bucket.
+    /// Tiering or snapshots may be disabled although that deletes the records in the bucket.
     pub deletes_on_disable: bool,
     /// The topic is not tiered, and is uploaded as a whole at intervals.
     pub is_backed_up: bool,
@@ -232,7 +232,7 @@ topic_config_keys! {
     "local.retention.bytes", "-2", "-2 or -1 (as retention.bytes), or a whole number of bytes",
         "with remote.storage.enable: the oldest uploaded segments leave the disk while a replica is larger than this";
     "remote.log.delete.on.disable", "false", "true or false",
-        "whether remote.storage.enable may be set to false, which deletes the topic's records in the bucket";
+        "whether remote.storage.enable or backup.enable may be set to false, which deletes the records in the bucket";
     "backup.enable", "false", "true or false",
         "whether snapshots of the whole topic are uploaded to the bucket; for compacted topics";
 }

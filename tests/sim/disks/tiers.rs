@@ -82,6 +82,12 @@ impl DiskWatch {
             {
                 self.report(DiskFinding::IncompleteTier, partition, &why);
             }
+            let is_expiry = |old: &TierState| old.start < state.start && old.leader_epoch == state.leader_epoch;
+            if change.before.tier(partition).is_some_and(is_expiry)
+                && let Some(why) = self.why_too_small(partition, state)
+            {
+                self.report(DiskFinding::GoneTooSoon, partition, &why);
+            }
         }
         for (partition, before, after) in change.partitions().filter(|(tp, ..)| change.after.tier(*tp).is_some()) {
             let has_served =
@@ -92,6 +98,19 @@ impl DiskWatch {
                 self.check_continues_tier(leader, partition, &self.segments(leader, partition));
             }
         }
+    }
+
+    /// Returns why a new start leaves less than `retention.bytes` in the tier and the rest of the leader's log (T75). No
+    /// workload combines that config with another way to delete records.
+    fn why_too_small(&self, partition: TopicPartition, state: &TierState) -> Option<String> {
+        let (watched, least) = (&self.partitions[&partition], self.topic(partition).config().retention_bytes?);
+        let roles = self.image.partition(partition).filter(|roles| roles.leader_epoch == state.leader_epoch)?;
+        let leader =
+            roles.leader.filter(|id| self.brokers[id].ended_at.is_none() && !watched.ledger.is_impaired(*id))?;
+        let uploaded: u64 = watched.tier.objects.values().map(|object| object.log.bytes_from(state.start)).sum();
+        let left = uploaded + self.segments(leader, partition).bytes_from(state.end());
+        (left < least && watched.tier.offsets.start == state.start)
+            .then(|| format!("retention leaves {left} bytes from offset {}, and is to keep {least}", state.start))
     }
 
     /// Checks that `broker` has not moved the start of its log beyond the tier's end (T72).

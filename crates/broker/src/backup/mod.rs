@@ -1,12 +1,15 @@
 //! Backups in the bucket, and restores from it. `docs/internals/backup.md` has the design.
 //! - `write_catalogs` and `snapshots`: the tasks that write a backup, and that load restored snapshots.
 //! - `requests`: the requests of clients. `catalogs` finds their source, `records` its objects, and `ownership` its owner.
+//! - `repeat`: the checks for a topic that is restored already. `divergence`: the snapshots that must stay.
 //! - `groups`: copies the offsets of groups from their coordinators, and back.
 
 mod catalogs;
+mod divergence;
 mod groups;
 mod ownership;
 mod records;
+mod repeat;
 mod requests;
 mod restore_topic;
 mod snapshots;
@@ -39,6 +42,7 @@ pub(crate) struct BackupContext {
 impl BackupContext {
     pub fn start_tasks(&self, tasks: &Tasks) {
         tasks.spawn(write_catalogs::run(self.clone()));
+        tasks.spawn(ownership::watch_claims(self.clone()));
         tasks.spawn(snapshots::run_uploads(self.clone()));
         tasks.spawn(snapshots::run_loads(self.clone()));
     }

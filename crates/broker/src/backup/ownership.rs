@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use highwater_metadata::Catalog;
+use highwater_replica::every;
 use highwater_types::RequestError;
 use highwater_types::units::format_duration;
 
@@ -14,6 +15,31 @@ use super::{BackupContext, bucket_error};
 
 /// A cluster counts as running for two of its catalog intervals after its last catalog, and at least for this time.
 const RUNNING_MIN: Duration = Duration::from_secs(30);
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Looks for claims of other clusters when the broker starts, so that they are reported before a deletion is due. Then
+/// checks whether the known claims still exist.
+pub(super) async fn watch_claims(BackupContext { tiering, link, .. }: BackupContext) {
+    let mut ticks = every(WATCH_INTERVAL);
+    while !link.image().active_brokers().contains_key(&link.broker()) {
+        ticks.tick().await;
+    }
+    let mut unchecked: Vec<_> =
+        link.image().topics.values().filter(|topic| topic.config().tier.uses_bucket()).map(|topic| topic.id).collect();
+    loop {
+        // Uploads and deletions report a store that fails.
+        while let Some(&topic) = unchecked.last()
+            && tiering.may_delete(&link.image(), topic).await.is_ok()
+        {
+            unchecked.pop();
+        }
+        ticks.tick().await;
+        if unchecked.is_empty() {
+            unchecked.extend(tiering.foreign_claims().into_keys());
+        }
+    }
+}
 
 impl BackupContext {
     /// Fails if the cluster that has written `catalog` may still run, and so may still use and delete its objects.

@@ -6,8 +6,9 @@ use highwater_metadata::TierState;
 use highwater_replica::tier_object;
 use highwater_tier::{Directory, Footer, Listing, ObjectRef, Tier, TierError, find_lost_object, list_directory};
 use highwater_types::backup::RestoreOptions;
-use highwater_types::{RequestError, TimestampMs, TopicPartition};
+use highwater_types::{RequestError, TimestampMs, TopicPartition, utc};
 
+use super::divergence::find_unreplaced;
 use super::{BackupContext, bucket_error, tier_error};
 
 /// Records that have been due to expire for less than this time would have been deleted by a running source as well.
@@ -83,6 +84,7 @@ impl RecordSearch<'_> {
         self.add_catalog_object(&mut objects)?;
         let before = self.options.before.map_or(u64::MAX, |before| before.get().max(0).unsigned_abs());
         objects.retain(|object| object.key.number < before);
+        self.warn_of_lost_records(&objects).await?;
         match self.read_first_intact(objects).await? {
             Some(footer) => (self.state.start, self.state.newest) = (footer.tier_start(), Some(tier_object(&footer))),
             None if self.options.accept_loss => {
@@ -90,9 +92,27 @@ impl RecordSearch<'_> {
             }
             None => {
                 let (name, directory) = (&self.name, directory.as_str());
+                let when = self.options.before.map(|before| format!(" from before {}", utc::format(before.get())));
+                let when = when.unwrap_or_default();
                 let message =
-                    format!("{name} has no snapshot in {directory}; --accept-loss restores it without records");
+                    format!("{name} has no snapshot{when} in {directory}; --accept-loss restores it without records");
                 return Err(RequestError::invalid(message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Warns of the older `snapshots` with records that the newest one lacks.
+    async fn warn_of_lost_records(&mut self, snapshots: &[ObjectRef]) -> Result<(), RequestError> {
+        let unreplaced = find_unreplaced(self.context.bucket(), snapshots).await.map_err(bucket_error)?;
+        let limit = if self.options.own { ", until --own has purged it" } else { "" };
+        for (successor, older) in snapshots.iter().zip(snapshots.iter().skip(1)) {
+            if unreplaced.iter().skip(1).any(|key| *key == older.key) {
+                let (name, end, time) = (&self.name, older.key.end, utc::format(successor.key.number as i64));
+                self.warnings.push(format!(
+                    "{name} lacks records that its source has lost, as in an unclean election. An older snapshot has \
+                     them, up to offset {end}; --before {time} selects it{limit}"
+                ));
             }
         }
         Ok(())

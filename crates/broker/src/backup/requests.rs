@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::future::join_all;
-use highwater_metadata::{AdminCommand, Catalog, CatalogTopic};
+use futures::future::{join_all, try_join_all};
+use highwater_metadata::{AdminCommand, Catalog};
 use highwater_security::{Acl, Operation};
 use highwater_tier::{CatalogKey, CatalogRef};
-use highwater_types::backup::Backup;
+use highwater_types::backup::{BackedUpRecords, BackedUpTopic, Backup};
 use highwater_types::{ErrorCode, RequestError, TimestampMs, utc};
 use parking_lot::Mutex;
 
 use super::catalogs::FoundCatalog;
-use super::{BackupContext, backup_name, groups};
+use super::{BackupContext, backup_name, bucket_error, groups};
 use crate::AdminChange;
 use crate::access::Caller;
 use crate::coordinator::Coordinators;
@@ -21,6 +21,8 @@ use crate::requests::AdminRequests;
 
 /// The number of groups that are restored at once.
 const GROUPS_AT_ONCE: usize = 64;
+/// The number of topics whose snapshots are listed at once.
+const LISTINGS_AT_ONCE: usize = 32;
 
 /// Requests about the backups in the bucket. Any broker accepts them.
 pub struct BackupRequests {
@@ -106,13 +108,17 @@ impl BackupRequests {
                 Err(error) => (None, Some(error.message)),
             };
             let (catalog, key) = (catalog.as_ref(), object.key);
+            let topics = match catalog {
+                Some(catalog) => describe_topics(context, catalog, before).await?,
+                None => Vec::new(),
+            };
             backups.push(Backup {
                 name: key.backup.to_string(),
                 catalog: key.to_string(),
                 is_own: backup_name(&context.link.image()) == Some(key.backup),
                 written_at: key.written_at,
                 problem,
-                topics: catalog.iter().flat_map(|catalog| &catalog.topics).map(CatalogTopic::describe).collect(),
+                topics,
                 acls: catalog.map_or(0, |catalog| catalog.acls.len() as u32),
                 groups: catalog.map_or(0, |catalog| catalog.groups().count() as u32),
                 groups_read_at: catalog.and_then(|catalog| catalog.groups_read_at(key.written_at)),
@@ -219,4 +225,28 @@ impl BackupRequests {
         self.admin.execute(caller, AdminCommand::CreateAcls { acls }).await?;
         Ok(restored)
     }
+}
+
+/// Describes the topics of a catalog. The times of snapshots come from listings, because no catalog has them.
+async fn describe_topics(
+    context: &BackupContext,
+    catalog: &Catalog,
+    before: Option<TimestampMs>,
+) -> Result<Vec<BackedUpTopic>, RequestError> {
+    let mut topics = Vec::new();
+    for some in catalog.topics.chunks(LISTINGS_AT_ONCE) {
+        let mut listings = Vec::new();
+        for topic in some {
+            let mut topic = topic.describe();
+            listings.push(async move {
+                if topic.records == BackedUpRecords::Snapshots {
+                    let listed = context.last_snapshot_at(&catalog.cluster_id, topic.id, before).await;
+                    topic.uploaded_at = listed.map_err(bucket_error)?.or(topic.uploaded_at);
+                }
+                Ok::<_, RequestError>(topic)
+            });
+        }
+        topics.extend(try_join_all(listings).await?);
+    }
+    Ok(topics)
 }

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use highwater_metadata::{AdminCommand, Catalog, CatalogTopic, TopicOrigin, TopicRestore};
 use highwater_tier::Directory;
 use highwater_types::backup::{BackedUpRecords, RestoreOptions, RestoredTopic};
-use highwater_types::{ErrorCode, Offset, Outcome, PartitionId, RequestError, TopicConfig, TopicPartition};
+use highwater_types::{ErrorCode, Outcome, PartitionId, RequestError, TimestampMs, TopicConfig, TopicPartition, utc};
 
 use super::catalogs::FoundCatalog;
 use super::records::RecordSearch;
@@ -17,16 +17,18 @@ use crate::access::Caller;
 const SEARCHES_MAX: usize = 32;
 
 /// The topic to restore, with its catalog.
-struct Source {
+pub(super) struct Source {
     found: FoundCatalog,
     catalog: Arc<Catalog>,
-    topic: CatalogTopic,
+    pub topic: CatalogTopic,
     /// The catalog is one of this cluster.
     is_own: bool,
+    warnings: Vec<String>,
 }
 
 impl BackupRequests {
-    /// Restores the topic with the name or id `topic`. If it is restored already, only `options.own` has an effect.
+    /// Restores the topic with the name or id `topic`. If it is restored already, only `options.own` has an effect, and
+    /// the other options must agree with the topic.
     ///
     /// Returns once all unfenced brokers know the topic. Its leaders may still be loading snapshots.
     pub async fn restore_topic(
@@ -54,12 +56,17 @@ impl BackupRequests {
             inherited: Vec::new(),
         };
         let existed = earlier.is_some();
-        let warnings = if existed { Vec::new() } else { context.plan(&mut restore, &source, options).await? };
+        let mut warnings = source.warnings.clone();
+        if let Some(origin) = &earlier {
+            context.check_repeat(restore.clone(), &source, origin, options).await?;
+            if takes_over {
+                warnings.extend(context.check_takeover(restore.clone(), &source, origin, options).await?);
+            }
+        } else {
+            warnings.extend(context.plan(&mut restore, &source, options).await?);
+        }
         let mut new_claim = None;
         if takes_over {
-            if let Some(origin) = earlier.filter(|_| !options.accept_loss) {
-                context.check_has_all_records(restore.clone(), &source, &origin).await?;
-            }
             let directory = Directory::of_topic(&source.catalog.cluster_id, source.topic.id);
             new_claim = context.claim(&directory).await?;
             restore.inherited = source.topic.inherited.iter().cloned().chain([directory]).collect();
@@ -83,15 +90,54 @@ impl BackupRequests {
         topic: &str,
         options: &RestoreOptions,
     ) -> Result<Source, RequestError> {
+        let RestoreOptions { from, before, .. } = options;
+        let selected = self.search_catalogs(context, topic, from, *before).await?;
+        let unknown = || {
+            let advice = "`highwater restore list` shows what can be restored";
+            RequestError::invalid(format!("no backup has a topic {topic:?}; {advice}"))
+        };
+        let Some(before) = before.filter(|_| selected.is_none()) else { return selected.ok_or_else(unknown) };
+        // A snapshot can be older than all catalogs.
+        let newest = self.search_catalogs(context, topic, from, None).await?.ok_or_else(unknown)?;
+        if newest.topic.records() == BackedUpRecords::Snapshots {
+            return Ok(newest);
+        }
+        Err(RequestError::invalid(format!(
+            "topic {topic:?} is not in a catalog that --before {} selects; state a later time, or none",
+            utc::format(before.get())
+        )))
+    }
+
+    /// Fails if several topics have this name. A corrupt catalog may hide one, so it is skipped only for a topic of this
+    /// cluster.
+    async fn search_catalogs(
+        &self,
+        context: &BackupContext,
+        topic: &str,
+        from: &str,
+        before: Option<TimestampMs>,
+    ) -> Result<Option<Source>, RequestError> {
         let image = context.link.image();
-        let mut sources = Vec::new();
-        for FoundCatalog { object, last_written_at } in context.find_catalogs(&options.from, options.before).await? {
-            let catalog = self.read_cached(context, &object).await?;
+        let (mut sources, mut corrupt) = (Vec::new(), Vec::new());
+        let catalogs = match context.find_catalogs(from, before).await {
+            Err(error) if before.is_some() && error.code == ErrorCode::InvalidRequest => return Ok(None),
+            found => found?,
+        };
+        let has_several = catalogs.len() > 1;
+        for FoundCatalog { object, last_written_at } in catalogs {
+            let catalog = match self.read_cached(context, &object).await {
+                Err(error) if has_several && !error.is_retriable() => {
+                    corrupt.push(format!("backup {} was not searched: {}", object.key.backup, error.message));
+                    continue;
+                }
+                read => read?,
+            };
             sources.extend(catalog.find_topics(topic).map(|topic| Source {
                 found: FoundCatalog { object: object.clone(), last_written_at },
                 catalog: Arc::clone(&catalog),
                 topic: topic.clone(),
                 is_own: backup_name(&image).as_ref() == Some(&object.key.backup),
+                warnings: Vec::new(),
             }));
         }
         // The result of a restore must not make the same request ambiguous.
@@ -108,9 +154,11 @@ impl BackupRequests {
                 "several topics had the name {topic:?}; name one by its id: {all}"
             )));
         }
-        let unknown =
-            || format!("no backup has a topic {topic:?}; `highwater restore list` shows what can be restored");
-        sources.pop().ok_or_else(|| RequestError::invalid(unknown()))
+        if !corrupt.is_empty() && !sources.iter().any(|source| source.is_own) {
+            let advice = "If the topic is in another backup, name that one with --from";
+            return Err(RequestError::invalid(format!("{}. {advice}", corrupt.join(". "))));
+        }
+        Ok(sources.pop().map(|source| Source { warnings: corrupt, ..source }))
     }
 }
 
@@ -126,29 +174,8 @@ impl BackupContext {
         })
     }
 
-    /// Fails if the source has uploaded records since it was restored, as after a rehearsal. An owner would delete them.
-    async fn check_has_all_records(
-        &self,
-        mut restore: TopicRestore,
-        source: &Source,
-        origin: &TopicOrigin,
-    ) -> Result<(), RequestError> {
-        self.plan(&mut restore, source, &RestoreOptions { accept_loss: true, ..RestoreOptions::default() }).await?;
-        for (index, in_bucket) in restore.partitions.iter().enumerate() {
-            let restored = origin.partitions.get(index).map_or(Offset::ZERO, |partition| partition.end);
-            let (name, end) = (&restore.name, in_bucket.end());
-            if end > restored {
-                return Err(RequestError::invalid(format!(
-                    "{name}-{index} was restored without the offsets {restored}..{end}, which the bucket has now; delete \
-                     the topic and restore it again, or give them up with --accept-loss"
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Fills in the partitions of a new topic, and fits it to this cluster. Returns the warnings.
-    async fn plan(
+    pub(super) async fn plan(
         &self,
         restore: &mut TopicRestore,
         source: &Source,
@@ -171,7 +198,7 @@ impl BackupContext {
             warnings.push(format!("{name} has replication factor {brokers} instead of {old}, for lack of brokers"));
         }
         if records == BackedUpRecords::Tiered {
-            if !options.own && (topic.deleted_at.is_some() || image.was_deleted(topic.id)) {
+            if !options.own && !source.is_own && topic.deleted_at.is_some() {
                 warnings.push(format!(
                     "{name} loses the restored records once the deleted topic is purged; repeat the command with --own"
                 ));

@@ -15,8 +15,9 @@ use highwater_replica::partition::Partition;
 use highwater_tier::{
     BucketError, Directory, EndState, Footer, ObjectKey, ObjectPlan, ObjectRef, ObjectWriter, TierError,
 };
-use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
+use highwater_types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 
+use super::divergence::find_unreplaced;
 use super::{BackupContext, BackupTask};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -107,6 +108,19 @@ impl BackupContext {
         Ok(objects)
     }
 
+    /// Returns the time of a topic's last snapshot, or of the last one `before` a time.
+    pub(super) async fn last_snapshot_at(
+        &self,
+        cluster_id: &str,
+        topic: TopicId,
+        before: Option<TimestampMs>,
+    ) -> Result<Option<TimestampMs>, BucketError> {
+        let listed = self.bucket().list(&format!("{}/snapshots", Directory::of_topic(cluster_id, topic))).await?;
+        let keys = listed.into_iter().filter_map(|listed| listed.key.parse::<ObjectKey>().ok());
+        let times = keys.map(|key| TimestampMs::new(key.number as i64));
+        Ok(times.filter(|at| before.is_none_or(|before| *at < before)).max())
+    }
+
     /// Uploads a snapshot if one is due. A restored partition then releases the snapshot of its source.
     async fn back_up(&self, tp: TopicPartition, offsets: Range<Offset>, newest: &mut Option<Newest>) -> Attempt {
         let (now, interval_ms) = (self.clock.cluster_timestamp(), self.tiering.settings.snapshot_interval_ms);
@@ -126,7 +140,7 @@ impl BackupContext {
             if is_due(newest) {
                 let footer = self.upload(tp, directory, earlier.first()).await?;
                 *newest = Some(Newest::of(&footer));
-                self.delete_replaced(&earlier).await?;
+                self.delete_replaced(tp, &earlier).await?;
             }
         }
         if self.link.image().source_snapshot(tp).is_some() {
@@ -161,11 +175,17 @@ impl BackupContext {
     }
 
     /// Deletes of the `earlier` snapshots those that were replaced at least `tier.delete_delay_ms` ago. The newest of them
-    /// stays, because a restore may be loading it.
-    async fn delete_replaced(&self, earlier: &[ObjectRef]) -> Result<(), BucketError> {
+    /// stays, because a restore may be loading it. So does one with records that the log has lost.
+    async fn delete_replaced(&self, tp: TopicPartition, earlier: &[ObjectRef]) -> Result<(), BucketError> {
+        if earlier.len() < 2 || !self.tiering.may_delete(&self.link.image(), tp.topic).await? {
+            return Ok(());
+        }
+        let unreplaced = find_unreplaced(self.bucket(), earlier).await?;
         let now = self.clock.expiry_time().get().max(0).unsigned_abs();
         for (successor, replaced) in earlier.iter().zip(earlier.iter().skip(1)) {
-            if successor.key.number.saturating_add(self.tiering.settings.delete_delay_ms) <= now {
+            if successor.key.number.saturating_add(self.tiering.settings.delete_delay_ms) <= now
+                && !unreplaced.contains(&replaced.key)
+            {
                 self.bucket().delete(&replaced.key.to_string()).await?;
                 self.tiering.metrics.deleted_objects.inc();
             }

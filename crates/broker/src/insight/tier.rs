@@ -26,7 +26,9 @@ pub(super) fn report(observer: &Observer, led: &[(TopicPartition, TierStatus)]) 
         Reverse((is_blocked(tp), is_lost, status.waiting_bytes))
     });
     partitions.truncate(PARTITIONS_MAX);
+    let claims = observer.partitions.tiering().map(|tiering| tiering.foreign_claims());
     TierReport {
+        foreign_claims: claims.into_iter().flatten().take(PARTITIONS_MAX).collect(),
         has_bucket: observer.partitions.tiering().is_some(),
         blocked: partitions.iter().map(|(tp, _)| *tp).filter(is_blocked).collect(),
         partitions,

@@ -31,6 +31,7 @@ pub(crate) async fn run(tiering: Arc<Tiering>, clock: Clock, link: ClusterLink) 
         let cutoff = clock.expiry_time().get().saturating_sub_unsigned(tiering.settings.deleted_topics_keep_ms);
         for (topic, purge) in &image.tiers.purges {
             if purge.deleted_at.is_none_or(|at| at.get() <= cutoff)
+                && image.purge_waits_for(*topic).is_none()
                 && let Err(error) = delete_objects(&tiering, &link, *topic, purge).await
                 && let Some(suppressed) = warnings.admit()
             {
@@ -46,6 +47,9 @@ async fn delete_objects(
     topic: TopicId,
     purge: &Purge,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    if !tiering.may_delete(&link.image(), topic).await? {
+        return Ok(());
+    }
     let mut listed = tiering.bucket.list(&Directory::of_topic(&link.image().cluster_id, topic)).await?;
     for directory in &purge.inherited {
         listed.extend(tiering.bucket.list(directory).await?);

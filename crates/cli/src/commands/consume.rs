@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use highwater_browse::{NamedPartition, OffsetRange, Order, RecordFormat, ScanLimits, StartPosition, scan};
-use highwater_client::{Client, Consumer, ConsumerConfig, IsolationLevel, Offset, PartitionId, StartAt, TimestampMs};
+use highwater_client::{
+    Client, Consumer, ConsumerConfig, IsolationLevel, Offset, PartitionId, StallTimeout, StartAt, TimestampMs,
+};
 use highwater_env::Env;
 use highwater_schema::DataFormat;
 
@@ -83,7 +85,7 @@ pub struct Consume {
     /// Stop after this number of records.
     #[arg(long, short = 'n', alias = "max-messages", value_name = "COUNT")]
     max: Option<u64>,
-    /// Stop where the log ends now, instead of waiting for more.
+    /// Stop where the log ends now, instead of waiting for more. Fails after three times --timeout without progress.
     #[arg(long)]
     until_end: bool,
     /// value, key-value (a tab between), json (an object a line), or a template with %t %p %o %T %k %v %m.
@@ -161,6 +163,7 @@ impl Consume {
             }
             self.assign(&mut consumer, from).await?;
         }
+        let mut stall_timeout = StallTimeout::default();
         while left > 0 {
             if self.until_end {
                 let reached = |(topic, id): &NamedPartition, end: &Offset| {
@@ -170,6 +173,7 @@ impl Consume {
                 if ends.is_empty() {
                     break;
                 }
+                stall_timeout.check(&consumer, |topic, id| ends.contains_key(&(topic.to_owned(), id)))?;
             }
             for record in consumer.poll(Duration::from_millis(200)).await? {
                 let end = || ends.get(&(record.topic.to_string(), record.partition));

@@ -126,6 +126,21 @@ impl RestoreArgs {
         }
     }
 
+    /// Says who deletes the objects of `topics`.
+    fn print_ownership(&self, topics: &[RestoredTopic]) {
+        let backed_up = topics.iter().filter(|topic| topic.records != BackedUpRecords::None).count();
+        if self.own && backed_up > 0 {
+            print_message(format_args!(
+                "{backed_up} topic(s) now own the objects of their source, and will delete them"
+            ));
+        } else if topics.iter().any(|topic| topic.records == BackedUpRecords::Tiered && !topic.existed) {
+            print_message(format_args!(
+                "note: tiered records are not copied. Without --own, the source's retention and delete-records still \
+                 delete them"
+            ));
+        }
+    }
+
     async fn restore_topic(&self, topic: &str, new_name: Option<&str>) -> Outcome {
         let client = self.source.connect.connect().await?;
         let restored = client.admin().restore_topic(topic, new_name, &self.options()).await?;
@@ -137,6 +152,7 @@ impl RestoreArgs {
             let table = format_table(&["#partition", "offsets", "last upload"], rows);
             format!("topic {}: {}\n{table}", topic.name, describe_result(topic))
         })?;
+        self.print_ownership(std::slice::from_ref(&restored));
         print_warnings(&restored.warnings);
         Ok(())
     }
@@ -159,6 +175,7 @@ impl RestoreArgs {
                 format_time(Some(backup.written_at)),
             )
         })?;
+        self.print_ownership(&topics);
         print_warnings(topics.iter().flat_map(|topic| &topic.warnings).chain(&warnings));
         let failed = Failure::join(failures.into_iter().map(Failure::from).collect());
         failed.map_err(|failure| {

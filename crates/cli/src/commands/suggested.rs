@@ -30,6 +30,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::remove_controller(ControllerId::new(4)),
         commands::check_health(&HostPort::new("hw-1", 9092)),
         commands::describe_topic(&topic),
+        commands::restore_copy(&topic),
         commands::elect_unclean_leaders(&topic),
         commands::allow_unclean_elections(&topic),
         commands::keep_newest(&topic, 5120),

@@ -189,6 +189,7 @@ impl Assignment {
             partition.epoch = known.leader_epoch;
             partition.preferred = None;
             partition.leader_until = None;
+            partition.clear_stall();
             if let Some(leader) = known.leader {
                 self.brokers.entry(leader).or_default().wake.notify_one();
             }
@@ -309,6 +310,7 @@ impl Assignment {
         let AddedBatches { bytes: taken, advanced, error } = partition.add_batches(records, aborted);
         self.buffered_bytes += taken;
         if advanced {
+            partition.clear_stall();
             partition.corrupt_responses = 0;
             partition.backoff.reset();
         }

@@ -11,6 +11,7 @@ pub(crate) mod group;
 mod partition;
 mod record;
 mod shared;
+mod stall;
 mod start;
 mod tasks;
 
@@ -20,6 +21,7 @@ pub use group::{
     RebalanceListener, Subscription,
 };
 pub use record::{ConsumerRecord, Position, StartAt};
+pub use stall::{StallTimeout, StalledPartition};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,6 +50,8 @@ use crate::producer::PartitionNumber;
 ///   policy](OffsetReset) is set. A truncated log and a corrupt batch are always errors. After such an error, the
 ///   partition is not read until a [`seek`](Self::seek). Other partitions go on.
 /// - The failure of a broker is not an error: the consumer goes on at the next leader.
+/// - Retriable errors are retried forever. [`stalled`](Self::stalled) returns them, and after 5 s a warning is logged.
+///   A read that has to end uses a [`StallTimeout`].
 pub struct Consumer {
     shared: Arc<ConsumerShared>,
     current: Option<CurrentBatch>,
@@ -200,6 +204,12 @@ impl Consumer {
             Some(current) if current.id == found.id => Some(current.next),
             _ => Some(found.position()),
         }
+    }
+
+    /// Returns the partitions whose fetches are retried without progress, except paused ones. Short stalls are normal,
+    /// for example during a failover.
+    pub fn stalled(&self) -> Vec<StalledPartition> {
+        self.shared.lock().stalled().cloned().collect()
     }
 
     /// Returns records as soon as there are some, `poll_records_max` at most. Returns none if there are none within

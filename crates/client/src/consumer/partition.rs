@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use highwater_env::Backoff;
 use highwater_record::{Batch, BatchError, BatchHeader, HEADER_LEN};
-use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicName, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicName, TopicPartition};
 use tokio::time::Instant;
 
-use crate::consumer::Position;
 use crate::consumer::aborted::AbortedTransactions;
+use crate::consumer::{Position, StalledPartition};
 
 pub(crate) struct PartitionFetch {
     pub id: TopicPartition,
@@ -32,6 +32,8 @@ pub(crate) struct PartitionFetch {
     pub backoff: Backoff,
     /// The number of corrupt responses in a row.
     pub corrupt_responses: u32,
+    /// Set while fetches are retried without progress.
+    pub stall: Option<StalledPartition>,
     /// True once an error was reported. Nothing is fetched until a seek.
     pub failed: bool,
     /// True while the application has paused the partition: nothing is fetched or returned.
@@ -74,6 +76,7 @@ impl PartitionFetch {
             retry_at: None,
             backoff,
             corrupt_responses: 0,
+            stall: None,
             failed: false,
             paused: false,
             buffered: VecDeque::new(),
@@ -92,6 +95,21 @@ impl PartitionFetch {
         self.preferred.map(|(broker, _)| broker).or(self.leader)
     }
 
+    /// Records why the partition makes no progress.
+    pub fn set_stall(&mut self, code: ErrorCode, message: String) {
+        let since = self.stall.as_ref().map_or_else(Instant::now, |stall| stall.since);
+        let (topic, partition, offset) = (self.topic.clone(), self.id.partition, self.next.offset);
+        self.stall = Some(StalledPartition { topic, partition, offset, since, code, message });
+    }
+
+    /// Forgets the earlier fetches. A partition without a leader stays stalled, because it is not fetched at all.
+    pub fn clear_stall(&mut self) {
+        self.stall = None;
+        if self.leader.is_none() {
+            self.set_stall(ErrorCode::LeaderNotAvailable, "the partition has no leader now".to_owned());
+        }
+    }
+
     /// Continues at another position, and drops all fetched batches. Returns how many bytes were freed.
     pub fn restart_at(&mut self, next: Position, token: u64) -> usize {
         self.next = next;
@@ -101,6 +119,7 @@ impl PartitionFetch {
         self.backoff.reset();
         self.corrupt_responses = 0;
         self.failed = false;
+        self.clear_stall();
         self.buffered.clear();
         std::mem::take(&mut self.buffered_bytes)
     }
@@ -109,6 +128,7 @@ impl PartitionFetch {
     /// before the gap, and are still returned.
     pub fn reset_to(&mut self, offset: Offset) {
         self.next = Position { offset, leader_epoch: LeaderEpoch::NONE };
+        self.clear_stall();
         tracing::info!(topic = %self.topic, partition = %self.id.partition, %offset,
             "the position was not in the log; the reset policy has moved it to this offset");
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::fake::{Fake, OnFetch, error, soon, until};
 use highwater_client::{
     ConsumeError, Consumer, ConsumerConfig, ErrorCode, LeaderEpoch, Offset, OffsetReset, PartitionId, Position,
-    StartAt, TimestampMs,
+    StallTimeout, StartAt, TimestampMs,
 };
 use highwater_env::{Env, WallClock};
 
@@ -364,4 +364,53 @@ async fn a_reader_loses_nothing_when_the_replica_dies_or_its_leader_changes() {
     append(&fake, 30..40);
     expect(&mut consumer, 30, 10).await;
     assert!(asked_of(&fake, 3) > 0);
+}
+
+#[tokio::test]
+async fn a_stall_keeps_its_last_error_until_there_is_progress() {
+    let rejection = OnFetch::Reject(error(ErrorCode::CorruptData));
+    for (script, code) in [
+        ([OnFetch::Withhold(10), OnFetch::Withhold(10)], Some(ErrorCode::RequestTimedOut)),
+        ([rejection.clone(), OnFetch::Withhold(10)], Some(ErrorCode::CorruptData)),
+        ([rejection.clone(), OnFetch::Drop], Some(ErrorCode::Unavailable)),
+        ([rejection.clone(), OnFetch::Withhold(0)], None),
+        ([rejection, OnFetch::Serve], None),
+    ] {
+        let fake = cluster(1, 10).await;
+        fake.on_fetch(script.iter().cloned().chain([OnFetch::Ignore]));
+        let mut consumer = consumer(&fake, quick(), offset(0)).await;
+        until("the script is over", || fake.lock().on_fetch.is_empty()).await;
+        assert_eq!(consumer.stalled().pop().map(|stall| stall.code), code, "{script:?}");
+        consumer.poll(Duration::ZERO).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_idle_partition_is_not_stalled_after_an_error() {
+    let fake = cluster(1, 10).await;
+    fake.on_fetch([OnFetch::Drop, OnFetch::Serve, OnFetch::Ignore]);
+    let consumer = consumer(&fake, quick(), offset(10)).await;
+    until("the script is over", || fake.lock().on_fetch.is_empty()).await;
+    assert_eq!(consumer.stalled(), []);
+}
+
+#[tokio::test]
+async fn a_bounded_read_times_out_with_the_reason_and_progress_restarts_the_timeout() {
+    let fake = cluster(1, 10).await;
+    fake.change_leader("t", 0, None);
+    let client = fake.builder().request_timeout(Duration::from_millis(50)).build().await.unwrap();
+    let mut consumer = client.consumer(quick());
+    consumer.assign([("t", 0, offset(0))]).await.unwrap();
+    let mut timeout = StallTimeout::default();
+    soon(async {
+        while timeout.check(&consumer, |_, _| true).is_ok() {
+            assert_eq!(consumer.poll(Duration::from_millis(10)).await.unwrap(), []);
+        }
+    })
+    .await;
+    assert_eq!(timeout.check(&consumer, |_, _| true).unwrap_err().code(), ErrorCode::LeaderNotAvailable);
+    fake.change_leader("t", 0, Some(1));
+    expect(&mut consumer, 0, 10).await;
+    timeout.check(&consumer, |_, _| true).unwrap();
+    assert_eq!(consumer.stalled(), []);
 }

@@ -87,6 +87,7 @@ pub async fn download(
     let quota = ViewerQuota::wait(&context).await?;
     let place = context.begin_download()?;
     let mut read = request.read(&context, &topic, &mut search, DOWNLOAD_LIMITS).await?;
+    read.check_readable()?;
     quota.charge_download(&mut read.records);
     // The name of a topic has no character that would end the file's name.
     let file = format!("attachment; filename=\"{topic}.jsonl\"");

@@ -68,10 +68,10 @@ async fn read(context: &PageContext, group: &str, topic: &str) -> Result<Vec<Dea
     read.records.retain(|record| header(record, dead_letter::GROUP) == Some(group.as_bytes()));
     read.records.truncate(SHOWN_MAX);
     quota.charge_page(&read.records, TEXT_BYTES_MAX);
-    match read.unreadable.pop() {
-        Some((_, why)) if read.records.is_empty() => Err(Problem::later(why)),
-        _ => Ok(read.records.iter().map(DeadLetter::new).collect()),
+    if read.records.is_empty() {
+        read.check_readable()?;
     }
+    Ok(read.records.iter().map(DeadLetter::new).collect())
 }
 
 /// Returns the last header with this name. The original record's headers, which come first, can have the same names.

@@ -55,10 +55,26 @@ pub struct RecordsRead {
     /// The number of records that were looked at.
     pub read_records: u64,
     pub unreadable: Unreadable,
+    /// The timeout has ended the read before it had the wanted records.
+    pub is_timed_out: bool,
     /// There are more records after these.
     pub has_more: bool,
     /// The parameter for the next page. `None`: there is no next page, or the text would be too long.
     pub next_place: Option<String>,
+}
+
+impl RecordsRead {
+    /// Fails if a partition could not be read, or if the timeout came before the first record. For responses that can't
+    /// say that they are incomplete.
+    pub fn check_readable(&self) -> Result<(), Problem> {
+        match self.unreadable.first() {
+            Some((partition, why)) => Err(Problem::later(format!("Partition {partition} can't be read: {why}"))),
+            None if self.is_timed_out && self.records.is_empty() => {
+                Err(Problem::later("The read timed out before it found a record. Try again."))
+            }
+            None => Ok(()),
+        }
+    }
 }
 
 impl RecordRequest {
@@ -136,7 +152,8 @@ impl RecordRequest {
         Ok((ranges, unreadable))
     }
 
-    fn finish(&self, scanned: ScanResult, unreadable: Unreadable) -> RecordsRead {
+    fn finish(&self, scanned: ScanResult, mut unreadable: Unreadable) -> RecordsRead {
+        unreadable.extend(scanned.stalled.into_iter().map(|stall| (stall.partition, stall.message)));
         let rest = scanned.rest.iter().filter(|(_, range)| !range.is_empty());
         let place: Vec<String> = rest
             .map(|((_, partition), range)| match self.order() {
@@ -149,6 +166,7 @@ impl RecordRequest {
             records: scanned.records,
             read_records: scanned.read_records,
             unreadable,
+            is_timed_out: scanned.is_timed_out,
             has_more: !place.is_empty(),
             next_place: next,
         }
@@ -180,10 +198,8 @@ pub async fn read_one(
     };
     let mut search = request.search(context)?;
     let found = request.read(context, topic, &mut search, ScanLimits { records_max: 1, ..PAGE_LIMITS }).await?;
-    match found.unreadable.into_iter().next() {
-        Some((_, why)) => Err(Problem::later(why)),
-        None => Ok(found.records.into_iter().next()),
-    }
+    found.check_readable()?;
+    Ok(found.records.into_iter().next())
 }
 
 /// Returns a configuration with which a consumer reads little more than it returns.
@@ -263,12 +279,20 @@ mod tests {
                 "" => ranges(&[(0, 10, 40), (1, 5, 5), (2, 0, 7)]),
                 _ => ranges(&[(0, 10, 99), (1, 5, 5), (2, 0, 9)]),
             };
-            let scanned = ScanResult { records: Vec::new(), rest, read_records: 100 };
+            let scanned = ScanResult { rest, read_records: 100, ..ScanResult::default() };
             let page = request(query).unwrap().finish(scanned, Vec::new());
             assert_eq!(page.next_place.as_deref(), Some(place), "{query}");
             let mut now = ranges(&[(0, 10, 99), (1, 5, 5), (2, 0, 9)]);
             continue_at(&mut now, &parse_offsets(place), request(query).unwrap().order());
             assert_eq!(now, ranges(&left), "{query}");
+        }
+    }
+
+    #[test]
+    fn a_timeout_is_not_taken_for_the_absence_of_records() {
+        for is_timed_out in [false, true] {
+            let scanned = ScanResult { is_timed_out, ..ScanResult::default() };
+            assert_eq!(request("").unwrap().finish(scanned, Vec::new()).check_readable().is_err(), is_timed_out);
         }
     }
 
@@ -282,7 +306,7 @@ mod tests {
     #[test]
     fn a_page_of_too_many_partitions_has_no_next_one_but_says_that_there_is_more() {
         let all: Vec<_> = (0..5_000).map(|partition| (partition, 0, 1)).collect();
-        let scanned = ScanResult { records: Vec::new(), rest: ranges(&all), read_records: 0 };
+        let scanned = ScanResult { rest: ranges(&all), ..ScanResult::default() };
         let page = request("").unwrap().finish(scanned, Vec::new());
         assert!(page.has_more && page.next_place.is_none());
     }

@@ -117,6 +117,10 @@ impl RecordsView<'_> {
         };
         let end = if self.read.has_more { "" } else { " There are no more." };
         match self.read.records.len() {
+            _ if self.read.is_timed_out => {
+                format!("Incomplete, because the read timed out: {found}{looked_at}, {order}. Times are UTC.")
+            }
+            _ if !self.read.unreadable.is_empty() => format!("Incomplete: {found}{looked_at}, {order}. Times are UTC."),
             0 if !self.read.has_more && self.has_undecoded => "None of the readable records matches.".to_owned(),
             0 if !self.read.has_more => "There are no such records.".to_owned(),
             _ => format!("{found}{looked_at}, {order}. Times are UTC.{end}"),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_types::{TierStatus, TopicPartition};
+use highwater_types::{TierStatus, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::report_json::known_entries;
@@ -23,6 +23,8 @@ pub struct TierReport {
     pub blocked: Vec<TopicPartition>,
     #[serde(deserialize_with = "known_entries")]
     pub backup_failures: Vec<BackupFailure>,
+    /// The topics whose objects another cluster has taken over, each with the key of the claim.
+    pub foreign_claims: Vec<(TopicId, String)>,
 }
 
 /// The last transfer of a snapshot or of the catalog has failed.

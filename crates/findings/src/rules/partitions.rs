@@ -164,6 +164,10 @@ fn replicas_lost(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
         finding.advice +=
             &format!(" To save the older records, first add {keepers} to the replicas: `highwater topic move`.");
     }
+    if affected.topic.config().tier.is_backed_up {
+        finding.advice += " An election does not load the topic's backup, so first restore that as a copy.";
+        finding.commands.push(commands::restore_copy(&affected.topic.name));
+    }
     finding.commands.push(commands::elect_unclean_leaders(&affected.topic.name));
     finding
 }

@@ -11,7 +11,7 @@ use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
     BACKUP_FAILING, RESTORE_STALLED, TIER_BEHIND, TIER_BLOCKS_PARTITION, TIER_BUCKET_MISSING, TIER_BUCKETS_DIFFER,
-    TIER_OBJECT_MISSING, TIER_UNREACHABLE,
+    TIER_OBJECT_MISSING, TIER_TAKEN_OVER, TIER_UNREACHABLE,
 };
 use crate::report::{BackupFailure, BackupTransfer, ClusterReport};
 use crate::words::{brokers, by_number, sentence};
@@ -54,6 +54,7 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
     let lost: Vec<Finding> = partitions.iter().filter_map(|partition| lost_object(report, partition)).collect();
     let mut found = keep_first(&blocked, "partition");
     found.extend(keep_first(&lost, "partition"));
+    found.extend(keep_first(&taken_over(report), "topic"));
     found.extend(missing_bucket(report));
     found.extend(differing_buckets(report));
     let transfers = report.brokers.iter().flat_map(|(id, broker)| {
@@ -93,7 +94,10 @@ fn lost_object(report: &ClusterReport, partition: &Reported<'_>) -> Option<Findi
         subjects: partition.subjects(),
         what: format!("`{topic}`: old records of partition {id} can't be read."),
         since: Some(before(report, problem.lasted)),
-        why: format!("{} Consumers stop there, and skip nothing.", sentence(&problem.message)),
+        why: format!(
+            "{} Consumers stop there, and skip nothing. If it is the newest object, uploads stop too.",
+            sentence(&problem.message)
+        ),
         advice: format!("{} The object's name begins with that offset.", TIER_OBJECT_MISSING.advice),
         commands: vec![commands::tier_status(topic)],
         ..TIER_OBJECT_MISSING.finding()
@@ -161,6 +165,25 @@ fn failing_transfer(report: &ClusterReport, broker: BrokerId, failure: &BackupFa
         advice: kind.advice.to_owned(),
         ..kind.finding()
     })
+}
+
+fn taken_over(report: &ClusterReport) -> Vec<Finding> {
+    let claims: BTreeMap<_, _> =
+        report.brokers.values().flat_map(|broker| broker.tier.foreign_claims.clone()).collect();
+    let findings = claims.into_iter().map(|(id, key)| {
+        let (subject, name) = match report.image.topic(id) {
+            Some(topic) => (Subject::Topic(topic.name.clone()), format!("`{}`", topic.name)),
+            None => (Subject::Cluster, "a deleted topic".to_owned()),
+        };
+        Finding {
+            subjects: vec![subject],
+            what: format!("Another cluster has taken over the objects of {name}."),
+            why: format!("Its claim is the object {key}. That cluster may delete them, and this one deletes none."),
+            advice: TIER_TAKEN_OVER.advice.to_owned(),
+            ..TIER_TAKEN_OVER.finding()
+        }
+    });
+    findings.collect()
 }
 
 fn missing_bucket(report: &ClusterReport) -> Option<Finding> {

@@ -61,6 +61,9 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
          broker 2\n  highwater explain broker 3\n  highwater topic describe logs\n  highwater topic elect-leaders logs \
          --unclean",
     );
+    scene.topic("logs").configs.insert("backup.enable".to_owned(), "true".to_owned());
+    scene.report.brokers.values_mut().for_each(|broker| broker.tier.has_bucket = true);
+    scene.assert_says("highwater restore topic logs --as logs-restored\n  highwater topic elect-leaders");
 }
 
 #[test]

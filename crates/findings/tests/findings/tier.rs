@@ -103,3 +103,11 @@ fn a_leader_that_waits_for_the_bucket_is_an_outage() {
     scene.broker(1).tier.blocked = vec![scene.partition_id("payments", 0)];
     scene.assert_says("tier_blocks_partition: `payments`: partition 0 can be neither written nor read");
 }
+
+#[test]
+fn a_claim_of_another_cluster_names_its_topic() {
+    let mut scene = scene(&[]);
+    let topic = scene.topic("payments").id;
+    scene.broker(1).tier.foreign_claims.push((topic, "a/b".to_owned()));
+    scene.assert_says("tier_taken_over: Another cluster has taken over the objects of `payments`. Its claim is");
+}

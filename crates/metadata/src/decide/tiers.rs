@@ -29,6 +29,9 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         return reject("it needs backup.enable=true until its restore is complete; try again later");
     }
     if after.uses_bucket() && image.tiers.purges.contains_key(&id) {
+        if let Some(TopicState { name: reader, .. }) = image.purge_waits_for(id) {
+            return reject(&format!("its earlier objects must be deleted first, and topic {reader} still reads them"));
+        }
         return reject("its earlier objects are still being deleted from the bucket; try again later");
     }
     let mut records = Vec::new();
@@ -46,6 +49,12 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         records.push(Record::TieringDisabled { topic: id });
     }
     if before.uses_bucket() && !after.uses_bucket() {
+        if before.is_backed_up && !after.deletes_on_disable {
+            return reject(
+                "without backup.enable=true its snapshots would be deleted at once. To delete them, also set \
+                 remote.log.delete.on.disable=true",
+            );
+        }
         records.push(schedule_purge(image, id, None));
     }
     Ok(records)
@@ -64,7 +73,7 @@ fn schedule_purge(image: &ClusterImage, topic: TopicId, deleted_at: Option<Times
     }
 }
 
-/// Starts a purge, or removes it if it `is_complete`. Fails if the purge is not pending any more.
+/// Starts a purge, or removes it if it `is_complete`. Fails if the purge is not pending any more, or has to wait.
 pub(super) fn advance_purge(
     image: &ClusterImage,
     topic: TopicId,
@@ -74,6 +83,10 @@ pub(super) fn advance_purge(
     let Some(purge) = image.tiers.purges.get(&topic).filter(|purge| purge.since == since) else {
         return Err(CommandError::InvalidRequest { message: format!("the purge of topic {topic} is not pending") });
     };
+    if let Some(reader) = image.purge_waits_for(topic) {
+        let message = format!("topic {} still reads the objects of topic {topic}", reader.name);
+        return Err(CommandError::InvalidRequest { message });
+    }
     // A record is written also if nothing changes: only its commit proves that this controller is still the active one.
     let purge = (!is_complete).then(|| Purge { is_started: true, ..purge.clone() });
     Ok(Decision::new(vec![Record::PurgeChanged { topic, purge }], CommandResponse::Done))

@@ -6,6 +6,8 @@ use highwater_types::{GroupId, LeaderEpoch, Offset, PartitionId, TimestampMs, To
 use crate::cluster::{Cluster, strings};
 
 const TIERED: &[(&str, &str)] = &[("remote.storage.enable", "true")];
+const BACKUP_OFF: (&str, &str) = ("backup.enable", "false");
+const CONSENT: (&str, &str) = ("remote.log.delete.on.disable", "true");
 const SOURCE: TopicId = TopicId::from_u128(5);
 
 /// Restores two partitions with the offsets 10..100, whose source was in leader epoch 3.
@@ -20,7 +22,7 @@ fn restore(name: &str, source: TopicId, configs: &[(&str, &str)], own: bool) -> 
         configs: strings(configs),
         replication_factor: 1,
         partitions: vec![TierState { start: Offset::new(10), newest, bytes: 1, leader_epoch }; 2],
-        inherited: own.then(|| "c/source".to_owned()).into_iter().collect(),
+        inherited: own.then(|| format!("c/{source}")).into_iter().collect(),
     })
 }
 
@@ -30,6 +32,40 @@ fn partition(cluster: &Cluster, topic: &str, index: u32) -> TopicPartition {
 
 fn delete(cluster: &mut Cluster, name: &str) {
     cluster.run(&AdminCommand::DeleteTopic { name: name.to_owned() }).unwrap();
+}
+
+fn expire_restored_records(cluster: &mut Cluster, topic: &str, index: u32) {
+    let partition = partition(cluster, topic, index);
+    let mut state = cluster.image.tier(partition).unwrap().clone();
+    (state.start, state.newest.as_mut().unwrap().end) = (Offset::new(100), Offset::new(200));
+    cluster.image.replay(&Record::TierChanged { partition, state }).unwrap();
+}
+
+#[test]
+fn snapshots_are_purged_only_with_consent_and_after_copies_have_loaded_them() {
+    let configs = [("backup.enable", "true")];
+    let mut cluster = Cluster::with_topic(1, &configs);
+    let source = cluster.topic_partition().topic;
+    cluster.run(&restore("copy", source, &configs, false)).unwrap();
+    assert!(cluster.alter(&[BACKUP_OFF], 0).unwrap_err().to_string().contains(CONSENT.0));
+    cluster.alter(&[BACKUP_OFF, CONSENT], 0).unwrap();
+    for index in [0, 1] {
+        assert!(cluster.alter(&configs, 0).unwrap_err().to_string().contains("topic copy still reads"));
+        cluster.run(&NodeCommand::ReleaseSnapshot(partition(&cluster, "copy", index))).unwrap();
+    }
+    assert!(cluster.image.purge_waits_for(source).is_none());
+}
+
+#[test]
+fn the_purge_of_an_owner_waits_for_other_copies_of_its_source() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&restore("copy", SOURCE, TIERED, false)).unwrap();
+    cluster.run(&restore("owner", SOURCE, TIERED, true)).unwrap();
+    let owner = partition(&cluster, "owner", 0).topic;
+    delete(&mut cluster, "owner");
+    assert!(cluster.image.purge_waits_for(owner).is_some());
+    delete(&mut cluster, "copy");
+    assert!(cluster.image.purge_waits_for(owner).is_none());
 }
 
 #[test]
@@ -58,6 +94,9 @@ fn objects_have_one_owner_and_only_an_owner_cancels_their_purge() {
 
     let (mut late, since) = (cluster.clone(), cluster.image.tiers.purges[&source].since);
     let start_purge = NodeCommand::AdvancePurge { topic: source, since, is_complete: false };
+    expire_restored_records(&mut late, "r", 0);
+    assert!(late.run(&start_purge).unwrap_err().to_string().contains("topic r still reads"));
+    expire_restored_records(&mut late, "r", 1);
     late.run(&start_purge).unwrap();
     assert!(rejection(&mut late).contains("being deleted"));
     assert!(late.run(&restore("r", source, TIERED, true)).is_err());
@@ -75,7 +114,7 @@ fn only_inherited_snapshots_are_purged_once_all_partitions_have_released_them() 
         let mut cluster = Cluster::new(1);
         cluster.run(&restore("t", SOURCE, &[("backup.enable", "true")], own)).unwrap();
         assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
-        assert!(cluster.alter(&[("backup.enable", "false")], 0).is_err());
+        assert!(cluster.alter(&[BACKUP_OFF, CONSENT], 0).is_err());
         for index in [0, 0, 1] {
             assert!(cluster.image.tiers.purges.is_empty());
             assert!(Catalog::new(&cluster.image, 1, false).topics[0].partitions[1].newest.is_some());
@@ -109,7 +148,7 @@ fn offsets_are_restored_only_into_restored_topics_and_up_to_their_ends() {
 fn a_catalog_keeps_deleted_topics_and_the_groups_of_a_silent_coordinator() {
     let mut cluster = Cluster::with_topic(1, TIERED);
     let (previous, before, now) = (catalog_with_group(&cluster, 1), cluster.image.clone(), TimestampMs::new(9));
-    cluster.restart_clean(1);
+    cluster.fence(1);
     assert!(!Catalog::is_outdated(&before, &cluster.image));
     cluster.now = Some(now);
     delete(&mut cluster, "t");

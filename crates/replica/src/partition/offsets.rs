@@ -20,8 +20,9 @@ const SEARCHES_MAX: usize = 3;
 /// Timeout for all in-sync replicas to delete the same records.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for a search in the bucket. Its downloads go on, and serve the retry.
-const TIER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a search in the bucket. Its downloads go on, and serve the retry. It is below the 5 s for which the Rust
+/// client waits for one attempt, so that the client learns the reason.
+const TIER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The look-ups of one request that run at the same time. Each may wait for the bucket.
 pub const OFFSET_SEARCHES_PARALLEL_MAX: usize = 16;

@@ -3,6 +3,7 @@
 //! Each tiered partition that the broker leads has one task (`task`), which ends with the leader epoch. The decisions
 //! that need the partition's lock are in `partition::tier`.
 
+mod claims;
 mod prepare;
 mod retention;
 mod search;
@@ -11,6 +12,7 @@ mod task;
 mod tests;
 mod upload;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use highwater_metadata::{TierCommit, TierObject};
 use highwater_metrics::Counter;
 use highwater_settings::TierSettings;
 use highwater_tier::{Bucket, Footer, TierReader};
-use highwater_types::{LeaderEpoch, RequestError};
+use highwater_types::{LeaderEpoch, RequestError, TopicId};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 pub(crate) use self::task::run;
@@ -45,6 +48,7 @@ pub struct Tiering {
     attempts: AtomicU64,
     entropy: Arc<dyn Entropy>,
     warnings: KeyedLogLimiter,
+    claims: Mutex<BTreeMap<TopicId, claims::ForeignClaim>>,
 }
 
 /// The traffic of a broker's tiers since its start.
@@ -81,6 +85,7 @@ impl Tiering {
             attempts: AtomicU64::new(0),
             entropy,
             warnings: KeyedLogLimiter::new(WARNING_INTERVAL, 16),
+            claims: Mutex::default(),
         })
     }
 }

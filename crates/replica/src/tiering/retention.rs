@@ -86,6 +86,9 @@ impl TierTask {
         let (bucket, start) = (&*self.tiering.bucket, view.state.start);
         if deletion.written < start {
             let _turn = self.tiering.calls.acquire().await;
+            if !self.may_delete().await? {
+                return Ok(());
+            }
             write_start(bucket, &self.directory, start).await?;
             deletion.written = start;
         }
@@ -97,11 +100,18 @@ impl TierTask {
             return Ok(());
         }
         let _turn = self.tiering.calls.acquire().await;
+        if !self.may_delete().await? {
+            return Ok(());
+        }
         for directory in self.owned_directories() {
             self.tiering.metrics.deleted_objects.add(delete_expired(bucket, &directory, start).await? as u64);
         }
         (deletion.deleted, deletion.next) = (start, None);
         Ok(())
+    }
+
+    async fn may_delete(&self) -> Result<bool, StepError> {
+        Ok(self.tiering.may_delete(&self.replicas.partitions.image(), self.term.partition.topic).await?)
     }
 
     fn owned_directories(&self) -> Vec<Directory> {

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use highwater_env::Backoff;
 use highwater_metadata::TierCommit;
-use highwater_tier::{BucketError, Directory, TierError, UploadError};
+use highwater_tier::{BucketError, Directory, Footer, TierError, UploadError};
 use highwater_types::{Offset, TierProblemKind, TopicName, TopicPartition};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -24,6 +24,8 @@ const RETRY_FIRST: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The time before fetches get the error of a download. Kafka's Java consumer retries without a pause of its own.
 const READ_ERROR_DELAY: Duration = Duration::from_millis(250);
+/// The time for which the footer of a downloaded block is kept for the fetch that has asked for it.
+const FOOTER_TIME: Duration = Duration::from_secs(2);
 
 /// See the [module](self).
 pub(super) struct TierTask {
@@ -179,7 +181,10 @@ impl TierTask {
                     self.log_failure(Activity::Read, &error.clone().into());
                     tokio::time::sleep(READ_ERROR_DELAY).await;
                 }
-                self.partition.end_download(offset, result);
+                let footer = result.clone().ok().flatten().inspect(|footer| self.partition.offer_footer(footer));
+                self.partition.end_download(offset, result.map(drop));
+                tokio::time::sleep(FOOTER_TIME).await;
+                drop(footer);
             }));
             tokio::select! {
                 biased;
@@ -189,12 +194,12 @@ impl TierTask {
         }
     }
 
-    async fn load_block(&self, offset: Offset) -> Result<(), TierError> {
+    async fn load_block(&self, offset: Offset) -> Result<Option<Arc<Footer>>, TierError> {
         self.load_epochs().await?;
         let is_local = self.partition.positions().is_ok_and(|(log, _)| log.start <= offset);
         match self.partition.tier().and_then(|(view, _)| view.objects()) {
-            Some(tier) if tier.start <= offset && !is_local => self.tiering.reader.load(&tier, offset).await,
-            _ => Ok(()),
+            Some(tier) if tier.start <= offset && !is_local => self.tiering.reader.load(&tier, offset).await.map(Some),
+            _ => Ok(None),
         }
     }
 }

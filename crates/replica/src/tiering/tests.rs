@@ -9,7 +9,7 @@ use highwater_metadata::{ClusterImage, CommandResponse, NodeCommand, Record, dec
 use highwater_settings::TierSettings;
 use highwater_storage::CorruptRange;
 use highwater_storage::sim::SimDisk;
-use highwater_tier::{BucketFaults, SimulatedBucket};
+use highwater_tier::{BucketFaults, Directory, SimulatedBucket};
 use highwater_types::*;
 use tokio::sync::mpsc;
 
@@ -217,4 +217,23 @@ async fn without_the_store_only_old_records_fail() {
     tiered.delete_before(1).await;
     tiered.partition().note_corruption(CorruptRange { start: Offset::new(2), end: Offset::new(3) });
     assert!(tiered.partition().corruption_in_tier().is_none(), "that record is not uploaded");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_deleted_while_another_cluster_claims_the_objects() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    let tiering = tiered.replicas.tiering.clone().unwrap();
+    let directory = Directory::of_topic(&tiered.replicas.image.cluster_id, tiered.partition().tp().topic);
+    let claim = format!("{directory}/owner/other/00000001");
+    tiering.bucket.put(&claim, Vec::new()).await.unwrap();
+    let before = tiered.bucket.with_objects(|objects| objects.clone());
+    tiered.delete_before(1).await;
+    tiered.commit_until(|_| !tiering.foreign_claims().is_empty()).await;
+    assert_eq!(tiered.bucket.with_objects(|objects| objects.clone()), before);
+
+    tiering.bucket.delete(&claim).await.unwrap();
+    tokio::time::advance(Duration::from_secs(60)).await;
+    tiered.commit_until(|_| tiering.metrics.deleted_objects.get() == 1).await;
+    assert!(tiering.foreign_claims().is_empty());
 }

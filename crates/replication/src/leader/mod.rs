@@ -139,7 +139,7 @@ impl Leader {
     /// Sets the first offset in the bucket; `None` if no records are there. A follower must have deleted only the records
     /// before it to join the ISR, and may keep more than this leader's disk. Returns whether the offset has changed.
     pub fn set_tier_start(&mut self, start: Option<Offset>) -> bool {
-        std::mem::replace(&mut self.tier_start, start) != start
+        self.checked(|leader| std::mem::replace(&mut leader.tier_start, start) != start)
     }
 
     /// Handles a fetch of one follower. Returns whether the follower's log diverges, and what its acknowledgement

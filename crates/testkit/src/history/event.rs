@@ -199,6 +199,7 @@ pub enum DiskFinding {
     IncompleteReplica,
     DeletedBeforeUpload,
     IncompleteTier,
+    GoneTooSoon,
     ReplicasDiffer,
 }
 

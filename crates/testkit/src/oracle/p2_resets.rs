@@ -82,6 +82,15 @@ mod tests {
     }
 
     #[test]
+    fn a_diverged_position_must_be_noticed_unless_its_record_is_deleted() {
+        let (offset, leader_epoch) = (Offset::new(1), highwater_types::LeaderEpoch::FIRST);
+        let missed = Event::DivergenceMissed { partition: partition(), offset, leader_epoch };
+        let history = |before| HistoryBuilder::default().event(Event::DeleteRecords { partition: partition(), before });
+        assert_eq!(history(Offset::ZERO).event(missed.clone()).anomalies(), [Anomaly::DivergenceMissed]);
+        assert_eq!(history(offset).event(missed).anomalies(), []);
+    }
+
+    #[test]
     fn a_reset_is_needless_unless_the_position_was_deleted() {
         let anomalies = |reset| after_delete_records(20).event(reset).anomalies();
         assert_eq!(anomalies(reset(19, 70, true, ResetCause::OutOfRange)), []);

@@ -67,8 +67,8 @@ impl Comparison<'_> {
             let is_replaced = sent.tombstone || sent.key.is_some_and(|key| replaced_below.get(&**key) > Some(offset));
             let is_committed = sent.transaction.is_none()
                 || (seen.committed_at.is_some() && !facts.excuses.covers_transactions(&name.topic));
-            !(is_compacted && is_replaced)
-                && !self.may_have_changed(**offset)
+            let may_be_gone = (is_compacted && is_replaced) || self.may_have_changed(**offset);
+            !may_be_gone
                 && ((is_tiered && !given.contains(offset)) || (is_committed && !restored.committed.contains(offset)))
         };
         let (offset, seen) = known.seen.range(restored.offsets.clone()).find(is_missing)?;
@@ -95,7 +95,10 @@ impl Comparison<'_> {
     }
 
     fn other_record(&self) -> Option<String> {
-        self.restored.records.iter().find_map(|(offset, id, checksum)| {
+        // The history has no records of some topics: those for dead letters, and that of `kafka-lives`.
+        let is_recorded =
+            !self.known.seen.is_empty() || self.facts.outcomes.values().any(|sent| *sent.topic == self.name.topic);
+        self.restored.records.iter().filter(|_| is_recorded).find_map(|(offset, id, checksum)| {
             if id.and_then(|id| self.facts.outcomes.get(&id)).is_none_or(|sent| sent.checksum != *checksum) {
                 return Some(format!("nobody sent the record at {offset}"));
             }

@@ -21,6 +21,9 @@ use crate::TierError;
 /// An entry that nobody has used for so long has the lowest priority. Its reader has probably gone.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
+/// A reader with small fetches has this time to read the rest of an entry. After it, readers that wait get their turn.
+const HOLD_TIME: Duration = Duration::from_secs(2);
+
 /// The rank of an entry for eviction. Entries that are less likely to be used soon are evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
@@ -45,11 +48,19 @@ struct Entry<V> {
     is_loaded: bool,
     priority: Priority,
     used: Instant,
+    /// See [`Cache::hold`].
+    held_until: Option<Instant>,
 }
 
 impl<V> Entry<V> {
     fn priority_at(&self, now: Instant) -> Priority {
-        if now - self.used >= IDLE_MAX { Priority::Passed } else { self.priority }
+        if now - self.used >= IDLE_MAX {
+            Priority::Passed
+        } else if self.priority == Priority::InUse && Some(now) < self.held_until {
+            Priority::Awaited
+        } else {
+            self.priority
+        }
     }
 }
 
@@ -96,6 +107,14 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
         self.find_or_load(key, bytes, Priority::Ahead, &load).is_some()
     }
 
+    /// Notes that a reader has taken a part of a value. The first call keeps the value for [`HOLD_TIME`].
+    pub fn hold(&self, key: &K) {
+        if let Some(entry) = self.entries.lock().get_mut(key) {
+            entry.held_until.get_or_insert(Instant::now() + HOLD_TIME);
+            entry.priority = Priority::InUse;
+        }
+    }
+
     /// Notes that a reader needs a value no more.
     pub fn pass(&self, key: &K) {
         self.set_priority(key, Priority::Passed);
@@ -126,7 +145,10 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
         }
         let (sender, receiver) = oneshot::channel();
         let outcome = receiver.shared();
-        entries.insert(key.clone(), Entry { outcome: outcome.clone(), bytes, is_loaded: false, priority, used: now });
+        entries.insert(
+            key.clone(),
+            Entry { outcome: outcome.clone(), bytes, is_loaded: false, priority, used: now, held_until: None },
+        );
         let (cache, key, load) = (Arc::clone(self), key.clone(), load());
         tokio::spawn(async move {
             let result = load.await;

@@ -70,12 +70,14 @@ impl TierReader {
         self.footers.bytes() + self.blocks.bytes()
     }
 
-    /// Loads the block that has `offset` into the cache, and keeps it there for a [`read`](Self::read) that follows soon.
-    pub async fn load(&self, tier: &Tier, offset: Offset) -> Result<(), TierError> {
+    /// Loads the block that has `offset` into the cache, and keeps it there for a read that follows soon. Returns the
+    /// footer for [`read_in`](Self::read_in).
+    pub async fn load(&self, tier: &Tier, offset: Offset) -> Result<Arc<Footer>, TierError> {
         let (footer, index) = self.find_block(tier, offset).await?;
         let (key, entry) = (&footer.fields.key, &footer.fields.blocks[index]);
         let block = (key.clone(), entry.section.position);
-        self.blocks.reserve(&block, entry.section.bytes, || self.load_block(key, entry)).await.map(drop)
+        self.blocks.reserve(&block, entry.section.bytes, || self.load_block(key, entry)).await?;
+        Ok(footer)
     }
 
     /// Returns the footer of the object that has `offset`, and the index of the block.
@@ -93,21 +95,29 @@ impl TierReader {
     }
 
     /// Returns batches of one block, from the one that has `offset`. They have at most `bytes_max`, unless the first one
-    /// alone has more. The future is ready at once if the cache has the block.
+    /// alone has more. The future is ready at once if the cache has the block, and the footers that lead to it.
     pub async fn read(&self, tier: &Tier, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
-        let (footer, index) = self.find_block(tier, offset).await?;
-        let (key, entry, later) =
-            (&footer.fields.key, &footer.fields.blocks[index], &footer.fields.blocks[index + 1..]);
+        self.read_in(&self.find_block(tier, offset).await?.0, offset, bytes_max).await
+    }
+
+    /// Does the same as [`read`](Self::read), in the object with this footer. It needs only the block in the cache.
+    pub async fn read_in(&self, footer: &Footer, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
+        let (key, blocks) = (&footer.fields.key, &footer.fields.blocks);
         let missing = || lacks(key, offset);
-        let block = self.block(key, entry).await?;
+        let index = blocks.partition_point(|entry| entry.end <= offset);
+        let (entry, later) = blocks[index..].split_first().ok_or_else(missing)?;
+        let cached = (key.clone(), entry.section.position);
+        let block = self.blocks.reserve(&cached, entry.section.bytes, || self.load_block(key, entry)).await?;
         let mut headers = block.headers().skip_while(|(_, header)| header.next_offset() <= offset);
         let (from, first) = headers.next().filter(|(_, header)| header.base_offset <= offset).ok_or_else(missing)?;
         let fitting = headers.take_while(|(position, header)| position + header.total_len() - from <= bytes_max);
         let (position, last) = fitting.last().unwrap_or((from, first));
         let end = last.next_offset();
-        // A reader that only takes a look causes no further requests.
-        if end == entry.end {
-            self.blocks.pass(&(key.clone(), entry.section.position));
+        if end < entry.end {
+            // A reader that only takes a look causes no further requests.
+            self.blocks.hold(&cached);
+        } else {
+            self.blocks.pass(&cached);
             let _ = later.iter().take(BLOCKS_AHEAD).all(|entry| {
                 let block = (key.clone(), entry.section.position);
                 self.blocks.load_ahead(&block, entry.section.bytes, || self.load_block(key, entry))

@@ -69,3 +69,21 @@ async fn a_reader_that_has_gone_frees_its_memory() {
     timeout(Duration::from_millis(45), partitions[0].check_reads(&reader, 0)).await.unwrap_err();
     timeout(Duration::from_secs(10), partitions[1].check_reads(&reader, 0)).await.unwrap().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn readers_with_small_fetches_do_not_evict_each_other() {
+    let bucket = SimulatedBucket::new(1);
+    let reader = TierReader::new(Arc::new(bucket.clone()), 4 * BLOCK_BYTES);
+    let reads = (0..12).map(async |id| {
+        let mut partition = Partition::new(Arc::new(bucket.clone()), "c", id);
+        (0..10).for_each(|time| partition.append(1, BLOCK_BYTES as usize / 10, time));
+        partition.upload(10).await;
+        let footer = reader.load(&partition.tier(), Offset::ZERO).await.unwrap();
+        for offset in 0..10 {
+            reader.read_in(&footer, Offset::new(offset), 0).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    });
+    join_all(reads).await;
+    assert_eq!(bucket.calls(Operation::GetObject), 12 * 2, "a footer and a block each");
+}

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Assignment, RequestedPartition, TimeReset};
 use crate::ConsumeError;
 use crate::consumer::partition::PartitionFetch;
-use crate::consumer::{ConsumerConfig, OffsetReset, Position};
+use crate::consumer::{ConsumerConfig, OffsetReset, Position, StalledPartition};
 
 impl Assignment {
     /// Handles a batch that can't be decoded: drops the batches after it, and reports the error at position `at`.
@@ -68,7 +68,10 @@ impl Assignment {
                     self.time_resets.push(TimeReset { id, topic, age, token: partition.token });
                 }
             },
-            _ if error.retriable => partition.retry_at = Some(now + partition.backoff.next(entropy)),
+            _ if error.retriable => {
+                partition.set_stall(code, error.message.clone());
+                partition.retry_at = Some(now + partition.backoff.next(entropy));
+            }
             _ => self.fail_if_current(asked, |partition| ConsumeError::Rejected {
                 topic: partition.topic.to_string(),
                 partition: partition.id.partition,
@@ -76,6 +79,33 @@ impl Assignment {
                 message: error.message.clone(),
             }),
         }
+    }
+
+    /// Handles a response with neither records nor an error. `readable_end` is `None` if it leaves the partition out.
+    ///
+    /// Below the end, the last error is kept: a broker reports a failed download once, and then tries it again.
+    pub fn on_no_records(&mut self, asked: &RequestedPartition, readable_end: Option<Offset>) {
+        let Some(partition) = self.partitions.get_mut(&asked.id).filter(|p| p.token == asked.token) else { return };
+        if readable_end.is_none_or(|end| end <= partition.next.offset) {
+            partition.clear_stall();
+        } else if partition.stall.is_none() {
+            let message = "the records exist, but the broker has not sent them yet; it may be waiting for the bucket";
+            partition.set_stall(ErrorCode::RequestTimedOut, message.to_owned());
+        }
+    }
+
+    /// Records that the request was lost with its stream.
+    pub fn on_stream_error(&mut self, asked: &RequestedPartition, error: &v1::Error) {
+        if let Some(partition) = self.partitions.get_mut(&asked.id).filter(|p| p.token == asked.token) {
+            partition.set_stall(error.error_code(), format!("broker {}: {}", asked.broker, error.message));
+        }
+    }
+
+    /// Returns the partitions whose fetches are retried without progress.
+    pub fn stalled(&self) -> impl Iterator<Item = &StalledPartition> {
+        self.iter()
+            .filter(|partition| !partition.paused && !partition.failed)
+            .filter_map(|partition| partition.stall.as_ref())
     }
 
     /// Returns whether the supervisor has to look up positions by time.
@@ -101,7 +131,10 @@ impl Assignment {
         partition.in_flight = false;
         match found {
             Ok(position) => partition.reset_to(position.offset),
-            Err(error) if error.is_retriable() => partition.retry_at = Some(now + partition.backoff.next(entropy)),
+            Err(error) if error.is_retriable() => {
+                partition.set_stall(error.code(), error.to_string());
+                partition.retry_at = Some(now + partition.backoff.next(entropy));
+            }
             Err(error) => self.fail_partition(reset.id, |_| error),
         }
         self.wake_source(reset.id);

@@ -37,7 +37,7 @@ use crate::client::ClientInner;
 use crate::consumer::group::membership::Partitions;
 use crate::consumer::group::rebalance::RebalanceProgress;
 use crate::consumer::group::shared::GroupShared;
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerRecord, Position, StartAt};
+use crate::consumer::{Consumer, ConsumerConfig, ConsumerRecord, Position, StalledPartition, StartAt};
 use crate::deadline::from_now;
 use crate::producer::PartitionNumber;
 use crate::{CommitError, ConsumeError, InvalidSetting};
@@ -268,6 +268,11 @@ impl GroupConsumer {
     /// Returns the partitions of this member, as of the last poll.
     pub fn assignment(&self) -> Vec<(TopicName, PartitionId)> {
         self.inner.assignment()
+    }
+
+    /// Returns the partitions of this member that make no progress, like [`Consumer::stalled`].
+    pub fn stalled(&self) -> Vec<StalledPartition> {
+        self.inner.stalled()
     }
 
     /// Returns the position of the next record in a partition. `None` if the partition does not belong to this member.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use highwater_env::Backoff;
 use highwater_protocol::{MESSAGE_SIZE_MAX, PartitionKey as _, error_from_status, topic_id_bytes, v1};
-use highwater_types::{BrokerId, TopicPartition};
+use highwater_types::{BrokerId, IsolationLevel, Offset, TopicPartition};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -186,7 +186,7 @@ impl Fetcher {
             self.shared.arrived.notify_one();
             return;
         }
-        let asked: BTreeMap<TopicPartition, &RequestedPartition> =
+        let mut asked: BTreeMap<TopicPartition, &RequestedPartition> =
             request.asked.iter().map(|asked| (asked.id, asked)).collect();
         let mut hints = Vec::new();
         let mut has_news = false;
@@ -195,7 +195,7 @@ impl Fetcher {
             let mut assignment = self.shared.lock();
             assignment.on_request_end(&request.asked, None);
             for result in response.partitions {
-                let Some(asked) = result.topic_partition().ok().and_then(|id| asked.get(&id)) else { continue };
+                let Some(asked) = result.topic_partition().ok().and_then(|id| asked.remove(&id)) else { continue };
                 if let Some(error) = &result.error
                     && assignment.return_to_leader(asked, now)
                 {
@@ -214,8 +214,15 @@ impl Fetcher {
                 } else if !result.records.is_empty() {
                     let aborted = AbortedTransactions::new(&result.aborted);
                     has_news |= assignment.add_batches(asked, result.records, aborted, now, entropy);
+                } else {
+                    let end = match self.shared.config.isolation {
+                        IsolationLevel::ReadUncommitted => result.high_watermark,
+                        IsolationLevel::ReadCommitted => result.last_stable_offset,
+                    };
+                    assignment.on_no_records(asked, Some(Offset::new(end)));
                 }
             }
+            asked.values().for_each(|left_out| assignment.on_no_records(left_out, None));
         }
         if sent_elsewhere {
             // The replica's broker may not have a fetcher yet.
@@ -248,6 +255,7 @@ impl Fetcher {
         for request in std::mem::take(&mut self.in_flight).into_values() {
             assignment.on_request_end(&request.asked, Some(at));
             for asked in &request.asked {
+                assignment.on_stream_error(asked, &error);
                 if !assignment.return_to_leader(asked, Instant::now()) && is_rejected {
                     let entropy = &*self.shared.client.env.entropy;
                     assignment.on_rejection(asked, &error, &self.shared.config, Instant::now(), entropy);

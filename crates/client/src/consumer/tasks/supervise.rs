@@ -1,17 +1,23 @@
-//! Applies the cluster's metadata to the assignment, starts a fetcher for each broker that is read from, and looks up
-//! positions by time.
+//! Applies the cluster's metadata to the assignment, starts a fetcher for each broker that is read from, looks up
+//! positions by time, and warns of stalled partitions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use crate::AdminError;
 use crate::consumer::StartAt;
 use crate::consumer::assignment::TimeReset;
 use crate::consumer::shared::ConsumerShared;
 use crate::consumer::start::{self, StartPoint};
 use crate::consumer::tasks::fetch::Fetcher;
+
+/// A shorter stall is not logged, because a failover can take this long.
+const STALL_WARNING_TIME: Duration = Duration::from_secs(5);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports to the consumer that its supervisor has ended early. It does when its tokio runtime ends, and the fetchers
 /// with it.
@@ -32,6 +38,7 @@ pub(crate) async fn supervise(shared: Arc<ConsumerShared>) {
     let mut image = shared.client.watch_image();
     let mut done = shared.done.subscribe();
     let mut fetchers = JoinSet::new();
+    fetchers.spawn(warn_of_stalls(Arc::clone(&shared)));
     let mut time_resets = JoinSet::new();
     loop {
         image.mark_unchanged();
@@ -57,6 +64,19 @@ pub(crate) async fn supervise(shared: Arc<ConsumerShared>) {
             _ = image.changed() => {}
             () = shared.attention.notified() => {}
             Some(_) = time_resets.join_next() => {}
+        }
+    }
+}
+
+/// Logs the stalls that last, until the task is aborted. The client limits the rate of these warnings.
+async fn warn_of_stalls(shared: Arc<ConsumerShared>) {
+    loop {
+        sleep(STALL_CHECK_INTERVAL).await;
+        let stalls: Vec<_> =
+            shared.lock().stalled().filter(|stall| stall.since.elapsed() >= STALL_WARNING_TIME).cloned().collect();
+        for stall in stalls {
+            let what = format!("read {}-{} at offset {}", stall.topic, stall.partition, stall.offset);
+            shared.client.rejection_log.warn(&AdminError::new(what, stall.code, stall.message));
         }
     }
 }

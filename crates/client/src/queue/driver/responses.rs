@@ -192,7 +192,13 @@ impl Driver {
         let Some(partition) = self.partitions.get_mut(&key) else { return };
         let (failing_since, is_metadata_suspect) = partition.back_off(now, &*self.client.env.entropy);
         let what = format!("work on {}-{} for queue {:?}", partition.topic, key.partition, self.config.group_id);
-        self.client.rejection_log.record(failing_since, &AdminError::from_wire(what, error));
+        let rejection = AdminError::from_wire(what, error);
+        // A broker reports a failed download once. Fetches succeed without records while it tries again.
+        if matches!(rejection.code, ErrorCode::StorageOffline | ErrorCode::CorruptData) {
+            self.client.rejection_log.warn(&rejection);
+        } else {
+            self.client.rejection_log.record(failing_since, &rejection);
+        }
         self.client.apply_leader_hint(key, error);
         if is_metadata_suspect {
             self.client.suspect_metadata();

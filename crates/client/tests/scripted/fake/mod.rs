@@ -49,6 +49,10 @@ pub enum OnProduce {
 pub enum OnFetch {
     Serve,
     Reject(v1::Error),
+    /// Responds with this high watermark and no records, as a broker that waits for its bucket does.
+    Withhold(i64),
+    /// Never responds.
+    Ignore,
     /// Responds with records that have one wrong bit.
     Corruption,
     /// Responds that the log has diverged from what the client read.

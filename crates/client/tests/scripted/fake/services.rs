@@ -274,6 +274,15 @@ impl Broker {
         let response = |partitions, error| v1::FetchResponse { request_id: request.request_id, partitions, error };
         match action {
             OnFetch::Drop => return false,
+            OnFetch::Ignore => {}
+            OnFetch::Withhold(high_watermark) => {
+                let mut results = self.fetch_now(&request, false);
+                for result in &mut results {
+                    result.records.clear();
+                    result.high_watermark = high_watermark;
+                }
+                let _ = responses.send(Ok(response(results, None)));
+            }
             OnFetch::Reject(error) => {
                 let _ = responses.send(Ok(response(Vec::new(), Some(error))));
             }

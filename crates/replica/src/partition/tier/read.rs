@@ -4,7 +4,7 @@
 //! of the download wakes it, as new records would. So a slow store delays no other partition of the request.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -30,6 +30,9 @@ const ERROR_TIME: Duration = Duration::from_secs(10);
 pub(super) struct Downloads {
     by_offset: BTreeMap<Offset, Download>,
     requested: Arc<Notify>,
+    /// The footers of recent downloads. In a full cache, the footers that lead to a block evict each other, so that a
+    /// fetch would never find them all there.
+    footers: Vec<Weak<Footer>>,
     /// The offset of the last download that found an object missing or corrupt, until it succeeds.
     pub lost_at: Option<Offset>,
 }
@@ -43,6 +46,8 @@ enum Download {
 /// The part of a fetch that follows after the partition's lock is released.
 pub(in crate::partition) struct TierFetch {
     tier: Tier,
+    /// The footer of the object that has the offset, if a recent download has found it.
+    footer: Option<Arc<Footer>>,
     /// The reader's leader epoch has been compared with the tier's. Otherwise it gets no records yet.
     is_validated: bool,
 }
@@ -60,9 +65,11 @@ impl ReplicaTier {
         if matches!(downloads.get(&offset), Some(Download::Requested | Download::Running)) {
             return Ok(None);
         }
+        let mut footers = self.downloads.footers.iter().rev().filter_map(Weak::upgrade);
+        let footer = footers.find(|footer| (footer.start()..footer.end()).contains(&offset));
         match downloads.remove(&offset) {
             Some(Download::Failed(error, _)) => Err(error.into()),
-            _ => Ok(self.view.objects().map(|tier| TierFetch { tier, is_validated })),
+            _ => Ok(self.view.objects().map(|tier| TierFetch { tier, footer, is_validated })),
         }
     }
 }
@@ -80,7 +87,7 @@ impl Partition {
     /// Adds the records to `read` if the cache has them, and asks for their download otherwise.
     pub(in crate::partition) fn fetch_from_tier(
         &self,
-        TierFetch { tier, is_validated }: TierFetch,
+        TierFetch { tier, footer, is_validated }: TierFetch,
         from: &FetchFrom,
         bounds: ReadBounds<'_>,
         read: PartitionRead,
@@ -89,8 +96,13 @@ impl Partition {
         if bounds.max_bytes == 0 && !bounds.at_least_one {
             return Ok(read);
         }
-        let cached =
-            || tokio::task::unconstrained(tiering.reader.read(&tier, from.offset, bounds.max_bytes)).now_or_never();
+        let records = async {
+            match &footer {
+                Some(footer) => tiering.reader.read_in(footer, from.offset, bounds.max_bytes).await,
+                None => tiering.reader.read(&tier, from.offset, bounds.max_bytes).await,
+            }
+        };
+        let cached = || tokio::task::unconstrained(records).now_or_never();
         let Some(Ok(TierRecords { mut batches, end, mut aborted })) = is_validated.then(cached).flatten() else {
             self.request_download(from.offset);
             return Ok(read);
@@ -168,6 +180,15 @@ impl Partition {
             *offset
         };
         requested.map(begin).collect()
+    }
+
+    /// Lets fetches use the footer of a downloaded block, for as long as the caller or the cache keeps it.
+    pub(crate) fn offer_footer(&self, footer: &Arc<Footer>) {
+        if let Some(tier) = self.lock().tier.as_mut() {
+            let offered = Arc::downgrade(footer);
+            tier.downloads.footers.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&offered));
+            tier.downloads.footers.push(offered);
+        }
     }
 
     /// Wakes the fetches and queues that wait for a download.

@@ -72,6 +72,12 @@ impl LogImage {
         self.start
     }
 
+    /// The size of the batches that end after `offset`.
+    pub fn bytes_from(&self, offset: Offset) -> u64 {
+        let later = self.batches.iter().map(Batch::header).filter(|header| header.next_offset() > offset);
+        later.map(|header| header.total_len() as u64).sum()
+    }
+
     /// The end of the last intact batch.
     pub fn last_end(&self) -> Offset {
         self.batches.last().map_or(self.start, |batch| batch.header().next_offset())

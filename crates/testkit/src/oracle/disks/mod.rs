@@ -27,6 +27,7 @@ pub(super) fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             DiskFinding::IncompleteReplica => Anomaly::IncompleteReplica,
             DiskFinding::DeletedBeforeUpload => Anomaly::DeletedBeforeUpload,
             DiskFinding::IncompleteTier => Anomaly::IncompleteTier,
+            DiskFinding::GoneTooSoon => Anomaly::GoneTooSoon,
             DiskFinding::ReplicasDiffer => Anomaly::ReplicasDiffer,
         };
         violations.push(Violation::new(anomaly, timed.at, what.clone()));
