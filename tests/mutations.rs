@@ -140,7 +140,7 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },
         M::ShareStateNotTruncated => Setup { minutes: "0.2", ..setup("power", "pruned-queue,fast-queue") },
         M::AbortedRecordsShared => scenario("none", QUEUES, ANY),
-        M::TierDeletesBeforeCommit => scenario("bucket", "tiered,trims", ANY),
+        M::TierDeletesBeforeCommit => scenario("bucket-outage", "tiered,held,trims,retention,table", ANY),
         M::TierUploadsUncommitted => scenario("none", "tiered,held", ANY),
         M::TierEpochNotCompared => scenario("diverged-from-tier", "tiered,acks", ANY),
         M::TierForgetsProducers => scenario("retry-at-tier-end", "tiered", ANY),

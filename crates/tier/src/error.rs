@@ -11,7 +11,9 @@ pub enum TierError {
     #[error(transparent)]
     Bucket(BucketError),
     /// The object may have expired since the caller learned the tier's start. Otherwise its records are lost.
-    #[error("the object {0} is not in the bucket; was it deleted by hand, or by a lifecycle rule?")]
+    #[error(
+        "the object {0} is not in the bucket; has tier.bucket changed, or has somebody or a lifecycle rule deleted it?"
+    )]
     Missing(ObjectKey),
     #[error("the object {object} is corrupt: {problem}")]
     Corrupt { object: ObjectKey, problem: String },

@@ -93,7 +93,7 @@ impl BackupRequests {
         let RestoreOptions { from, before, .. } = options;
         let selected = self.search_catalogs(context, topic, from, *before).await?;
         let unknown = || {
-            let advice = "`highwater restore list` shows what can be restored";
+            let advice = "`highwater restore list` shows what can be restored, and --before selects an older catalog";
             RequestError::invalid(format!("no backup has a topic {topic:?}; {advice}"))
         };
         let Some(before) = before.filter(|_| selected.is_none()) else { return selected.ok_or_else(unknown) };

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use highwater_types::reach::{self, Mark};
-use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion, TierConfig, TimestampMs, TopicId};
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, MetadataVersion, TierConfig, TimestampMs, TopicId};
 
 use super::topics::invalid_config;
-use super::{Decision, check_broker_epoch};
+use super::{Decision, LEADER_EPOCHS_SKIPPED, check_broker_epoch};
 use crate::{
-    ClusterImage, CommandError, CommandResponse, NewestObject, Purge, Record, TierCommit, TierState, TopicState,
+    ClusterImage, CommandError, CommandResponse, NewestObject, PartitionState, Purge, Record, TierCommit, TierState,
+    TopicState,
 };
 
 /// Checks the configs that `topic` is about to get, and returns the records that follow from them. `image` has the
@@ -24,6 +25,9 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         return reject(
             "a topic with remote.storage.enable=true is backed up already, and can't have backup.enable=true",
         );
+    }
+    if after.is_enabled && before.is_backed_up {
+        return reject("set backup.enable=false first, in a change of its own, so that its snapshots are deleted");
     }
     if !after.is_backed_up && topic.iter().any(|(tp, _)| image.source_snapshot(tp).is_some()) {
         return reject("it needs backup.enable=true until its restore is complete; try again later");
@@ -42,8 +46,8 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         let has_objects = topic.iter().any(|(tp, _)| image.tier(tp).is_some_and(|tier| tier.newest.is_some()));
         if has_objects && !after.deletes_on_disable {
             return reject(
-                "it has records in the bucket, and without remote.storage.enable=true those that are only there would \
-                 be lost. To delete them, also set remote.log.delete.on.disable=true",
+                "it has records in the bucket, and without remote.storage.enable=true any of them can be lost, also if \
+                 the leader still has them: other replicas may not. To accept that, also set remote.log.delete.on.disable=true",
             );
         }
         records.push(Record::TieringDisabled { topic: id });
@@ -58,6 +62,13 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         records.push(schedule_purge(image, id, None));
     }
     Ok(records)
+}
+
+/// Lets a new partition of an existing topic skip the leader epochs that restores of the metadata have skipped. The lost
+/// history may have had the partition, with objects. So its tier must be in doubt, and its objects must be the later ones.
+pub(super) fn skip_lost_epochs(image: &ClusterImage, state: &mut PartitionState) {
+    let restorations = i32::try_from(image.restorations).unwrap_or(i32::MAX);
+    state.leader_epoch = LeaderEpoch::new(LEADER_EPOCHS_SKIPPED.saturating_mul(restorations));
 }
 
 /// Returns the record that schedules the deletion of the objects of a topic that is being deleted, if it has any.

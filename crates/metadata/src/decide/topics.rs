@@ -186,7 +186,10 @@ pub(super) fn alter_topic(
         return Err(CommandError::InvalidPartitionCount { message });
     }
     if partitions != current || added != 0 {
-        let added = plan_new_partitions(image, disks, old, &Growth { partitions, ..*growth }, current, seed)?;
+        let mut added = plan_new_partitions(image, disks, old, &Growth { partitions, ..*growth }, current, seed)?;
+        if new.config().tier.uses_bucket() {
+            added.iter_mut().for_each(|state| tiers::skip_lost_epochs(image, state));
+        }
         records.push(Record::PartitionsAdded { topic: old.id, partitions: added.clone() });
         new.partitions.extend(added);
     }

@@ -101,3 +101,20 @@ fn disabling_needs_consent_and_enabling_again_waits_for_the_purge() {
     assert!(cluster.run(&NodeCommand::AdvancePurge { topic, since, is_complete: false }).is_err(), "the earlier purge");
     assert_eq!((cluster.image.tiers.purges[&topic].deleted_at, cluster.image.tiers.topics.len()), (cluster.now, 0));
 }
+
+#[test]
+fn a_partition_that_is_added_after_a_restore_of_the_metadata_is_in_doubt() {
+    for restorations in [0, 1] {
+        let mut cluster = Cluster::with_topic(1, &[ON]);
+        cluster.image.restorations = restorations;
+        cluster.alter(&[], 2).unwrap();
+        let (tp, added) = cluster.image.partitions().last().unwrap();
+        assert_eq!(cluster.image.tier(tp).unwrap().is_in_doubt(added.leader_epoch), restorations > 0);
+    }
+}
+
+#[test]
+fn tiering_cannot_leave_snapshots_behind() {
+    let mut cluster = Cluster::with_topic(1, &[("backup.enable", "true")]);
+    assert!(cluster.alter(&[("backup.enable", "false"), ON], 0).is_err());
+}

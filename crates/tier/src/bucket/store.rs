@@ -1,6 +1,8 @@
 //! The real buckets, in object stores and in a directory, through the crate `object_store`.
 
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +63,11 @@ impl StoreBucket {
             },
         };
         let store = store.map_err(|problem| InvalidBucket { url: url.to_string(), problem })?;
-        Ok(Self { store, calls: Calls { url: url.to_string().into(), timeout } })
+        let root = match url {
+            BucketUrl::Directory(path) => path.metadata().ok().map(|found| (path.clone(), found.ino())),
+            BucketUrl::Remote { .. } => None,
+        };
+        Ok(Self { store, calls: Calls { url: url.to_string().into(), timeout, root } })
     }
 }
 
@@ -142,6 +148,8 @@ fn open_azure(container: &str, options: StoreOptions) -> object_store::Result<Bo
 struct Calls {
     url: Arc<str>,
     timeout: Duration,
+    /// The path and the inode of a bucket that is a directory.
+    root: Option<(PathBuf, u64)>,
 }
 
 impl Calls {
@@ -151,12 +159,27 @@ impl Calls {
         key: &str,
         call: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, BucketError> {
+        let call = async {
+            self.check_root().await?;
+            call.await
+        };
         let (kind, message) = match tokio::time::timeout(self.timeout, call).await {
             Ok(Ok(result)) => return Ok(result),
             Ok(Err(error)) => describe(&error),
             Err(_) => (BucketErrorKind::Failed, format!("timeout after {:?}", self.timeout)),
         };
         Err(self.error(operation, key, kind, message))
+    }
+
+    /// Fails if the bucket's directory is gone or is another one, as after an unmount. A write would create it on the local
+    /// disk, and a listing would be empty.
+    async fn check_root(&self) -> object_store::Result<()> {
+        let Some((path, inode)) = &self.root else { return Ok(()) };
+        if tokio::fs::metadata(path).await.is_ok_and(|found| found.ino() == *inode) {
+            return Ok(());
+        }
+        let source = "the directory is gone or was replaced; mount it again, or restart the broker".into();
+        Err(object_store::Error::Generic { store: "directory", source })
     }
 
     fn error(&self, operation: Operation, key: &str, kind: BucketErrorKind, message: String) -> BucketError {

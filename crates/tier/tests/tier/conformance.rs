@@ -92,6 +92,20 @@ async fn a_directory_conforms() {
     conforms(Arc::new(open(&format!("file://{}", directory.path().display())).unwrap())).await;
 }
 
+#[tokio::test]
+async fn a_directory_that_is_unmounted_is_neither_created_nor_empty() {
+    let parent = tempfile::tempdir().unwrap();
+    let (path, away) = (parent.path().join("tier"), parent.path().join("away"));
+    std::fs::create_dir(&path).unwrap();
+    let bucket = open(&format!("file://{}", path.display())).unwrap();
+    std::fs::rename(&path, &away).unwrap();
+    assert_eq!(bucket.put("a/b", Vec::new()).await.unwrap_err().kind, BucketErrorKind::Failed);
+    std::fs::create_dir(&path).unwrap();
+    assert_eq!(bucket.list("a").await.unwrap_err().kind, BucketErrorKind::Failed);
+    std::fs::rename(&away, &path).unwrap();
+    bucket.put("a/b", Vec::new()).await.unwrap();
+}
+
 #[test]
 fn a_wrong_url_is_explained() {
     for (url, explanation) in [
