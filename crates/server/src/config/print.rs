@@ -19,7 +19,7 @@ pub fn print_default() -> String {
     );
     for (section, about) in SECTIONS {
         // Writing to a String can't fail.
-        let _ = writeln!(text, "\n# {about}\n[{section}]");
+        let _ = writeln!(text, "\n# {}\n[{section}]", wrap(about).join("\n# "));
         for setting in SETTINGS.iter().filter(|setting| setting.section == *section) {
             for line in wrap(&format!("{} ({})", setting.help, setting.variable)) {
                 let _ = writeln!(text, "# {line}");
