@@ -131,7 +131,7 @@ impl Restore {
     async fn restore(&self, copy: &BucketCopy, history: &History) -> Fallible<()> {
         let client = self.connect().await;
         let admin = client.admin();
-        // Without retention, the restored partitions keep their starts while they are read.
+        // Retention is off, so that the restored partitions keep their starts while they are read.
         let configs = ["retention.ms", "retention.bytes"].map(|key| (key.to_owned(), "-1".to_owned())).into();
         let restored = admin.restore_cluster(&RestoreOptions { configs, ..RestoreOptions::default() }).await?;
         let topics: BTreeSet<String> = restored.topics.into_iter().map(|topic| topic.name).collect();

@@ -39,7 +39,7 @@ pub fn topic_configs(seed: u64, name: &str) -> Vec<(&'static str, &'static str)>
         ("local.retention.ms", "2000"),
         ("local.retention.bytes", "4096"),
         ("local.retention.bytes", "16384"),
-        // As long as the total retention. Only such logs have old segments for faults to corrupt.
+        // The value -2 means the total retention. Only such logs have old segments for faults to corrupt.
         ("local.retention.ms", "-2"),
     ]);
     vec![("remote.storage.enable", "true"), local_retention, ("segment.ms", dice.pick(&["1000", "2000"]))]

@@ -19,7 +19,7 @@ pub struct TierReport {
     /// Partitions that the broker leads, and that have a problem or [are behind](is_upload_behind).
     #[serde(deserialize_with = "known_entries")]
     pub partitions: Vec<(TopicPartition, TierStatus)>,
-    /// Those of them that serve nothing, because the leader's log has to be continued from the bucket first.
+    /// The partitions that serve nothing, because the leader's log has to be continued from the bucket first.
     pub blocked: Vec<TopicPartition>,
     #[serde(deserialize_with = "known_entries")]
     pub backup_failures: Vec<BackupFailure>,

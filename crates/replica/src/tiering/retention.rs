@@ -19,7 +19,7 @@ struct Checked {
     oldest: TimestampMs,
 }
 
-/// How far the bucket has followed the committed start, in this term.
+/// This leader's progress in writing the tier's start to the bucket, and in deleting the objects before it.
 #[derive(Default)]
 struct Deletion {
     written: Offset,

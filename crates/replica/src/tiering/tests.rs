@@ -1,4 +1,4 @@
-//! One broker with a simulated bucket. The test plays the controller, with its real rules.
+//! Tests one broker's tiers with a simulated bucket. Each test plays the controller, with its real rules.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a cluster has that was restored from the bucket.
+//! The content of a cluster that was restored from the bucket.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,7 +19,7 @@ pub struct RestoredPartition {
     pub uploaded: Option<Range<Offset>>,
     /// From the log start offset to the high watermark.
     pub offsets: Range<Offset>,
-    /// What a reader of everything was given: offsets, ids and checksums.
+    /// The offset, id and checksum of each record that a `read_uncommitted` consumer has got.
     pub records: Vec<(Offset, Option<RecordId>, u32)>,
     /// The offsets that a reader of committed records was given.
     pub committed: BTreeSet<Offset>,

@@ -31,7 +31,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Of a topic that was created several times, returns the life in which readers have found the restored records.
+/// Returns the partition in which readers have found the restored records. Several topics may have had its name.
 fn name_in_history<'a>(facts: &Facts<'a>, restored: &'a RestoredPartition) -> &'a PartitionName {
     let places = restored.records.iter().filter_map(|(_, id, _)| facts.stored.get(id.as_ref()?)).flatten();
     let is_life = |name: &&PartitionName| {

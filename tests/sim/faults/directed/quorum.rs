@@ -7,7 +7,7 @@ use crate::cluster::{CONTROLLERS, controller_host, controllers};
 use crate::faults::{Fault, Way};
 
 impl Scenario<'_> {
-    /// Of three controllers, one does not hear what the other two commit, such as the death of a leader. Then one of
+    /// One of three controllers does not hear what the other two commit, such as the death of a leader. Then one of
     /// those two loses its disk, and the other is off. So only the controller that is off knows what was committed.
     /// The two that run must not elect a leader.
     pub(super) fn wiped(&mut self) {

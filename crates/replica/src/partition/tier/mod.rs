@@ -166,7 +166,7 @@ impl LockedState {
         (tier.view, tier.postponed) = (view.clone(), None);
     }
 
-    /// As the leader, deletes the local records before the tier's start, and tells followers and readers that start.
+    /// Deletes a leader's local records before the tier's start, and tells followers and readers that start.
     pub(super) fn apply_tier_start(&mut self, partition: &Partition, wakeups: &mut DeferredWakeups) {
         let (Some(leader), Some(log)) = (self.role.leader_mut(), self.log.open_mut()) else { return };
         let state = self.tier.as_ref().map(|tier| &tier.view.state);
