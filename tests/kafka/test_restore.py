@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shutil
 import subprocess
 
 import confluent_kafka
@@ -208,3 +209,37 @@ def test_the_deletion_of_a_topic_is_undone(new, bucket):
     restore(new, "topic", "oops", "--own")
     assert read(client, "oops", 1) == [(0, b"kept")]
     until("the purge is cancelled", lambda: deletions() == [None])
+
+
+def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objects(binary, tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    with running(binary, tmp_path / "cluster", PORT + 840, 1, bucket) as cluster:
+        data = cluster.controller.directory / "data"
+        cluster.command("topic", "create", "raised", *TIERED, "-c", "retention.ms=1000")
+        cluster.command("topic", "create", "enabled", "-c", "retention.ms=-1")
+        until("a catalog", lambda: restore(cluster, "list"))
+        cluster.end()
+        shutil.copytree(data, tmp_path / "copy")
+        cluster.start()
+        cluster.command("topic", "alter", "raised", "-c", "retention.ms=-1", "--yes")
+        cluster.command("topic", "alter", "enabled", *TIERED)
+        # Without an earlier timestamp, the records would outlast the old retention for a second.
+        records = [Record(b"%d" % number, timestamp=1000) for number in range(10)]
+        for topic in ["raised", "enabled"]:
+            Confluent(cluster.kafka).produce(topic, records)
+            uploaded(cluster, bucket, topic, 10)
+        cluster.command("topic", "create", "last")
+        until("a newer catalog", lambda: len(restore(cluster, "list")[0]["topics"]) == 3)
+        cluster.end()
+        shutil.rmtree(data)
+        shutil.copytree(tmp_path / "copy", data)
+        cluster.start()
+
+        def tiers():
+            rows = json.loads(cluster.command("tier", "status", "-o", "json"))
+            return {row["topic"]: (row.get("start_offset"), row.get("end_offset")) for row in rows}
+
+        until("both tiers are found", lambda: tiers() == {"raised": (0, 10), "enabled": (0, 10)})
+        configs = json.loads(cluster.command("topic", "list", "-o", "json"))
+        assert {topic["name"]: topic["configs"]["retention.ms"] for topic in configs} == {"raised": "-1", "enabled": "-1"}
+        assert read(Confluent(cluster.kafka), "raised", 10) == [(number, b"%d" % number) for number in range(10)]

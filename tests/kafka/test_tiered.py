@@ -134,6 +134,21 @@ def test_brokers_start_and_keep_all_records_while_the_store_is_down(cluster, sto
     wait_for_tier(cluster, topic, end=300, local_start=150)
 
 
+def test_tiering_ends_without_a_loss_after_a_pause(cluster, new_topic):
+    topic = new_topic(**TIERED)
+    write(cluster, topic, range(300))
+    wait_for_tier(cluster, topic, end=300, local_start=150)
+    disable = ["topic", "alter", topic, "-c", "remote.storage.enable=false"]
+    cluster.command(*disable, fails=True)
+    cluster.command("topic", "alter", topic, "-c", "remote.log.copy.disable=true")
+    write(cluster, topic, range(300, 600))
+    assert [record.value for record in Confluent(cluster.kafka).consume(topic, {0: 0}, 600)] == list(map(value, range(600)))
+    assert wait_for_tier(cluster, topic, end=300, local_start=150)["paused"]
+    cluster.command("topic", "delete-records", topic, "--partition", 0, "--before", 300, "--yes")
+    cluster.command(*disable)
+    assert [record.value for record in Confluent(cluster.kafka).consume(topic, {0: 300}, 300)] == list(map(value, range(300, 600)))
+
+
 def test_a_rejection_fails_the_check_and_the_start_and_names_the_call(binary, store, tmp_path):
     def run(*command, bucket=BUCKET, endpoint=store.endpoint, **variables):
         command = [binary, *command, "--config", os.devnull, f"--tier-bucket=s3://{bucket}", f"--tier-endpoint={endpoint}"]

@@ -22,11 +22,15 @@ const COMMON_PERCENT: u64 = 55;
 const RECKLESS_PERCENT: u64 = 20;
 /// The chance of [`Kind::Bucket`] in a tiered run.
 const BUCKET_PERCENT: u64 = 70;
+/// The chance that a tiered run with drawn faults also has a scenario of tiered storage, which overlaps with them.
+const TIER_SCENARIO_PERCENT: u64 = 30;
 
 #[derive(Debug, Clone)]
 pub struct Swarm {
     pub seed: u64,
     pub kinds: BTreeSet<Kind>,
+    /// The scenario that the seed adds to `kinds` if the run is tiered.
+    tier_scenario: Option<Kind>,
     /// Faults may destroy the last copy of a partition. In other seeds such a fault is left out.
     pub is_reckless: bool,
     /// The number of brokers that the cluster starts with.
@@ -71,6 +75,7 @@ impl Swarm {
         let is_shaped = has(Kind::Configs) || has(Kind::Moves);
         Self {
             seed,
+            tier_scenario: (*asked == Kind::swarm()).then(|| draw_tier_scenario(seed, &kinds)).flatten(),
             // Corruption of the only copy needs an operator to give up single batches, which is not simulated.
             is_reckless: has(Kind::DivergedFromTier)
                 || (kinds.iter().any(|kind| kind.destroys_disks())
@@ -85,9 +90,14 @@ impl Swarm {
         }
     }
 
-    /// Leaves out the faults of the bucket if the workloads use none.
+    /// Adds the scenario of tiered storage if the workloads use a bucket, and otherwise leaves out the bucket's faults.
     pub fn for_mix(mut self, mix: &Mix) -> Self {
-        self.kinds.retain(|kind| *kind != Kind::Bucket || mix.contains(&Workload::Tiered));
+        if mix.contains(&Workload::Tiered) {
+            self.kinds.extend(self.tier_scenario);
+            self.is_reckless |= self.has(Kind::DivergedFromTier);
+        } else {
+            self.kinds.remove(&Kind::Bucket);
+        }
         self
     }
 
@@ -110,7 +120,8 @@ impl Swarm {
             return shape;
         }
         let has_any = |kinds: &[Kind]| kinds.iter().any(|kind| self.has(*kind));
-        let loses_disks = self.kinds.iter().any(|kind| kind.destroys_disks()) || self.has(Kind::Scaling);
+        let loses_disks = self.kinds.iter().any(|kind| kind.destroys_disks())
+            || has_any(&[Kind::Scaling, Kind::BucketOutage, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
         // With one copy in one topic, most faults of disks would have to be left out.
         let needs_copies = !self.is_reckless && (loses_disks || has_any(&[Kind::Bits, Kind::RemovedFiles]));
         shape.replicas = dice.pick(if needs_copies { &[2, 3, 3][..] } else { &[1, 2, 2, 3, 3] });
@@ -145,6 +156,15 @@ fn draw_kinds(seed: u64, dice: &Dice) -> BTreeSet<Kind> {
             return kinds;
         }
     }
+}
+
+fn draw_tier_scenario(seed: u64, kinds: &BTreeSet<Kind>) -> Option<Kind> {
+    let dice = Dice::new(seed, "tier scenario");
+    let scenario =
+        dice.pick(&[Kind::BucketOutage, Kind::DeposedUploader, Kind::RetryAtTierEnd, Kind::DivergedFromTier]);
+    // This scenario destroys last copies, which no seed with flipped bits does.
+    let is_possible = scenario != Kind::DivergedFromTier || !kinds.contains(&Kind::Bits);
+    (is_possible && dice.chance(TIER_SCENARIO_PERCENT)).then_some(scenario)
 }
 
 impl fmt::Display for Swarm {

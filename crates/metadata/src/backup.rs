@@ -1,10 +1,10 @@
 //! The metadata about backups, and about topics that were restored from them. `docs/internals/backup.md` has the design.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_types::backup::RestoredPartition;
-use highwater_types::{LeaderEpoch, PartitionId, TopicId, TopicPartition};
+use highwater_types::{LeaderEpoch, MetadataVersion, PartitionId, TopicId, TopicPartition, is_internal_topic};
 use serde::{Deserialize, Serialize};
 
 use crate::image::{ClusterImage, TopicState};
@@ -18,6 +18,28 @@ pub struct Backups {
     pub generation: Option<u32>,
     /// An entry for each topic that a restore has created.
     pub origins: BTreeMap<TopicId, Arc<TopicOrigin>>,
+    /// `None` unless the metadata was restored from an older copy, and a catalog may have newer configs of topics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_configs: Option<Arc<OldConfigs>>,
+}
+
+/// The topics whose configs are those of a restored copy of the metadata.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldConfigs {
+    /// The version of the copy. Catalogs of later versions from before the restore are newer.
+    pub restored_at: MetadataVersion,
+    /// The topics that were neither compared with the newest catalog, nor configured since the restore. At least one.
+    pub topics: BTreeSet<TopicId>,
+}
+
+/// The result of comparing [`OldConfigs`] with the newest catalog. Topics that are not among them any more are skipped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ConfigRecovery {
+    /// The catalog has no newer configs of these topics.
+    Unchanged(BTreeSet<TopicId>),
+    /// The catalog has these config overrides, which replace all of the topic's.
+    Changed { topic: TopicId, configs: BTreeMap<String, String> },
 }
 
 /// The source of a restored topic.
@@ -66,11 +88,22 @@ pub enum BackupChange {
     },
     /// The partition does not need the snapshot of its source any more.
     SnapshotReleased(TopicPartition),
+    /// These topics leave [`Backups::old_configs`].
+    ConfigsConfirmed(BTreeSet<TopicId>),
 }
 
 impl Backups {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns whether the topic may have had other configs after the copy from which the metadata was restored.
+    pub fn has_old_configs(&self, topic: TopicId) -> bool {
+        self.old_configs.as_ref().is_some_and(|old| old.topics.contains(&topic))
+    }
+
+    pub(crate) fn confirm_configs(&mut self, topic: TopicId) {
+        self.old_configs.take_if(|old| Arc::make_mut(old).topics.remove(&topic) && old.topics.is_empty());
     }
 
     /// Returns the restored topics whose origins differ from those in `before`.
@@ -115,6 +148,16 @@ impl ClusterImage {
         })
     }
 
+    /// Notes that the metadata went back to the version `at`. Without a generation, the cluster knows of no catalogs.
+    pub(crate) fn distrust_configs(&mut self, at: MetadataVersion) {
+        let topics = self.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str()));
+        let topics: BTreeSet<TopicId> = topics.map(|topic| topic.id).collect();
+        if self.backups.generation.is_some() && !topics.is_empty() {
+            let restored_at = self.backups.old_configs.as_ref().map_or(at, |old| old.restored_at.min(at));
+            self.backups.old_configs = Some(Arc::new(OldConfigs { restored_at, topics }));
+        }
+    }
+
     pub(crate) fn replay_backup_change(&mut self, change: &BackupChange) {
         let origins = &mut self.backups.origins;
         match change.clone() {
@@ -130,6 +173,9 @@ impl ClusterImage {
                 if let Some(origin) = origins.get_mut(&topic) {
                     Arc::make_mut(origin).inherited = directories;
                 }
+            }
+            BackupChange::ConfigsConfirmed(topics) => {
+                topics.into_iter().for_each(|id| self.backups.confirm_configs(id))
             }
             BackupChange::SnapshotReleased(tp) => {
                 if let Some(origin) = origins.get_mut(&tp.topic) {

@@ -153,6 +153,12 @@ impl Catalog {
         groups.filter(|group| !group.offsets.is_empty()).collect()
     }
 
+    /// Returns the topics of `image` with [old configs](crate::OldConfigs), for which this catalog has other ones.
+    pub fn configs_to_recover<'a>(&'a self, image: &'a ClusterImage) -> impl Iterator<Item = &'a CatalogTopic> {
+        let differs = |topic: &CatalogTopic| image.topic(topic.id).is_some_and(|old| old.configs != topic.configs);
+        self.topics.iter().filter(move |topic| image.backups.has_old_configs(topic.id) && differs(topic))
+    }
+
     /// Returns the quotas that are not set in `image`.
     pub fn quotas_to_restore(&self, image: &ClusterImage) -> Vec<QuotaChange> {
         let all = self.quotas.iter().flat_map(|(entity, values)| {

@@ -270,7 +270,10 @@ impl ClusterImage {
                 self.topics.insert(topic.id, Arc::new(topic.clone()));
             }
             Record::TopicDeleted { topic, .. } => self.remove_topic(*topic)?,
-            Record::TopicConfigured { topic, configs } => self.topic_mut(*topic)?.configs.clone_from(configs),
+            Record::TopicConfigured { topic, configs } => {
+                self.topic_mut(*topic)?.configs.clone_from(configs);
+                self.backups.confirm_configs(*topic);
+            }
             Record::PartitionsAdded { topic, partitions } => {
                 self.topic_mut(*topic)?.partitions.extend_from_slice(partitions);
             }
@@ -293,6 +296,7 @@ impl ClusterImage {
                 self.restored_at.insert(*at);
                 // The lost history may have cancelled a purge, and may use its objects.
                 self.tiers.purges.clear();
+                self.distrust_configs(*at);
                 self.restorations = self.restorations.max(*restorations);
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(*next_broker_epoch));
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next_producer_id));
@@ -345,6 +349,7 @@ impl ClusterImage {
         self.names.remove(&removed.name);
         self.tiers.topics.remove(&topic);
         self.backups.origins.remove(&topic);
+        self.backups.confirm_configs(topic);
         let deleted = Arc::make_mut(&mut self.deleted_topics);
         deleted.insert(version, topic);
         if deleted.len() > DELETED_TOPICS_MAX {

@@ -17,6 +17,7 @@ impl From<TierStatus> for v1::TierStatus {
             waiting_bytes: status.waiting_bytes,
             waiting_ms: status.waiting_for.as_millis() as u64,
             is_held_by_transaction: status.is_held_by_transaction,
+            is_paused: status.is_paused,
             problem: status.problem.map(Into::into),
         }
     }
@@ -33,6 +34,7 @@ impl From<v1::TierStatus> for TierStatus {
             waiting_bytes: wire.waiting_bytes,
             waiting_for: Duration::from_millis(wire.waiting_ms),
             is_held_by_transaction: wire.is_held_by_transaction,
+            is_paused: wire.is_paused,
             problem: wire.problem.map(Into::into),
         }
     }
@@ -41,6 +43,7 @@ impl From<v1::TierStatus> for TierStatus {
 impl From<TierProblem> for v1::TierProblem {
     fn from(problem: TierProblem) -> Self {
         let kind = match problem.kind {
+            TierProblemKind::LogCorrupt => v1::TierProblemKind::LogCorrupt,
             TierProblemKind::Unreachable => v1::TierProblemKind::Unreachable,
             TierProblemKind::ObjectLost => v1::TierProblemKind::ObjectLost,
             TierProblemKind::NoBucket => v1::TierProblemKind::NoBucket,
@@ -54,6 +57,7 @@ impl From<v1::TierProblem> for TierProblem {
         let kind = match wire.kind() {
             // A kind of a newer version counts as the most general one.
             v1::TierProblemKind::Unreachable | v1::TierProblemKind::Unspecified => TierProblemKind::Unreachable,
+            v1::TierProblemKind::LogCorrupt => TierProblemKind::LogCorrupt,
             v1::TierProblemKind::ObjectLost => TierProblemKind::ObjectLost,
             v1::TierProblemKind::NoBucket => TierProblemKind::NoBucket,
         };

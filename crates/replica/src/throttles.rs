@@ -18,7 +18,7 @@ pub struct Throttles {
     me: BrokerId,
     /// Limits the rate at which replicas that are not in sync get old records.
     pub copying: ReplicationThrottle,
-    /// Limits the rate at which a backlog is uploaded to the bucket. The limits for moves do not apply, or disks would fill.
+    /// Limits the rate of uploads to the bucket. The limits for moves do not apply, or disks would fill.
     pub(crate) uploads: ReplicationThrottle,
     /// Kafka's throttles: a limit for replicas that a move adds, in addition to that of `copying`.
     pub(crate) replica_moves: ReplicationThrottle,

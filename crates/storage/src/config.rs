@@ -53,7 +53,7 @@ impl LogConfig {
         let deletes = topic.cleanup_policy.deletes();
         self.retention_ms = topic.retention_ms.filter(|_| deletes);
         self.retention_bytes = topic.retention_bytes.filter(|_| deletes);
-        if topic.tier.is_enabled {
+        if topic.tier.uploads() {
             // The leader applies `retention.*` to the tier, and the log follows the tier's start.
             self.retention_ms = topic.tier.local_retention_ms;
             self.retention_bytes = topic.tier.local_retention_bytes;

@@ -37,9 +37,15 @@ impl TierError {
             BucketErrorKind::Denied | BucketErrorKind::Failed => Self::Bucket(error),
         }
     }
-}
 
-impl TierError {
+    /// Returns the object that can't be read, unless the store has failed.
+    pub const fn object(&self) -> Option<&ObjectKey> {
+        match self {
+            Self::Missing(object) | Self::Corrupt { object, .. } | Self::NewerFormat { object, .. } => Some(object),
+            Self::Bucket(_) | Self::OutOfRange { .. } => None,
+        }
+    }
+
     /// Returns the kind of problem as which operators see this error.
     pub const fn problem_kind(&self) -> highwater_types::TierProblemKind {
         use highwater_types::TierProblemKind as Kind;

@@ -77,6 +77,8 @@ impl CleanupPolicy {
 pub struct TierConfig {
     /// The topic is tiered: its records are uploaded, and old ones may be only in the bucket.
     pub is_enabled: bool,
+    /// A tiered topic uploads nothing, and ignores its local retention. Its objects are read until they expire.
+    pub is_paused: bool,
     /// The age in milliseconds from which uploaded segments leave the disks. `None`: only `retention.ms` counts.
     pub local_retention_ms: Option<u64>,
     /// The size of a replica in bytes above which uploaded segments leave its disk. `None`: only `retention.bytes` counts.
@@ -88,6 +90,11 @@ pub struct TierConfig {
 }
 
 impl TierConfig {
+    /// Returns whether new records are uploaded to the tier.
+    pub const fn uploads(self) -> bool {
+        self.is_enabled && !self.is_paused
+    }
+
     pub const fn uses_bucket(self) -> bool {
         self.is_enabled || self.is_backed_up
     }
@@ -231,6 +238,8 @@ topic_config_keys! {
         "with remote.storage.enable: an uploaded segment leaves the disks once its newest record has this age";
     "local.retention.bytes", "-2", "-2 or -1 (as retention.bytes), or a whole number of bytes",
         "with remote.storage.enable: the oldest uploaded segments leave the disk while a replica is larger than this";
+    "remote.log.copy.disable", "false", "true or false",
+        "with remote.storage.enable: pauses uploads and local retention; records in the bucket stay until they expire";
     "remote.log.delete.on.disable", "false", "true or false",
         "whether remote.storage.enable or backup.enable may be set to false, which deletes the records in the bucket";
     "backup.enable", "false", "true or false",
@@ -315,6 +324,7 @@ impl TopicConfig {
             "remote.storage.enable" => self.tier.is_enabled = value.parse().map_err(|_| bad())?,
             "local.retention.ms" => self.tier.local_retention_ms = if value == "-2" { None } else { optional()? },
             "local.retention.bytes" => self.tier.local_retention_bytes = if value == "-2" { None } else { optional()? },
+            "remote.log.copy.disable" => self.tier.is_paused = value.parse().map_err(|_| bad())?,
             "remote.log.delete.on.disable" => self.tier.deletes_on_disable = value.parse().map_err(|_| bad())?,
             "backup.enable" => self.tier.is_backed_up = value.parse().map_err(|_| bad())?,
             _ => return Err(ConfigError::UnknownKey { key: key.to_owned() }),

@@ -25,6 +25,8 @@ pub struct TierStatus {
     pub waiting_for: Duration,
     /// An open transaction keeps records from being uploaded.
     pub is_held_by_transaction: bool,
+    /// The topic has `remote.log.copy.disable=true`, so the waiting records are not due.
+    pub is_paused: bool,
     /// `None`: the leader's last calls to the bucket have succeeded.
     pub problem: Option<TierProblem>,
 }
@@ -50,6 +52,8 @@ pub struct TierProblem {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TierProblemKind {
+    /// The next records to upload are corrupt on the leader's disk.
+    LogCorrupt,
     /// The store does not respond, or rejects calls.
     Unreachable,
     /// An object is missing or corrupt.

@@ -108,7 +108,7 @@ impl Kind {
         Self::value_variants().iter().copied().filter(|kind| !kind.is_directed()).collect()
     }
 
-    /// Returns whether this kind is a scenario. Scenarios are drawn only when they are named.
+    /// Returns whether this kind is a scenario. Only those of tiered storage are also drawn without being named.
     pub fn is_directed(self) -> bool {
         self >= Self::LeftBehind
     }

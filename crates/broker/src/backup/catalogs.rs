@@ -2,7 +2,7 @@
 
 use highwater_metadata::Catalog;
 use highwater_tier::{BucketUrl, CatalogKey, CatalogRef, list_catalogs};
-use highwater_types::{RequestError, TimestampMs, utc};
+use highwater_types::{ErrorCode, RequestError, TimestampMs, utc};
 
 use super::{BackupContext, bucket_error};
 
@@ -46,6 +46,21 @@ impl BackupContext {
             )));
         }
         Ok(found)
+    }
+
+    /// Reads the first of `catalogs` that is not corrupt.
+    pub(super) async fn read_first_intact<'a>(
+        &self,
+        catalogs: impl IntoIterator<Item = &'a CatalogRef>,
+    ) -> Result<Option<(&'a CatalogKey, Catalog)>, RequestError> {
+        for object in catalogs {
+            match self.read_catalog(object).await {
+                Ok(catalog) => return Ok(Some((&object.key, catalog))),
+                Err(error) if error.code != ErrorCode::InvalidRequest => return Err(error),
+                Err(error) => tracing::warn!(error = error.message, "using an older catalog"),
+            }
+        }
+        Ok(None)
     }
 
     /// Reads a catalog. The error for a corrupt one is not retriable.

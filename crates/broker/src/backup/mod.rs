@@ -3,10 +3,12 @@
 //! - `requests`: the requests of clients. `catalogs` finds their source, `records` its objects, and `ownership` its owner.
 //! - `repeat`: the checks for a topic that is restored already. `divergence`: the snapshots that must stay.
 //! - `groups`: copies the offsets of groups from their coordinators, and back.
+//! - `old_configs`: takes the configs of topics from a catalog, after a restore of the metadata.
 
 mod catalogs;
 mod divergence;
 mod groups;
+mod old_configs;
 mod ownership;
 mod records;
 mod repeat;

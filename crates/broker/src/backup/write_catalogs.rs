@@ -9,7 +9,7 @@ use highwater_replica::every;
 use highwater_tier::{CatalogKey, expired_catalogs, list_catalogs};
 use highwater_types::{GROUPS_TOPIC, RequestError};
 
-use super::{BackupContext, BackupTask, bucket_error, groups};
+use super::{BackupContext, BackupTask, bucket_error, groups, old_configs};
 
 /// A change of topics, ACLs or configs reaches a catalog after about this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,7 +30,8 @@ pub(super) async fn run(context: BackupContext) {
         }
         // A cluster that has never had anything to back up does not appear in the bucket.
         let is_old = image.backups.generation.is_some() && status.catalog_age().is_none_or(|age| age >= interval);
-        if !is_old && (image.version == described.version || !Catalog::is_outdated(&described, &image)) {
+        let is_changed = || image.version != described.version && Catalog::is_outdated(&described, &image);
+        if !is_old && image.backups.old_configs.is_none() && !is_changed() {
             described = image;
         } else if status.may_try(BackupTask::Catalog, RETRY_PAUSE_MAX.min(interval)) {
             let began = tokio::time::Instant::now();
@@ -49,6 +50,7 @@ async fn write(context: &BackupContext) -> Result<(), RequestError> {
     let (bucket, settings) = (context.bucket(), &context.tiering.settings);
     let backup = context.own_name().await?;
     let earlier = list_catalogs(bucket, Some(&backup)).await.map_err(bucket_error)?;
+    let recovered = old_configs::recover(context, &earlier).await;
     let (image, now) = (context.link.image(), context.clock.cluster_timestamp());
     let mut catalog = Catalog::new(&image, settings.catalog_interval_ms, settings.catalog_credentials);
 
@@ -62,17 +64,10 @@ async fn write(context: &BackupContext) -> Result<(), RequestError> {
         }
         catalog.coordinators.push(exported.ok().map(|groups| CoordinatorGroups { read_at: now, groups }));
     }
-    if result.is_err() || !image.tiers.purges.is_empty() {
-        for previous in earlier.iter().rev() {
-            match context.read_catalog(previous).await {
-                Ok(previous) => {
-                    catalog.carry_over(previous, &image);
-                    break;
-                }
-                Err(error) if error.is_retriable() => return Err(error),
-                Err(error) => tracing::warn!(error = error.message, "the new catalog builds on an older one"),
-            }
-        }
+    if (result.is_err() || !image.tiers.purges.is_empty())
+        && let Some((_, previous)) = context.read_first_intact(earlier.iter().rev()).await?
+    {
+        catalog.carry_over(previous, &image);
     }
 
     let number = earlier.iter().map(|catalog| catalog.key.number.saturating_add(1)).max().unwrap_or(0);
@@ -81,5 +76,5 @@ async fn write(context: &BackupContext) -> Result<(), RequestError> {
     for expired in expired_catalogs(&earlier, context.clock.expiry_time()) {
         bucket.delete(&expired.to_string()).await.map_err(bucket_error)?;
     }
-    result
+    recovered.and(result)
 }

@@ -15,7 +15,7 @@ impl BrokerScrape {
             let survey = self.partitions.for_each(|partition| {
                 let Some(status) = partition.tier_status() else { return };
                 bytes += status.bytes;
-                waiting_bytes += status.waiting_bytes;
+                waiting_bytes += if status.is_paused { 0 } else { status.waiting_bytes };
                 waiting_for = waiting_for.max(status.waiting_for);
             });
             survey.await;

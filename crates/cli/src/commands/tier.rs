@@ -55,6 +55,7 @@ pub struct TierOut {
     waiting_bytes: u64,
     waiting_ms: u64,
     held_by_transaction: bool,
+    paused: bool,
     problem: Option<ProblemOut>,
 }
 
@@ -141,6 +142,7 @@ impl From<TierStatus> for TierOut {
             waiting_bytes: status.waiting_bytes,
             waiting_ms: status.waiting_for.as_millis() as u64,
             held_by_transaction: status.is_held_by_transaction,
+            paused: status.is_paused,
             problem: status.problem.map(|problem| ProblemOut {
                 kind: problem.kind,
                 message: problem.message,
@@ -157,7 +159,8 @@ impl TierOut {
     pub fn cells(&self) -> [String; 3] {
         let or_dash = |is_shown: bool, text: String| if is_shown { text } else { "-".to_owned() };
         let (start, end) = (self.start_offset, self.end_offset);
-        let waited = format_duration(Duration::from_millis(self.waiting_ms));
+        let waited =
+            if self.paused { "paused".to_owned() } else { format_duration(Duration::from_millis(self.waiting_ms)) };
         [
             or_dash(start < end, format!("{start}..{end}, {}", format_bytes(self.size_bytes))),
             format!("{}.., {}", self.local_start_offset, format_bytes(self.local_bytes)),
@@ -168,7 +171,10 @@ impl TierOut {
     /// Says what holds up uploads or reads, if anything does.
     pub fn note(&self) -> Option<String> {
         let Some(problem) = &self.problem else {
-            return self.held_by_transaction.then(|| "the upload waits for an open transaction".to_owned());
+            let paused = self.paused.then_some("uploads are paused by remote.log.copy.disable=true");
+            return paused
+                .or(self.held_by_transaction.then_some("the upload waits for an open transaction"))
+                .map(Into::into);
         };
         let lasted = format_duration(Duration::from_millis(problem.lasted_ms));
         Some(format!("{} (for {lasted})", highwater_types::words::printable(&problem.message)))

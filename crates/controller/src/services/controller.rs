@@ -200,7 +200,9 @@ impl ControllerService for ControllerCalls {
                 command.with_defaults(settings.default_partitions, settings.default_replication_factor).into()
             }
             Command::Node(NodeCommand::AllocateProducerIds { .. } | NodeCommand::AdvancePurge { .. }) => command,
-            Command::Node(NodeCommand::BeginBackups | NodeCommand::ReleaseSnapshot(_)) => command,
+            Command::Node(
+                NodeCommand::BeginBackups | NodeCommand::ReleaseSnapshot(_) | NodeCommand::RecoverConfigs { .. },
+            ) => command,
             Command::Node(NodeCommand::CommitTiers { broker, .. }) => {
                 peer.check_is(NodeName::Broker(broker)).map_err(reject)?;
                 command

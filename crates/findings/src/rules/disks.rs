@@ -125,7 +125,7 @@ fn with_remedy(report: &ClusterReport, broker: BrokerId, mut finding: Finding) -
     finding.advice = "Delete what nobody needs, or add a broker.".to_owned();
     let savings = largest.iter().filter_map(|(topic, bytes)| Some((topic, half_of_topic(report, topic, *bytes)?)));
     match savings.max_by_key(|(_, saving)| saving.freed_bytes) {
-        Some((topic, saving)) if topic.config().tier.is_enabled => {
+        Some((topic, saving)) if topic.config().tier.uploads() => {
             finding.advice = format!(
                 "If `{}` keeps half as much on the disks, about {} is free again once it is uploaded. No record is lost.",
                 topic.name,

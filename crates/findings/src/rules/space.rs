@@ -80,7 +80,7 @@ impl<'a> FillEstimate<'a> {
     /// disks only after their upload, so it has no limits while uploads fail or are late.
     fn retention_on_disk(&self, topic: &TopicState) -> (Option<u64>, Option<u64>) {
         let config = topic.config();
-        if !config.tier.is_enabled {
+        if !config.tier.uploads() {
             return (config.retention_ms, config.retention_bytes);
         }
         let mut reported = self.report.brokers.values().flat_map(|broker| &broker.tier.partitions);

@@ -67,8 +67,7 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
         found.push(finding);
         return found;
     }
-    let late: Vec<Finding> =
-        partitions.iter().filter(|partition| partition.status.problem.is_none()).map(behind).collect();
+    let late: Vec<Finding> = partitions.iter().filter_map(behind).collect();
     found.extend(keep_first(&late, "partition"));
     found.extend(keep_first(&backups, "backup"));
     found
@@ -125,7 +124,7 @@ fn unreachable(report: &ClusterReport, partitions: &[Reported<'_>]) -> Option<Fi
     })
 }
 
-fn behind(partition: &Reported<'_>) -> Finding {
+fn behind(partition: &Reported<'_>) -> Option<Finding> {
     let Reported { topic, id, status, leader, .. } = partition;
     let (bytes, time) = (format_bytes(status.waiting_bytes), format_duration(status.waiting_for));
     let finding = Finding {
@@ -136,14 +135,21 @@ fn behind(partition: &Reported<'_>) -> Finding {
         commands: vec![commands::tier_status(topic)],
         ..TIER_BEHIND.finding()
     };
-    if !status.is_held_by_transaction {
-        return finding;
-    }
-    Finding {
-        why: format!("Uploads stop at an open transaction. {}", finding.why),
-        advice: "Let its producer end the transaction, or abort it.".to_owned(),
-        commands: vec![commands::OPEN_TRANSACTIONS.to_owned(), commands::find_hanging_transactions(topic)],
-        ..finding
+    match &status.problem {
+        Some(TierProblem { kind: TierProblemKind::LogCorrupt, message, .. }) => Some(Finding {
+            why: format!("{} {}", sentence(message), finding.why),
+            advice: format!("Uploads continue once the log on broker {leader} is repaired, or another replica leads."),
+            ..finding
+        }),
+        // The other problems have findings of their own.
+        Some(_) => None,
+        None if status.is_held_by_transaction => Some(Finding {
+            why: format!("Uploads stop at an open transaction. {}", finding.why),
+            advice: "Let its producer end the transaction, or abort it.".to_owned(),
+            commands: vec![commands::OPEN_TRANSACTIONS.to_owned(), commands::find_hanging_transactions(topic)],
+            ..finding
+        }),
+        None => Some(finding),
     }
 }
 

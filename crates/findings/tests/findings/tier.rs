@@ -24,6 +24,7 @@ pub fn status(problem: Option<TierProblemKind>) -> TierStatus {
         waiting_bytes: 2 << 20,
         waiting_for: 40 * MINUTE,
         is_held_by_transaction: false,
+        is_paused: false,
         problem: problem.map(|kind| TierProblem { kind, message: "the error".to_owned(), lasted: 4 * MINUTE }),
     }
 }
@@ -70,6 +71,17 @@ fn a_late_upload_names_an_open_transaction() {
         .assert_says("tier_behind: `payments`: 2.0 MiB of partition 0 is not uploaded after 40 min. These");
     scene(&[TierStatus { is_held_by_transaction: true, ..status(None) }])
         .assert_says("Uploads stop at an open transaction");
+}
+
+#[test]
+fn a_late_upload_names_a_corrupt_log() {
+    scene(&[status(Some(TierProblemKind::LogCorrupt))]).assert_says("once the log on broker 1 is repaired");
+}
+
+#[test]
+fn paused_uploads_are_not_behind() {
+    let is_behind = |is_paused| is_upload_behind(&TierStatus { is_paused, ..status(None) }, MINUTE, 1 << 30);
+    assert_eq!([false, true].map(is_behind), [true, false]);
 }
 
 #[test]

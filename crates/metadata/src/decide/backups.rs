@@ -3,13 +3,13 @@
 use highwater_types::backup::RestoredPartition;
 use highwater_types::{LeaderEpoch, TimestampMs, TopicId, TopicPartition};
 
-use super::topics::{TopicSize, check_not_internal, new_topic};
+use super::topics::{TopicSize, check_not_internal, configure, new_topic};
 use super::{Decision, LEADER_EPOCHS_SKIPPED, mix, tiers};
-use crate::backup::{BackupChange, TopicRestore};
+use crate::backup::{BackupChange, ConfigRecovery, TopicRestore};
 use crate::command::CommandResponse;
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
-use crate::image::ClusterImage;
+use crate::image::{ClusterImage, TopicState};
 use crate::record::Record;
 use crate::tier::{Purge, TierState};
 
@@ -21,6 +21,20 @@ fn record(change: BackupChange) -> Record {
 pub(super) fn begin_backups(image: &ClusterImage, seed: u64) -> Decision {
     let chosen = image.backups.generation.is_none().then(|| record(BackupChange::GenerationChosen(mix(seed) as u32)));
     Decision::new(chosen.into_iter().collect(), CommandResponse::Done)
+}
+
+/// Gives a topic of restored metadata its newer configs, or confirms that topics have none.
+pub(super) fn recover_configs(image: &ClusterImage, recovery: &ConfigRecovery) -> Result<Decision, CommandError> {
+    let records = match recovery {
+        ConfigRecovery::Unchanged(topics) => vec![record(BackupChange::ConfigsConfirmed(topics.clone()))],
+        ConfigRecovery::Changed { topic, configs } => match image.topic(*topic) {
+            Some(old) if image.backups.has_old_configs(*topic) => {
+                configure(image, old, &mut TopicState { configs: configs.clone(), ..TopicState::clone(old) })?
+            }
+            _ => Vec::new(),
+        },
+    };
+    Ok(Decision::new(records, CommandResponse::Done))
 }
 
 /// Creates a topic together with its records, so that no broker ever sees it empty.

@@ -43,11 +43,14 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         records.push(Record::TieringEnabled { topic: id, inherited: Vec::new() });
     }
     if before.is_enabled && !after.is_enabled {
-        let has_objects = topic.iter().any(|(tp, _)| image.tier(tp).is_some_and(|tier| tier.newest.is_some()));
-        if has_objects && !after.deletes_on_disable {
+        let may_have_objects = topic.iter().any(|(tp, state)| {
+            image.tier(tp).is_some_and(|tier| tier.newest.is_some() || tier.is_in_doubt(state.leader_epoch))
+        });
+        if may_have_objects && !after.deletes_on_disable {
             return reject(
-                "it has records in the bucket, and without remote.storage.enable=true any of them can be lost, also if \
-                 the leader still has them: other replicas may not. To accept that, also set remote.log.delete.on.disable=true",
+                "it has records in the bucket. To keep them, set remote.log.copy.disable=true instead, and disable \
+                 tiering once they have expired. To give them up, also set remote.log.delete.on.disable=true; then any \
+                 of them can be lost, even if the leader's disk has it",
             );
         }
         records.push(Record::TieringDisabled { topic: id });

@@ -172,12 +172,7 @@ pub(super) fn alter_topic(
     }
     let mut new = old.clone();
     changes.apply(&mut new.configs)?;
-    let mut records = Vec::new();
-    if new.configs != old.configs {
-        records.push(Record::TopicConfigured { topic: old.id, configs: new.configs.clone() });
-        records.extend(tiers::apply_configs(image, &new)?);
-        apply_configs_to_partitions(image, old, &mut new, &mut records);
-    }
+    let mut records = if new.configs == old.configs { Vec::new() } else { configure(image, old, &mut new)? };
     let current = u32::try_from(old.partitions.len()).unwrap_or(u32::MAX);
     let added = u32::try_from(growth.assignments.len()).unwrap_or(u32::MAX);
     let partitions = if growth.partitions == 0 { current.saturating_add(added) } else { growth.partitions };
@@ -194,6 +189,18 @@ pub(super) fn alter_topic(
         new.partitions.extend(added);
     }
     Ok(Decision::new(records, CommandResponse::Topic { topic: new }))
+}
+
+/// Returns the records that give the topic `old` the configs of `new`, and changes the partitions of `new` as they do.
+pub(super) fn configure(
+    image: &ClusterImage,
+    old: &TopicState,
+    new: &mut TopicState,
+) -> Result<Vec<Record>, CommandError> {
+    let mut records = vec![Record::TopicConfigured { topic: old.id, configs: new.configs.clone() }];
+    records.extend(tiers::apply_configs(image, new)?);
+    apply_configs_to_partitions(image, old, new, &mut records);
+    Ok(records)
 }
 
 /// Applies changed configs to the partitions that exist: ISR, ELR and leader may depend on them.

@@ -1,7 +1,7 @@
 //! Commits of tiers, the configs that enable them, and purges.
 
 use highwater_metadata::*;
-use highwater_types::{FeatureLevel, LeaderEpoch, Offset, TimestampMs};
+use highwater_types::{BrokerEpoch, FeatureLevel, LeaderEpoch, Offset, ProducerId, TimestampMs};
 
 use crate::cluster::{Cluster, b};
 
@@ -117,4 +117,57 @@ fn a_partition_that_is_added_after_a_restore_of_the_metadata_is_in_doubt() {
 fn tiering_cannot_leave_snapshots_behind() {
     let mut cluster = Cluster::with_topic(1, &[("backup.enable", "true")]);
     assert!(cluster.alter(&[("backup.enable", "false"), ON], 0).is_err());
+}
+
+/// Returns a cluster with a tiered topic, whose metadata was restored. `has_catalogs`: it had written a catalog before.
+fn restored(has_catalogs: bool) -> Cluster {
+    let mut cluster = Cluster::with_topic(1, &[ON]);
+    if has_catalogs {
+        cluster.run(&NodeCommand::BeginBackups).unwrap();
+    }
+    let (at, next_broker_epoch, next_producer_id) = (cluster.image.version, BrokerEpoch::new(0), ProducerId::new(0));
+    let record = Record::MetadataRestored { at, restorations: 1, next_broker_epoch, next_producer_id };
+    cluster.image.replay(&record).unwrap();
+    cluster
+}
+
+fn recover(cluster: &mut Cluster, configs: &[(&str, &str)]) -> Result<CommandResponse, CommandError> {
+    let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    let recovery = ConfigRecovery::Changed { topic: cluster.topic_partition().topic, configs };
+    cluster.run(&NodeCommand::RecoverConfigs { recovery })
+}
+
+#[test]
+fn a_catalog_replaces_only_the_configs_that_nobody_has_changed_since_the_restore() {
+    let retention = |cluster: &Cluster| cluster.image.topics[&cluster.topic_partition().topic].config().retention_ms;
+    let mut cluster = restored(true);
+    let topic = cluster.topic_partition().topic;
+    assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
+    assert!(recover(&mut cluster, &[ON, ("cleanup.policy", "compact")]).is_err());
+    assert!(cluster.image.backups.has_old_configs(topic));
+    recover(&mut cluster, &[ON, ("retention.ms", "-1")]).unwrap();
+    assert_eq!((retention(&cluster), &cluster.image.backups.old_configs), (None, &None));
+
+    let mut cluster = restored(true);
+    cluster.alter(&[("retention.ms", "7")], 0).unwrap();
+    recover(&mut cluster, &[ON, ("retention.ms", "-1")]).unwrap();
+    assert_eq!(retention(&cluster), Some(7));
+}
+
+#[test]
+fn configs_are_not_old_without_a_catalog_or_once_they_are_confirmed() {
+    assert_eq!(restored(false).image.backups.old_configs, None);
+    let mut cluster = restored(true);
+    let recovery = ConfigRecovery::Unchanged([cluster.topic_partition().topic].into());
+    let command = Command::from(NodeCommand::RecoverConfigs { recovery: recovery.clone() });
+    assert_eq!(Command::from_json(&command.to_json()).unwrap(), command);
+    cluster.run(&NodeCommand::RecoverConfigs { recovery }).unwrap();
+    assert_eq!(cluster.image.backups.old_configs, None);
+}
+
+#[test]
+fn disabling_a_tier_in_doubt_needs_consent() {
+    let mut cluster = restored(false);
+    cluster.alter(&[], 2).unwrap();
+    assert!(cluster.alter(&[OFF], 0).is_err(), "the bucket may have objects that the metadata lacks");
 }

@@ -66,11 +66,17 @@ impl TierTask {
         let bytes = reader.size(&tier).await?;
         if (tier.start, bytes) == (view.state.start, view.state.bytes) {
             *checked = Some(Checked { oldest: reader.oldest_written_at(&tier).await?, view, config });
-        } else if self.partition.tier().is_some_and(|(_, current)| current == config) {
+        } else if self.is_current(&config) {
             // The commit is not repeated, because the configs may change meanwhile.
             self.partition.commit_tier(self.term.commit(tier.start, Some(bytes), NewestObject::Unchanged)).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether the topic still has `config`. Restored metadata may have a shorter retention than the topic had last.
+    fn is_current(&self, config: &TopicConfig) -> bool {
+        let (image, topic) = (self.replicas.partitions.image(), self.term.partition.topic);
+        !image.backups.has_old_configs(topic) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
     }
 
     pub(super) async fn delete_objects(&self) {

@@ -127,15 +127,18 @@ impl TierTask {
         tokio::time::sleep(pause).await;
     }
 
-    /// Logs and counts a failure. Returns its kind, if the bucket is its cause.
+    /// Logs and counts a failure. Returns its kind, if operators are to see it in the tier's status.
     fn log_failure(&self, activity: Activity, error: &StepError) -> Option<TierProblemKind> {
         let (partition, topic) = (self.term.partition, &self.topic);
         let kind = match error {
             StepError::Tier(error) => Some(error.problem_kind()),
             StepError::Upload(UploadError::Bucket(_)) => Some(TierProblemKind::Unreachable),
             StepError::Gap(..) => Some(TierProblemKind::ObjectLost),
+            StepError::Upload(UploadError::CorruptBatch { .. }) | StepError::Partition(PartitionError::Corrupt(_)) => {
+                Some(TierProblemKind::LogCorrupt)
+            }
             StepError::Upload(_) => None,
-            // Failures of the log and of the controllers are reported where they occur.
+            // Other failures of the log and of the controllers are reported where they occur.
             StepError::Partition(_) | StepError::Outdated => {
                 tracing::debug!(%partition, ?activity, %error, "the work on a tier was interrupted; retrying");
                 return None;

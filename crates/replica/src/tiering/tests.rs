@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_env::Env;
-use highwater_metadata::{ClusterImage, CommandResponse, NodeCommand, Record, decide};
+use highwater_metadata::{BackupChange, ClusterImage, CommandResponse, NodeCommand, Record, decide};
 use highwater_settings::TierSettings;
 use highwater_storage::CorruptRange;
 use highwater_storage::sim::SimDisk;
@@ -38,7 +38,11 @@ impl Tiered {
     }
 
     async fn with_empty_disk(bucket: SimulatedBucket, image: ClusterImage) -> Self {
-        let (disk, env, settings) = (SimDisk::new(7), Env::real(), settings(ME));
+        Self::with_disk(SimDisk::new(7), bucket, image).await
+    }
+
+    async fn with_disk(disk: SimDisk, bucket: SimulatedBucket, image: ClusterImage) -> Self {
+        let (env, settings) = (Env::real(), settings(ME));
         let tier = TierSettings { upload_interval_ms: 0, delete_delay_ms: 0, ..TierSettings::default() };
         let tiering = Some(Tiering::new(Arc::new(bucket.clone()), tier, env.entropy.clone()));
         let (replicas, last_run, mut events) =
@@ -94,6 +98,29 @@ impl Tiered {
         let deleted = tokio::spawn(async move { partition.delete_records(Some(Offset::new(offset))).await });
         self.commit_until(|_| deleted.is_finished()).await;
         assert_eq!(deleted.await.unwrap().unwrap().get(), offset);
+    }
+
+    async fn configure(&mut self, changes: &[(&str, &str)]) {
+        let topic = self.partition().tp().topic;
+        let mut configs = self.replicas.image.topics[&topic].configs.clone();
+        configs.extend(changes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        self.replicas.replay(Record::TopicConfigured { topic, configs });
+        self.replicas.apply().await;
+    }
+
+    /// Decides the broker's proposals for a simulated minute, in which all of its tasks have run many times.
+    async fn settle(&mut self) {
+        for _ in 0..12 {
+            let end = tokio::time::Instant::now() + Duration::from_secs(5);
+            self.commit_until(|_| tokio::time::Instant::now() >= end).await;
+        }
+    }
+
+    /// Continues with a broker that has the same disk and bucket, and an empty cache.
+    async fn restart(mut self) -> Self {
+        self.skip_epochs(1).await;
+        let image = self.replicas.image.clone();
+        Self::with_disk(self.replicas.shut_down(11).await, self.bucket, image).await
     }
 
     async fn skip_epochs(&mut self, epochs: i32) {
@@ -236,4 +263,83 @@ async fn nothing_is_deleted_while_another_cluster_claims_the_objects() {
     tokio::time::advance(Duration::from_secs(60)).await;
     tiered.commit_until(|_| tiering.metrics.deleted_objects.get() == 1).await;
     assert!(tiering.foreign_claims().is_empty());
+}
+
+/// Uploads the offsets 0 and 1 in an object each, and restarts the broker without the second object.
+async fn lose_newest_object(local_retention_ms: &str) -> Tiered {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    tiered.configure(&[("local.retention.ms", local_retention_ms)]).await;
+    tiered.append(batch_at(&["b"], 5)).await;
+    tiered.commit_until(|tiered| tiered.status().end.get() == 2).await;
+    tiered.bucket.with_objects(|objects| objects.pop_last());
+    tiered.restart().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_newest_object_is_uploaded_again_from_the_log() {
+    let mut tiered = lose_newest_object("-1").await;
+    tiered.append(batch_at(&["c"], 5)).await;
+    tiered.commit_until(|tiered| tiered.status().end.get() == 3).await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    assert_eq!((tiered.status().local_start.get(), tiered.status().problem), (3, None));
+    for offset in 0..3 {
+        assert_eq!(tiered.fetch(offset, -1).await.unwrap(), offset + 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_newest_object_stays_an_error_without_its_records_or_in_another_bucket() {
+    let mut without_records = lose_newest_object("0").await;
+    let mut other_bucket = lose_newest_object("-1").await;
+    other_bucket.bucket.with_objects(|objects| objects.clear());
+    for (tiered, objects) in [(&mut without_records, 1), (&mut other_bucket, 0)] {
+        tiered.append(batch_at(&["c"], 5)).await;
+        tiered.settle().await;
+        assert_eq!(tiered.status().problem.unwrap().kind, TierProblemKind::ObjectLost);
+        assert_eq!(tiered.bucket.with_objects(|objects| objects.len()), objects);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_tier_is_read_until_it_expires_and_then_the_log_expires() {
+    let mut tiered = Tiered::start().await;
+    let recent = tiered.replicas.clock.expiry_time().get() - 3_600_000;
+    tiered.archive(batch_at(&["a"], recent)).await;
+    tiered.configure(&[("remote.log.copy.disable", "true")]).await;
+    tiered.append(batch_at(&["b"], 5)).await;
+    tiered.configure(&[("retention.ms", "86400000")]).await;
+    tiered.settle().await;
+    let status = tiered.status();
+    assert_eq!((status.start.get(), status.end.get(), status.local_start.get()), (0, 1, 1));
+    assert_eq!((status.is_paused, status.waiting_for), (true, Duration::ZERO));
+    assert_eq!((tiered.fetch(0, -1).await.unwrap(), tiered.fetch(1, -1).await.unwrap()), (1, 2));
+
+    tiered.configure(&[("retention.ms", "60000")]).await;
+    tiered.commit_until(|tiered| tiered.status().start.get() == 2).await;
+    tiered.configure(&[("retention.ms", "-1")]).await;
+    tiered.append(batch_at(&["c"], 5)).await;
+    assert_eq!(tiered.status().local_start.get(), 2, "the local retention does not count");
+    tiered.configure(&[("remote.log.copy.disable", "false")]).await;
+    tiered.commit_until(|tiered| tiered.status().local_start.get() == 3).await;
+    assert_eq!((tiered.find(OffsetAt::Earliest).await, tiered.fetch(2, -1).await.unwrap()), (Some(2), 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_waits_while_restored_metadata_may_have_old_configs() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    tiered.replicas.replay(Record::BackupChanged { change: BackupChange::GenerationChosen(1) });
+    let (topic, at) = (tiered.partition().tp().topic, tiered.replicas.image.version);
+    let mut configs = tiered.replicas.image.topics[&topic].configs.clone();
+    configs.insert("retention.ms".to_owned(), "1000".to_owned());
+    tiered.replicas.replay(Record::TopicConfigured { topic, configs });
+    let (next_broker_epoch, next_producer_id) = (BrokerEpoch::new(0), ProducerId::new(0));
+    tiered.replicas.replay(Record::MetadataRestored { at, restorations: 1, next_broker_epoch, next_producer_id });
+    tiered.replicas.apply().await;
+    tiered.settle().await;
+    assert_eq!(tiered.status().start, Offset::ZERO);
+    tiered.replicas.replay(Record::BackupChanged { change: BackupChange::ConfigsConfirmed([topic].into()) });
+    tiered.replicas.apply().await;
+    tiered.commit_until(|tiered| tiered.status().start.get() == 1).await;
 }

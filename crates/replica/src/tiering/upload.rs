@@ -7,7 +7,9 @@ use bytes::Bytes;
 use highwater_metadata::NewestObject;
 use highwater_record::{BatchHeader, EpochHistory, filler};
 use highwater_storage::ReadError;
-use highwater_tier::{Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectWriter, UploadError};
+use highwater_tier::{
+    Aborted, EndState, Footer, ObjectKey, ObjectPlan, ObjectWriter, TierError, UploadError, list_directory,
+};
 use highwater_types::Offset;
 
 use super::task::{StepError, TierTask};
@@ -23,6 +25,16 @@ impl TierTask {
         if let Some((step, view)) = self.partition.next_preparation(self.term) {
             return self.prepare(step, view).await.map(|()| true);
         }
+        match self.upload_if_due().await {
+            // An upload reads nothing but the newest footer.
+            Err(StepError::Tier(lost @ (TierError::Missing(_) | TierError::Corrupt { .. }))) => {
+                self.replace_newest(lost).await.map(|()| true)
+            }
+            result => result,
+        }
+    }
+
+    async fn upload_if_due(&self) -> Result<bool, StepError> {
         let plan = || self.partition.plan_upload(self.term, &self.tiering.settings);
         let is_due = plan().is_some();
         self.load_epochs().await?;
@@ -31,24 +43,55 @@ impl TierTask {
         }
         let turn = self.tiering.uploads.acquire().await;
         let Some(plan) = plan() else { return Ok(false) };
-        let footer = self.write_object(&plan).await?;
-        drop(turn);
-        self.tiering.metrics.uploads.inc();
-        self.tiering.metrics.uploaded_bytes.add(footer.object().bytes);
-
-        let before = &plan.view.state;
-        let newest = NewestObject::Uploaded { previous: before.newest_key(), object: tier_object(&footer) };
-        self.commit(self.term.commit(plan.start, Some(before.bytes + footer.batch_bytes()), newest)).await?;
-        self.partition.set_tier_epochs(&footer);
-        Ok(true)
-    }
-
-    async fn write_object(&self, plan: &UploadPlan) -> Result<Footer, StepError> {
         let previous = match plan.view.objects() {
             Some(tier) => Some(self.tiering.reader.footer(&tier.newest).await?),
             None => None,
         };
-        let mut epochs = previous.as_ref().map_or_else(EpochHistory::new, |footer| footer.epochs());
+        let footer = self.write_object(&plan, previous.as_deref()).await?;
+        drop(turn);
+        self.commit_object(&plan, &footer, Some(plan.view.state.bytes + footer.batch_bytes())).await.map(|()| true)
+    }
+
+    /// Uploads the records of a lost newest object again. Fails with `lost` unless the log has all records after an
+    /// earlier, intact object. That object also proves that this broker has the right bucket.
+    async fn replace_newest(&self, lost: TierError) -> Result<(), StepError> {
+        let (view, _) = self.partition.tier().ok_or(StepError::Outdated)?;
+        let tier = view.objects().filter(|tier| lost.object() == Some(&tier.newest.key)).ok_or(StepError::Outdated)?;
+        let turn = self.tiering.uploads.acquire().await;
+        let listing = list_directory(&*self.tiering.bucket, &self.directory).await?;
+        let is_earlier =
+            |key: &ObjectKey| key.attempt() < tier.newest.key.attempt() && tier.start < key.end && key.end < tier.end();
+        let Some(earlier) = listing.objects.iter().find(|listed| is_earlier(&listed.key)) else {
+            return Err(lost.into());
+        };
+        let earlier = self.tiering.reader.footer(earlier).await?;
+        let plan = self.partition.plan_replacement(&view, &tier_object(&earlier)).ok_or_else(|| lost.clone())?;
+        let footer = self.write_object(&plan, Some(&earlier)).await?;
+        drop(turn);
+        self.commit_object(&plan, &footer, None).await?;
+        tracing::warn!(
+            topic = %self.topic, partition = %self.term.partition, error = %lost, from = %plan.from, end = %plan.end,
+            "an object was lost; its records are uploaded again"
+        );
+        Ok(())
+    }
+
+    async fn commit_object(
+        &self,
+        plan: &UploadPlan,
+        footer: &Footer,
+        tier_bytes: Option<u64>,
+    ) -> Result<(), StepError> {
+        self.tiering.metrics.uploads.inc();
+        self.tiering.metrics.uploaded_bytes.add(footer.object().bytes);
+        let newest = NewestObject::Uploaded { previous: plan.view.state.newest_key(), object: tier_object(footer) };
+        self.commit(self.term.commit(plan.start, tier_bytes, newest)).await?;
+        self.partition.set_tier_epochs(footer);
+        Ok(())
+    }
+
+    async fn write_object(&self, plan: &UploadPlan, previous: Option<&Footer>) -> Result<Footer, StepError> {
+        let mut epochs = previous.map_or_else(EpochHistory::new, Footer::epochs);
         let (mut batches, mut aborted) = self.read_block(plan, plan.from).await?;
         let key = ObjectKey {
             directory: self.directory.clone(),
@@ -65,7 +108,7 @@ impl TierTask {
             tier_start: plan.start,
             uploaded_at: self.replicas.clock.cluster_timestamp(),
         };
-        let mut writer = ObjectWriter::begin(Arc::clone(&self.tiering.bucket), object, previous.as_deref())?;
+        let mut writer = ObjectWriter::begin(Arc::clone(&self.tiering.bucket), object, previous)?;
         loop {
             for header in headers(&batches) {
                 epochs.assign(header.leader_epoch, header.base_offset).map_err(UploadError::from)?;
@@ -81,12 +124,8 @@ impl TierTask {
 
     /// Reads at least one batch from the log.
     async fn read_block(&self, plan: &UploadPlan, from: Offset) -> Result<(Bytes, Vec<Aborted>), StepError> {
-        // New records arrive no faster than producers write them. A backlog would take all that the disk can give.
-        let throttle = plan.is_backlog.then_some(&self.replicas.throttles.uploads);
-        match throttle {
-            Some(throttle) => throttle.begin(BLOCK_BYTES).await,
-            None => tokio::task::yield_now().await,
-        }
+        let throttle = &self.replicas.throttles.uploads;
+        throttle.begin(BLOCK_BYTES).await;
         let (read, aborted) = self.partition.read_for_upload(self.term, (from, plan.end), BLOCK_BYTES)?;
         let mut pieces = read.read().await.map_err(|error| {
             match error {
@@ -97,7 +136,7 @@ impl TierTask {
             PartitionError::from(error)
         })?;
         let batches: Bytes = if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() };
-        throttle.inspect(|throttle| throttle.end(BLOCK_BYTES, batches.len()));
+        throttle.end(BLOCK_BYTES, batches.len());
         let first = headers(&batches).next().ok_or(UploadError::WrongEnd { planned: plan.end, found: from })?;
         if first.base_offset < from && first.is_filler() {
             // The topic was once compacted, and this replica has merged other batches than the previous leader.

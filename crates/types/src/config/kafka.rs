@@ -141,7 +141,7 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
     honoured("min.compaction.lag.ms", ConfigType::Long),
     honoured("min.insync.replicas", ConfigType::Int),
     fixed("preallocate", ConfigType::Boolean, "true", &["true", "false"], "segment files are preallocated"),
-    fixed("remote.log.copy.disable", ConfigType::Boolean, "false", &["false"], "a tiered topic always uploads"),
+    honoured("remote.log.copy.disable", ConfigType::Boolean),
     honoured("remote.log.delete.on.disable", ConfigType::Boolean),
     honoured("remote.storage.enable", ConfigType::Boolean),
     honoured("retention.bytes", ConfigType::Long),

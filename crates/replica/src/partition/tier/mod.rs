@@ -147,7 +147,10 @@ impl LockedState {
 
     /// Returns the offset below which retention may delete this replica's segments. `None`: it deletes none.
     pub(super) fn deletable_below(&self, partition: &Partition) -> Option<Offset> {
-        if !self.config.tier.is_enabled || mutation::is_on(Mutation::TierDeletesBeforeCommit) {
+        // Records expire in the order of their offsets. So a paused tier has to expire before the records after it.
+        let is_empty = |tier: &ReplicaTier| !tier.view.is_in_doubt && tier.view.state.newest.is_none();
+        let has_expired = self.config.tier.is_paused && self.tier.as_deref().is_some_and(is_empty);
+        if !self.config.tier.is_enabled || has_expired || mutation::is_on(Mutation::TierDeletesBeforeCommit) {
             return self.role.leader().map(|leader| leader.high_watermark());
         }
         let (view, log) = (&self.tier.as_ref()?.view, self.log.open()?);

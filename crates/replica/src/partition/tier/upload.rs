@@ -1,13 +1,14 @@
 //! Decides when a leader uploads which records, and reads them from its log.
 
 use bytes::Bytes;
+use highwater_metadata::TierObject;
 use highwater_settings::TierSettings;
 use highwater_storage::{Log, ReadPlan};
 use highwater_tier::Aborted;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{Offset, TopicConfig};
 
-use super::{TierTerm, TierView};
+use super::{TierTerm, TierView, continues};
 use crate::partition::fetch::last_stable;
 use crate::partition::{Partition, PartitionError};
 
@@ -23,8 +24,6 @@ pub(crate) struct UploadPlan {
     pub from: Offset,
     /// The object's end, which is the end of a batch.
     pub end: Offset,
-    /// Several more objects wait, as after tiering was enabled or after an outage of the store.
-    pub is_backlog: bool,
 }
 
 /// Returns the waiting bytes, and the milliseconds since the last upload, from which an upload is due. Records can't
@@ -44,7 +43,8 @@ impl Partition {
         let (start, committed) = (state.log_start(), state.role.leader()?.high_watermark());
         let (tier, log) = (state.tier.as_mut()?, state.log.open()?);
         let from = tier.view.state.end().max(start);
-        tier.waiting_since = (from < committed).then(|| tier.waiting_since.unwrap_or(self.context.clock.now()));
+        let is_waiting = from < committed && state.config.tier.uploads();
+        tier.waiting_since = is_waiting.then(|| tier.waiting_since.unwrap_or(self.context.clock.now()));
 
         let uncommitted = mutation::is_on(Mutation::TierUploadsUncommitted);
         let stable = if uncommitted { log.end_offset() } else { last_stable(log, committed) };
@@ -53,9 +53,23 @@ impl Partition {
         let newest = tier.view.state.newest.as_ref();
         let is_time = newest.is_none_or(|newest| now.get().abs_diff(newest.uploaded_at.get()) >= interval_ms);
         let is_backlog = waiting / 2 > settings.object_bytes;
-        (from < stable && (is_time || waiting >= bytes)).then(|| {
+        (from < stable && state.config.tier.uploads() && (is_time || waiting >= bytes)).then(|| {
             let end = if is_backlog { log.segment_end_after(from, settings.object_bytes).min(stable) } else { stable };
-            UploadPlan { view: tier.view.clone(), start, from, end, is_backlog }
+            UploadPlan { view: tier.view.clone(), start, from, end }
+        })
+    }
+
+    /// Returns the object that replaces the newest one of `view`, and continues the `earlier` object instead. `None` unless
+    /// the log has all records after `earlier`, and agrees with it.
+    pub(crate) fn plan_replacement(&self, view: &TierView, earlier: &TierObject) -> Option<UploadPlan> {
+        let state = self.lock();
+        let log = state.log.open()?;
+        let (start, from, end) = (view.state.start, earlier.end, view.state.end());
+        (log.start_offset() <= from && continues(log, earlier)).then(|| UploadPlan {
+            view: view.clone(),
+            start,
+            from,
+            end,
         })
     }
 

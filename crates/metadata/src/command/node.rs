@@ -1,0 +1,209 @@
+//! The commands of brokers and controllers.
+
+use std::collections::BTreeSet;
+
+use highwater_types::{
+    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, HostPort, IncarnationId, LeaderEpoch, MetadataVersion, Offset,
+    PartitionEpoch, TopicId, TopicPartition,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::backup::ConfigRecovery;
+use crate::decide::Unreachable;
+use crate::event::FenceReason;
+use crate::history::MetadataHistory;
+use crate::image::NamedEndpoint;
+use crate::replica_condition::ReplicaReport;
+use crate::tier::TierCommit;
+
+/// A change that follows from the brokers' sessions and reports, or from the membership of the controllers' quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "commands are few, and none is kept")]
+pub enum NodeCommand {
+    /// Creates the cluster, once. Without an id, one is made from the seed.
+    CreateCluster {
+        cluster_id: Option<String>,
+    },
+    /// Registers a broker and gives it a broker epoch. The same process gets the same epoch again. A new process starts
+    /// fenced.
+    RegisterBroker(Registration),
+    /// The broker is gone: it leaves every ISR, and its partitions get other leaders. Changes nothing if the broker is
+    /// fenced already.
+    FenceBroker {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        /// Why the broker counts as gone. `None`: not known.
+        reason: Option<FenceReason>,
+    },
+    /// The broker has received the metadata, and has reported what it can't serve. It may lead from now on.
+    UnfenceBroker {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
+    /// Moves leadership away from the broker, and takes it out of every ISR that has another active member.
+    BeginControlledShutdown {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
+    AlterPartitions {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        partitions: Vec<AlterPartition>,
+    },
+    /// Moves the leadership of partitions whose leader is cut off from its followers ([`crate::cut_off_partitions`]).
+    /// Partitions for which that is not true any more are skipped.
+    LeaveCutLeaders {
+        unreachable: Unreachable,
+        partitions: BTreeSet<TopicPartition>,
+    },
+    /// Reports where logs end, for unclean elections that wait for it ([`crate::ClusterImage::awaits_log_end`]). Other
+    /// partitions are skipped.
+    ReportLogEnds {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        ends: Vec<PartitionLogEnd>,
+    },
+    /// Reports every replica that the broker can't serve now, or whose log is not what the controllers expect. A
+    /// replica that was reported before and is missing here can be served again.
+    ReportReplicas {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        replicas: Vec<(TopicPartition, ReplicaReport)>,
+    },
+    /// Reports partitions that the broker should lead, but whose logs know a later leader epoch than the metadata.
+    /// Other partitions are skipped.
+    ReportLaterEpochs {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        epochs: Vec<(TopicPartition, LeaderEpoch)>,
+    },
+    /// Gives the broker a block of producer ids that nobody else gets. Each request gets another block.
+    AllocateProducerIds {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
+    /// Changes the tiers of partitions that the broker leads.
+    CommitTiers {
+        broker: BrokerId,
+        broker_epoch: BrokerEpoch,
+        commits: Vec<TierCommit>,
+    },
+    /// Allows the sender to delete the objects that it has listed for a [`crate::Purge`], or reports that they are deleted.
+    AdvancePurge {
+        topic: TopicId,
+        since: MetadataVersion,
+        is_complete: bool,
+    },
+    /// Chooses [`crate::Backups::generation`], unless the cluster has one.
+    BeginBackups,
+    /// A restored partition has committed all records of its source's snapshot, and has a snapshot of its own.
+    ReleaseSnapshot(TopicPartition),
+    /// Takes configs from a catalog, after a restore of the metadata.
+    RecoverConfigs {
+        recovery: ConfigRecovery,
+    },
+    /// Adds a controller, or changes its endpoint.
+    AddController {
+        controller: ControllerId,
+        endpoint: HostPort,
+    },
+    RemoveController {
+        controller: ControllerId,
+    },
+}
+
+/// A broker's request to register.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Registration {
+    pub broker: BrokerId,
+    /// A random id that the process chose when it started.
+    pub incarnation: IncarnationId,
+    /// The cluster id on the broker's disks; `None` if the disks are new and hold nothing.
+    pub cluster_id: Option<String>,
+    pub client_endpoint: HostPort,
+    pub internal_endpoint: HostPort,
+    /// The addresses of further listeners.
+    pub listeners: Vec<NamedEndpoint>,
+    /// The number of partitions for which the process has file descriptors; `None` if no limit is known.
+    pub partitions_max: Option<u32>,
+    /// The highest level that the broker's build supports.
+    pub feature_level: FeatureLevel,
+    pub rack: Option<String>,
+    /// The process before this one shut down cleanly, with all its data on disk. This counts only if
+    /// `previous_broker_epoch` proves it.
+    pub clean_shutdown: bool,
+    /// The broker epoch in the marker of the clean shutdown; [`BrokerEpoch::NONE`] if there is no marker.
+    pub previous_broker_epoch: BrokerEpoch,
+    /// The identity of the locked file in the data dir, as the running kernel names it. If two processes state the same
+    /// identity, both have held the same lock, so the older process is gone. `None` if the identity proves nothing, as
+    /// on network file systems.
+    pub data_dir_lock: Option<String>,
+    pub known_metadata: KnownMetadata,
+}
+
+/// The metadata that a broker knows when it registers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KnownMetadata {
+    /// The running process uses this metadata. If the controllers have another history, the process has to restart.
+    InUse(MetadataHistory),
+    /// The data dirs remember this metadata from earlier runs. If the controllers have another history, their metadata
+    /// was restored from an older copy.
+    Remembered(Vec<MetadataHistory>),
+}
+
+impl Default for KnownMetadata {
+    fn default() -> Self {
+        Self::Remembered(Vec::new())
+    }
+}
+
+/// A member of a proposed ISR.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IsrMember {
+    pub broker: BrokerId,
+    /// The broker epoch that the member stated in its fetches. [`BrokerEpoch::NONE`] for the leader itself, and for a
+    /// member of the current ISR that has not fetched yet.
+    pub broker_epoch: BrokerEpoch,
+}
+
+/// A leader's proposal to change the ISR of one partition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlterPartition {
+    pub partition: TopicPartition,
+    pub leader_epoch: LeaderEpoch,
+    /// The partition epoch that the proposal is based on. At any other epoch the proposal is rejected (T13).
+    pub partition_epoch: PartitionEpoch,
+    pub new_isr: Vec<IsrMember>,
+    /// The leader has recovered from an unclean election. Before it has, no other replica can join its ISR.
+    pub recovered: bool,
+}
+
+/// The state of a partition after an accepted proposal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlteredPartition {
+    pub leader_epoch: LeaderEpoch,
+    pub partition_epoch: PartitionEpoch,
+    pub isr: Vec<BrokerId>,
+}
+
+/// The end of a broker's log of one partition. It is reported for an unclean election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionLogEnd {
+    pub partition: TopicPartition,
+    pub last_epoch: LeaderEpoch,
+    pub log_end_offset: Offset,
+}
+
+impl PartitionLogEnd {
+    /// Returns the report of a broker that has no log of the partition (see [`crate::LogSearch`]). Its offset is -1.
+    pub const fn without_log(partition: TopicPartition) -> Self {
+        Self { partition, last_epoch: LeaderEpoch::NONE, log_end_offset: Offset::new(-1) }
+    }
+
+    /// Returns whether the broker has a log of the partition, which may be empty.
+    pub fn has_log(&self) -> bool {
+        self.log_end_offset >= Offset::ZERO
+    }
+}
