@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures tiered storage: the cost of uploads, reads of old records, memory, and the times for a new replica and a restore.
 
-Runs three brokers and a store on this machine. The store has no TLS. Needs only Python, and about 15 GB in TMPDIR.
+Runs three brokers and a store on this machine. The store has no TLS. Needs only Python, about 15 GB in TMPDIR, and 1 GB in
+/dev/shm for each round.
 """
 
 import argparse
@@ -173,7 +174,12 @@ def main():
     sys.stdout.reconfigure(line_buffering=True)
     os.environ.update(AWS_ACCESS_KEY_ID="unused", AWS_SECRET_ACCESS_KEY="unused")
     for step in options.only or steps:
-        with tempfile.TemporaryDirectory() as directory, SlowStore(Path(directory, "store"), options.delay_ms / 1000) as store:
+        with (
+            tempfile.TemporaryDirectory() as directory,
+            # A real store does not compete with the brokers' fsyncs for their disk.
+            tempfile.TemporaryDirectory(dir="/dev/shm" if step == "uploads" else None) as objects,
+            SlowStore(Path(objects, "store"), options.delay_ms / 1000) as store,
+        ):
             cluster = Cluster(options.binary.resolve(), Path(directory, "cluster"), options.port, settings=["controller.auto_balance=false"])
             for broker in cluster.brokers.values():
                 broker.configure("tier", bucket="s3://bench", endpoint=store.endpoint, object_bytes=options.object_mib * MIB)
