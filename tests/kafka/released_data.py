@@ -3,6 +3,8 @@
 Usage, with the packages of requirements.txt: released_data.py path/to/highwater tests/releases/VERSION.tar.xz
 """
 
+import json
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -18,7 +20,7 @@ from test_security import Secured
 
 # The controller stores its address, so it is the same for every release. It lies below the ports of all other tests.
 PORT = 21092
-DIRECTORIES = ["controller", "broker"]
+DIRECTORIES = ["controller", "broker", "bucket"]
 CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
 
 ORDERS = [(b"order-%d" % number, b"%d" % number) for number in range(20)]
@@ -29,13 +31,24 @@ TRANSACTIONAL_ID = "payer"
 # An ordered queue on `orders`, and the offsets that its worker has released. Releases before 0.3.0 have no queue.
 QUEUE, RELEASED_OFFSETS = "invoices", [3, 7, 19]
 RELEASES_WITHOUT_QUEUE = ["0.1.0", "0.2.0"]
+# The tiered topic `history` has each half of ORDERS in an object, and the first half nowhere else. `prices` has a snapshot.
+RELEASES_WITHOUT_BUCKET = [*RELEASES_WITHOUT_QUEUE, "0.3.0"]
 
 
 def server(binary, directory):
     """Returns a server on which nothing expires, however old its data is."""
     secured = Secured(binary, directory, PORT)
     secured.node.configure("broker", offsets_retention_ms=CENTURY_MS, transactional_id_expiration_ms=CENTURY_MS)
+    if (directory / "bucket").exists():
+        secured.node.configure("tier", bucket=f"file://{directory / 'bucket'}")
     return secured
+
+
+def command(secured, *arguments):
+    """Runs a command of the command line tool as the admin, and returns its JSON."""
+    files = {"ca": "cluster-ca.pem", "certificate": "user-admin.pem", "key": "user-admin.key"}
+    flags = [f"--tls-{flag}={secured.path(name)}" for flag, name in files.items()]
+    return json.loads(subprocess.check_output([secured.binary, *arguments, *flags, "-b", f"localhost:{PORT}", "-o", "json"]))
 
 
 def consumer(settings, **more):
@@ -83,8 +96,9 @@ def fill(secured):
     """Writes everything that test_released_data.py looks for. Returns the producer, whose transaction is open."""
     forever = {"retention.ms": "-1"}
     compacted = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
-    topics = [NewTopic(name, 1, 1, config=config) for name, config in [("orders", forever), ("payments", forever), ("prices", compacted)]]
-    for created in secured.admin.create_topics(topics).values():
+    tiered = {**forever, "remote.storage.enable": "true", "local.retention.ms": "1", "segment.ms": "100"}
+    configs = {"orders": forever, "payments": forever, "prices": {**compacted, "backup.enable": "true"}, "history": tiered}
+    for created in secured.admin.create_topics([NewTopic(name, 1, 1, config=it) for name, it in configs.items()]).values():
         created.result(SOON_S)
     secured.allow(ResourceType.TOPIC, "orders", AclOperation.READ)
     secured.allow(ResourceType.GROUP, GROUP, AclOperation.READ)
@@ -103,6 +117,13 @@ def fill(secured):
         write(producer, "prices", [(key, b"%d" % value) for key in (b"a", b"b", b"c")])
     write(producer, "prices", [(b"c", None)])
     until("compaction", lambda: len(read(secured.as_admin(), "prices")) == len(PRICES) + 1)
+    until("a snapshot", lambda: next((secured.directory / "bucket").glob(f"*/*/snapshots/0/{31:020}-*-{'[0-9a-f]' * 16}"), None))
+
+    for start in (0, 10):
+        write(producer, "history", ORDERS[start : start + 10])
+        until("an upload", lambda: command(secured, "tier", "status", "history")[0]["end_offset"] == start + 10)
+    until("local retention", lambda: command(secured, "tier", "status", "history")[0]["local_start_offset"] >= 10)
+    until("a catalog with the group and the queue", lambda: [it["groups"] for it in command(secured, "restore", "list")] == [2])
 
     payer = confluent_kafka.Producer({**secured.as_admin(), "transactional.id": TRANSACTIONAL_ID})
     payer.init_transactions(SOON_S)
@@ -116,7 +137,9 @@ def fill(secured):
 
 def main(binary, archive):
     with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "bucket").mkdir()
         secured = server(Path(binary).resolve(), Path(directory))
+        secured.node.configure("tier", upload_interval_ms=300, catalog_interval_ms=2000, snapshot_interval_ms=2000)
         # The controller is to leave a snapshot of the metadata, and log entries after it.
         secured.node.configure("controller", snapshot_interval_entries=10)
         secured.node.configure("broker", offsets_topic_partitions=1, transaction_topic_partitions=1)

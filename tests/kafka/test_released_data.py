@@ -7,20 +7,29 @@ import confluent_kafka
 import pytest
 
 from cluster import SOON_S, until
-from released_data import COMMITTED_OFFSET, ORDERS, PRICES, QUEUE, RELEASED_OFFSETS, RELEASES_WITHOUT_QUEUE, TRANSACTIONAL_ID
-from released_data import consumer, read, server, work, write
+from conftest import PORT
+from released_data import COMMITTED_OFFSET, GROUP, ORDERS, PRICES, QUEUE, RELEASED_OFFSETS, TRANSACTIONAL_ID
+from released_data import RELEASES_WITHOUT_BUCKET, RELEASES_WITHOUT_QUEUE, consumer, read, server, work, write
 from test_queues import configure
+from test_restore import committed, restore, running
 
 ARCHIVES = sorted((Path(__file__).parent.parent / "releases").glob("*.tar.xz"))
 
 
-@pytest.fixture(scope="module", params=ARCHIVES, ids=lambda archive: archive.name.removesuffix(".tar.xz"))
-def released(request, binary, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("released")
-    with tarfile.open(request.param) as tar:
+def version(archive):
+    return archive.name.removesuffix(".tar.xz")
+
+
+def extract(archive, directory):
+    with tarfile.open(archive) as tar:
         tar.extractall(directory)
-    secured = server(binary, directory)
-    secured.version = request.param.name.removesuffix(".tar.xz")
+    return directory
+
+
+@pytest.fixture(scope="module", params=ARCHIVES, ids=version)
+def released(request, binary, tmp_path_factory):
+    secured = server(binary, extract(request.param, tmp_path_factory.mktemp("released")))
+    secured.version = version(request.param)
     secured.start()
     yield secured
     secured.end()
@@ -45,6 +54,23 @@ def test_a_user_reads_its_records_and_offsets_and_nothing_else(released, mechani
 def test_a_compacted_topic_has_the_last_value_of_each_key(released):
     records = read(released.as_admin(), "prices")
     assert [record for record in records if record != (b"c", None)] == list(PRICES.items())
+
+
+def test_a_tiered_topic_has_the_records_that_are_only_in_the_bucket(released):
+    if released.version in RELEASES_WITHOUT_BUCKET:
+        pytest.skip("the release has no bucket")
+    assert read(released.as_admin(), "history") == ORDERS
+
+
+@pytest.mark.parametrize("archive", [it for it in ARCHIVES if version(it) not in RELEASES_WITHOUT_BUCKET], ids=version)
+def test_a_new_cluster_is_restored_from_the_bucket(archive, binary, tmp_path):
+    with running(binary, tmp_path / "new", PORT + 860, 1, extract(archive, tmp_path / "old") / "bucket") as cluster:
+        assert restore(cluster, "cluster")["acls"] == 2
+        settings = {"bootstrap.servers": cluster.kafka}
+        assert read(settings, "history") == ORDERS
+        assert {key: value for key, value in dict(read(settings, "prices")).items() if value} == PRICES
+        # The topic `orders` comes back empty, and no offset lies beyond its end.
+        assert committed(cluster, GROUP, "orders") == 0
 
 
 def test_a_queue_delivers_the_records_that_it_has_not_finished(released):

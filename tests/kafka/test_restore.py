@@ -223,7 +223,7 @@ def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objec
         cluster.start()
         cluster.command("topic", "alter", "raised", "-c", "retention.ms=-1", "--yes")
         cluster.command("topic", "alter", "enabled", *TIERED)
-        # Without an earlier timestamp, the records would outlast the old retention for a second.
+        # The old retention would delete these records.
         records = [Record(b"%d" % number, timestamp=1000) for number in range(10)]
         for topic in ["raised", "enabled"]:
             Confluent(cluster.kafka).produce(topic, records)

@@ -23,22 +23,37 @@ pub struct Backups {
     pub old_configs: Option<Arc<OldConfigs>>,
 }
 
-/// The topics whose configs are those of a restored copy of the metadata.
+/// The topics whose [retention configs](is_retention_config) are those of a restored copy of the metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldConfigs {
-    /// The version of the copy. Catalogs of later versions from before the restore are newer.
-    pub restored_at: MetadataVersion,
-    /// The topics that were neither compared with the newest catalog, nor configured since the restore. At least one.
+    /// The copy's number of restorations and its version. Catalogs with a greater pair are newer.
+    pub copy: (u32, MetadataVersion),
+    /// The topics that were neither compared with the catalogs, nor got other retention configs since the restore. At
+    /// least one.
     pub topics: BTreeSet<TopicId>,
 }
 
-/// The result of comparing [`OldConfigs`] with the newest catalog. Topics that are not among them any more are skipped.
+/// Returns whether a topic config decides which records are kept, or where.
+pub fn is_retention_config(key: &str) -> bool {
+    ["retention.", "local.retention.", "remote.", "backup.", "cleanup."].iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// Returns the entries of `configs` for which [`is_retention_config`] holds.
+pub(crate) fn retention_configs(configs: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    configs
+        .iter()
+        .filter(|(key, _)| is_retention_config(key))
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
+}
+
+/// The result of comparing [`OldConfigs`] with the catalogs. Topics that are not among them any more are skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConfigRecovery {
-    /// The catalog has no newer configs of these topics.
+    /// No catalog has other retention configs of these topics.
     Unchanged(BTreeSet<TopicId>),
-    /// The catalog has these config overrides, which replace all of the topic's.
+    /// The topic had these retention configs last. They replace all of its present ones.
     Changed { topic: TopicId, configs: BTreeMap<String, String> },
 }
 
@@ -153,8 +168,9 @@ impl ClusterImage {
         let topics = self.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str()));
         let topics: BTreeSet<TopicId> = topics.map(|topic| topic.id).collect();
         if self.backups.generation.is_some() && !topics.is_empty() {
-            let restored_at = self.backups.old_configs.as_ref().map_or(at, |old| old.restored_at.min(at));
-            self.backups.old_configs = Some(Arc::new(OldConfigs { restored_at, topics }));
+            let copy = (self.restorations, at);
+            let copy = self.backups.old_configs.as_ref().map_or(copy, |old| old.copy.min(copy));
+            self.backups.old_configs = Some(Arc::new(OldConfigs { copy, topics }));
         }
     }
 

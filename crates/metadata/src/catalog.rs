@@ -10,6 +10,7 @@ use highwater_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::backup::{ConfigRecovery, retention_configs};
 use crate::command::{CredentialChange, QuotaChange};
 use crate::group_configs::GroupConfigs;
 use crate::image::{ClusterImage, JsonError, TopicState};
@@ -153,10 +154,24 @@ impl Catalog {
         groups.filter(|group| !group.offsets.is_empty()).collect()
     }
 
-    /// Returns the topics of `image` with [old configs](crate::OldConfigs), for which this catalog has other ones.
-    pub fn configs_to_recover<'a>(&'a self, image: &'a ClusterImage) -> impl Iterator<Item = &'a CatalogTopic> {
-        let differs = |topic: &CatalogTopic| image.topic(topic.id).is_some_and(|old| old.configs != topic.configs);
-        self.topics.iter().filter(move |topic| image.backups.has_old_configs(topic.id) && differs(topic))
+    /// Compares the topics of `image` that have [old configs](crate::OldConfigs) with `catalogs`, the newest first. Each
+    /// topic gets the retention configs of the first catalog that has it.
+    pub fn recover_configs(catalogs: &[Self], image: &ClusterImage) -> Vec<ConfigRecovery> {
+        let Some(old) = &image.backups.old_configs else { return Vec::new() };
+        let mut newest = BTreeMap::new();
+        for topic in catalogs.iter().flat_map(|catalog| &catalog.topics) {
+            newest.entry(topic.id).or_insert(&topic.configs);
+        }
+        let (mut recoveries, mut unchanged) = (Vec::new(), old.topics.clone());
+        for topic in old.topics.iter().filter_map(|id| image.topic(*id)) {
+            let configs = newest.get(&topic.id).map(|configs| retention_configs(configs));
+            if let Some(configs) = configs.filter(|configs| *configs != retention_configs(&topic.configs)) {
+                unchanged.remove(&topic.id);
+                recoveries.push(ConfigRecovery::Changed { topic: topic.id, configs });
+            }
+        }
+        recoveries.extend((!unchanged.is_empty()).then_some(ConfigRecovery::Unchanged(unchanged)));
+        recoveries
     }
 
     /// Returns the quotas that are not set in `image`.

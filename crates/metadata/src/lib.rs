@@ -57,7 +57,7 @@ mod traffic;
 
 pub use access::{ACLS_MAX, Access};
 pub use auto_balance::{AutoBalancer, BalanceLimits, BalanceMove, BalanceObstacle};
-pub use backup::{BackupChange, Backups, ConfigRecovery, OldConfigs, TopicOrigin, TopicRestore};
+pub use backup::{BackupChange, Backups, ConfigRecovery, OldConfigs, TopicOrigin, TopicRestore, is_retention_config};
 pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use catalog::{Catalog, CatalogGroup, CatalogTopic, CoordinatorGroups};

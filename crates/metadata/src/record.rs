@@ -10,7 +10,7 @@ use highwater_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::backup::BackupChange;
+use crate::backup::{BackupChange, retention_configs};
 use crate::command::{CredentialChange, QuotaChange, ThrottleChange};
 use crate::event::{FenceReason, derive_events};
 use crate::features::{UnsupportedLevel, deserialize_supported};
@@ -271,8 +271,10 @@ impl ClusterImage {
             }
             Record::TopicDeleted { topic, .. } => self.remove_topic(*topic)?,
             Record::TopicConfigured { topic, configs } => {
-                self.topic_mut(*topic)?.configs.clone_from(configs);
-                self.backups.confirm_configs(*topic);
+                let before = std::mem::replace(&mut self.topic_mut(*topic)?.configs, configs.clone());
+                if retention_configs(&before) != retention_configs(configs) {
+                    self.backups.confirm_configs(*topic);
+                }
             }
             Record::PartitionsAdded { topic, partitions } => {
                 self.topic_mut(*topic)?.partitions.extend_from_slice(partitions);

@@ -129,12 +129,12 @@ pub async fn list_catalogs(bucket: &dyn Bucket, backup: Option<&BackupName>) -> 
 }
 
 /// Returns the catalogs to delete, of the listing of one backup. Those of the last hour stay, and the last one of each hour
-/// of a week.
+/// of a week. So does the last one before a restore of the metadata.
 pub fn expired_catalogs(catalogs: &[CatalogRef], now: TimestampMs) -> Vec<&CatalogKey> {
     let mut hours = BTreeSet::new();
     let is_expired = |key: &&CatalogKey| {
         let age = now.get().saturating_sub(key.written_at.get());
-        age > WEEK_MS || (age > HOUR_MS && !hours.insert(key.written_at.get() / HOUR_MS))
+        age > WEEK_MS || (age > HOUR_MS && !hours.insert((key.restorations, key.written_at.get() / HOUR_MS)))
     };
     catalogs.iter().rev().skip(KEPT_MIN).map(|catalog| &catalog.key).filter(is_expired).collect()
 }

@@ -48,14 +48,11 @@ impl BackupContext {
         Ok(found)
     }
 
-    /// Reads the first of `catalogs` that is not corrupt.
-    pub(super) async fn read_first_intact<'a>(
-        &self,
-        catalogs: impl IntoIterator<Item = &'a CatalogRef>,
-    ) -> Result<Option<(&'a CatalogKey, Catalog)>, RequestError> {
-        for object in catalogs {
+    /// Reads the last of `catalogs` that is not corrupt.
+    pub(super) async fn read_newest_intact(&self, catalogs: &[CatalogRef]) -> Result<Option<Catalog>, RequestError> {
+        for object in catalogs.iter().rev() {
             match self.read_catalog(object).await {
-                Ok(catalog) => return Ok(Some((&object.key, catalog))),
+                Ok(catalog) => return Ok(Some(catalog)),
                 Err(error) if error.code != ErrorCode::InvalidRequest => return Err(error),
                 Err(error) => tracing::warn!(error = error.message, "using an older catalog"),
             }

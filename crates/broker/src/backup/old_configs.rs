@@ -1,46 +1,45 @@
-//! Gives topics their newest configs back, after the metadata was restored from an older copy.
+//! Gives topics their newest retention configs back, after the metadata was restored from an older copy.
 //!
 //! Example: the copy has `retention.ms` of a week, and the topic got a year later on. Without the newer config from the
-//! catalog, retention would delete 51 weeks of records from the bucket. So the retention of tiers waits for this step.
+//! catalog, retention would delete 51 weeks of records. So retention waits for this step.
 
 use highwater_metadata::{Catalog, ClusterImage, ConfigRecovery, NodeCommand};
 use highwater_tier::{CatalogKey, CatalogRef};
-use highwater_types::RequestError;
+use highwater_types::{ErrorCode, RequestError};
 
 use super::BackupContext;
 
-/// Does nothing unless topics have old configs. `catalogs` are this cluster's, the oldest first. A topic that can't get
-/// its configs does not hold up the others.
+/// Does nothing unless topics have old configs. `catalogs` are this cluster's, the oldest first.
 pub(super) async fn recover(context: &BackupContext, catalogs: &[CatalogRef]) -> Result<(), RequestError> {
     let image = context.link.image();
     let Some(old) = &image.backups.old_configs else { return Ok(()) };
-    let before_restore = catalogs.iter().rev().skip_while(|catalog| catalog.key.restorations >= image.restorations);
-    let newer: Vec<_> = before_restore.take_while(|catalog| catalog.key.version > old.restored_at).collect();
-    let execute = |recovery| context.link.execute(NodeCommand::RecoverConfigs { recovery });
-    let (mut unchanged, mut result) = (old.topics.clone(), Ok(()));
-    if let Some((key, catalog)) = context.read_first_intact(newer).await? {
-        warn_of_lost_partitions(&image, key, &catalog);
-        for topic in catalog.configs_to_recover(&image) {
-            unchanged.remove(&topic.id);
-            let (name, configs) = (&topic.name, &topic.configs);
-            match execute(ConfigRecovery::Changed { topic: topic.id, configs: configs.clone() }).await {
-                Ok(_) => {
-                    tracing::warn!(topic = %name, ?configs, "a topic of the restored metadata has its newer configs again")
-                }
-                Err(RequestError { code, message, .. }) => {
-                    let message = format!(
-                        "topic {name} can't get back its configs from before the restore of the metadata, {configs:?}. The \
-                         retention of its objects waits until you change one of its configs. The reason: {message}"
-                    );
-                    result = Err(RequestError::new(code, message));
-                }
-            }
+    // An earlier restore of an even older copy has lost topics, which only the catalogs before that restore have.
+    let histories = catalogs.chunk_by(|one, other| one.key.restorations == other.key.restorations);
+    let is_lost =
+        |key: &CatalogKey| old.copy < (key.restorations, key.version) && key.restorations < image.restorations;
+    let lost: Vec<&CatalogRef> = histories.rev().filter_map(<[_]>::last).filter(|last| is_lost(&last.key)).collect();
+    let mut newer = Vec::new();
+    for last in lost {
+        let catalog = context.read_catalog(last).await.map_err(|error| match error.code {
+            ErrorCode::InvalidRequest => RequestError::invalid(format!(
+                "retention and catalogs wait, because the catalog {} is corrupt. It has the configs from before the \
+                 restore of the metadata. Delete it from the bucket to use the one before it",
+                last.key
+            )),
+            _ => error,
+        })?;
+        warn_of_lost_partitions(&image, &last.key, &catalog);
+        newer.push(catalog);
+    }
+    for recovery in Catalog::recover_configs(&newer, &image) {
+        context.link.execute(NodeCommand::RecoverConfigs { recovery: recovery.clone() }).await?;
+        if let ConfigRecovery::Changed { topic, configs } = recovery
+            && let Some(topic) = image.topic(topic)
+        {
+            tracing::warn!(topic = %topic.name, ?configs, "a topic of the restored metadata has its newer retention again");
         }
     }
-    if !unchanged.is_empty() {
-        execute(ConfigRecovery::Unchanged(unchanged)).await?;
-    }
-    result
+    Ok(())
 }
 
 /// Logs the topics and partitions that the restored metadata lacks. They are not created here: their replicas could be on

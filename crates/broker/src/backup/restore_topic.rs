@@ -203,6 +203,11 @@ impl BackupContext {
                     "{name} loses the restored records once the deleted topic is purged; repeat the command with --own"
                 ));
             }
+            if config.tier.is_paused {
+                warnings.push(format!(
+                    "{name} has remote.log.copy.disable=true: it lacks the records since the pause, and uploads nothing"
+                ));
+            }
             // Each cluster draws one of 8,191 ranges of 2^40 producer ids.
             if !source.is_own && catalog.next_producer_id.get() >> 40 == image.next_producer_id.0.get() >> 40 {
                 warnings.push(format!(

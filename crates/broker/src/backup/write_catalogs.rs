@@ -50,8 +50,12 @@ async fn write(context: &BackupContext) -> Result<(), RequestError> {
     let (bucket, settings) = (context.bucket(), &context.tiering.settings);
     let backup = context.own_name().await?;
     let earlier = list_catalogs(bucket, Some(&backup)).await.map_err(bucket_error)?;
-    let recovered = old_configs::recover(context, &earlier).await;
+    old_configs::recover(context, &earlier).await?;
     let (image, now) = (context.link.image(), context.clock.cluster_timestamp());
+    if image.backups.old_configs.is_some() {
+        // A later restore would take the old configs in this catalog for the newest ones.
+        return Err(RequestError::invalid("the topics of the restored metadata do not have their newer configs yet"));
+    }
     let mut catalog = Catalog::new(&image, settings.catalog_interval_ms, settings.catalog_credentials);
 
     let coordinators = image.topic_by_name(GROUPS_TOPIC).into_iter().flat_map(|topic| topic.iter());
@@ -65,7 +69,7 @@ async fn write(context: &BackupContext) -> Result<(), RequestError> {
         catalog.coordinators.push(exported.ok().map(|groups| CoordinatorGroups { read_at: now, groups }));
     }
     if (result.is_err() || !image.tiers.purges.is_empty())
-        && let Some((_, previous)) = context.read_first_intact(earlier.iter().rev()).await?
+        && let Some(previous) = context.read_newest_intact(&earlier).await?
     {
         catalog.carry_over(previous, &image);
     }
@@ -76,5 +80,5 @@ async fn write(context: &BackupContext) -> Result<(), RequestError> {
     for expired in expired_catalogs(&earlier, context.clock.expiry_time()) {
         bucket.delete(&expired.to_string()).await.map_err(bucket_error)?;
     }
-    recovered.and(result)
+    result
 }

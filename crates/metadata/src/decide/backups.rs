@@ -3,13 +3,13 @@
 use highwater_types::backup::RestoredPartition;
 use highwater_types::{LeaderEpoch, TimestampMs, TopicId, TopicPartition};
 
-use super::topics::{TopicSize, check_not_internal, configure, new_topic};
+use super::topics::{TopicSize, check_not_internal, new_topic};
 use super::{Decision, LEADER_EPOCHS_SKIPPED, mix, tiers};
-use crate::backup::{BackupChange, ConfigRecovery, TopicRestore};
+use crate::backup::{BackupChange, ConfigRecovery, TopicRestore, is_retention_config, retention_configs};
 use crate::command::CommandResponse;
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
-use crate::image::{ClusterImage, TopicState};
+use crate::image::ClusterImage;
 use crate::record::Record;
 use crate::tier::{Purge, TierState};
 
@@ -23,18 +23,25 @@ pub(super) fn begin_backups(image: &ClusterImage, seed: u64) -> Decision {
     Decision::new(chosen.into_iter().collect(), CommandResponse::Done)
 }
 
-/// Gives a topic of restored metadata its newer configs, or confirms that topics have none.
-pub(super) fn recover_configs(image: &ClusterImage, recovery: &ConfigRecovery) -> Result<Decision, CommandError> {
-    let records = match recovery {
-        ConfigRecovery::Unchanged(topics) => vec![record(BackupChange::ConfigsConfirmed(topics.clone()))],
-        ConfigRecovery::Changed { topic, configs } => match image.topic(*topic) {
-            Some(old) if image.backups.has_old_configs(*topic) => {
-                configure(image, old, &mut TopicState { configs: configs.clone(), ..TopicState::clone(old) })?
+/// Gives a topic of restored metadata its newer retention configs, or confirms that topics have none.
+///
+/// Nothing is rejected. The lost history has passed all checks, possibly in several steps and with other tiers.
+pub(super) fn recover_configs(image: &ClusterImage, recovery: &ConfigRecovery) -> Decision {
+    let mut records = Vec::new();
+    let confirmed = match recovery {
+        ConfigRecovery::Unchanged(topics) => topics.clone(),
+        ConfigRecovery::Changed { topic, configs } => {
+            if let Some(mut new) = image.topic(*topic).filter(|_| image.backups.has_old_configs(*topic)).cloned() {
+                new.configs.retain(|key, _| !is_retention_config(key));
+                new.configs.extend(retention_configs(configs));
+                records.push(Record::TopicConfigured { topic: *topic, configs: new.configs.clone() });
+                records.extend(tiers::follow_configs(image, &new));
             }
-            _ => Vec::new(),
-        },
+            [*topic].into()
+        }
     };
-    Ok(Decision::new(records, CommandResponse::Done))
+    records.push(record(BackupChange::ConfigsConfirmed(confirmed)));
+    Decision::new(records, CommandResponse::Done)
 }
 
 /// Creates a topic together with its records, so that no broker ever sees it empty.

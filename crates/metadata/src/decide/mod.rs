@@ -257,7 +257,7 @@ fn decide_node_command(
         }
         NodeCommand::BeginBackups => Ok(backups::begin_backups(image, seed)),
         NodeCommand::ReleaseSnapshot(partition) => Ok(backups::release_snapshot(image, *partition)),
-        NodeCommand::RecoverConfigs { recovery } => backups::recover_configs(image, recovery),
+        NodeCommand::RecoverConfigs { recovery } => Ok(backups::recover_configs(image, recovery)),
         NodeCommand::AddController { controller, endpoint } => {
             let state = ControllerState { id: *controller, endpoint: endpoint.clone() };
             let known = image.controllers.get(controller) == Some(&state);

@@ -16,7 +16,7 @@ use crate::{
 /// earlier configs, unless the topic is new.
 pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<Vec<Record>, CommandError> {
     let (id, name, config) = (topic.id, &topic.name, topic.config());
-    let (before, after) = (image.topic(id).map_or_else(TierConfig::default, |old| old.config().tier), config.tier);
+    let (before, after) = (tier_config(image, id), config.tier);
     let reject = |why: &str| Err(invalid_config(format!("topic {name}: {why}")));
     if after.is_enabled && config.cleanup_policy.compacts() {
         return reject("a compacted topic can't have remote.storage.enable=true; backup.enable=true backs it up");
@@ -38,10 +38,6 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
         }
         return reject("its earlier objects are still being deleted from the bucket; try again later");
     }
-    let mut records = Vec::new();
-    if after.is_enabled && !before.is_enabled {
-        records.push(Record::TieringEnabled { topic: id, inherited: Vec::new() });
-    }
     if before.is_enabled && !after.is_enabled {
         let may_have_objects = topic.iter().any(|(tp, state)| {
             image.tier(tp).is_some_and(|tier| tier.newest.is_some() || tier.is_in_doubt(state.leader_epoch))
@@ -53,18 +49,32 @@ pub(super) fn apply_configs(image: &ClusterImage, topic: &TopicState) -> Result<
                  of them can be lost, even if the leader's disk has it",
             );
         }
-        records.push(Record::TieringDisabled { topic: id });
     }
+    if before.is_backed_up && !after.uses_bucket() && !after.deletes_on_disable {
+        return reject(
+            "without backup.enable=true its snapshots would be deleted at once. To delete them, also set \
+             remote.log.delete.on.disable=true",
+        );
+    }
+    Ok(follow_configs(image, topic))
+}
+
+/// Returns the records that follow from the configs that `topic` is about to get, without any check.
+pub(super) fn follow_configs(image: &ClusterImage, topic: &TopicState) -> Vec<Record> {
+    let (before, after) = (tier_config(image, topic.id), topic.config().tier);
+    let mut records = match (before.is_enabled, after.is_enabled) {
+        (false, true) => vec![Record::TieringEnabled { topic: topic.id, inherited: Vec::new() }],
+        (true, false) => vec![Record::TieringDisabled { topic: topic.id }],
+        _ => Vec::new(),
+    };
     if before.uses_bucket() && !after.uses_bucket() {
-        if before.is_backed_up && !after.deletes_on_disable {
-            return reject(
-                "without backup.enable=true its snapshots would be deleted at once. To delete them, also set \
-                 remote.log.delete.on.disable=true",
-            );
-        }
-        records.push(schedule_purge(image, id, None));
+        records.push(schedule_purge(image, topic.id, None));
     }
-    Ok(records)
+    records
+}
+
+fn tier_config(image: &ClusterImage, topic: TopicId) -> TierConfig {
+    image.topic(topic).map_or_else(TierConfig::default, |topic| topic.config().tier)
 }
 
 /// Lets a new partition of an existing topic skip the leader epochs that restores of the metadata have skipped. The lost

@@ -192,11 +192,7 @@ pub(super) fn alter_topic(
 }
 
 /// Returns the records that give the topic `old` the configs of `new`, and changes the partitions of `new` as they do.
-pub(super) fn configure(
-    image: &ClusterImage,
-    old: &TopicState,
-    new: &mut TopicState,
-) -> Result<Vec<Record>, CommandError> {
+fn configure(image: &ClusterImage, old: &TopicState, new: &mut TopicState) -> Result<Vec<Record>, CommandError> {
     let mut records = vec![Record::TopicConfigured { topic: old.id, configs: new.configs.clone() }];
     records.extend(tiers::apply_configs(image, new)?);
     apply_configs_to_partitions(image, old, new, &mut records);

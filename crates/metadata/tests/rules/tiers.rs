@@ -138,20 +138,47 @@ fn recover(cluster: &mut Cluster, configs: &[(&str, &str)]) -> Result<CommandRes
 }
 
 #[test]
-fn a_catalog_replaces_only_the_configs_that_nobody_has_changed_since_the_restore() {
-    let retention = |cluster: &Cluster| cluster.image.topics[&cluster.topic_partition().topic].config().retention_ms;
+fn a_catalog_replaces_the_retention_configs_unless_somebody_has_changed_them_since_the_restore() {
+    let config = |cluster: &Cluster| cluster.image.topics[&cluster.topic_partition().topic].config();
     let mut cluster = restored(true);
-    let topic = cluster.topic_partition().topic;
     assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
-    assert!(recover(&mut cluster, &[ON, ("cleanup.policy", "compact")]).is_err());
-    assert!(cluster.image.backups.has_old_configs(topic));
-    recover(&mut cluster, &[ON, ("retention.ms", "-1")]).unwrap();
-    assert_eq!((retention(&cluster), &cluster.image.backups.old_configs), (None, &None));
+    cluster.alter(&[("segment.ms", "7")], 0).unwrap();
+    recover(&mut cluster, &[ON, ("retention.ms", "-1"), ("segment.ms", "8")]).unwrap();
+    assert_eq!((config(&cluster).retention_ms, config(&cluster).segment_ms), (None, 7));
+    assert_eq!(cluster.image.backups.old_configs, None);
 
     let mut cluster = restored(true);
     cluster.alter(&[("retention.ms", "7")], 0).unwrap();
     recover(&mut cluster, &[ON, ("retention.ms", "-1")]).unwrap();
-    assert_eq!(retention(&cluster), Some(7));
+    assert_eq!(config(&cluster).retention_ms, Some(7));
+}
+
+#[test]
+fn a_catalog_repeats_changes_that_took_several_steps() {
+    let mut cluster = restored(true);
+    assert!(cluster.commit_tier(0, uploaded(None, 10)));
+    recover(&mut cluster, &[("cleanup.policy", "compact"), ("backup.enable", "true")]).unwrap();
+    assert_eq!((cluster.image.tier(cluster.topic_partition()), cluster.image.tiers.purges.len()), (None, 0));
+}
+
+#[test]
+fn a_topic_gets_the_configs_of_the_newest_catalog_that_has_it() {
+    let cluster = restored(true);
+    let topic = cluster.topic_partition().topic;
+    let with_retention = |ms: &str| {
+        let mut catalog = Catalog::new(&cluster.image, 1, false);
+        catalog.topics[0].configs.insert("retention.ms".to_owned(), ms.to_owned());
+        catalog
+    };
+    let without_topic = || Catalog { topics: Vec::new(), ..with_retention("1") };
+    let recoveries =
+        Catalog::recover_configs(&[without_topic(), with_retention("2"), with_retention("3")], &cluster.image);
+    let [ConfigRecovery::Changed { configs, .. }] = &recoveries[..] else { panic!("{recoveries:?}") };
+    assert_eq!(configs["retention.ms"], "2");
+    assert_eq!(
+        Catalog::recover_configs(&[without_topic()], &cluster.image),
+        [ConfigRecovery::Unchanged([topic].into())]
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::every;
 use crate::clock::Clock;
+use crate::partition::Partition;
 use crate::partitions::Partitions;
 
 const PRODUCERS_INTERVAL: Duration = Duration::from_secs(3600);
@@ -22,7 +23,12 @@ pub(crate) async fn run(partitions: Arc<Partitions>, clock: Clock, period: Durat
             }
             _ = interval.tick() => {
                 let now = clock.expiry_time();
-                partitions.for_each(|partition| partition.apply_retention(now)).await;
+                let expire = |partition: &Partition| {
+                    if partition.may_expire(&partitions.image()) {
+                        partition.apply_retention(now);
+                    }
+                };
+                partitions.for_each(expire).await;
             }
         }
     }

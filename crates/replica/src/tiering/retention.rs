@@ -15,6 +15,8 @@ use crate::partition::{Activity, TierView};
 struct Checked {
     view: TierView,
     config: Arc<TopicConfig>,
+    /// The size of the log beyond the tier, in segments. It grows without a change of the tier while nothing is uploaded.
+    segments_beyond: u64,
     /// The time from which the age of the oldest object counts.
     oldest: TimestampMs,
 }
@@ -41,10 +43,11 @@ impl TierTask {
         let Some((view, config)) = self.partition.tier().filter(|(view, _)| !view.is_in_doubt) else { return Ok(()) };
         let now = self.replicas.clock.expiry_time().get();
         let cutoff = config.retention_ms.map(|ms| TimestampMs::new(now.saturating_sub_unsigned(ms)));
-        if checked
-            .as_ref()
-            .is_some_and(|last| last.view == view && last.config == config && cutoff <= Some(last.oldest))
-        {
+        let beyond = self.partition.bytes_beyond(view.state.end());
+        let segments_beyond = config.retention_bytes.map_or(0, |bytes| beyond / bytes.min(config.segment_bytes).max(1));
+        let is_same =
+            |last: &Checked| (&last.view, &last.config, last.segments_beyond) == (&view, &config, segments_beyond);
+        if checked.as_ref().is_some_and(|last| is_same(last) && cutoff <= Some(last.oldest)) {
             return Ok(());
         }
         let (Some(mut tier), reader) = (view.objects(), &self.tiering.reader) else { return Ok(()) };
@@ -53,9 +56,7 @@ impl TierTask {
             None => Ok(tier.start),
         };
         let by_size = match config.retention_bytes {
-            Some(bytes) => {
-                reader.start_by_size(&tier, bytes.saturating_sub(self.partition.bytes_beyond(tier.end()))).await
-            }
+            Some(bytes) => reader.start_by_size(&tier, bytes.saturating_sub(beyond)).await,
             None => Ok(tier.start),
         };
         // A lost object that one limit would keep must not stop the other limit from passing it.
@@ -65,7 +66,7 @@ impl TierTask {
         };
         let bytes = reader.size(&tier).await?;
         if (tier.start, bytes) == (view.state.start, view.state.bytes) {
-            *checked = Some(Checked { oldest: reader.oldest_written_at(&tier).await?, view, config });
+            *checked = Some(Checked { oldest: reader.oldest_written_at(&tier).await?, view, config, segments_beyond });
         } else if self.is_current(&config) {
             // The commit is not repeated, because the configs may change meanwhile.
             self.partition.commit_tier(self.term.commit(tier.start, Some(bytes), NewestObject::Unchanged)).await?;
@@ -73,10 +74,10 @@ impl TierTask {
         Ok(())
     }
 
-    /// Returns whether the topic still has `config`. Restored metadata may have a shorter retention than the topic had last.
+    /// Returns whether the topic still has `config`, and may delete records by it.
     fn is_current(&self, config: &TopicConfig) -> bool {
         let (image, topic) = (self.replicas.partitions.image(), self.term.partition.topic);
-        !image.backups.has_old_configs(topic) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
+        self.partition.may_expire(&image) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
     }
 
     pub(super) async fn delete_objects(&self) {

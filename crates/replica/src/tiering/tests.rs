@@ -282,6 +282,8 @@ async fn a_lost_newest_object_is_uploaded_again_from_the_log() {
     tiered.append(batch_at(&["c"], 5)).await;
     tiered.commit_until(|tiered| tiered.status().end.get() == 3).await;
     tiered.configure(&[("local.retention.ms", "0")]).await;
+    // Retention has missed the object too, and reports that until its next attempt.
+    tiered.settle().await;
     assert_eq!((tiered.status().local_start.get(), tiered.status().problem), (3, None));
     for offset in 0..3 {
         assert_eq!(tiered.fetch(offset, -1).await.unwrap(), offset + 1);
@@ -326,6 +328,19 @@ async fn a_paused_tier_is_read_until_it_expires_and_then_the_log_expires() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_paused_tier_expires_by_the_size_of_the_log() {
+    let mut tiered = Tiered::start().await;
+    tiered.configure(&[("segment.bytes", "1024"), ("retention.bytes", "4096")]).await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    tiered.configure(&[("remote.log.copy.disable", "true")]).await;
+    tiered.settle().await;
+    for _ in 0..20 {
+        tiered.append(batch_at(&[&"b".repeat(900)], 5)).await;
+    }
+    tiered.commit_until(|tiered| tiered.status().local_start.get() > 10).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn retention_waits_while_restored_metadata_may_have_old_configs() {
     let mut tiered = Tiered::start().await;
     tiered.archive(batch_at(&["a"], 5)).await;
@@ -339,6 +354,7 @@ async fn retention_waits_while_restored_metadata_may_have_old_configs() {
     tiered.replicas.apply().await;
     tiered.settle().await;
     assert_eq!(tiered.status().start, Offset::ZERO);
+    assert!(!tiered.partition().may_expire(&tiered.replicas.image), "nor is the log's retention applied");
     tiered.replicas.replay(Record::BackupChanged { change: BackupChange::ConfigsConfirmed([topic].into()) });
     tiered.replicas.apply().await;
     tiered.commit_until(|tiered| tiered.status().start.get() == 1).await;

@@ -29,6 +29,14 @@ fn catalogs_thin_out_to_one_for_each_hour_of_a_week() {
     let kept_at = |minute: i64| all.len() - expired_catalogs(&all, TimestampMs::new(minute * 60_000)).len();
     assert_eq!(kept_at(minutes), 12 + (7 * 24 - 1));
     assert_eq!(kept_at(100 * minutes), 10);
+
+    let restored = |(at, catalog): (usize, &CatalogRef)| CatalogRef {
+        key: CatalogKey { restorations: u32::from(at > 3), ..catalog.key.clone() },
+        bytes: 1,
+    };
+    let all: Vec<_> = all.iter().take(60).enumerate().map(restored).collect();
+    let expired = expired_catalogs(&all, TimestampMs::new(300 * 60_000));
+    assert!(expired.contains(&&all[2].key) && !expired.contains(&&all[3].key), "the last one before the restore stays");
 }
 
 #[tokio::test(start_paused = true)]

@@ -192,6 +192,13 @@ impl Partition {
         self.context.tiering.as_deref().ok_or(PartitionError::NoBucket(self.context.me))
     }
 
+    /// Returns whether retention may delete records. Restored metadata may have a shorter retention than the topic had last,
+    /// so a broker with a bucket waits for the configs in the catalog. `image` must be one that all partitions have applied.
+    pub(crate) fn may_expire(&self, image: &ClusterImage) -> bool {
+        let topic = self.tp.topic;
+        self.context.tiering.is_none() || (image.topic(topic).is_some() && !image.backups.has_old_configs(topic))
+    }
+
     /// Returns whether the controller accepts `commit`. This replica has the new tier by then.
     pub(crate) async fn commit_tier(&self, commit: TierCommit) -> Result<bool, PartitionError> {
         let (outcome, response) = tokio::sync::oneshot::channel();

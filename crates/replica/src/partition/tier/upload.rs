@@ -60,12 +60,13 @@ impl Partition {
     }
 
     /// Returns the object that replaces the newest one of `view`, and continues the `earlier` object instead. `None` unless
-    /// the log has all records after `earlier`, and agrees with it.
+    /// the log has all records after `earlier` and the outcomes of their transactions, and agrees with `earlier`.
     pub(crate) fn plan_replacement(&self, view: &TierView, earlier: &TierObject) -> Option<UploadPlan> {
         let state = self.lock();
         let log = state.log.open()?;
         let (start, from, end) = (view.state.start, earlier.end, view.state.end());
-        (log.start_offset() <= from && continues(log, earlier)).then(|| UploadPlan {
+        let stable = last_stable(log, state.role.high_watermark()?);
+        (log.start_offset() <= from && end <= stable && continues(log, earlier)).then(|| UploadPlan {
             view: view.clone(),
             start,
             from,
