@@ -9,7 +9,7 @@ use crate::backup::{BackupChange, ConfigRecovery, TopicRestore, is_retention_con
 use crate::command::CommandResponse;
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
-use crate::image::ClusterImage;
+use crate::image::{ClusterImage, TopicState};
 use crate::record::Record;
 use crate::tier::{Purge, TierState};
 
@@ -31,7 +31,8 @@ pub(super) fn recover_configs(image: &ClusterImage, recovery: &ConfigRecovery) -
     let confirmed = match recovery {
         ConfigRecovery::Unchanged(topics) => topics.clone(),
         ConfigRecovery::Changed { topic, configs } => {
-            if let Some(mut new) = image.topic(*topic).filter(|_| image.backups.has_old_configs(*topic)).cloned() {
+            if let Some(old) = image.topic(*topic).filter(|_| image.backups.has_old_configs(*topic)) {
+                let mut new = TopicState::clone(old);
                 new.configs.retain(|key, _| !is_retention_config(key));
                 new.configs.extend(retention_configs(configs));
                 records.push(Record::TopicConfigured { topic: *topic, configs: new.configs.clone() });
