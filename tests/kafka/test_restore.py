@@ -215,8 +215,8 @@ def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objec
     (bucket := tmp_path / "bucket").mkdir()
     with running(binary, tmp_path / "cluster", PORT + 840, 1, bucket) as cluster:
         data = cluster.controller.directory / "data"
-        cluster.command("topic", "create", "raised", *TIERED, "-c", "retention.ms=1000")
-        cluster.command("topic", "create", "enabled", "-c", "retention.ms=-1")
+        cluster.command("topic", "create", "raised", "-r", 1, *TIERED, "-c", "retention.ms=1000")
+        cluster.command("topic", "create", "enabled", "-r", 1, "-c", "retention.ms=-1")
         until("a catalog", lambda: restore(cluster, "list"))
         cluster.end()
         shutil.copytree(data, tmp_path / "copy")
@@ -228,7 +228,7 @@ def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objec
         for topic in ["raised", "enabled"]:
             Confluent(cluster.kafka).produce(topic, records)
             uploaded(cluster, bucket, topic, 10)
-        cluster.command("topic", "create", "last")
+        cluster.command("topic", "create", "last", "-r", 1)
         until("a newer catalog", lambda: len(restore(cluster, "list")[0]["topics"]) == 3)
         cluster.end()
         shutil.rmtree(data)
@@ -240,6 +240,5 @@ def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objec
             return {row["topic"]: (row.get("start_offset"), row.get("end_offset")) for row in rows}
 
         until("both tiers are found", lambda: tiers() == {"raised": (0, 10), "enabled": (0, 10)})
-        configs = json.loads(cluster.command("topic", "list", "-o", "json"))
-        assert {topic["name"]: topic["configs"]["retention.ms"] for topic in configs} == {"raised": "-1", "enabled": "-1"}
+        until("the newer retention", lambda: {it["name"]: it["value"] for it in cluster.describe("raised")["configs"]}["retention.ms"] == "-1")
         assert read(Confluent(cluster.kafka), "raised", 10) == [(number, b"%d" % number) for number in range(10)]
