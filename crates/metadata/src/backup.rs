@@ -28,10 +28,12 @@ pub struct Backups {
 pub struct OldConfigs {
     /// The copy's number of restorations and its version. Catalogs with a greater pair are newer.
     pub copy: (u32, MetadataVersion),
-    /// The topics that were neither compared with the catalogs, nor got other retention configs since the restore. At
-    /// least one.
-    pub topics: BTreeSet<TopicId>,
+    /// The topics that were not compared with the catalogs yet; at least one. Each comes with the names of the configs that
+    /// were changed since the restore, which the catalogs must not undo.
+    pub topics: BTreeMap<TopicId, BTreeSet<String>>,
 }
+
+type Configs = BTreeMap<String, String>;
 
 /// Returns whether a topic config decides which records are kept, or where.
 pub fn is_retention_config(key: &str) -> bool {
@@ -39,7 +41,7 @@ pub fn is_retention_config(key: &str) -> bool {
 }
 
 /// Returns the entries of `configs` for which [`is_retention_config`] holds.
-pub(crate) fn retention_configs(configs: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+pub(crate) fn retention_configs(configs: &Configs) -> Configs {
     configs
         .iter()
         .filter(|(key, _)| is_retention_config(key))
@@ -53,7 +55,7 @@ pub(crate) fn retention_configs(configs: &BTreeMap<String, String>) -> BTreeMap<
 pub enum ConfigRecovery {
     /// No catalog has other retention configs of these topics.
     Unchanged(BTreeSet<TopicId>),
-    /// The topic had these retention configs last. They replace all of its present ones.
+    /// The topic had these retention configs last. They replace those that nobody has changed since the restore.
     Changed { topic: TopicId, configs: BTreeMap<String, String> },
 }
 
@@ -114,16 +116,40 @@ impl Backups {
 
     /// Returns whether the topic may have had other configs after the copy from which the metadata was restored.
     pub fn has_old_configs(&self, topic: TopicId) -> bool {
-        self.old_configs.as_ref().is_some_and(|old| old.topics.contains(&topic))
+        self.old_configs.as_ref().is_some_and(|old| old.topics.contains_key(&topic))
     }
 
     pub(crate) fn confirm_configs(&mut self, topic: TopicId) {
-        self.old_configs.take_if(|old| Arc::make_mut(old).topics.remove(&topic) && old.topics.is_empty());
+        self.old_configs.take_if(|old| Arc::make_mut(old).topics.remove(&topic).is_some() && old.topics.is_empty());
     }
 
-    /// Returns the restored topics whose origins differ from those in `before`.
+    /// Remembers in which configs `before` and `after` differ, if the topic has old configs.
+    pub(crate) fn note_changed_configs(&mut self, topic: TopicId, before: &Configs, after: &Configs) {
+        if let Some(changed) = self.old_configs.as_mut().and_then(|old| Arc::make_mut(old).topics.get_mut(&topic)) {
+            changed
+                .extend(before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)).cloned());
+        }
+    }
+
+    /// Returns the configs of `topic` with the retention configs in `newer`. `None` unless it has old configs.
+    pub(crate) fn recovered_configs(&self, topic: &TopicState, newer: &Configs) -> Option<Configs> {
+        // Not all combinations of these are valid, so they all come from the same side.
+        const KIND: [&str; 3] = ["remote.storage.enable", "backup.enable", "cleanup.policy"];
+        let changed = self.old_configs.as_ref()?.topics.get(&topic.id)?;
+        let has_other_kind = KIND.iter().any(|key| changed.contains(*key));
+        let stays =
+            |key: &str| !is_retention_config(key) || changed.contains(key) || (has_other_kind && KIND.contains(&key));
+        let kept = topic.configs.iter().filter(|(key, _)| stays(key));
+        let configs = kept.chain(newer.iter().filter(|(key, _)| !stays(key)));
+        Some(configs.map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+
+    /// Returns the topics whose origins differ from those in `before`, and those that have got or lost old configs.
     pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicId> + 'a {
-        self.origins.iter().filter(|(id, origin)| before.origins.get(id) != Some(origin)).map(|(id, _)| *id)
+        let origins = self.origins.iter().filter(|(id, origin)| before.origins.get(id) != Some(origin));
+        let old = self.old_configs.iter().chain(&before.old_configs).flat_map(|old| old.topics.keys());
+        let old = old.filter(|id| self.has_old_configs(**id) != before.has_old_configs(**id));
+        origins.map(|(id, _)| id).chain(old).copied()
     }
 }
 
@@ -166,7 +192,7 @@ impl ClusterImage {
     /// Notes that the metadata went back to the version `at`. Without a generation, the cluster knows of no catalogs.
     pub(crate) fn distrust_configs(&mut self, at: MetadataVersion) {
         let topics = self.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str()));
-        let topics: BTreeSet<TopicId> = topics.map(|topic| topic.id).collect();
+        let topics: BTreeMap<_, _> = topics.map(|topic| (topic.id, BTreeSet::new())).collect();
         if self.backups.generation.is_some() && !topics.is_empty() {
             let copy = (self.restorations, at);
             let copy = self.backups.old_configs.as_ref().map_or(copy, |old| old.copy.min(copy));

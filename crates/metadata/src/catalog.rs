@@ -162,8 +162,8 @@ impl Catalog {
         for topic in catalogs.iter().flat_map(|catalog| &catalog.topics) {
             newest.entry(topic.id).or_insert(&topic.configs);
         }
-        let (mut recoveries, mut unchanged) = (Vec::new(), old.topics.clone());
-        for topic in old.topics.iter().filter_map(|id| image.topic(*id)) {
+        let (mut recoveries, mut unchanged) = (Vec::new(), old.topics.keys().copied().collect::<BTreeSet<_>>());
+        for topic in old.topics.keys().filter_map(|id| image.topic(*id)) {
             let configs = newest.get(&topic.id).map(|configs| retention_configs(configs));
             if let Some(configs) = configs.filter(|configs| *configs != retention_configs(&topic.configs)) {
                 unchanged.remove(&topic.id);

@@ -10,7 +10,7 @@ use highwater_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BackupChange, retention_configs};
+use crate::backup::BackupChange;
 use crate::command::{CredentialChange, QuotaChange, ThrottleChange};
 use crate::event::{FenceReason, derive_events};
 use crate::features::{UnsupportedLevel, deserialize_supported};
@@ -272,9 +272,7 @@ impl ClusterImage {
             Record::TopicDeleted { topic, .. } => self.remove_topic(*topic)?,
             Record::TopicConfigured { topic, configs } => {
                 let before = std::mem::replace(&mut self.topic_mut(*topic)?.configs, configs.clone());
-                if retention_configs(&before) != retention_configs(configs) {
-                    self.backups.confirm_configs(*topic);
-                }
+                self.backups.note_changed_configs(*topic, &before, configs);
             }
             Record::PartitionsAdded { topic, partitions } => {
                 self.topic_mut(*topic)?.partitions.extend_from_slice(partitions);

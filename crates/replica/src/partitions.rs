@@ -8,6 +8,7 @@
 //!   has its records (`moved.rs`). All other directories stay (`unknown.rs`; T43, T52).
 
 mod assigned;
+mod assignment;
 mod closing;
 mod copies;
 mod dir_choice;
@@ -31,22 +32,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use highwater_metadata::{Changes, ClusterImage, PartitionLogEnd, PartitionState};
+use highwater_metadata::{Changes, ClusterImage, PartitionLogEnd};
 use highwater_metrics::Histogram;
-use highwater_replication::{AliveBrokers, PartitionView};
+use highwater_replication::AliveBrokers;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
     CacheBudget, DataDir, DataDirError, Disk, Flusher, LogConfig, LogOrigin, OpenError, OpenedDataDir,
     finish_interrupted_copies, is_shortage, run_on,
 };
-use highwater_types::{
-    BrokerId, LeaderEpoch, MetadataVersion, PartitionId, TopicConfig, TopicId, TopicPartition, is_internal_topic,
-};
+use highwater_types::{BrokerId, LeaderEpoch, MetadataVersion, PartitionId, TopicConfig, TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use crate::partition::{Assignment, Partition, PartitionContext, PartitionError, TierView, Verifier};
+use crate::partition::{Partition, PartitionContext, PartitionError, Verifier};
 use crate::tiering::Tiering;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
@@ -54,6 +53,7 @@ pub use log_moves::LogDirReplica;
 pub use unknown::LeaderConfirmation;
 
 use assigned::LogCreation;
+use assignment::assignment;
 use copies::{CopyReport, FoundAtStart};
 use known_metadata::MetadataMemory;
 use log_moves::{LogMoves, UNDECIDED};
@@ -374,15 +374,9 @@ impl Partitions {
             let topic = image.topic(id);
             if let Some(topic) = topic {
                 let config = Arc::new(topic.config());
-                let internal = is_internal_topic(topic.name.as_str());
                 let mine = topic.iter().filter(|(_, state)| state.replicas.contains(&self.context.me));
                 for (tp, state) in mine {
-                    let view = partition_view(state);
-                    let config = Arc::clone(&config);
-                    let alive = Arc::clone(&alive);
-                    let snapshot_end = image.source_snapshot(tp).map(|snapshot| snapshot.end);
-                    let tier = TierView::new(image, tp);
-                    let assignment = Assignment { view, config, internal, alive, tier, snapshot_end };
+                    let assignment = assignment(image, topic, (tp, state), Arc::clone(&config), Arc::clone(&alive));
                     match map.get(&tp) {
                         Some(partition) if self.must_begin_empty(tp, image) => {
                             outdated.push((Arc::clone(partition), Disposal::of_outdated(partition, state)));
@@ -484,19 +478,4 @@ impl Partitions {
 
 fn partitions_of_topic(topic: TopicId) -> RangeInclusive<TopicPartition> {
     TopicPartition::new(topic, PartitionId::new(0))..=TopicPartition::new(topic, PartitionId::new(u32::MAX))
-}
-
-fn partition_view(state: &PartitionState) -> PartitionView {
-    PartitionView {
-        replicas: state.replicas.clone(),
-        replication_factor: state.replication_factor(),
-        isr: state.isr.clone(),
-        elr: state.elr.clone(),
-        unusable: state.unusable_replicas(),
-        missing: state.missing_replicas(),
-        leader: state.leader,
-        leader_epoch: state.leader_epoch,
-        partition_epoch: state.partition_epoch,
-        recovering: state.recovering,
-    }
 }

@@ -5,7 +5,7 @@ use highwater_types::{LeaderEpoch, TimestampMs, TopicId, TopicPartition};
 
 use super::topics::{TopicSize, check_not_internal, new_topic};
 use super::{Decision, LEADER_EPOCHS_SKIPPED, mix, tiers};
-use crate::backup::{BackupChange, ConfigRecovery, TopicRestore, is_retention_config, retention_configs};
+use crate::backup::{BackupChange, ConfigRecovery, TopicRestore};
 use crate::command::CommandResponse;
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
@@ -31,10 +31,10 @@ pub(super) fn recover_configs(image: &ClusterImage, recovery: &ConfigRecovery) -
     let confirmed = match recovery {
         ConfigRecovery::Unchanged(topics) => topics.clone(),
         ConfigRecovery::Changed { topic, configs } => {
-            if let Some(old) = image.topic(*topic).filter(|_| image.backups.has_old_configs(*topic)) {
-                let mut new = TopicState::clone(old);
-                new.configs.retain(|key, _| !is_retention_config(key));
-                new.configs.extend(retention_configs(configs));
+            if let Some(old) = image.topic(*topic)
+                && let Some(configs) = image.backups.recovered_configs(old, configs)
+            {
+                let new = TopicState { configs, ..TopicState::clone(old) };
                 records.push(Record::TopicConfigured { topic: *topic, configs: new.configs.clone() });
                 records.extend(tiers::follow_configs(image, &new));
             }

@@ -138,7 +138,7 @@ fn recover(cluster: &mut Cluster, configs: &[(&str, &str)]) -> Result<CommandRes
 }
 
 #[test]
-fn a_catalog_replaces_the_retention_configs_unless_somebody_has_changed_them_since_the_restore() {
+fn a_catalog_replaces_the_retention_configs_that_nobody_has_changed_since_the_restore() {
     let config = |cluster: &Cluster| cluster.image.topics[&cluster.topic_partition().topic].config();
     let mut cluster = restored(true);
     assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
@@ -149,8 +149,14 @@ fn a_catalog_replaces_the_retention_configs_unless_somebody_has_changed_them_sin
 
     let mut cluster = restored(true);
     cluster.alter(&[("retention.ms", "7")], 0).unwrap();
-    recover(&mut cluster, &[ON, ("retention.ms", "-1")]).unwrap();
-    assert_eq!(config(&cluster).retention_ms, Some(7));
+    assert_eq!(ClusterImage::from_json(&cluster.image.to_json()).unwrap(), cluster.image);
+    recover(&mut cluster, &[ON, ("retention.ms", "-1"), ("retention.bytes", "9")]).unwrap();
+    assert_eq!((config(&cluster).retention_ms, config(&cluster).retention_bytes), (Some(7), Some(9)));
+
+    let mut cluster = restored(true);
+    cluster.alter(&[OFF, ("cleanup.policy", "compact"), ("remote.log.delete.on.disable", "true")], 0).unwrap();
+    recover(&mut cluster, &[ON]).unwrap();
+    assert!(!config(&cluster).tier.is_enabled);
 }
 
 #[test]

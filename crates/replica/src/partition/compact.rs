@@ -14,7 +14,7 @@ impl Partition {
     pub(crate) fn compaction_due(&self, now: TimestampMs, keys_max: usize) -> Option<CompactionNeed> {
         let state = self.lock();
         let log = state.log.get().ok()?;
-        let config = log.config().compaction.filter(|_| !state.snapshot.pauses_compaction())?;
+        let config = log.config().compaction.filter(|_| state.may_compact())?;
         let need = log.compaction_need(&state.compaction_limits(now, keys_max))?;
         (need.is_overdue || need.dirty_millionths() >= u64::from(config.dirty_millionths_min)).then_some(need)
     }
@@ -22,7 +22,7 @@ impl Partition {
     /// See [`highwater_storage::Log::begin_compaction`].
     pub(crate) fn begin_compaction(&self, now: TimestampMs, keys_max: usize) -> Option<CompactionJob> {
         let mut state = self.lock();
-        if state.snapshot.pauses_compaction() {
+        if !state.may_compact() {
             return None;
         }
         let limits = state.compaction_limits(now, keys_max);
@@ -51,6 +51,10 @@ impl Partition {
 }
 
 impl LockedState {
+    fn may_compact(&self) -> bool {
+        !self.awaits_configs && !self.snapshot.pauses_compaction()
+    }
+
     pub(super) fn compaction_limits(&self, now: TimestampMs, keys_max: usize) -> CompactionLimits {
         let in_sync = |view: &highwater_replication::PartitionView| {
             view.replicas.iter().all(|replica| view.isr.contains(replica))

@@ -105,6 +105,8 @@ pub enum PartitionError {
     NoBucket(BrokerId),
     #[error("the partition's new leader has to read from the bucket first; ask again, or run `highwater explain`")]
     LeaderAwaitsBucket,
+    #[error("the metadata was restored, and the bucket may have older records; ask again, or run `highwater explain`")]
+    StartInDoubt,
     #[error(
         "the controllers have not confirmed the partition's new start; the records may be deleted or not: ask again"
     )]
@@ -169,7 +171,7 @@ impl PartitionError {
             Self::Read(error) => error.code(),
             Self::Log(error) => error.code(),
             Self::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            Self::OffsetNotAvailable => ErrorCode::OffsetNotAvailable,
+            Self::OffsetNotAvailable | Self::StartInDoubt => ErrorCode::OffsetNotAvailable,
             Self::LogTruncated { .. } => ErrorCode::LogTruncated,
             Self::Fetch(error) => error.code(),
             Self::Tier(error) if !matches!(**error, TierError::Bucket(_)) => ErrorCode::CorruptData,

@@ -143,6 +143,7 @@ impl LockedState {
         let (log, start) = (self.log.get()?, self.log_start());
         let end = log.end_offset();
         let asked = from.offset;
+        self.check_start_is_known(asked)?;
         let epochs = self.epochs_back_to(log, from.last_fetched_epoch);
         let is_from_tier = self.tier.is_some() && (asked < log.start_offset() || epochs.is_none());
         if is_from_tier && self.role.leader().is_none() {

@@ -165,6 +165,9 @@ struct LockedState {
     waiting: WaitingRequests,
     log: LocalLog,
     config: Arc<TopicConfig>,
+    /// The metadata was restored from an older copy, and the bucket may have newer configs. Until they are known, neither
+    /// retention nor compaction removes records.
+    awaits_configs: bool,
     /// First records of transactions, until the transaction's coordinator has confirmed that the partition takes part.
     awaiting_verification: Verifications<ToAppend>,
     rejected_batches: RejectedBatches,
@@ -219,6 +222,7 @@ impl Partition {
                 waiting: WaitingRequests::default(),
                 log,
                 config,
+                awaits_configs: false,
                 awaiting_verification: Verifications::default(),
                 rejected_batches: RejectedBatches::default(),
                 idle_producers: IdleProducers::default(),

@@ -238,8 +238,11 @@ impl LockedState {
         at: OffsetAt,
         isolation: IsolationLevel,
     ) -> Result<OffsetLookUp, PartitionError> {
-        let (start, tier) = (self.log_start(), self.tier_to_search());
+        let (start, tier, known) = (self.log_start(), self.tier_to_search(), self.check_start_is_known(Offset::ZERO));
         let (leader, log) = self.as_leader(me, asked)?;
+        if !matches!(at, OffsetAt::Latest) {
+            known?;
+        }
         let leader_epoch = leader.leader_epoch();
         let certain = leader.high_watermark_is_certain();
         let end = match isolation {

@@ -29,6 +29,8 @@ pub(crate) struct Assignment {
     pub tier: Option<TierView>,
     /// The end of the snapshot from which the partition is being restored.
     pub snapshot_end: Option<Offset>,
+    /// See [`highwater_metadata::Backups::has_old_configs`].
+    pub has_old_configs: bool,
 }
 
 impl Partition {
@@ -86,6 +88,7 @@ impl LockedState {
         assignment: &Assignment,
         wakeups: &mut DeferredWakeups,
     ) {
+        self.awaits_configs = assignment.has_old_configs && partition.context.tiering.is_some();
         self.set_tier(assignment.tier.as_ref());
         self.snapshot.assign(assignment);
         self.assign_role(partition, assignment, wakeups);

@@ -4,11 +4,10 @@
 
 use std::sync::Arc;
 
-use highwater_metadata::ClusterImage;
-use highwater_types::{TopicPartition, is_internal_topic};
+use highwater_types::TopicPartition;
 
-use super::{Partitions, partition_view};
-use crate::partition::{Assignment, TierView};
+use super::Partitions;
+use super::assignment::assignment_of;
 
 impl Partitions {
     pub(super) fn reopen_later(&self, tp: TopicPartition) {
@@ -62,18 +61,6 @@ impl Partitions {
             self.change_map(|map| _ = map.insert(tp, partition));
         }
     }
-}
-
-fn assignment_of(image: &ClusterImage, tp: TopicPartition) -> Option<Assignment> {
-    let topic = image.topic(tp.topic)?;
-    Some(Assignment {
-        view: partition_view(topic.partition(tp.partition)?),
-        config: Arc::new(topic.config()),
-        internal: is_internal_topic(topic.name.as_str()),
-        alive: Arc::new(image.active_brokers()),
-        tier: TierView::new(image, tp),
-        snapshot_end: image.source_snapshot(tp).map(|snapshot| snapshot.end),
-    })
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::every;
 use crate::clock::Clock;
-use crate::partition::Partition;
 use crate::partitions::Partitions;
 
 const PRODUCERS_INTERVAL: Duration = Duration::from_secs(3600);
@@ -23,12 +22,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, clock: Clock, period: Durat
             }
             _ = interval.tick() => {
                 let now = clock.expiry_time();
-                let expire = |partition: &Partition| {
-                    if partition.may_expire(&partitions.image()) {
-                        partition.apply_retention(now);
-                    }
-                };
-                partitions.for_each(expire).await;
+                partitions.for_each(|partition| partition.apply_retention(now)).await;
             }
         }
     }

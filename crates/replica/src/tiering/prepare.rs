@@ -58,7 +58,14 @@ impl TierTask {
         let start = view.state.start.max(listing.start.min(start_max));
         let known = view.objects().map(|tier| tier.newest.key.attempt());
         for listed in listing.objects.iter().take_while(|listed| Some(listed.key.attempt()) > known) {
-            let footer = self.tiering.reader.footer(listed).await?;
+            let footer = match self.tiering.reader.footer(listed).await {
+                // The log gives out none of the object's offsets again. Its records are uploaded again, or reported as lost.
+                Err(error @ TierError::Corrupt { .. }) if self.partition.positions()?.0.end >= listed.key.end => {
+                    tracing::warn!(partition = %self.term.partition, %error, "continuing the tier before a corrupt object");
+                    continue;
+                }
+                footer => footer?,
+            };
             let object = tier_object(&footer);
             if self.partition.can_adopt(&object, listed.key.leader_epoch)? {
                 reach::mark(Mark::TierFoundByListing);

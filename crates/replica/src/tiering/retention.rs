@@ -77,7 +77,7 @@ impl TierTask {
     /// Returns whether the topic still has `config`, and may delete records by it.
     fn is_current(&self, config: &TopicConfig) -> bool {
         let (image, topic) = (self.replicas.partitions.image(), self.term.partition.topic);
-        self.partition.may_expire(&image) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
+        !image.backups.has_old_configs(topic) && image.topic(topic).is_some_and(|topic| topic.config() == *config)
     }
 
     pub(super) async fn delete_objects(&self) {

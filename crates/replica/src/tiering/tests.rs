@@ -101,11 +101,31 @@ impl Tiered {
     }
 
     async fn configure(&mut self, changes: &[(&str, &str)]) {
+        self.replay_configs(changes);
+        self.replicas.apply().await;
+    }
+
+    /// Continues as if the metadata were restored from a copy with these configs, in a cluster that has catalogs.
+    async fn restore_metadata_with(&mut self, changes: &[(&str, &str)]) {
+        self.replicas.replay(Record::BackupChanged { change: BackupChange::GenerationChosen(1) });
+        self.replay_configs(changes);
+        let (at, next_broker_epoch, next_producer_id) =
+            (self.replicas.image.version, BrokerEpoch::new(0), ProducerId::new(0));
+        self.replicas.replay(Record::MetadataRestored { at, restorations: 1, next_broker_epoch, next_producer_id });
+        self.replicas.apply().await;
+    }
+
+    async fn confirm_configs(&mut self) {
+        let change = BackupChange::ConfigsConfirmed([self.partition().tp().topic].into());
+        self.replicas.replay(Record::BackupChanged { change });
+        self.replicas.apply().await;
+    }
+
+    fn replay_configs(&mut self, changes: &[(&str, &str)]) {
         let topic = self.partition().tp().topic;
         let mut configs = self.replicas.image.topics[&topic].configs.clone();
         configs.extend(changes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
         self.replicas.replay(Record::TopicConfigured { topic, configs });
-        self.replicas.apply().await;
     }
 
     /// Decides the broker's proposals for a simulated minute, in which all of its tasks have run many times.
@@ -301,6 +321,8 @@ async fn a_lost_newest_object_stays_an_error_without_its_records_or_in_another_b
         assert_eq!(tiered.status().problem.unwrap().kind, TierProblemKind::ObjectLost);
         assert_eq!(tiered.bucket.with_objects(|objects| objects.len()), objects);
     }
+    other_bucket.configure(&[("local.retention.ms", "0")]).await;
+    assert_eq!(other_bucket.status().local_start.get(), 1, "the last copy of offset 1 stays");
 }
 
 #[tokio::test(start_paused = true)]
@@ -344,18 +366,47 @@ async fn a_paused_tier_expires_by_the_size_of_the_log() {
 async fn retention_waits_while_restored_metadata_may_have_old_configs() {
     let mut tiered = Tiered::start().await;
     tiered.archive(batch_at(&["a"], 5)).await;
-    tiered.replicas.replay(Record::BackupChanged { change: BackupChange::GenerationChosen(1) });
-    let (topic, at) = (tiered.partition().tp().topic, tiered.replicas.image.version);
-    let mut configs = tiered.replicas.image.topics[&topic].configs.clone();
-    configs.insert("retention.ms".to_owned(), "1000".to_owned());
-    tiered.replicas.replay(Record::TopicConfigured { topic, configs });
-    let (next_broker_epoch, next_producer_id) = (BrokerEpoch::new(0), ProducerId::new(0));
-    tiered.replicas.replay(Record::MetadataRestored { at, restorations: 1, next_broker_epoch, next_producer_id });
-    tiered.replicas.apply().await;
+    tiered.restore_metadata_with(&[("retention.ms", "1000")]).await;
     tiered.settle().await;
     assert_eq!(tiered.status().start, Offset::ZERO);
-    assert!(!tiered.partition().may_expire(&tiered.replicas.image), "nor is the log's retention applied");
-    tiered.replicas.replay(Record::BackupChanged { change: BackupChange::ConfigsConfirmed([topic].into()) });
-    tiered.replicas.apply().await;
+    tiered.confirm_configs().await;
     tiered.commit_until(|tiered| tiered.status().start.get() == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_untiered_topic_with_old_configs_loses_no_record_and_resets_no_consumer() {
+    let mut tiered = Tiered::with_empty_disk(SimulatedBucket::new(1), three_brokers()).await;
+    tiered.replicas.create_topic(1, &[ME], &[("retention.ms", "-1")]).await;
+    for _ in 0..2 {
+        tiered.append(batch_at(&["a"], 5)).await;
+    }
+    tiered.delete_before(1).await;
+    tiered.restore_metadata_with(&[("retention.ms", "1000")]).await;
+    let (partition, now) = (tiered.partition(), tiered.replicas.clock.expiry_time());
+    partition.apply_retention(now);
+    assert_eq!(tiered.fetch(1, -1).await.unwrap(), 2);
+    assert!(matches!(tiered.fetch(0, -1).await, Err(PartitionError::StartInDoubt)));
+    let earliest = partition.find_offset(LeaderEpoch::NONE, OffsetAt::Earliest, IsolationLevel::ReadCommitted).await;
+    assert!(matches!(earliest, Err(PartitionError::StartInDoubt)));
+
+    tiered.confirm_configs().await;
+    partition.apply_retention(now);
+    assert!(matches!(tiered.fetch(1, -1).await, Err(PartitionError::OffsetOutOfRange { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_metadata_passes_over_a_corrupt_object_whose_records_the_log_has() {
+    let mut tiered = Tiered::start().await;
+    tiered.archive(batch_at(&["a"], 5)).await;
+    let copy = tiered.replicas.image.tiers.clone();
+    tiered.configure(&[("local.retention.ms", "-1")]).await;
+    tiered.append(batch_at(&["b"], 5)).await;
+    tiered.commit_until(|tiered| tiered.status().end.get() == 2).await;
+    tiered.bucket.with_objects(|objects| *objects.values_mut().next_back().unwrap() = vec![0; 100].into());
+    tiered.replicas.image.tiers = copy;
+    tiered.skip_epochs(1 << 16).await;
+    let mut tiered = tiered.restart().await;
+    tiered.commit_until(|tiered| tiered.partition().is_leader() && tiered.status().end.get() == 2).await;
+    tiered.configure(&[("local.retention.ms", "0")]).await;
+    assert_eq!((tiered.status().local_start.get(), tiered.fetch(1, -1).await.unwrap()), (2, 2));
 }

@@ -145,8 +145,19 @@ impl LockedState {
         }
     }
 
+    /// Fails if a reader wants the records from `offset` on, and the bucket may have some of them that restored metadata
+    /// does not name yet. "Out of range" would make a consumer skip them.
+    pub(super) fn check_start_is_known(&self, offset: Offset) -> Result<(), PartitionError> {
+        let is_in_doubt = self.tier.as_ref().map_or(self.awaits_configs, |tier| tier.view.is_in_doubt);
+        if is_in_doubt && offset < self.log_start() { Err(PartitionError::StartInDoubt) } else { Ok(()) }
+    }
+
     /// Returns the offset below which retention may delete this replica's segments. `None`: it deletes none.
     pub(super) fn deletable_below(&self, partition: &Partition) -> Option<Offset> {
+        // The log may be the last copy of the records of a lost object.
+        if self.awaits_configs || self.tier.as_ref().is_some_and(|tier| tier.problems.has_lost_newest()) {
+            return None;
+        }
         // Records expire in the order of their offsets. So a paused tier has to expire before the records after it.
         let is_empty = |tier: &ReplicaTier| !tier.view.is_in_doubt && tier.view.state.newest.is_none();
         let has_expired = self.config.tier.is_paused && self.tier.as_deref().is_some_and(is_empty);
@@ -190,13 +201,6 @@ impl LockedState {
 impl Partition {
     pub(super) fn tiering(&self) -> Result<&Tiering, PartitionError> {
         self.context.tiering.as_deref().ok_or(PartitionError::NoBucket(self.context.me))
-    }
-
-    /// Returns whether retention may delete records. Restored metadata may have a shorter retention than the topic had last,
-    /// so a broker with a bucket waits for the configs in the catalog. `image` must be one that all partitions have applied.
-    pub(crate) fn may_expire(&self, image: &ClusterImage) -> bool {
-        let topic = self.tp.topic;
-        self.context.tiering.is_none() || (image.topic(topic).is_some() && !image.backups.has_old_configs(topic))
     }
 
     /// Returns whether the controller accepts `commit`. This replica has the new tier by then.

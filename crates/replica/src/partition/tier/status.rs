@@ -38,6 +38,11 @@ impl Problems {
         self.0.extend(failure.map(|(kind, message)| (activity, Problem { kind, message, first_at, last_at: now })));
     }
 
+    /// Returns whether uploads fail because the tier's last records are not in the bucket.
+    pub fn has_lost_newest(&self) -> bool {
+        self.0.get(&Activity::Upload).is_some_and(|problem| problem.kind == TierProblemKind::ObjectLost)
+    }
+
     fn expire(&mut self, now: Duration) {
         self.0.retain(|activity, problem| *activity != Activity::Read || now < problem.last_at + READ_PROBLEM_TIME);
     }
