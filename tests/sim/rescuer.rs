@@ -7,8 +7,9 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use highwater_client::{Admin, AdminError};
-use highwater_metadata::TopicState;
+use highwater_client::{Admin, AdminError, TopicAlteration};
+use highwater_metadata::{PartitionState, TopicState};
+use highwater_types::UncleanElection;
 
 use crate::committed::CommittedMetadata;
 use crate::disks::SharedDiskWatch;
@@ -48,6 +49,11 @@ impl Rescuer {
             let elected = admin.elect_unclean_leaders(&[topic.name.as_str()]).await?;
             self.story.tell(format!("done: {elected} unclean elections in {}", topic.name));
         }
+        for topic in self.metadata.newest().topics.values().filter(|topic| self.waits_for_destroyed_disk(topic)) {
+            let proactive = TopicAlteration::new().set("unclean.leader.election", "proactive");
+            admin.alter_topic(topic.name.as_str(), proactive).await?;
+            self.story.tell(format!("done: {} waits for no missing disk any more", topic.name));
+        }
         // A transaction hangs if its marker was destroyed, or its coordinator's record of it.
         if self.watch.borrow().has_given_up_records() {
             for hanging in admin.find_hanging_transactions(None, HANGING_AFTER).await? {
@@ -56,6 +62,16 @@ impl Rescuer {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a leader with corrupt records waits for another replica's disk, which the faults have destroyed. The
+    /// broker can't tell that from a disk that is not mounted, and its log asks the operator to change the policy.
+    fn waits_for_destroyed_disk(&self, topic: &TopicState) -> bool {
+        let waits = |state: &PartitionState| {
+            state.leader.is_some_and(|leader| state.is_unusable(leader)) && !state.missing_replicas().is_empty()
+        };
+        topic.config().unclean_election != UncleanElection::Proactive
+            && topic.iter().any(|(partition, state)| waits(state) && self.watch.borrow().has_given_up(partition))
     }
 
     /// The election is held for all partitions of the topic that have no leader, so each of them must need it.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_broker::BrokerConfig;
-use highwater_client::{Client, ProducerConfig, ProducerRecord, RestoreOptions};
+use highwater_client::{AdminError, Client, ProducerConfig, ProducerRecord, RestoreOptions};
 use highwater_controller::{ControllerConfig, MemStore};
 use highwater_server::{BrokerSetup, ControllerSetup, Node, NodeFailure, NodeSetup};
 use highwater_settings::Voters;
@@ -18,7 +18,7 @@ use highwater_testkit::history::{Event, PartitionName, RestoredPartition};
 use highwater_testkit::workloads::readers::{Reader, read_whole_as};
 use highwater_testkit::workloads::{PAUSE, retry};
 use highwater_tier::{Directory, SimulatedBucket};
-use highwater_types::{BrokerId, ControllerId, HostPort, Offset, is_internal_topic};
+use highwater_types::{BrokerId, ControllerId, HostPort, Offset, TopicId, is_internal_topic};
 use tokio::task::JoinSet;
 
 use crate::cluster::{DATA_DIRS, Nodes, PORT, broker_host, controller_host};
@@ -55,6 +55,16 @@ struct BucketCopy {
     bucket: SimulatedBucket,
     topics: BTreeSet<String>,
     uploaded: BTreeMap<PartitionName, Range<Offset>>,
+    /// The topics that were deleted before the copy.
+    deleted: Vec<TopicId>,
+}
+
+impl BucketCopy {
+    /// Returns whether a restore has failed for an object of a deleted topic. The simulation purges these after 3 s, so the
+    /// newest catalog can still have the topic.
+    fn is_about_deleted_topic(&self, failure: &AdminError) -> bool {
+        self.deleted.iter().any(|topic| failure.to_string().contains(&format!("/{topic}/")))
+    }
 }
 
 impl Restore {
@@ -99,7 +109,8 @@ impl Restore {
         let bucket = SimulatedBucket::new(self.world.seed());
         bucket.with_objects(|copied| *copied = objects);
         let (image, mut tiers) = (self.world.metadata.newest(), self.watch.borrow().tiers());
-        let mut copy = BucketCopy { bucket, topics: BTreeSet::new(), uploaded: BTreeMap::new() };
+        let deleted = image.deleted_topics.values().copied().collect();
+        let mut copy = BucketCopy { bucket, topics: BTreeSet::new(), uploaded: BTreeMap::new(), deleted };
         for topic in image.topics.values() {
             let name = topic.name.as_str();
             if !is_internal_topic(name) && !RECREATED_TOPICS.contains(&name) {
@@ -135,7 +146,9 @@ impl Restore {
         let configs = ["retention.ms", "retention.bytes"].map(|key| (key.to_owned(), "-1".to_owned())).into();
         let restored = admin.restore_cluster(&RestoreOptions { configs, ..RestoreOptions::default() }).await?;
         let topics: BTreeSet<String> = restored.topics.into_iter().map(|topic| topic.name).collect();
-        if !restored.failures.is_empty() || !topics.is_superset(&copy.topics) {
+        if !restored.failures.iter().all(|failure| copy.is_about_deleted_topic(failure))
+            || !topics.is_superset(&copy.topics)
+        {
             return Err(format!("the restore has only {topics:?} of {:?}: {:?}", copy.topics, restored.failures).into());
         }
         self.story.tell(format!("a new cluster has restored {} topics and {} groups", topics.len(), restored.groups));

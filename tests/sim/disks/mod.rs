@@ -267,6 +267,11 @@ impl DiskWatch {
         ledgers().any(|ledger| ledger.holders().iter().any(|holder| ledger.is_impaired(*holder)))
     }
 
+    /// Returns whether an election has given up records of this partition.
+    pub fn has_given_up(&self, partition: TopicPartition) -> bool {
+        self.partitions.get(&partition).is_some_and(|watched| watched.given_up.is_some())
+    }
+
     /// Returns whether an election has given up records.
     pub fn has_given_up_records(&self) -> bool {
         self.partitions.values().any(|watched| watched.given_up.is_some())

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use highwater_env::Backoff;
 use highwater_metadata::TierCommit;
+use highwater_storage::ReadError;
 use highwater_tier::{BucketError, Directory, Footer, TierError, UploadError};
 use highwater_types::{Offset, TierProblemKind, TopicName, TopicPartition};
 use tokio::sync::Notify;
@@ -134,9 +135,8 @@ impl TierTask {
             StepError::Tier(error) => Some(error.problem_kind()),
             StepError::Upload(UploadError::Bucket(_)) => Some(TierProblemKind::Unreachable),
             StepError::Gap(..) => Some(TierProblemKind::ObjectLost),
-            StepError::Upload(UploadError::CorruptBatch { .. }) | StepError::Partition(PartitionError::Corrupt(_)) => {
-                Some(TierProblemKind::LogCorrupt)
-            }
+            StepError::Upload(UploadError::CorruptBatch { .. })
+            | StepError::Partition(PartitionError::Read(ReadError::Corrupt(_))) => Some(TierProblemKind::LogCorrupt),
             StepError::Upload(_) => None,
             // Other failures of the log and of the controllers are reported where they occur.
             StepError::Partition(_) | StepError::Outdated => {

@@ -410,3 +410,15 @@ async fn restored_metadata_passes_over_a_corrupt_object_whose_records_the_log_ha
     tiered.configure(&[("local.retention.ms", "0")]).await;
     assert_eq!((tiered.status().local_start.get(), tiered.fetch(1, -1).await.unwrap()), (2, 2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_status_names_corrupt_records_that_stop_the_uploads() {
+    let mut tiered = Tiered::start().await;
+    tiered.configure(&[("remote.log.copy.disable", "true")]).await;
+    tiered.append(batch_at(&["a"], 5)).await;
+    let mut tiered = tiered.restart().await;
+    tiered.partition().note_corruption(CorruptRange { start: Offset::ZERO, end: Offset::new(1) });
+    tiered.configure(&[("remote.log.copy.disable", "false")]).await;
+    let is_reported = |problem: TierProblem| problem.kind == TierProblemKind::LogCorrupt;
+    tiered.commit_until(|tiered| tiered.status().problem.is_some_and(is_reported)).await;
+}

@@ -71,6 +71,28 @@ pub(super) struct Cache<K, V> {
     released: Notify,
 }
 
+/// Ends [`Priority::Awaited`] when a reader has got the value, or has given up. A fetch gives up at once if a footer is not
+/// in the cache. If that footer stayed awaited, it could keep out those that lead to it, for [`IDLE_MAX`].
+struct Asked<'a, K: Ord, V> {
+    cache: &'a Cache<K, V>,
+    key: &'a K,
+}
+
+impl<K: Ord, V> Drop for Asked<'_, K, V> {
+    fn drop(&mut self) {
+        self.cache.set_priority(self.key, Priority::InUse);
+    }
+}
+
+impl<K: Ord, V> Cache<K, V> {
+    fn set_priority(&self, key: &K, priority: Priority) {
+        if let Some(entry) = self.entries.lock().get_mut(key) {
+            entry.priority = priority;
+        }
+        self.released.notify_waiters();
+    }
+}
+
 impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> Cache<K, V> {
     pub fn new(bytes_max: u64) -> Arc<Self> {
         Arc::new(Self { entries: Mutex::default(), bytes_max, released: Notify::new() })
@@ -82,9 +104,8 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
 
     /// Returns a value, and loads it if necessary. `bytes` is its expected size. Errors are not cached.
     pub async fn get(self: &Arc<Self>, key: &K, bytes: u64, load: impl Fn() -> Load<V>) -> Result<V, TierError> {
-        let result = self.reserve(key, bytes, load).await;
-        self.set_priority(key, Priority::InUse);
-        result
+        let _asked = Asked { cache: self, key };
+        self.reserve(key, bytes, load).await
     }
 
     /// Does the same as [`get`](Self::get), and keeps the value for a reader that is about to call `get`.
@@ -118,13 +139,6 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
     /// Notes that a reader needs a value no more.
     pub fn pass(&self, key: &K) {
         self.set_priority(key, Priority::Passed);
-    }
-
-    fn set_priority(&self, key: &K, priority: Priority) {
-        if let Some(entry) = self.entries.lock().get_mut(key) {
-            entry.priority = priority;
-        }
-        self.released.notify_waiters();
     }
 
     /// Returns `None` if the value is not there, and no memory is free for it.
@@ -193,5 +207,19 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
             _ => drop(entries.remove(key)),
         }
         self.released.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_gives_up_does_not_keep_others_out() {
+        let (cache, began) = (Cache::new(1), Instant::now());
+        let load = || async { Ok(((), 1)) }.boxed();
+        assert!(cache.get(&1, 1, load).now_or_never().is_none());
+        cache.get(&2, 1, load).await.unwrap();
+        assert_eq!(began.elapsed(), Duration::ZERO);
     }
 }
