@@ -140,14 +140,14 @@ const fn setup_of(mutation: Mutation) -> Option<Setup> {
         M::DisconnectReleasesOrdered => Setup { seeds: &[5], ..setup("members", "ordered-queue") },
         M::ShareStateNotTruncated => Setup { minutes: "0.2", ..setup("power", "pruned-queue,fast-queue") },
         M::AbortedRecordsShared => scenario("none", QUEUES, ANY),
-        M::TierDeletesBeforeCommit => scenario("bucket-outage", "tiered,held,trims,retention,table", ANY),
-        M::TierUploadsUncommitted => scenario("none", "tiered,held", ANY),
+        M::TierDeletesBeforeCommit | M::TierUploadsUncommitted | M::TierForgetsEpochs | M::RestoreKeepsLaterOffsets => {
+            setup("all", "drawn-tiered")
+        }
+        M::TierSizeCountedTwice => Setup { seeds: &[2], ..setup("all", "drawn-tiered") },
+        M::TierTrustsRestoredMetadata => Setup { seeds: &[7], ..setup("all", "drawn-tiered") },
+        M::TierForgetsProducers => Setup { seeds: &[12], ..setup("all", "drawn-tiered") },
+        // Too few random seeds show this bug for a search.
         M::TierEpochNotCompared => scenario("diverged-from-tier", "tiered,acks", ANY),
-        M::TierForgetsProducers => scenario("retry-at-tier-end", "tiered", ANY),
-        M::TierForgetsEpochs => Setup { minutes: "0.2", ..setup("restart", "tiered,trims") },
-        M::TierSizeCountedTwice => scenario("none", "tiered,retention", &[2]),
-        M::TierTrustsRestoredMetadata => Setup { minutes: "0.2", ..setup("restore", "tiered") },
-        M::RestoreKeepsLaterOffsets => scenario("none", "tiered,pipeline", &[3]),
     })
 }
 
