@@ -103,7 +103,8 @@ impl DiskWatch {
         if has_died || committed == Offset::ZERO {
             return;
         }
-        let end = self.log(leader, partition).last_end();
+        // A leader whose log ends before the tier's end continues there.
+        let end = self.log(leader, partition).last_end().max(watched.tier.offsets.end);
         if end < committed {
             let what = format!("broker {leader} is elected with a log up to {end}, and up to {committed} is committed");
             self.report(DiskFinding::IncompleteReplica, partition, &what);
