@@ -133,7 +133,7 @@ impl Backups {
 
     /// Returns the configs of `topic` with the retention configs in `newer`. `None` unless it has old configs.
     pub(crate) fn recovered_configs(&self, topic: &TopicState, newer: &Configs) -> Option<Configs> {
-        // Not all combinations of these are valid, so they all come from the same side.
+        // A change of one of these three configs keeps all three. A mix with `newer` could be a compacted, tiered topic.
         const KIND: [&str; 3] = ["remote.storage.enable", "backup.enable", "cleanup.policy"];
         let changed = self.old_configs.as_ref()?.topics.get(&topic.id)?;
         let has_other_kind = KIND.iter().any(|key| changed.contains(*key));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_env::Env;
 use highwater_metadata::{BackupChange, ClusterImage, CommandResponse, NodeCommand, Record, decide};
+use highwater_record::{BatchBuilder, Compression};
 use highwater_settings::TierSettings;
 use highwater_storage::CorruptRange;
 use highwater_storage::sim::SimDisk;
@@ -392,6 +393,23 @@ async fn an_untiered_topic_with_old_configs_loses_no_record_and_resets_no_consum
     tiered.confirm_configs().await;
     partition.apply_retention(now);
     assert!(matches!(tiered.fetch(1, -1).await, Err(PartitionError::OffsetOutOfRange { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn compaction_waits_while_restored_metadata_may_have_old_configs() {
+    let mut tiered = Tiered::with_empty_disk(SimulatedBucket::new(1), three_brokers()).await;
+    tiered.replicas.create_topic(1, &[ME], &[("segment.bytes", "1024")]).await;
+    tiered.restore_metadata_with(&[("cleanup.policy", "compact")]).await;
+    let now = tiered.replicas.clock.timestamp();
+    for _ in 0..4 {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.append(now, Some(b"key"), Some(&[0; 600]), &[]).unwrap();
+        tiered.append(builder.build().unwrap()).await;
+    }
+    tiered.settle().await;
+    assert!(tiered.partition().compaction_due(now, 10).is_none());
+    tiered.confirm_configs().await;
+    assert!(tiered.partition().compaction_due(now, 10).is_some(), "nothing was compacted meanwhile");
 }
 
 #[tokio::test(start_paused = true)]
