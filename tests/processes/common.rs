@@ -105,6 +105,20 @@ impl Scene {
         }
     }
 
+    /// Waits until the leader of a partition itself reports this ISR, with itself first.
+    pub async fn wait_isr_at_leader(&self, index: usize, isr: &[BrokerId]) {
+        let deadline = Instant::now() + SOON;
+        loop {
+            let partitions = self.client.admin().describe_partitions(TOPIC).await.expect("the topic is there");
+            let in_sync = partitions[index].replicas.iter().filter(|replica| replica.in_sync);
+            if in_sync.map(|replica| &replica.broker).eq(isr) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "the ISR is not {isr:?} after {SOON:?}: {:?}", partitions[index]);
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     /// Waits until every partition has a leader and all replicas are in sync.
     pub async fn wait_all_in_sync(&self) {
         let whole = |partition: &PartitionMetadata| {

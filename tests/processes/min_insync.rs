@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_client::{ErrorCode, Outcome, PartitionMetadata, ProducerConfig, ProducerRecord};
+use highwater_client::{ErrorCode, Outcome, ProducerConfig, ProducerRecord};
 use highwater_testkit::oracle::Expectations;
 
 use crate::common::{SOON, Scene, TOPIC, broker};
@@ -18,8 +18,9 @@ async fn with_too_few_in_sync_replicas_writes_are_rejected_and_reads_go_on() {
     for id in &dead {
         scene.kill(broker(*id));
     }
-    let alone = |partition: &PartitionMetadata| partition.isr == [survivor] || partition.leader.is_none();
-    scene.wait_partitions("an ISR of one", |partitions| alone(&partitions[0])).await;
+    scene.wait_partitions("an ISR of one", |partitions| partitions[0].isr == [survivor]).await;
+    // Clients can get metadata before the leader has applied it. A write in between is appended, and waits for the ISR.
+    scene.wait_isr_at_leader(0, &[survivor]).await;
 
     // The outcome of a retry that is in flight at the delivery timeout is unknown. So no retry begins before then.
     let (delivery_timeout, retry_backoff) = (Duration::from_secs(4), Duration::from_secs(60));
