@@ -35,7 +35,7 @@ struct DesiredState {
     drained: BTreeSet<BrokerId>,
     /// True if all brokers are to have about the same number of replicas.
     is_balanced: bool,
-    /// True if balancing is left to the cluster. That ends once a move may have gone back to its old replicas, because
+    /// True if balancing is left to the cluster. That ends once the administrator may have cancelled a move, because
     /// the cluster then pauses for an hour.
     trusts_auto_balance: bool,
 }
@@ -173,10 +173,6 @@ impl Scaler {
             }
         }
         let has_leaving = |brokers: &[BrokerId]| brokers.iter().any(|id| leaving.contains(id));
-        // The removal may reverse an earlier move.
-        if image.partitions().any(|(_, state)| state.moved_at.is_some() && has_leaving(&state.target_replicas())) {
-            self.wishes.borrow_mut().trusts_auto_balance = false;
-        }
         if image.partitions().any(|(_, state)| has_leaving(&state.target_replicas())) {
             self.begin_moves(admin, admin.plan_removal(leaving).await?.moves, "away from brokers that leave").await?;
         }

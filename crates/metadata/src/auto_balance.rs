@@ -16,7 +16,8 @@
 //! or if another controller becomes active.
 //!
 //! **If somebody cancels moves**, no others begin for an hour, unless another controller becomes active. Otherwise the
-//! next plan would begin them again at once. A move that is reversed within seconds counts as cancelled.
+//! next plan would begin them again at once. A move that is reversed within seconds counts as cancelled. A move to a
+//! broker that is drained or removed by now does not: the broker's removal reverses it, and no plan begins it again.
 
 mod text;
 
@@ -68,8 +69,8 @@ pub struct BalanceMove {
 pub struct AutoBalancer {
     /// The changes that have not begun.
     waiting: Vec<BalanceMove>,
-    /// The partitions that were moving at the last call, whoever has moved them, with their replicas from before.
-    moving: BTreeMap<TopicPartition, Vec<BrokerId>>,
+    /// The partitions that were moving at the last call, whoever has moved them.
+    moving: BTreeMap<TopicPartition, ObservedMove>,
     /// The unfenced brokers that are not drained, as they were at the last call.
     brokers: BTreeSet<BrokerId>,
     /// The brokers that had a disk which was too full, at the last call.
@@ -84,6 +85,28 @@ pub struct AutoBalancer {
     disks_unknown_since: Option<TimestampMs>,
     obstacle: Option<BalanceObstacle>,
     rest: Option<Rest>,
+}
+
+/// A move that was in progress when the balancer last looked.
+#[derive(Debug)]
+struct ObservedMove {
+    /// The replicas from before the move.
+    original: Vec<BrokerId>,
+    adding: Vec<BrokerId>,
+}
+
+impl ObservedMove {
+    fn of(state: &PartitionState) -> Self {
+        Self { original: state.original_replicas(), adding: state.adding.clone() }
+    }
+
+    /// Returns whether the partition has its original replicas again, although the move could have gone on.
+    fn is_cancelled(&self, partition: TopicPartition, image: &ClusterImage) -> bool {
+        let is_reversed =
+            |state: &PartitionState| !state.is_moving() && has_same_brokers(&state.replicas, &self.original);
+        let stays = |id: &BrokerId| image.broker(*id).is_some_and(|broker| !broker.drained);
+        image.partition(partition).is_some_and(is_reversed) && self.adding.iter().all(stays)
+    }
 }
 
 /// The version of the metadata, and the number of reports of brokers.
@@ -187,16 +210,11 @@ impl AutoBalancer {
         self.too_full = too_full;
     }
 
-    /// Notes which partitions are moving. Drops the plan if one has its replicas from before again, because somebody has
-    /// cancelled its move.
+    /// Notes which partitions are moving. Drops the plan if somebody has cancelled a move.
     fn note_moves(&mut self, image: &ClusterImage, now: TimestampMs) {
         let moving = image.partitions().filter(|(_, state)| state.is_moving());
-        let moving: BTreeMap<_, _> = moving.map(|(partition, state)| (partition, state.original_replicas())).collect();
-        let is_cancelled = |(partition, original): (&TopicPartition, &Vec<BrokerId>)| {
-            let state = image.partition(*partition).filter(|state| !state.is_moving());
-            state.is_some_and(|state| has_same_brokers(&state.replicas, original))
-        };
-        if self.moving.iter().any(is_cancelled) {
+        let moving: BTreeMap<_, _> = moving.map(|(partition, state)| (partition, ObservedMove::of(state))).collect();
+        if self.moving.iter().any(|(partition, observed)| observed.is_cancelled(*partition, image)) {
             self.cancelled_at = Some(now);
             self.waiting.clear();
         }

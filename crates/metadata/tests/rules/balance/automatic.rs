@@ -68,6 +68,28 @@ fn after_somebody_has_cancelled_a_move_none_begins_for_an_hour() {
 }
 
 #[test]
+fn moves_that_the_removal_of_their_broker_reverses_cause_no_pause() {
+    let mut cluster = round_robin(3, 3);
+    cluster.register(4, None, false).unwrap();
+    cluster.unfence(4);
+    let disks = empty_disks(&cluster.image);
+    let mut balancer = AutoBalancer::default();
+    let moves = next_moves(&mut balancer, &cluster.image, &disks, NOW);
+    reassign(&mut cluster, targets(&moves));
+    assert!(next_moves(&mut balancer, &cluster.image, &disks, after(1_000)).is_empty(), "all that may move at once do");
+
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(4), drained: true }).unwrap();
+    let reverse = |planned: &PlannedMove| (planned.partition, Some(planned.from.clone()));
+    reassign(&mut cluster, copying(&moves).into_iter().map(reverse).collect());
+    assert_eq!(cluster.image.partitions_of(b(4)).count(), 0);
+    assert!(copying(&next_moves(&mut balancer, &cluster.image, &disks, after(2_000))).is_empty());
+    assert_eq!(balancer.obstacle(), None);
+
+    cluster.run(&AdminCommand::SetBrokerDrained { broker: b(4), drained: false }).unwrap();
+    assert_eq!(copying(&next_moves(&mut balancer, &cluster.image, &disks, after(20_000))).len(), 3);
+}
+
+#[test]
 fn a_broker_that_never_states_its_disks_is_named_after_a_minute() {
     let mut cluster = round_robin(3, 3);
     cluster.register(4, None, false).unwrap();
