@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_kafka_client::{Connection, CoordinatorType, Error, text};
+use highwater_kafka_client::{Connection, CoordinatorType, Error, ErrorKind, text};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, TransactionalId};
 use kafka_protocol::protocol::Request;
@@ -69,6 +69,9 @@ impl Shared {
                 Ok(pending) => pending.await.inspect_err(|error| self.note_lost_response(step, error)),
                 Err(error) => Err(error),
             };
+            if matches!(response, Err(Error { kind: ErrorKind::Timeout(_), .. })) {
+                self.state.lock().has_lost_broker = true;
+            }
             let (reaction, why, pause) = match response {
                 Ok(response) => match ResponseError::try_from_code(error_code(&response)) {
                     None => return Ok(response),

@@ -124,6 +124,9 @@ struct State {
     transaction: TransactionState,
     /// The callbacks of the records that have no report yet, by the records' numbers.
     callbacks: BTreeMap<u64, Callback>,
+    /// A request to a coordinator has timed out. Both clients then refresh their metadata, so their next batch does not
+    /// wait for the same broker.
+    has_lost_broker: bool,
 }
 
 /// What the application's handle and the sender's task share.
@@ -187,6 +190,7 @@ impl Producer {
             accumulator: Accumulator::new(config.clone()),
             transaction: TransactionState::default(),
             callbacks: BTreeMap::new(),
+            has_lost_broker: false,
         };
         let shared = Arc::new(Shared {
             config,

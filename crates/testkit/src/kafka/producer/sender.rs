@@ -111,6 +111,7 @@ impl Sender {
         let now = self.shared.now();
         state.accumulator.advance(now);
         self.ask_coordinator(state);
+        self.wants_metadata |= std::mem::take(&mut state.has_lost_broker) && !self.topics.is_empty();
         let mut by_leader: BTreeMap<i32, Vec<PartitionName>> = BTreeMap::new();
         for name in state.accumulator.waiting() {
             self.topics.insert(Arc::clone(&name.topic));
