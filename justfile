@@ -7,7 +7,7 @@ target := env("CARGO_TARGET_DIR", "target")
 binary := target / "release/highwater"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "92128"
+first_seed := "92132"
 
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone draws random ones.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)

@@ -137,9 +137,14 @@ impl LedSharePartition {
             log_start: self.positions()?.log_start,
         };
         let (stored, is_coordinator_full) = self.open_at_coordinator(open).await?;
-        let epoch_end = self.partition.epoch_end(self.epoch, stored.leader_epoch);
-        let epoch_end = epoch_end.map_err(|error| self.shares.partition_error(&error))?;
-        let common_end = epoch_end.map_or(self.positions()?.log_end, |epoch_end| epoch_end.end);
+        let log_end = self.positions()?.log_end;
+        let common_end = stored.common_end(|epoch| {
+            let found = self.partition.epoch_end(self.epoch, epoch);
+            found.map(|found| found.map_or((epoch, log_end), |found| (found.epoch, found.end)))
+        });
+        let common_end = common_end.map_err(|error| self.shares.partition_error(&error))?;
+        let epochs =
+            self.partition.epochs_as_leader(self.epoch).map_err(|error| self.shares.partition_error(&error))?;
         if common_end < stored.end {
             tracing::warn!(
                 group = %self.group,
@@ -149,7 +154,7 @@ impl LedSharePartition {
                 "a queue's position is beyond this leader's log, after an unclean election or a reset; moving it back"
             );
         }
-        let queue = SharePartition::load(stored, common_end, self.epoch, self.config(), self.now());
+        let queue = SharePartition::load(stored, common_end, self.epoch, epochs, self.config(), self.now());
         Ok(Loaded::new(queue, token, BatchCache::new(Arc::clone(&self.shares.cached_bytes)), is_coordinator_full))
     }
 
@@ -191,12 +196,7 @@ impl LedSharePartition {
     /// Repeats a save until it is committed or rejected. Returns whether the coordinator's memory is full.
     async fn save_until_decided(&self, token: u64, save: Save) -> Result<bool, RequestError> {
         let began = Instant::now();
-        let change = save.change.map(|mut change| {
-            // The epoch of the last record also shows a truncation by a leader before this one, whose log comes back.
-            let of_record = self.partition.epoch_of_record(self.epoch, change.end.plus(-1));
-            change.leader_epoch = of_record.unwrap_or(change.leader_epoch);
-            change.encode()
-        });
+        let change = save.change.map(|change| change.encode());
         let mut pause = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
         loop {
             match self.save_at_coordinator(token, save.sequence, change.clone()).await {

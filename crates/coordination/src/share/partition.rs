@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use highwater_record::EpochHistory;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::share::{AcquiredRange, QueueCounters, ShareConfig, ShareOrdering};
 use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
@@ -57,6 +58,8 @@ pub enum RedriveError {
 pub struct SharePartition {
     pub(super) config: ShareConfig,
     pub(super) leader_epoch: LeaderEpoch,
+    /// The leader epochs of the log. No epoch is added while this leader leads.
+    pub(super) epochs: EpochHistory,
     pub(super) end: Offset,
     pub(super) window: Window,
     pub(super) locks: Locks,
@@ -70,12 +73,13 @@ pub struct SharePartition {
 impl SharePartition {
     /// Continues with a stored state, as the leader of `leader_epoch`. Each stored lock gets its full duration.
     ///
-    /// `common_end` is the offset up to which this leader's log is that of `stored.leader_epoch`. The state beyond it is
-    /// about records that an unclean election has truncated, and is dropped.
+    /// `epochs` are those of this leader's log, and `common_end` is [`StoredWindow::common_end`] with that log. The state
+    /// beyond it is about records that an unclean election has truncated, and is dropped.
     pub fn load(
         mut stored: StoredWindow,
         common_end: Offset,
         leader_epoch: LeaderEpoch,
+        epochs: EpochHistory,
         config: ShareConfig,
         now: Now,
     ) -> Self {
@@ -89,6 +93,7 @@ impl SharePartition {
             window: Window::new(config.ordering == ShareOrdering::Key, []),
             config,
             leader_epoch,
+            epochs,
             end: stored.end,
             locks: Locks::default(),
             dead: BTreeMap::new(),

@@ -4,11 +4,23 @@
 
 use std::collections::BTreeSet;
 
+use highwater_record::EpochHistory;
 use highwater_types::Offset;
 use highwater_types::mutation::{self, Mutation};
 
 use super::window::{Entry, Status};
 use super::{SharePartition, StoredRecord, StoredStatus, WindowChange};
+
+/// The number of leader epochs that a save has. Each takes about 5 bytes.
+const STORED_EPOCHS_MAX: usize = 8;
+
+/// Removes the epochs that no save of a window up to `end`, or beyond it, will have.
+fn drop_old_epochs(epochs: &mut EpochHistory, end: Offset) {
+    let before_end = epochs.entries().iter().rev().map(|(_, start)| *start).filter(|start| *start < end);
+    if let Some(oldest) = before_end.take(STORED_EPOCHS_MAX).last() {
+        epochs.truncate_before(oldest);
+    }
+}
 
 /// Counts the saves of a share-partition since it was loaded. Saves are committed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,7 +157,11 @@ impl SharePartition {
         records.extend(added.map(|(offset, entry)| (*offset, self.to_stored(entry))));
         let unsaved = &mut self.unsaved;
         (unsaved.stored_end, unsaved.changed_end, unsaved.is_end_changed) = (end, end, false);
-        WindowChange { replaces_from, end, leader_epoch: self.leader_epoch, records, finished }
+        drop_old_epochs(&mut self.epochs, end);
+        let mut epochs = self.epochs.clone();
+        epochs.truncate_from(end);
+        let leader_epoch = epochs.latest().unwrap_or(self.leader_epoch);
+        WindowChange { replaces_from, end, leader_epoch, epochs, records, finished }
     }
 
     fn to_stored(&self, entry: &Entry) -> StoredRecord {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use highwater_record::EpochHistory;
 use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
 use prost::Message;
 use siphasher::sip::SipHasher13;
@@ -56,6 +57,9 @@ pub struct StoredWindow {
     /// The leader epoch of the record before `end`, or else that of the leader that has stored it. A later leader finds
     /// out by it whether the log was truncated. [`LeaderEpoch::NONE`] after a reset.
     pub leader_epoch: LeaderEpoch,
+    /// The newest leader epochs of the records before `end`, for [`common_end`](Self::common_end). Empty if the leader's
+    /// log did not have these records, or if version 0.3.0 has stored the window.
+    pub epochs: EpochHistory,
     pub records: BTreeMap<Offset, StoredRecord>,
 }
 
@@ -66,6 +70,7 @@ pub struct WindowChange {
     pub replaces_from: Offset,
     pub end: Offset,
     pub leader_epoch: LeaderEpoch,
+    pub epochs: EpochHistory,
     /// New and changed records, in ascending order.
     pub records: Vec<(Offset, StoredRecord)>,
     /// Finished records below `replaces_from`, in ascending order.
@@ -75,12 +80,34 @@ pub struct WindowChange {
 impl StoredWindow {
     /// Returns the state of a group that begins at `start`.
     pub fn starting_at(start: Offset, leader_epoch: LeaderEpoch) -> Self {
-        Self { end: start, leader_epoch, records: BTreeMap::new() }
+        Self { end: start, leader_epoch, epochs: EpochHistory::new(), records: BTreeMap::new() }
     }
 
     /// Returns the lowest offset that is not finished.
     pub fn start(&self) -> Offset {
         self.records.keys().next().copied().unwrap_or(self.end)
+    }
+
+    /// Returns the offset up to which a leader's log has the records that this window is about, at most `end`.
+    /// `epoch_end` is [`EpochHistory::end_for_consumer`] of that log, and its errors are returned.
+    ///
+    /// The search goes back until both have an epoch in common, as that of a follower does (KIP-279).
+    ///
+    /// Example: the window has epoch 0 up to offset 20, and epoch 3 up to 78. An unclean election chooses a log that has
+    /// epoch 0 up to offset 26. The result is 20, because the queue has never seen the offsets 20 to 25 of that log.
+    pub fn common_end<E>(
+        &self,
+        epoch_end: impl Fn(LeaderEpoch) -> Result<(LeaderEpoch, Offset), E>,
+    ) -> Result<Offset, E> {
+        let (mut epoch, mut end) = (self.leader_epoch, self.end);
+        loop {
+            let (found, end_in_log) = epoch_end(epoch)?;
+            end = end.min(end_in_log);
+            match self.epochs.end_for_consumer(found, end).filter(|_| found < epoch) {
+                Some((earlier, end_in_window)) => (epoch, end) = (earlier, end.min(end_in_window)),
+                None => return Ok(end),
+            }
+        }
     }
 
     pub fn apply(&mut self, change: WindowChange) {
@@ -89,13 +116,14 @@ impl StoredWindow {
             self.records.remove(offset);
         }
         self.records.extend(change.records);
-        (self.end, self.leader_epoch) = (change.end, change.leader_epoch);
+        (self.end, self.leader_epoch, self.epochs) = (change.end, change.leader_epoch, change.epochs);
     }
 
     /// Returns a change that changes nothing.
     pub fn no_change(&self) -> WindowChange {
         let Self { end, leader_epoch, .. } = *self;
-        WindowChange { replaces_from: end, end, leader_epoch, records: Vec::new(), finished: Vec::new() }
+        let epochs = self.epochs.clone();
+        WindowChange { replaces_from: end, end, leader_epoch, epochs, records: Vec::new(), finished: Vec::new() }
     }
 }
 
@@ -109,7 +137,8 @@ impl From<StoredWindow> for WindowChange {
 /// The window that the change turns an empty one into.
 impl From<WindowChange> for StoredWindow {
     fn from(change: WindowChange) -> Self {
-        Self { end: change.end, leader_epoch: change.leader_epoch, records: change.records.into_iter().collect() }
+        let WindowChange { end, leader_epoch, epochs, records, .. } = change;
+        Self { end, leader_epoch, epochs, records: records.into_iter().collect() }
     }
 }
 
@@ -142,6 +171,11 @@ struct Columns {
     /// As `offsets`.
     #[prost(int64, repeated, tag = "10")]
     finished: Vec<i64>,
+    #[prost(int32, repeated, tag = "11")]
+    epochs: Vec<i32>,
+    /// For each of `epochs`, the distance from the start offset before it.
+    #[prost(int64, repeated, tag = "12")]
+    epoch_starts: Vec<i64>,
 }
 
 const STATUS_MASK: u32 = 0b11;
@@ -180,6 +214,8 @@ impl WindowChange {
             keys: records().filter_map(|record| record.key).map(|key| key.0.get()).collect(),
             due_times: to_distances(records().filter_map(|record| record.due).map(TimestampMs::get)),
             finished: to_distances(self.finished.iter().map(|offset| offset.get())),
+            epochs: self.epochs.entries().iter().map(|(epoch, _)| epoch.get()).collect(),
+            epoch_starts: to_distances(self.epochs.entries().iter().map(|(_, start)| start.get())),
             ..Columns::default()
         };
         let mut indexes: BTreeMap<&MemberId, u32> = BTreeMap::new();
@@ -229,10 +265,13 @@ impl WindowChange {
         };
         let records: Option<Vec<_>> =
             from_distances(columns.offsets).map(|offset| Some((Offset::new(offset), next_record()?))).collect();
+        let epoch_starts = from_distances(columns.epoch_starts).map(Offset::new);
+        let epochs = EpochHistory::from_entries(columns.epochs.into_iter().map(LeaderEpoch::new).zip(epoch_starts));
         Ok(Self {
             replaces_from: Offset::new(columns.replaces_from),
             end: Offset::new(columns.end),
             leader_epoch: LeaderEpoch::new(columns.leader_epoch),
+            epochs: epochs.map_err(|error| error.to_string())?,
             records: records.ok_or("the columns of a queue's window do not fit together")?,
             finished: from_distances(columns.finished).map(Offset::new).collect(),
         })

@@ -2,7 +2,7 @@
 //! broker that leads the partition.
 
 use highwater_coordination::ProducerIdentity;
-use highwater_record::Batch;
+use highwater_record::{Batch, EpochHistory};
 use highwater_storage::{Appended, ReadError, ReadPlan};
 use highwater_types::{LeaderEpoch, Offset};
 
@@ -46,12 +46,14 @@ impl Partition {
         })
     }
 
-    /// Returns the leader epoch in which the record at `offset` was written. `None`: the log does not have it, or this
-    /// broker does not lead in `epoch`.
-    pub fn epoch_of_record(&self, epoch: LeaderEpoch, offset: Offset) -> Option<LeaderEpoch> {
+    /// Returns the leader epochs of the local log, of which `epoch` is the last. Fails if this broker does not lead in it.
+    pub fn epochs_as_leader(&self, epoch: LeaderEpoch) -> Result<EpochHistory, PartitionError> {
         let mut state = self.lock();
-        let (_, log) = state.as_leader(self.context.me, epoch).ok()?;
-        log.epochs().epoch_at(offset).filter(|_| (log.start_offset()..log.end_offset()).contains(&offset))
+        let (_, log) = state.as_leader(self.context.me, epoch)?;
+        let mut epochs = log.epochs().clone();
+        // If the disk was full at the election, the log gets the epoch only with the first append.
+        epochs.assign(epoch, log.end_offset()).expect("a leader's log has no later epoch");
+        Ok(epochs)
     }
 
     /// Returns a guard that shows if a transaction of `producer` ends here. A coordinator takes it before it asks

@@ -1,7 +1,9 @@
+mod divergence;
 mod model;
 
 use std::time::Duration;
 
+use highwater_record::EpochHistory;
 use highwater_types::share::{AcknowledgeType, Acknowledgement, ShareConfig, ShareOrdering};
 use highwater_types::{ErrorCode, LeaderEpoch, MemberId, Offset, TimestampMs, TopicName};
 
@@ -32,7 +34,8 @@ impl Queue {
     fn new(config: ShareConfig, keys: impl IntoIterator<Item = u32>) -> Self {
         let now = Now { elapsed: Duration::ZERO, wall: TimestampMs::new(1_000_000) };
         let stored = StoredWindow::starting_at(Offset::ZERO, LeaderEpoch::FIRST);
-        let mut leader = SharePartition::load(stored.clone(), Offset::MAX, LeaderEpoch::FIRST, config, now);
+        let mut leader =
+            SharePartition::load(stored.clone(), Offset::MAX, LeaderEpoch::FIRST, EpochHistory::new(), config, now);
         for key in keys {
             let offset = leader.end();
             leader.add_records([LogRecord { offset, key: Some(hash(key)), deliver_at: None }], offset.next(), now);
@@ -53,7 +56,14 @@ impl Queue {
     /// Replaces the leader by one whose log is the same below `common_end`.
     fn fail_over(&mut self, common_end: Offset) {
         let config = self.leader.config().clone();
-        self.leader = SharePartition::load(self.stored.clone(), common_end, LeaderEpoch::new(9), config, self.now);
+        self.leader = SharePartition::load(
+            self.stored.clone(),
+            common_end,
+            LeaderEpoch::new(9),
+            EpochHistory::new(),
+            config,
+            self.now,
+        );
     }
 
     fn pass(&mut self, millis: u32) {
