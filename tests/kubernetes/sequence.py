@@ -4,6 +4,7 @@ With --all, it takes the steps in STEPS while a producer writes. The test fails 
 running broker is fenced, or if a write fails. In a planned step, it also fails if a write takes more than 2 s.
 """
 
+import json
 import os
 import re
 import sys
@@ -13,19 +14,23 @@ from release import (
     BOOTSTRAP, NAMESPACE, TOPIC, Failed, Load, brokers, client, cluster, describe, evict, expect, failure_of, helm, highwater,
     is_ready, kubectl, pods, print_state, processes, read_numbers, unplanned_fencings, wait_for, wait_until_whole,
 )
+from store import TIER, start_store
 
 PLANNED_WRITE_MAX_S = 2
 # The address of node 1.
 MACHINE = "10.99.0.11"
+# The records of the tiered topic: 4 MB.
+ARCHIVE = "".join(f"{number:09999}\n" for number in range(400))
 # The values of all upgrades. They change the pods of both roles.
 VALUES = {
     "brokers": {
         "rackFrom": "nodeLabel",
         # A broker with an empty volume needs some time to catch up.
-        "settings": {"broker.cache_bytes": "1MiB", "broker.move_bytes_per_second_max": 1048576},
+        "settings": {"broker.cache_bytes": "1MiB", "broker.move_bytes_per_second_max": 1048576, "broker.retention_interval_ms": 1000},
     },
     "controllers": {"settings": {"controller.default_partitions": 3}},
     "external": {"enabled": True, "host": MACHINE},
+    "tier": TIER,
     "topics": [{"name": "ballast", "partitions": 3, "configs": {"retention.ms": 604800000}}],
     "users": [{"name": "billing", "passwordSecret": {"name": "billing"}, "acls": [f"--consumer --topic {TOPIC} --group check"]}],
 }
@@ -60,10 +65,25 @@ def install():
 def rolling_upgrade():
     before = processes()
     kubectl("create", "secret", "generic", "billing", "--from-literal", "password=correct-horse")
+    start_store()
     helm("upgrade", VALUES)
     expect(not before.items() & processes().items(), "the upgrade has not restarted all pods")
     expect_racks_from_zones()
     expect(read_numbers(f"{MACHINE}:30091", "billing", "correct-horse"), "a client outside reads nothing")
+
+
+def expect_archive():
+    read = highwater("consume", "archive", "--from-beginning", "--until-end", "--format", "%v", "--timeout", 60)
+    expect(read == ARCHIVE, f"the tiered topic has {len(read)} bytes that differ from the {len(ARCHIVE)} that were written")
+
+
+def tiered_storage():
+    configs = ["remote.storage.enable=true", "local.retention.bytes=1", "segment.bytes=1048576"]
+    highwater("topic", "create", "archive", "--partitions", 1, *(f"--config={config}" for config in configs), "--timeout", 60)
+    highwater("produce", "archive", "--timeout", 60, input=ARCHIVE)
+    status = lambda: json.loads(highwater("tier", "status", "archive", "--output", "json"))[0]
+    wait_for("records that are only in the bucket", lambda: status().get("local_start_offset"))
+    expect_archive()
 
 
 def rejected_upgrades():
@@ -159,8 +179,8 @@ def scale_up_on_the_old_volume():
 
 
 STEPS = [
-    rolling_upgrade, rejected_upgrades, eviction, loss_of_volumes, loss_of_a_machine, scale_up, scale_down, renewal,
-    scale_up_on_the_old_volume,
+    rolling_upgrade, tiered_storage, rejected_upgrades, eviction, loss_of_volumes, loss_of_a_machine, scale_up, scale_down,
+    renewal, scale_up_on_the_old_volume,
 ]
 
 
@@ -191,6 +211,7 @@ def main(takes_all_steps):
         # The volumes and the Secrets outlive the release.
         cluster("run", "helm", "uninstall", "highwater", "--namespace", NAMESPACE, "--cascade", "foreground", "--wait")
         helm("install", with_replicas("brokers", 4))
+        expect_archive()
     lost = acknowledged - read_numbers()
     expect(acknowledged and not lost, f"{len(lost)} of {len(acknowledged)} acknowledged records are lost")
     print(f"all {len(acknowledged)} acknowledged records were read")

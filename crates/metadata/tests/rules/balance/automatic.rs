@@ -48,8 +48,8 @@ fn a_move_to_a_disk_that_is_full_by_now_goes_back_and_others_can_begin() {
     assert!(!moves.is_empty() && moves.iter().all(|log_move| !log_move.to.contains(&b(3))), "{moves:?}");
 }
 
-#[test]
-fn after_somebody_has_cancelled_a_move_none_begins_for_an_hour() {
+/// Returns a cluster that broker 4 has joined, and whose balancer has seen its moves begin.
+fn moving_to_broker_4() -> (Cluster, ClusterDisks, AutoBalancer, Vec<BalanceMove>) {
     let mut cluster = round_robin(3, 3);
     cluster.register(4, None, false).unwrap();
     cluster.unfence(4);
@@ -58,6 +58,12 @@ fn after_somebody_has_cancelled_a_move_none_begins_for_an_hour() {
     let moves = next_moves(&mut balancer, &cluster.image, &disks, NOW);
     reassign(&mut cluster, targets(&moves));
     assert!(next_moves(&mut balancer, &cluster.image, &disks, after(1_000)).is_empty(), "all that may move at once do");
+    (cluster, disks, balancer, moves)
+}
+
+#[test]
+fn after_somebody_has_cancelled_a_move_none_begins_for_an_hour() {
+    let (mut cluster, disks, mut balancer, moves) = moving_to_broker_4();
     reassign(&mut cluster, copying(&moves).iter().map(|follower| (follower.partition, None)).collect());
     for ms in [2_000, 60_000, 3_600_000] {
         assert!(next_moves(&mut balancer, &cluster.image, &disks, after(ms)).is_empty(), "after {ms} ms");
@@ -69,15 +75,7 @@ fn after_somebody_has_cancelled_a_move_none_begins_for_an_hour() {
 
 #[test]
 fn moves_that_the_removal_of_their_broker_reverses_cause_no_pause() {
-    let mut cluster = round_robin(3, 3);
-    cluster.register(4, None, false).unwrap();
-    cluster.unfence(4);
-    let disks = empty_disks(&cluster.image);
-    let mut balancer = AutoBalancer::default();
-    let moves = next_moves(&mut balancer, &cluster.image, &disks, NOW);
-    reassign(&mut cluster, targets(&moves));
-    assert!(next_moves(&mut balancer, &cluster.image, &disks, after(1_000)).is_empty(), "all that may move at once do");
-
+    let (mut cluster, disks, mut balancer, moves) = moving_to_broker_4();
     cluster.run(&AdminCommand::SetBrokerDrained { broker: b(4), drained: true }).unwrap();
     let reverse = |planned: &PlannedMove| (planned.partition, Some(planned.from.clone()));
     reassign(&mut cluster, copying(&moves).into_iter().map(reverse).collect());
