@@ -1,4 +1,4 @@
-//! Where a queue continues after unclean elections.
+//! Tests that a queue continues at the point of divergence after an unclean election, so that it skips no record.
 
 use std::convert::Infallible;
 
