@@ -9,7 +9,7 @@ use highwater_types::Offset;
 
 use super::facts::{Facts, PartitionFacts, SeenRecord};
 use super::{Anomaly, Violation};
-use crate::history::{Event, PartitionName, Removal, ReportedResult, RestoredPartition};
+use crate::history::{Event, PartitionName, QueueEvent, Removal, ReportedResult, RestoredPartition};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for timed in facts.events {
@@ -113,8 +113,19 @@ impl Comparison<'_> {
         visible.find_map(|(offset, id, _)| {
             let transaction = facts.outcomes.get(id.as_ref()?)?.transaction?;
             let is_aborted = facts.transactions.get(&transaction)?.reported() == Some(ReportedResult::Aborted);
-            (is_aborted && !facts.excuses.covers_transactions(&name.topic))
+            (is_aborted && !facts.excuses.covers_transactions(&name.topic) && !self.may_copy_aborted_records())
                 .then(|| format!("the record at {offset} is visible, although {transaction} was aborted"))
+        })
+    }
+
+    /// Returns whether the partition has the dead letters of a queue that may be given aborted records. A dead letter is
+    /// a copy that belongs to no transaction.
+    fn may_copy_aborted_records(&self) -> bool {
+        self.facts.events.iter().any(|timed| {
+            let Event::Queue { what, .. } = &timed.event else { return false };
+            let QueueEvent::Created(rules) = &**what else { return false };
+            rules.dead_letters.as_ref() == Some(&self.name.topic)
+                && (!rules.reads_committed || self.facts.excuses.covers_transactions(&rules.topic))
         })
     }
 

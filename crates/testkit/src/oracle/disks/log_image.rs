@@ -29,12 +29,19 @@ impl LogImage {
         let (start, high_watermark) = files.get("checkpoint").and_then(|bytes| checkpoint(bytes)).unwrap_or_default();
         let mut log = Self { start, high_watermark, batches: Vec::new() };
         // The names of segments sort as their base offsets do.
-        for (_, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(".log")) {
+        for (name, bytes) in files {
+            let Some(base_offset) = name.strip_suffix(".log") else { continue };
+            // No CRC covers the base offset of a batch. If a flipped bit has raised it, the batch leaves a gap. After a
+            // corrupt batch, the offset of the next one is not known.
+            let mut expected = base_offset.parse().ok().map(Offset::new);
             let mut rest = Bytes::from(bytes);
             while let Some(header) = BatchHeader::parse(&rest).ok().filter(|header| header.total_len() <= rest.len()) {
-                let batch = Batch::from_bytes(rest.split_to(header.total_len()));
+                let batch = Batch::from_bytes(rest.split_to(header.total_len())).ok();
+                let batch = batch.filter(|_| expected.is_none_or(|expected| header.base_offset <= expected));
+                let is_in_place = batch.is_some() && expected.is_none_or(|expected| header.base_offset == expected);
+                expected = is_in_place.then(|| header.next_offset());
                 // Segments overlap while compaction replaces them.
-                log.batches.extend(batch.ok().filter(|_| header.next_offset() > log.last_end()));
+                log.batches.extend(batch.filter(|_| header.next_offset() > log.last_end()));
             }
         }
         log
@@ -231,7 +238,7 @@ mod tests {
         let mut slot = [b"HWCP".to_vec(), [1, start, 0, high_watermark].map(i64::to_be_bytes).concat()].concat();
         slot.resize(CHECKPOINT_SLOT_BYTES - 4, 0);
         slot.extend(crc32c::crc32c(&slot).to_be_bytes());
-        Files::from([("checkpoint".to_owned(), slot), ("0.log".to_owned(), segment)])
+        Files::from([("checkpoint".to_owned(), slot), (format!("{start}.log"), segment)])
     }
 
     /// A log whose batches from `start` on have these leader epochs.
@@ -248,6 +255,17 @@ mod tests {
         segment[in_second] ^= 1;
         let log = LogImage::parse(files);
         assert_eq!([log.end(), log.committed_end(), log.last_end()], [1, 1, 3].map(Offset::new));
+    }
+
+    #[test]
+    fn a_flipped_base_offset_in_deleted_records_hides_no_later_batch() {
+        for (flipped, bit) in (0..2).flat_map(|flipped| (0..62).map(move |bit| (flipped, bit))) {
+            let mut batches = [0, 1, 2, 3].map(|offset| (offset, 0, "k", None));
+            batches[flipped].0 ^= 1 << bit;
+            let cached = log(2, 4, &[0, 0]);
+            let durable = LogImage::parse(files(0, 4, &batches)).with_positions_of(&cached);
+            assert_eq!(durable.end(), Offset::new(4), "bit {bit} of batch {flipped}");
+        }
     }
 
     #[test]

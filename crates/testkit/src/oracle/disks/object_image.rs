@@ -30,7 +30,7 @@ impl ObjectImage {
             batches.extend_from_slice(body.get(position..position + block["batch_bytes"].as_u64()? as usize)?);
         }
         let previous = footer["earlier"].as_array()?.last().and_then(|run| run["last"]["key"].as_str());
-        let log = LogImage::parse(Files::from([("0.log".to_owned(), batches)]));
+        let log = LogImage::parse(Files::from([("object.log".to_owned(), batches)]));
         Some(Self {
             log: log.starting_at(Offset::new(footer["start"].as_i64()?)),
             previous: previous.map(str::to_owned),

@@ -8,7 +8,7 @@ use highwater_types::{LeaderEpoch, Offset};
 use crate::history::Decision::{Accept, Reject, Release, ReleaseAfter, Renew};
 use crate::history::{
     Decision, DeliveredRecord, DeliveryId, Event, PartitionName, QueueEvent, QueueRules, RecordId, ReportedResult,
-    TransactionId,
+    RestoredPartition, TransactionId,
 };
 use crate::oracle::Anomaly;
 use crate::oracle::history_builder::{HistoryBuilder, id, partition, sum};
@@ -317,4 +317,24 @@ fn p4_a_queue_of_committed_records_delivers_no_others() {
     assert_eq!(end(written(true), ReportedResult::Aborted).given(1, 0, 1).anomalies(), [Anomaly::ReadOfAborted]);
     assert_eq!(end(written(true).given(1, 0, 1), ReportedResult::Committed).anomalies(), [Anomaly::ReadOfAborted]);
     assert_eq!(end(written(false), ReportedResult::Aborted).given(1, 0, 1).anomalies(), []);
+}
+
+#[test]
+fn only_a_queue_that_reads_uncommitted_records_may_have_an_aborted_one_in_its_restored_dead_letters() {
+    let restore = |topic: &str, reads_committed| {
+        let transaction = TransactionId { writer: 1, number: 1 };
+        let reported = ReportedResult::Aborted;
+        let mut restored = RestoredPartition::new(PartitionName::new(topic, 0), Offset::ZERO..Offset::new(1));
+        restored.records.push((Offset::ZERO, Some(record(0)), sum(record(0))));
+        restored.committed.insert(Offset::ZERO);
+        queue(QueueRules { reads_committed, ..unordered() }, &[])
+            .event(Event::Began { transaction, producer: "p".into(), instance: 1 })
+            .event(Event::sent_in(Some(transaction), record(0), &"t".into(), sum(record(0))))
+            .event(Event::Ended { transaction, reported, asked: Duration::ZERO, why: "aborted".to_owned() })
+            .event(Event::Restored(Box::new(restored)))
+            .anomalies()
+    };
+    assert_eq!(restore("dlq.q", false), []);
+    assert_eq!(restore("dlq.q", true), [Anomaly::ReadOfAborted]);
+    assert_eq!(restore("t", false), [Anomaly::ReadOfAborted]);
 }
