@@ -5,11 +5,12 @@ set shell := ["bash", "-euo", "pipefail", "-c"]
 
 target := env("CARGO_TARGET_DIR", "target")
 binary := target / "release/highwater"
+simulator := target / "sim/highwater-sim"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "92132"
+first_seed := "92136"
 
-# The property tests draw their cases from this seed, for the same reason. `cargo test` alone draws random ones.
+# The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
 
 # List the recipes
@@ -20,23 +21,19 @@ help:
 ci:
     .ci/run
 
-# Everything that a release must pass; takes hours
-release-check: ci-optimized advisories package upgrade kubernetes deliberate-bugs simulation-long chaos fresh-clone
-
-# Everything that a change must pass, with the release binary as cargo's defaults optimize it
-[group("before a release")]
-ci-optimized:
-    CARGO_PROFILE_RELEASE_OPT_LEVEL=3 CARGO_PROFILE_RELEASE_LTO=false .ci/run
+# Everything that a release must pass, in a clone of HEAD; resumes where it stopped
+release-check:
+    .ci/release-check
 
 # Check the formatting
 [group("source")]
 fmt:
     cargo fmt --all --check
 
-# Run clippy
+# Run clippy, also on the fuzzer; needs a C++ compiler
 [group("source")]
 lint:
-    cargo clippy --workspace --all-targets --locked -- -D warnings
+    cargo clippy --workspace --all-targets --features highwater-fuzz/libfuzzer --locked -- -D warnings
 
 # Build the API documentation, without warnings
 [group("source")]
@@ -60,6 +57,11 @@ deny:
 test *arguments:
     cargo nextest run --workspace --locked "$@"
 
+# Run the quick start, with the README's command
+[group("debug build")]
+cargo-run:
+    cargo run -- quickstart
+
 # Run the Rust tests and the doctests, with the README's command
 [group("debug build")]
 cargo-test:
@@ -79,7 +81,7 @@ s3 server="minio":
 # Build the production binary
 [group("release binary")]
 release:
-    cargo build --release --locked
+    cargo build --release --locked -p highwater-cli
 
 # Run the quick start
 [group("release binary")]
@@ -115,9 +117,7 @@ console: release
 # Test a Python client that is generated from the .proto files
 [group("release binary")]
 thin-client: release
-    python3 -m venv --clear "{{ target }}/thin-client"
-    "{{ target }}/thin-client/bin/pip" install --quiet --disable-pip-version-check --requirement tests/thin/requirements.txt
-    timeout 180 "$(realpath "{{ target }}")/thin-client/bin/python" tests/thin/thin_client.py "{{ binary }}"
+    timeout 600 tests/thin/run.sh "{{ binary }}"
 
 # Test with Kafka's own clients; takes pytest's arguments
 [group("release binary")]
@@ -134,9 +134,7 @@ conformance: release
 [group("release binary")]
 [positional-arguments]
 bench *arguments: release
-    python3 -m venv "{{ target }}/bench-venv"
-    "{{ target }}/bench-venv/bin/pip" install --quiet --disable-pip-version-check --requirement tests/bench/requirements.txt
-    "$(realpath "{{ target }}")/bench-venv/bin/python" tests/bench/run.py --output "{{ target }}/bench" "Highwater={{ binary }}" "$@"
+    tests/bench/run.sh --output "{{ target }}/bench" "Highwater={{ binary }}" "$@"
 
 # Check the dependencies against the RustSec database
 [group("before a release")]
@@ -148,21 +146,26 @@ advisories:
 package:
     cargo package --locked --package=highwater-{types,security,record,protocol,env,client}
 
-# Upgrade a cluster of the previous release node by node under load, and roll it back; takes another commit instead
+# Create a debug build of the previous release, or of another commit
 [group("before a release")]
-upgrade commit="": release
+previous-release commit="":
     #!/usr/bin/env bash
     set -euo pipefail
     commit="{{ commit }}"
     # The first row of the table of releases is the newest.
     [ -n "$commit" ] || commit=$(grep -m 1 -oE '`[0-9a-f]{40}`' docs/internals/releasing.md | tr -d '`')
     previous=$(realpath -m "{{ target }}/previous/$(git rev-parse "$commit")")
-    if [ ! -x "$previous/target/release/highwater" ]; then
-      mkdir -p "$previous"
-      git archive "$commit" | tar -x -C "$previous"
-      (cd "$previous" && CARGO_TARGET_DIR=target cargo build --release --locked)
-    fi
-    HIGHWATER_PREVIOUS="$previous/target/release/highwater" timeout 900 tests/kafka/run.sh "{{ binary }}" upgrade.py
+    mkdir -p "$previous"
+    git archive "$commit" | tar -x -C "$previous"
+    # Releases up to 0.4.0 optimize all dependencies, which takes minutes.
+    (cd "$previous" && CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+      cargo build --locked -p highwater-cli --config 'profile.dev.package."*".opt-level=0')
+    ln -sf "$previous/target/debug/highwater" "{{ target }}/previous/highwater"
+
+# Upgrade a cluster of the previous release node by node under load, and roll it back; takes another commit instead
+[group("before a release")]
+upgrade commit="": release (previous-release commit)
+    HIGHWATER_PREVIOUS=$(realpath "{{ target }}/previous/highwater") timeout 900 tests/kafka/run.sh "{{ binary }}" upgrade.py
 
 # Upgrade, evict, break, scale and renew a release of the Helm chart under load
 [group("before a release")]
@@ -176,33 +179,35 @@ deliberate-bugs: release
     set -euo pipefail
     cargo test --locked --profile sim -p highwater-tests --features mutations --test mutations -- --nocapture
     # The description of a bug is in every binary that has the bugs compiled in.
-    mark=$("{{ target }}/sim/highwater-sim" --mutations | awk -F '\t' 'NR == 1 { print $4 }')
-    grep -aqF -- "${mark:?}" "{{ target }}/sim/highwater-sim"
+    mark=$("{{ simulator }}" --mutations | awk -F '\t' 'NR == 1 { print $4 }')
+    grep -aqF -- "${mark:?}" "{{ simulator }}"
     if grep -aqF -- "$mark" "{{ binary }}"; then
       echo "{{ binary }} contains the deliberate bugs"
       exit 1
     fi
 
-# Simulate every seed that has ever failed, and then random ones
+# Build the optimized simulator; shares its build with `deliberate-bugs`, and turns no bug on
 [group("before a release")]
-simulation-long time="30m":
-    cargo run --locked --profile sim -p highwater-tests --bin highwater-sim -- --regressions tests/sim/seeds.txt
-    cargo run --locked --profile sim -p highwater-tests --bin highwater-sim -- --for {{ time }}
+simulator:
+    cargo build --locked --profile sim -p highwater-tests --features mutations
 
-# Run a cluster of real processes under load and faults
+# Simulate every seed that has ever failed
+[group("before a release")]
+regressions: simulator
+    "{{ simulator }}" --regressions tests/sim/seeds.txt
+
+# Simulate random seeds. They follow from the tree's hash, so a second attempt can't avoid one that has failed
+[group("before a release")]
+simulation-long seeds="600": simulator
+    "{{ simulator }}" --seeds {{ seeds }} --seed "$((16#$(git rev-parse 'HEAD^{tree}' | cut -c 1-8)))"
+
+# Run a cluster of real processes under load and faults; the driver shares its build with the tests
 [group("before a release")]
 chaos minutes="10": release
-    cargo run --locked --release -p highwater-chaos -- --minutes {{ minutes }}
+    cargo build --workspace --locked --bin highwater-chaos
+    "{{ target }}/debug/highwater-chaos" --binary "{{ binary }}" --minutes {{ minutes }}
 
-# Run the README's two commands in a new clone of HEAD
+# Run each fuzz target; needs a C++ compiler
 [group("before a release")]
-fresh-clone:
-    #!/usr/bin/env bash
-    set -euo pipefail
-    clone=$(mktemp -d)
-    trap 'rm -rf "$clone"' EXIT
-    git clone --quiet . "$clone"
-    cd "$clone"
-    unset CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG
-    time cargo run -- quickstart
-    time cargo test --workspace
+fuzz seconds="60":
+    fuzz/run.sh {{ seconds }}

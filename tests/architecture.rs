@@ -14,7 +14,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("security", &["types"]),
     ("settings", &["types", "security"]),
     ("metrics", &[]),
-    ("allocations", &[]),
+    ("workspace-hack", &[]),
     ("record", &["types"]),
     ("replication", &["types", "record"]),
     ("metadata", &["types", "security", "record"]),
@@ -113,6 +113,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("local-cluster", &["types", "protocol", "env"]),
     ("testkit", &["types", "record", "storage", "protocol", "env", "client", "kafka-client", "local-cluster"]),
     ("chaos", &["types", "env", "tls", "kafka-client", "testkit"]),
+    ("fuzz", &["types", "security", "record", "env", "tls", "tier", "protocol", "schema", "kafka", "kafka-client"]),
     (
         "server",
         &[
@@ -171,6 +172,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "client",
             "server",
             "testkit",
+            "workspace-hack",
         ],
     ),
 ];
@@ -422,7 +424,7 @@ fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
         })
         .collect();
     let mut missing = BTreeSet::new();
-    for directory in ["crates", "tests"] {
+    for directory in ["crates", "fuzz", "tests"] {
         for_each_text(&root.join(directory), &mut |path, text| {
             let unknown = words(text).flat_map(references).filter(|number| !documented.contains(number));
             missing.extend(unknown.map(|number| format!("{number}, in {}", path.display())));

@@ -1,1 +1,4 @@
-//! Tests of the whole system are in the files beside this one.
+//! The network of `highwater-sim`. The package's other code is in that program and in its test programs.
+
+#[path = "sim/net.rs"]
+pub mod net;

@@ -193,9 +193,10 @@ fn run(mutation: Option<Mutation>, setup: Setup, seed: u64) -> (End, String) {
     (parse_end(&output, &text), text)
 }
 
-fn flags(Setup { faults, workloads, minutes, .. }: Setup, seed: u64) -> [String; 8] {
+fn flags(Setup { faults, workloads, minutes, .. }: Setup, seed: u64) -> [String; 10] {
     let seed = seed.to_string();
-    ["--seed", &seed, "--faults", faults, "--workloads", workloads, "--minutes", minutes].map(str::to_owned)
+    ["--seed", &seed, "--size", "large", "--faults", faults, "--workloads", workloads, "--minutes", minutes]
+        .map(str::to_owned)
 }
 
 fn text(output: &Output) -> String {

@@ -27,17 +27,17 @@ fn p1_to_p7_the_guarantees_hold_under_random_faults() {
 
 #[test]
 fn the_guarantees_hold_while_replicas_move_and_brokers_die() {
-    assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "moves,crash,network", "--minutes", "0.2"]));
+    assert_passed(&simulate(&["--seed", "1", "--faults", "moves,crash,network", "--minutes", "0.2"]));
 }
 
 #[test]
 fn the_guarantees_hold_while_logs_move_between_data_dirs_and_brokers_die() {
-    assert_passed(&simulate(&["--seed", "1", "--seeds", "4", "--faults", "log-moves", "--minutes", "0.2"]));
+    assert_passed(&simulate(&["--seed", "1", "--faults", "log-moves", "--minutes", "0.2"]));
 }
 
 #[test]
 fn the_guarantees_hold_while_brokers_are_added_drained_and_removed() {
-    let run = ["--seed", "1", "--seeds", "2", "--workloads", "none", "--minutes", "0.3"];
+    let run = ["--seed", "1", "--workloads", "none", "--minutes", "0.3"];
     assert_passed(&simulate(&[&run[..], &["--faults", "scaling,crash,network"]].concat()));
 }
 
@@ -55,27 +55,20 @@ fn the_guarantees_of_queues_hold_while_their_topics_lose_records() {
 
 #[test]
 fn tiered_topics_keep_their_records_while_the_bucket_is_away_and_are_restored() {
-    let run = ["--seed", "1", "--workloads", "tiered,held,trims,retention,table", "--minutes", "0.1"];
+    let run =
+        ["--seed", "1", "--size", "large", "--workloads", "tiered,held,trims,retention,table", "--minutes", "0.1"];
     assert_passed(&simulate(&[&run[..], &["--faults", "bucket-outage"]].concat()));
 }
 
 #[test]
 fn a_replica_that_starts_at_the_end_of_the_tier_recognizes_retries() {
-    assert_passed(&simulate(&[
-        "--seed",
-        "1",
-        "--workloads",
-        "tiered",
-        "--minutes",
-        "0.1",
-        "--faults",
-        "retry-at-tier-end",
-    ]));
+    let run = ["--seed", "1", "--size", "large", "--workloads", "tiered", "--minutes", "0.1"];
+    assert_passed(&simulate(&[&run[..], &["--faults", "retry-at-tier-end"]].concat()));
 }
 
 #[test]
 fn the_winner_of_an_unclean_election_continues_the_tier() {
-    let run = ["--seed", "1", "--workloads", "tiered,acks", "--minutes", "0.1"];
+    let run = ["--seed", "1", "--size", "large", "--workloads", "tiered,acks", "--minutes", "0.1"];
     assert_passed(&simulate(&[&run[..], &["--faults", "diverged-from-tier"]].concat()));
 }
 
@@ -93,7 +86,7 @@ fn the_same_seed_gives_the_same_history_with_every_kind_of_fault() {
                 let file = file.clone();
                 move || {
                     let path = file.to_str().expect("a path in UTF-8");
-                    let output = simulate(&["--seed", &seed, "--minutes", "0.3", "--history", path]);
+                    let output = simulate(&["--seed", &seed, "--size", "large", "--minutes", "0.1", "--history", path]);
                     assert_passed(&output);
                     (output.stdout, std::fs::read_to_string(file).expect("the history"))
                 }

@@ -1,30 +1,23 @@
 """The clusters that are measured: one that is started for a single load, or any that runs already."""
 
+import functools
 import os
 import shutil
-import signal
 import subprocess
 import tempfile
-import time
 import uuid
 from pathlib import Path
 
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
 
+import cluster
+
 TIMEOUT_S = 300
-FIRST_PORT = 29192
 NODES = (1, 2, 3)
-
-
-def until(what, check):
-    """Waits until `check()` returns something true, and returns it."""
-    end = time.monotonic() + TIMEOUT_S
-    while not (found := check()):
-        if time.monotonic() > end:
-            raise TimeoutError(f"{what}: not within {TIMEOUT_S} s")
-        time.sleep(0.02)
-    return found
+until = functools.partial(cluster.until, within_s=TIMEOUT_S, pause_s=0.02)
+# Local clusters run one after another, so they share their ports.
+first_port = functools.cache(cluster.reserve_ports)
 
 
 class Cluster:
@@ -60,10 +53,10 @@ class LocalCluster(Cluster):
     """Three nodes on this machine, each controller and broker, with default settings."""
 
     def __init__(self, binary, has_slow_disk=False):
-        super().__init__(",".join(f"127.0.0.1:{FIRST_PORT + 10 * node}" for node in NODES))
+        self.ports = {number: first_port() + 3 * (number - 1) for number in NODES}
+        super().__init__(",".join(f"127.0.0.1:{port}" for port in self.ports.values()))
         self.binary, self.has_slow_disk = binary, has_slow_disk
-        self.environment = dict(os.environ)
-        self.processes = {}
+        self.environment, self.nodes = {}, {}
 
     def __enter__(self):
         self.directory = Path(tempfile.mkdtemp(prefix="highwater-bench-"))
@@ -71,8 +64,8 @@ class LocalCluster(Cluster):
             if self.has_slow_disk:
                 library = self.environment["LD_PRELOAD"] = str(self.directory / "slow_disk.so")
                 subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
-            for node in NODES:
-                self.start(node)
+            for number in NODES:
+                self.start(number)
             super().__enter__()
             until("three brokers", lambda: self.count_brokers() == len(NODES))
         except BaseException:
@@ -82,40 +75,24 @@ class LocalCluster(Cluster):
 
     def __exit__(self, *_):
         self.admin = None
-        for node in self.processes:
-            self.end(node, signal.SIGKILL)
+        for node in self.nodes.values():
+            node.kill()
         shutil.rmtree(self.directory)
         # The next load must not wait for the file system to free this one's files.
         os.sync()
 
-    def start(self, node):
-        port, directory = FIRST_PORT + 10 * node, self.directory / str(node)
-        settings = {
-            "node-console-listen": "off",
-            "controller-id": node,
-            "controller-listen": f"127.0.0.1:{port + 1}",
-            "controller-voters": ",".join(f"{voter}@127.0.0.1:{FIRST_PORT + 10 * voter + 1}" for voter in NODES),
-            "controller-data-dir": directory / "controller",
-            "broker-id": node,
-            "broker-listen": f"127.0.0.1:{port}",
-            "broker-internal-listen": f"127.0.0.1:{port + 2}",
-            "broker-data-dirs": directory / "broker",
-        }
-        command = [self.binary, "server", "--end-with-stdin", *(f"--{name}={value}" for name, value in settings.items())]
-        with open(self.log_path(node), "ab") as log:
-            self.processes[node] = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=self.environment)
-
-    def log_path(self, node):
-        return self.directory / f"{node}.log"
-
-    def end(self, node, with_signal):
-        self.processes[node].send_signal(with_signal)
-        self.processes[node].wait(TIMEOUT_S)
+    def start(self, number):
+        port, node = self.ports[number], cluster.Node(self.binary, self.directory / str(number))
+        voters = [f"{voter}@127.0.0.1:{self.ports[voter] + 1}" for voter in NODES]
+        node.configure("node", console_listen="off")
+        node.configure("controller", id=number, listen=f"127.0.0.1:{port + 1}", voters=voters, data_dir="controller")
+        node.configure("broker", id=number, listen=f"127.0.0.1:{port}", internal_listen=f"127.0.0.1:{port + 2}", data_dirs=["broker"])
+        node.start(**self.environment)
+        self.nodes[number] = node
 
     def count_brokers(self):
-        for node, process in self.processes.items():
-            if process.poll() is not None:
-                raise RuntimeError(f"node {node} has ended:\n{self.log_path(node).read_text()[-2000:]}")
+        for node in self.nodes.values():
+            node.check_running()
         try:
             return len(self.admin.list_topics(timeout=1).brokers)
         except KafkaException:
@@ -123,11 +100,7 @@ class LocalCluster(Cluster):
 
     def usage(self):
         """The writes are those of the whole device, whoever causes them."""
-        ticks = 0
-        for process in self.processes.values():
-            fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += int(fields[11]) + int(fields[12])
-        found = {"cpu_s": ticks / os.sysconf("SC_CLK_TCK")}
+        found = {"cpu_s": sum(node.cpu_seconds() for node in self.nodes.values())}
         device = self.directory.stat().st_dev
         statistics = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
         return found | ({"disk_writes": int(statistics.read_text().split()[4])} if statistics.exists() else {})

@@ -3,7 +3,6 @@
 import contextlib
 import multiprocessing
 import random
-import signal
 import struct
 import time
 
@@ -200,7 +199,7 @@ def many_partitions(cluster, seconds, partitions):
         return []
 
     led = [state.id for state in states() if state.leader == 1]
-    cluster.end(1, signal.SIGKILL)
+    cluster.nodes[1].kill()
     figures["failover_s"] = write_to_each(producer, topic, led)
     began = time.monotonic()
     cluster.start(1)
@@ -208,5 +207,5 @@ def many_partitions(cluster, seconds, partitions):
     figures["in_sync_after_kill_s"] = time.monotonic() - began
     write_to_each(producer, topic, range(partitions))
     began = time.monotonic()
-    cluster.end(2, signal.SIGTERM)
+    cluster.nodes[2].stop(TIMEOUT_S)
     return figures | {"stop_s": time.monotonic() - began}

@@ -96,5 +96,5 @@ if __name__ == "__main__":
         main()
     except KeyboardInterrupt:
         sys.exit(130)
-    except (confluent_kafka.KafkaException, RuntimeError, TimeoutError) as error:
+    except (confluent_kafka.KafkaException, AssertionError, RuntimeError, TimeoutError) as error:
         sys.exit(f"error: {error}")

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from slow_store import SlowStore
 
-sys.path.append(str(Path(__file__).parents[1] / "kafka"))
+sys.path.append(str(Path(__file__).parents[1] / "python"))
 from cluster import Cluster, until  # noqa: E402
 
 RECORD_BYTES = 10_000
@@ -40,8 +40,7 @@ def produce(cluster, topic, seconds, rate_mb):
 
 
 def cpu_seconds(cluster):
-    stats = [Path(f"/proc/{broker.process.pid}/stat").read_text().rsplit(")", 1)[1].split() for broker in cluster.brokers.values()]
-    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
+    return sum(broker.cpu_seconds() for broker in cluster.brokers.values())
 
 
 def restart(cluster):
@@ -138,7 +137,7 @@ def measure_restore(cluster, options):
     create(cluster, "causes-a-catalog", "-p", 1)
     until("a catalog", lambda: any(backup["groups"] for backup in run(cluster, "restore", "list")))
     cluster.end()
-    new = Cluster(cluster.binary, cluster.directory.with_name("restored"), options.port)
+    new = Cluster(cluster.binary, cluster.directory.with_name("restored"))
     for broker in new.brokers.values():
         broker.configure("tier", **cluster.brokers[1].config["tier"])
     try:
@@ -167,7 +166,6 @@ def main():
         ("replicas", 3, "of the topic that is written"),
         ("read-mb", 1500, "in the bucket, for the consumer"),
         ("replica-mb", 10_000, "in the bucket, for the new replica"),
-        ("port", 23092, "of the first broker"),
     ]:
         parser.add_argument(f"--{name}", type=int, default=default, help=meaning)
     options = parser.parse_args()
@@ -180,7 +178,7 @@ def main():
             tempfile.TemporaryDirectory(dir="/dev/shm" if step == "uploads" else None) as objects,
             SlowStore(Path(objects, "store"), options.delay_ms / 1000) as store,
         ):
-            cluster = Cluster(options.binary.resolve(), Path(directory, "cluster"), options.port, settings=["controller.auto_balance=false"])
+            cluster = Cluster(options.binary.resolve(), Path(directory, "cluster"), settings=["controller.auto_balance=false"])
             for broker in cluster.brokers.values():
                 broker.configure("tier", bucket="s3://bench", endpoint=store.endpoint, object_bytes=options.object_mib * MIB)
                 broker.configure("broker", retention_interval_ms=1000)

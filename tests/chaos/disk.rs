@@ -2,7 +2,7 @@
 
 use highwater_client::{Client, NewTopic, ProducerConfig, ProducerRecord};
 use highwater_testkit::NodeId;
-use highwater_testkit::local_cluster::SmallDisk;
+use highwater_testkit::local_cluster::{SmallDisk, report_skip};
 use highwater_testkit::oracle::Expectations;
 use highwater_testkit::workloads::readers::read_whole;
 
@@ -13,7 +13,7 @@ const RESERVE: u64 = 4 << 20;
 
 async fn scene() -> Option<Scene> {
     if !SmallDisk::is_possible() {
-        println!("skipped: this process may not mount a file system");
+        report_skip("this process may not mount a file system");
         return None;
     }
     let config = |config: highwater_testkit::LocalClusterConfig| {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use highwater_client::{BrokerId, PartitionMetadata};
 use highwater_testkit::NodeId;
+use highwater_testkit::local_cluster::report_skip;
 use highwater_testkit::oracle::Expectations;
 use highwater_testkit::proxy::{Aftermath, Effect, Impairment, ImpairmentId, Network, Side};
 
@@ -11,7 +12,7 @@ use crate::common::{Scene, broker};
 
 async fn scene() -> Option<Scene> {
     if !Network::knows_origins() {
-        println!("skipped: there is no /proc/net/tcp to tell who connects");
+        report_skip("there is no /proc/net/tcp to tell who connects");
         return None;
     }
     Some(

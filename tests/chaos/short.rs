@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use highwater_testkit::chaos::{self, ClusterUnderTest, FaultKind, Report, RoundConfig};
-use highwater_testkit::local_cluster::SmallDisk;
+use highwater_testkit::local_cluster::{SmallDisk, report_skip};
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use tokio::sync::watch;
 
-use crate::common::{BINARY, one_at_a_time};
+use crate::common::{BINARY, cluster_permit};
 
 fn from_env(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -36,9 +36,9 @@ async fn a_broker_leaves_and_joins_while_nodes_are_killed_and_no_guarantee_break
 
 /// Runs one round of `seconds` on a new cluster. Fails if the round finds an anomaly.
 async fn run(config: LocalClusterConfig, mut kinds: BTreeSet<FaultKind>, seconds: u64) -> Report {
-    let _turn = one_at_a_time().await;
+    let _permit = cluster_permit().await;
     let (config, left_out) = chaos::cluster_config(config, &mut kinds, 256 << 20);
-    left_out.iter().for_each(|text| println!("skipped: {text}"));
+    left_out.iter().for_each(|text| report_skip(text));
     let cluster = LocalCluster::start(config).await.unwrap_or_else(|error| panic!("{error}"));
     let mut subject = ClusterUnderTest::Own(Box::new(cluster));
     let seed = from_env("HIGHWATER_CHAOS_SEED", 20);

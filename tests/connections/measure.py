@@ -26,13 +26,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parent.parent / "kafka"))
+sys.path.append(str(Path(__file__).parent.parent / "python"))
 from cluster import Cluster, until  # noqa: E402
 from patterns import PatternMembers  # noqa: E402
 
-PORT = 27092
 # Each broker also has a port with TLS.
-TLS_OFFSET = 50
+TLS_OFFSET = 3
 # Clients of the cluster come from 127.0.0.1, and have a limit of their own.
 ADDRESS = "127.0.0.2"
 MEMBERS = 3
@@ -125,19 +124,15 @@ class SlowReaders(Unidentified):
 
 
 def start_cluster(binary, directory):
-    cluster = Cluster(binary, directory / "cluster", PORT)
+    cluster = Cluster(binary, directory / "cluster")
     certificates = directory / "certificates"
     subprocess.run([binary, "certificates", "--node", "1@localhost", "--dir", certificates], check=True, stdout=subprocess.DEVNULL)
     files = {"certificate": str(certificates / "node-1.pem"), "certificate_key": str(certificates / "node-1.key")}
     for broker in cluster.brokers.values():
-        broker.configure("kafka", listeners=[f"TLS://127.0.0.1:{port_of(broker) + TLS_OFFSET}"])
+        broker.configure("kafka", listeners=[f"TLS://127.0.0.1:{broker.port + TLS_OFFSET}"])
         broker.configure("security", protocols=["TLS:SSL"], **files)
     cluster.start()
     return cluster
-
-
-def port_of(broker):
-    return int(broker.kafka.split(":")[1])
 
 
 def members(cluster):
@@ -158,7 +153,7 @@ def measure_slow_readers(cluster, count, seconds):
     brokers = list(cluster.brokers.values())
     for broker in brokers:
         broker.forget_peak()
-    readers = SlowReaders([port_of(broker) for broker in brokers], count)
+    readers = SlowReaders([broker.port for broker in brokers], count)
     readers.start()
     until("the readers", lambda: readers.attempts >= count)
     p99 = p99_ms(cluster, seconds)
@@ -180,7 +175,7 @@ def measure_patterns(cluster, count, seconds):
     for broker in brokers:
         broker.forget_peak()
     usual_ms = describe_ms(cluster)
-    subscribers = PatternMembers([port_of(broker) for broker in brokers], ADDRESS, count)
+    subscribers = PatternMembers([broker.port for broker in brokers], ADDRESS, count)
     subscribers.start()
     print(f"{count} members join with patterns: p99 {p99_ms(cluster, seconds)} ms", flush=True)
     until("the members with patterns", lambda: subscribers.joined() + subscribers.rejected() == count, within_s=300)
@@ -227,7 +222,7 @@ def main():
             p99_ms(cluster, arguments.seconds)
             print(f"without other connections: p99 {p99_ms(cluster, arguments.seconds)} ms", flush=True)
             for kind, (greeting, offset, goes_on) in KINDS.items() if arguments.count else ():
-                ports = [port_of(broker) + offset for broker in cluster.brokers.values()]
+                ports = [broker.port + offset for broker in cluster.brokers.values()]
                 unidentified = Unidentified(ports, arguments.count, greeting, goes_on)
                 unidentified.start()
                 until("the connections", lambda: unidentified.attempts >= arguments.count, within_s=300)

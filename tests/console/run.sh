@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Checks who sees what in the console of a real server, and opens the console of a real cluster in a browser.
 # Usage: run.sh path/to/highwater [directory for screenshots]
-# Needs Chromium with its driver (Debian: chromium, chromium-driver), and Python with venv. pip installs Selenium into a
-# temporary directory.
+# Needs Chromium with its driver (Debian: chromium, chromium-driver), and Python with venv.
 set -euo pipefail
 binary=$(realpath "$1")
 screenshots=${2:+$(mkdir -p "$2" && realpath "$2")}
@@ -10,9 +9,5 @@ cd "$(dirname "$0")"
 for program in chromium chromedriver; do
   command -v "$program" >/dev/null || { echo "$program is not installed"; exit 1; }
 done
-venv=$(mktemp -d)
-trap 'rm -rf "$venv"' EXIT
-python3 -m venv "$venv"
-"$venv/bin/pip" install --quiet --disable-pip-version-check --requirement requirements.txt
-"$venv/bin/python" test_permissions.py "$binary"
-"$venv/bin/python" test_console.py "$binary" ${screenshots:+"$screenshots"}
+../python/run.sh test_permissions.py "$binary"
+../python/run.sh test_console.py "$binary" ${screenshots:+"$screenshots"}

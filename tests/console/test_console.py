@@ -1,19 +1,19 @@
-#!/usr/bin/env python3
 """Opens each page of the console of a real cluster in a browser, and checks what it shows.
 
-Usage: test_console.py path/to/highwater [directory for screenshots]
+Usage: tests/python/run.sh tests/console/test_console.py path/to/highwater [directory for screenshots]
 """
 
 import json
 import shlex
 import sys
+import tempfile
 import urllib.error
 import urllib.parse
 import urllib.request
 from pathlib import Path
 
 from browser import Browser
-from cluster import Cluster
+from cluster import SupervisedCluster
 from registry import start_registry
 
 RECORDS = 300
@@ -60,8 +60,8 @@ PAGES = [
 
 def fill(cluster, registry):
     """Writes records, and has a group read some of them."""
-    cluster.run("topic", "create", "orders", "--partitions", "6")
-    cluster.run("topic", "create", "payments", "--partitions", "3")
+    cluster.command("topic", "create", "orders", "--partitions", "6")
+    cluster.command("topic", "create", "payments", "--partitions", "3")
     lines = []
     for number in range(RECORDS):
         value = json.dumps({"order": number, "customer": f"customer-{number % 50}", "total": number * 1.5, "lines": [{"article": "A-1", "count": 2}]})
@@ -69,28 +69,28 @@ def fill(cluster, registry):
     lines.append({"key": HOSTILE, "value": HOSTILE, "headers": [{"name": HOSTILE, "value": HOSTILE}]})
     lines.append({"key": "deleted", "value": None})
     lines.append({"key": "binary", "value": {"hex": "00ff" * 40}})
-    cluster.run("produce", "orders", "--format", "json", stdin="".join(json.dumps(line) + "\n" for line in lines))
-    cluster.run("produce", "payments", "--key", "customer-7", "--value", "{}")
-    cluster.run("consume", "orders", "--group", "billing", "--max", "120")
+    cluster.command("produce", "orders", "--format", "json", stdin="".join(json.dumps(line) + "\n" for line in lines))
+    cluster.command("produce", "payments", "--key", "customer-7", "--value", "{}")
+    cluster.command("consume", "orders", "--group", "billing", "--max", "120")
     fill_queue(cluster)
-    cluster.run("user", "create", "alice", stdin="correct-horse\n")
-    cluster.run("quota", "set", "--for-user", "alice", "producer_byte_rate=10MiB")
+    cluster.command("user", "create", "alice", stdin="correct-horse\n")
+    cluster.command("quota", "set", "--for-user", "alice", "producer_byte_rate=10MiB")
     # Avro with 8-byte keys, Protobuf, and a record whose schema the registry does not have.
-    cluster.run("topic", "create", "invoices", "--partitions", "1")
+    cluster.command("topic", "create", "invoices", "--partitions", "1")
     invoices = [{"key": {"hex": f"{number:016x}"}, "value": json.dumps({"number": number, "customer": "Al", "total": total})} for number, total in [(1, 99.5), (2, 250)]]
     produce = ["produce", "invoices", "--schema-registry", registry]
-    cluster.run(*produce, "--value-schema", "invoices-value", "--format", "json", stdin="".join(json.dumps(line) + "\n" for line in invoices))
-    cluster.run(*produce, "--value-schema", "id:2", "--value", '{"carrier":"Post","parcels":3}')
-    cluster.run(*produce, "--format", "json", stdin='{"value":{"hex":"00000000630e"}}\n')
+    cluster.command(*produce, "--value-schema", "invoices-value", "--format", "json", stdin="".join(json.dumps(line) + "\n" for line in invoices))
+    cluster.command(*produce, "--value-schema", "id:2", "--value", '{"carrier":"Post","parcels":3}')
+    cluster.command(*produce, "--format", "json", stdin='{"value":{"hex":"00000000630e"}}\n')
 
 
 def fill_queue(cluster):
     """Creates a queue with one dead letter and one delayed record."""
-    cluster.run("topic", "create", "letters", "--partitions", "1")
-    cluster.run("queue", "create", "mail", "--topic", "letters", "--ordered", "--dead-letters", "dlq.mail")
-    cluster.run("produce", "letters", "--key", "later", "--value", "remind", "--deliver-in", "1h")
-    cluster.run("produce", "letters", "--key", HOSTILE, "--value", "poison")
-    cluster.run("queue", "work", "mail", "--max", "1", "--", "sh", "-c", "exit 65")
+    cluster.command("topic", "create", "letters", "--partitions", "1")
+    cluster.command("queue", "create", "mail", "--topic", "letters", "--ordered", "--dead-letters", "dlq.mail")
+    cluster.command("produce", "letters", "--key", "later", "--value", "remind", "--deliver-in", "1h")
+    cluster.command("produce", "letters", "--key", HOSTILE, "--value", "poison")
+    cluster.command("queue", "work", "mail", "--max", "1", "--", "sh", "-c", "exit 65")
 
 
 def check_queue(browser, cluster):
@@ -138,7 +138,7 @@ def check_updates(browser, cluster):
     """Open pages change by themselves."""
     browser.open(cluster.url + "/topics/payments/records?follow=1")
     browser.wait_for("the page with the newest records", lambda text: "Stop following" in text)
-    cluster.run("produce", "payments", "--key", "live", "--value", "written while the page is open")
+    cluster.command("produce", "payments", "--key", "live", "--value", "written while the page is open")
     browser.wait_for("the new record", lambda text: "written while the page is open" in text)
     browser.open(cluster.url + "/topics")
     browser.find("input[name=filter]").send_keys("pay")
@@ -150,12 +150,12 @@ def check_reset(browser, cluster):
     """The offsets of a group change after a preview, and not before."""
 
     def committed():
-        partitions = json.loads(cluster.run("group", "describe", "billing", "--output", "json"))["partitions"]
+        partitions = json.loads(cluster.command("group", "describe", "billing", "--output", "json"))["partitions"]
         return {row["partition"]: row["committed"] for row in partitions}
 
     browser.open(cluster.url + "/group?id=billing")
     browser.find("input[name=to]").send_keys("beginning")
-    cluster.run("group", "reset-offsets", "billing", "orders", "--partition", "0", "--to", "offset:3")
+    cluster.command("group", "reset-offsets", "billing", "orders", "--partition", "0", "--to", "offset:3")
     browser.wait_for("an update, which must keep what was typed", lambda text: "orders 0\t3\t" in text)
     before = committed()
     browser.find("input[name=to]").send_keys("\n")
@@ -188,10 +188,10 @@ def check_changes(browser, cluster):
     """Each change is made by its form, and the page after it shows the result."""
 
     def output_of(*arguments):
-        return lambda: cluster.run(*arguments)
+        return lambda: cluster.command(*arguments)
 
     def topics():
-        return [(topic["name"], topic["configs"]) for topic in json.loads(cluster.run("topic", "list", "--output", "json"))]
+        return [(topic["name"], topic["configs"]) for topic in json.loads(cluster.command("topic", "list", "--output", "json"))]
 
     browser.open(cluster.url + "/topic/new")
     browser.find("input[name=topic]").send_keys("retries\n")
@@ -221,7 +221,7 @@ def check_changes(browser, cluster):
     confirm(browser, topics, "The topic was deleted.")
     assert "retries" not in browser.text(), browser.text()
     browser.open(cluster.url + "/group/delete?id=billing")
-    confirm(browser, lambda: "billing" in cluster.run("group", "list"), "The group was deleted.")
+    confirm(browser, lambda: "billing" in cluster.command("group", "list"), "The group was deleted.")
     browser.open(cluster.url + "/quotas")
     browser.find("td.links a").click()
     confirm(browser, output_of("quota", "list"), "The quota was changed.")
@@ -243,7 +243,7 @@ def check_search_command(browser, cluster):
     """The command below a search prints the records of the page."""
     browser.open(cluster.url + "/topics/orders/records?search=order%3D7+customer-7")
     command = next(line for line in browser.text().splitlines() if line.startswith("highwater consume"))
-    printed = cluster.run(*shlex.split(command.removesuffix("Copy"))[1:]).splitlines()
+    printed = cluster.command(*shlex.split(command.removesuffix("Copy"))[1:]).splitlines()
     assert [json.loads(json.loads(line)["value"])["order"] for line in printed] == [7], printed
 
 
@@ -252,9 +252,9 @@ def check_download(cluster):
     with urllib.request.urlopen(cluster.url + "/topics/orders/records.jsonl") as response:
         lines = response.read().decode()
     assert lines.count("\n") == RECORDS + 3, lines.count("\n")
-    cluster.run("topic", "create", "copy", "--partitions", "6")
-    cluster.run("produce", "copy", "--format", "json", stdin=lines)
-    copied = cluster.run("consume", "copy", "--until-end", "--format", "json").splitlines()
+    cluster.command("topic", "create", "copy", "--partitions", "6")
+    cluster.command("produce", "copy", "--format", "json", stdin=lines)
+    copied = cluster.command("consume", "copy", "--until-end", "--format", "json").splitlines()
     contents = [sorted((record["key"], str(record["value"])) for record in map(json.loads, text)) for text in (copied, lines.splitlines())]
     assert contents[0] == contents[1]
 
@@ -277,7 +277,7 @@ def check_rejections(cluster):
     assert status("/group/reset", own | {"Sec-Fetch-Site": "cross-site"}, form) == 403
     deletion = urllib.parse.urlencode({"id": "billing", "confirmed": "1"})
     assert status("/group/delete", {"Origin": "http://evil.example"}, deletion.encode()) == 403
-    assert status("/group/delete?" + deletion, {}) == 200 and "billing" in cluster.run("group", "list"), "a link shows only the preview"
+    assert status("/group/delete?" + deletion, {}) == 200 and "billing" in cluster.command("group", "list"), "a link shows only the preview"
     assert status("/group/reset", own, form) == 200, "this is the same request from a page of the console"
 
 
@@ -285,15 +285,15 @@ def check_trouble(browser, cluster, screenshots):
     """The first page says by itself that a broker is gone, and that all is well again."""
     # Users without access control are a finding.
     for user in ["alice", "bob"]:
-        cluster.run("user", "delete", user, "--yes")
+        cluster.command("user", "delete", user, "--yes")
     browser.open(cluster.url + "/")
     browser.wait_for("a healthy cluster", lambda text: "All is well." in text)
-    cluster.act_on_node("kill", "broker-3")
+    cluster.command("cluster", "kill", "broker-3", "--data-dir", cluster.directory)
     browser.wait_for("the lost broker", lambda text: "All is well." not in text and "unreachable" in text)
     for scheme, width in LOOKS if screenshots else []:
         browser.set_look(scheme, width)
         browser.save_screenshot(screenshots / f"trouble-now-{width}-{scheme}.png")
-    cluster.act_on_node("start", "broker-3")
+    cluster.command("cluster", "start", "broker-3", "--data-dir", cluster.directory)
     browser.wait_for("the broker's return", lambda text: "unreachable" not in text)
 
 
@@ -303,7 +303,8 @@ def main():
     if screenshots:
         screenshots.mkdir(parents=True, exist_ok=True)
     registry = start_registry()
-    with Cluster(binary, [f"console.cluster_name={CLUSTER_NAME}", f"console.schema_registry={registry}"]) as cluster:
+    settings = [f"console.cluster_name={CLUSTER_NAME}", f"console.schema_registry={registry}"]
+    with tempfile.TemporaryDirectory() as directory, SupervisedCluster(binary, directory, settings=settings) as cluster:
         browser = Browser()
         try:
             check_all(browser, cluster, EMPTY_PAGES, "empty", screenshots)

@@ -1,19 +1,15 @@
-#!/usr/bin/env python3
 """Checks who sees and changes what in the console of a server with TLS, users and ACLs.
 
 The console reads records as a node, which may do everything. So its own checks are the only ones.
 
-Usage: test_permissions.py path/to/highwater
+Usage: tests/python/run.sh tests/console/test_permissions.py path/to/highwater
 """
 
 import base64
 import contextlib
 import html
-import os
 import re
-import socket
 import ssl
-import subprocess
 import sys
 import tempfile
 import time
@@ -21,6 +17,8 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from pathlib import Path
+
+from cluster import Node, reserve_ports, run_command
 
 WAIT_MAX_S = 30
 PASSWORD = "correct-horse"
@@ -66,52 +64,40 @@ CHANGES = [
 ]
 
 
-def free_ports(*names):
-    with contextlib.ExitStack() as stack:
-        return {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for name in names}
-
-
-class Server:
+class Server(Node):
     """A server in `directory`, the command line of its super user, and requests to its console."""
 
     def __init__(self, binary, directory):
-        self.binary, self.directory = binary, directory
-        ports = free_ports("console", "controller", "broker", "internal")
-        self.url = f"https://localhost:{ports['console']}"
-        self.env = os.environ | {
-            "HIGHWATER_BOOTSTRAP": f"localhost:{ports['broker']}",
+        port = reserve_ports()
+        (directory / "highwater.toml").write_text(CONFIG.format(broker=port, controller=port + 1, internal=port + 2, console=port + 3))
+        super().__init__(binary, directory)
+        self.url = f"https://localhost:{port + 3}"
+        self.env = {
+            "HIGHWATER_BOOTSTRAP": f"localhost:{port}",
             "HIGHWATER_TLS_CA": "certificates/cluster-ca.pem",
             "HIGHWATER_TLS_CERTIFICATE": "certificates/user-admin.pem",
             "HIGHWATER_TLS_KEY": "certificates/user-admin.key",
         }
         self.run("certificates --node 1@localhost,127.0.0.1 --user admin")
         self.tls = ssl.create_default_context(cafile=directory / "certificates/cluster-ca.pem")
-        (directory / "highwater.toml").write_text(CONFIG.format(**ports))
         (directory / "password").touch(0o600)
         (directory / "password").write_text(PASSWORD)
         self.start()
-
-    def start(self, *flags):
-        with open(self.directory / "log", "a") as log:
-            self.process = subprocess.Popen([self.binary, "server", "--config", "highwater.toml", *flags], cwd=self.directory, stderr=log)
 
     def wait_for_audit_line(self, user, action):
         """Waits for a change by the user in the audit log. Returns the actions of all changes by the user."""
         deadline = time.monotonic() + WAIT_MAX_S
         pattern = rf'audit: ([\w ]+) principal="User:{user}" \S+ listener="CONSOLE".* outcome="done"'
-        while action not in (actions := re.findall(pattern, (self.directory / "log").read_text())):
+        while action not in (actions := re.findall(pattern, self.log())):
             assert time.monotonic() < deadline, f"the audit log has no {action!r} by {user}"
             time.sleep(0.05)
         return actions
 
     def close(self):
-        self.process.kill()
-        self.process.wait()
+        self.kill()
 
     def run(self, arguments, stdin=""):
-        done = subprocess.run([self.binary, *arguments.split()], input=stdin, cwd=self.directory, env=self.env, capture_output=True, text=True, timeout=60)
-        assert done.returncode == 0, f"highwater {arguments}: {done.stderr}"
-        return done.stdout
+        return run_command(self.binary, *arguments.split(), stdin=stdin, environment=self.env, cwd=self.directory)
 
     def request(self, user, path, form=None, password=PASSWORD):
         """Returns the status and the text of the response. `user` is None for a request without a login."""
@@ -227,7 +213,7 @@ def check_changes(server):
         assert server.wait_for_audit_line(user, action) == [action], path
         if path == "/user/password":
             server.expect(200, "new", ["/topics"])
-    log = (server.directory / "log").read_text()
+    log = server.log()
     assert PASSWORD not in log and "private" not in log.replace("private key", "")
 
 

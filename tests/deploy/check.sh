@@ -11,9 +11,7 @@ fail() { echo "WRONG: $*"; exit 1; }
 # Runs apt-get, and again with new package lists if they are old or missing.
 from_apt() { apt-get -qq "$@" || { apt-get -qq update && apt-get -qq "$@"; }; }
 
-python3 -m venv "$work/venv"
-"$work/venv/bin/pip" install --quiet --disable-pip-version-check --requirement tests/deploy/requirements.txt
-HIGHWATER="$binary" "$work/venv/bin/python" tests/deploy/manifests.py
+HIGHWATER="$binary" tests/python/run.sh tests/deploy/manifests.py
 
 found=0
 for compose in "docker compose" docker-compose; do

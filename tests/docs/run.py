@@ -15,6 +15,7 @@ import json
 import os
 import re
 import select
+import shlex
 import shutil
 import signal
 import subprocess
@@ -121,25 +122,26 @@ class Place:
         tools = self.scratch / "tools"
         tools.mkdir()
         (tools / "highwater").symlink_to(binary)
-        subprocess.run([sys.executable, "-m", "venv", self.scratch / "venv"], check=True)
+        # The pages must name all packages that they use, so they get an empty environment. Only the tools use the shared one.
+        shared = subprocess.check_output([ROOT / "tests/install.sh", "python"], text=True).strip()
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.scratch / "venv"], check=True)
+        write_wrapper(tools / "pip", f"{shared}/bin/pip", "--python", f"{self.scratch}/venv")
+        if not shutil.which("grpcurl"):
+            write_wrapper(tools / "grpcurl", f"{shared}/bin/python", f"{ROOT}/tests/docs/grpcurl.py")
         self.env = os.environ | {
             "PATH": f"{tools}:{self.scratch}/venv/bin:{os.environ['PATH']}",
-            "PIP_CONSTRAINT": f"{ROOT}/tests/thin/requirements.txt {ROOT}/tests/kafka/requirements.txt",
+            "PIP_CONSTRAINT": f"{ROOT}/tests/python/requirements.txt",
             "PIP_QUIET": "1",
             # The contexts that the pages make are not those of whoever runs this.
             "XDG_CONFIG_HOME": f"{self.scratch}/config",
             "PYTHONUNBUFFERED": "1",
         }
-        if not shutil.which("grpcurl"):
-            self.stand_in_for_grpcurl(tools / "grpcurl")
 
-    def stand_in_for_grpcurl(self, path):
-        """Installs a replacement for grpcurl, with its own Python packages: the pages must still name all that they use."""
-        packages = self.scratch / "packages"
-        install = ["pip", "install", "--target", packages, "grpcio", "grpcio-reflection", "protobuf"]
-        subprocess.run(install, check=True, env=self.env)
-        path.write_text(f'#!/bin/sh\nPYTHONPATH={packages} exec {sys.executable} {ROOT}/tests/docs/grpcurl.py "$@"\n')
-        path.chmod(0o755)
+
+def write_wrapper(path, *command):
+    """Creates a script that runs `command` with further arguments."""
+    path.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
+    path.chmod(0o755)
 
 
 def run_example(place, page, manifest, code):

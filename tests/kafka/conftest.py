@@ -1,7 +1,6 @@
 """Fixtures: one cluster of three brokers for all tests, and new topics for each test."""
 
 import itertools
-import os
 import re
 from pathlib import Path
 
@@ -11,9 +10,6 @@ from clients import CLIENTS, LIBRARIES
 from cluster import Cluster
 from loads import LOADS
 
-# The first port for clusters. Each worker of pytest-xdist has a range of its own. The consoles of `cluster up` listen
-# 1000 below their brokers, and must not take the ports of another worker's brokers.
-PORT = 24092 + 2000 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 # Tests move replicas and leaders themselves, and rely on these to stay where they are otherwise.
 NOTHING_MOVES_BY_ITSELF = ["controller.auto_balance=false", "controller.preferred_leader_interval_ms=0"]
 
@@ -29,14 +25,12 @@ def binary(request):
 
 @pytest.fixture(scope="session")
 def cluster(binary, tmp_path_factory):
-    running = Cluster(binary, tmp_path_factory.mktemp("cluster"), PORT, settings=NOTHING_MOVES_BY_ITSELF)
+    running = Cluster(binary, tmp_path_factory.mktemp("cluster"), settings=NOTHING_MOVES_BY_ITSELF)
     for broker in running.brokers.values():
-        broker.configure("node", metrics_listen=f"127.0.0.1:{int(broker.kafka.split(':')[1]) + 40}")
-    try:
+        broker.configure("node", metrics_listen=f"127.0.0.1:{broker.port + 3}")
+    with running:
         running.start()
         yield running
-    finally:
-        running.end()
 
 
 numbers = itertools.count()

@@ -17,7 +17,7 @@ SOURCES = Path(__file__).parent / "java"
 
 
 class Java:
-    def __init__(self, directory, program="JavaClient"):
+    def __init__(self, directory, program):
         """Compiles the program into the directory."""
         self.class_path = f"{JARS}:{directory}"
         self.program = program

@@ -1,6 +1,6 @@
 """Creates the data directories that each release leaves in tests/releases/, and that every later build must serve.
 
-Usage, with the packages of requirements.txt: released_data.py path/to/highwater tests/releases/VERSION.tar.xz
+Usage: tests/python/run.sh tests/kafka/released_data.py path/to/highwater tests/releases/VERSION.tar.xz
 """
 
 import json
@@ -18,7 +18,7 @@ from cluster import SOON_S, until
 from test_queues import commit, configure, poll
 from test_security import Secured
 
-# The controller stores its address, so it is the same for every release. It lies below the ports of all other tests.
+# The controller stores its address, so it is the same for every release. No other test uses these ports.
 PORT = 21092
 DIRECTORIES = ["controller", "broker", "bucket"]
 CENTURY_MS = 100 * 365 * 24 * 3600 * 1000

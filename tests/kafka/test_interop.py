@@ -75,10 +75,8 @@ def test_the_command_line_reads_transactions_of_kafka_clients(cluster, library, 
 
 
 def test_idle_connections_are_closed_after_as_long_as_is_configured(binary, tmp_path):
-    from conftest import PORT
-
-    running = Cluster(binary, tmp_path / "idle", PORT + 55, 1, ["kafka.idle_ms=1500"])
-    try:
+    running = Cluster(binary, tmp_path / "idle", 1, ["kafka.idle_ms=1500"])
+    with running:
         running.start()
         host, port = running.kafka.split(":")
         with socket.create_connection((host, int(port)), timeout=SOON_S) as busy:
@@ -90,8 +88,6 @@ def test_idle_connections_are_closed_after_as_long_as_is_configured(binary, tmp_
                 while not end.is_set():
                     ask_versions(busy)
             ask_versions(busy)
-    finally:
-        running.end()
 
 
 def ask_versions(connection):
@@ -102,18 +98,14 @@ def ask_versions(connection):
 
 @pytest.mark.parametrize("name", CLIENTS)
 def test_a_missing_topic_is_created_on_request_if_that_is_configured(binary, tmp_path, name):
-    from conftest import PORT
-
     settings = ["kafka.auto_create_topics=true", "controller.default_replication_factor=1"]
-    running = Cluster(binary, tmp_path / "one", PORT + 50, 1, settings)
-    try:
+    running = Cluster(binary, tmp_path / "one", 1, settings)
+    with running:
         running.start()
         client = CLIENTS[name](running.kafka)
         client.produce("made-by-asking", [Record(b"v", partition=0)])
         [got] = client.consume("made-by-asking", {0: 0}, 1)
         assert got.value == b"v"
-    finally:
-        running.end()
 
 
 def read_natively(cluster, topic, *options):

@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster import SOON_S, Node, until
-from conftest import PORT
-from jvm import JARS, SOURCES, Java
+from cluster import SOON_S, Node, reserve_ports, until
+from jvm import JARS, SOURCES, Java, compiled
 from test_reassign import move_off_leaders
 
 CHECKS = re.findall(r'CHECKS\.put\("([\w-]+)"', (SOURCES / "JavaClient.java").read_text())
@@ -20,8 +19,8 @@ pytestmark = pytest.mark.skipif(not JARS, reason="HIGHWATER_KAFKA_CLIENTS_JARS i
 
 
 @pytest.fixture(scope="module")
-def java(tmp_path_factory):
-    return Java(tmp_path_factory.mktemp("classes"))
+def java():
+    return compiled("JavaClient")
 
 
 @pytest.mark.parametrize("check", CHECKS)
@@ -79,9 +78,9 @@ def test_java_client_while_every_partition_moves_off_its_leader(cluster, java):
 
 def test_java_client_unregisters_a_broker_that_has_stopped(cluster, java, tmp_path):
     shutil.copy(cluster.brokers[1].directory / "highwater.toml", tmp_path)
-    fourth = Node(cluster.binary, tmp_path)
-    fourth.configure("broker", id=4, listen=f"127.0.0.1:{PORT + 3}", data_dirs=[str(tmp_path / "data")])
-    fourth.configure("node", console_listen="off", metrics_listen=f"127.0.0.1:{PORT + 43}")
+    fourth, port = Node(cluster.binary, tmp_path), reserve_ports()
+    fourth.configure("broker", id=4, listen=f"127.0.0.1:{port}", data_dirs=[str(tmp_path / "data")])
+    fourth.configure("node", console_listen="off", metrics_listen=f"127.0.0.1:{port + 1}")
     fourth.start()
     try:
         until("the fourth broker online", lambda: 4 in cluster.online())

@@ -13,7 +13,6 @@ import pytest
 
 from clients import Confluent, Record, take
 from cluster import SOON_S, Cluster, until
-from conftest import PORT
 from test_transactions import ConfluentTransactions
 
 
@@ -183,8 +182,8 @@ class RejectFirstProduce:
 
 
 def test_batches_behind_a_rejected_first_batch_are_stored_once_and_in_order(binary, tmp_path):
-    cluster = Cluster(binary, tmp_path / "one", PORT + 70, 1)
-    listens, proxied = PORT + 72, PORT + 73
+    cluster = Cluster(binary, tmp_path / "one", 1)
+    listens, proxied = cluster.brokers[1].port + 1, cluster.brokers[1].port + 2
     cluster.brokers[1].configure("kafka", listeners=[f"PROXIED://127.0.0.1:{listens}"], advertised_listeners=[f"PROXIED://127.0.0.1:{proxied}"])
     proxy = RejectFirstProduce(proxied, listens, "orders")
     try:

@@ -8,13 +8,12 @@ import threading
 import jwt
 import pytest
 
-from cluster import until
-from conftest import PORT
+from cluster import reserve_ports, until
 from test_bad_input import RawConnection
 from test_oauth import AUDIENCE, EC_KEY, ISSUER, RSA_KEY, log_in, make_token
 from test_security import SASL, Secured
 
-PROVIDER = PORT + 510
+PROVIDER = reserve_ports()
 
 
 class Provider(http.server.ThreadingHTTPServer):

@@ -3,7 +3,6 @@
 import queue
 import re
 import subprocess
-import tempfile
 import threading
 
 import confluent_kafka
@@ -12,20 +11,18 @@ import pytest
 
 from clients import CLIENTS, Confluent, KafkaPython, Record, flatten, take
 from cluster import SOON_S, Cluster, until
-from conftest import PORT
-from jvm import JARS, Java
+from jvm import JARS, compiled
 
-# The distance from a broker's port to that of its second listener, and from there to its metrics. Controllers use the
-# ports 100 above those of brokers.
-OUTER = 200
+# The distance from a broker's port to that of its second listener, and from there to its metrics.
+OUTER = 3
 
 
 @pytest.fixture(scope="module")
 def placed(binary, tmp_path_factory):
     """A cluster in which each broker has a rack of its own, and two listeners that are advertised with different hosts."""
-    running = Cluster(binary, tmp_path_factory.mktemp("placed"), PORT + 60)
+    running = Cluster(binary, tmp_path_factory.mktemp("placed"))
     for number, broker in running.brokers.items():
-        inner = int(broker.kafka.split(":")[1])
+        inner = broker.port
         broker.configure("broker", rack=f"rack-{number}")
         broker.configure("node", metrics_listen=f"127.0.0.1:{inner + 2 * OUTER}")
         broker.configure(
@@ -33,11 +30,9 @@ def placed(binary, tmp_path_factory):
             listeners=[f"EXTERNAL://127.0.0.1:{inner + OUTER}"],
             advertised_listeners=[f"EXTERNAL://localhost:{inner + OUTER}"],
         )
-    try:
+    with running:
         running.start()
         yield running
-    finally:
-        running.end()
 
 
 def make(cluster, topic, partitions=1):
@@ -101,12 +96,7 @@ class KcatReader(ProcessReader):
 
 class JavaReader(ProcessReader):
     def command(self, bootstrap, topic, rack):
-        self.classes = tempfile.TemporaryDirectory()
-        return Java(self.classes.name).command(bootstrap, "--follow", topic, rack)
-
-    def close(self):
-        super().close()
-        self.classes.cleanup()
+        return compiled("JavaClient").command(bootstrap, "--follow", topic, rack)
 
 
 READERS = {"confluent-kafka": ConfluentReader, "kafka-python": KafkaPythonReader, "kcat": KcatReader}

@@ -7,7 +7,6 @@ import confluent_kafka
 import pytest
 
 from cluster import SOON_S, until
-from conftest import PORT
 from released_data import COMMITTED_OFFSET, GROUP, ORDERS, PRICES, QUEUE, RELEASED_OFFSETS, TRANSACTIONAL_ID
 from released_data import RELEASES_WITHOUT_BUCKET, RELEASES_WITHOUT_QUEUE, consumer, read, server, work, write
 from test_queues import configure
@@ -64,7 +63,7 @@ def test_a_tiered_topic_has_the_records_that_are_only_in_the_bucket(released):
 
 @pytest.mark.parametrize("archive", [it for it in ARCHIVES if version(it) not in RELEASES_WITHOUT_BUCKET], ids=version)
 def test_a_new_cluster_is_restored_from_the_bucket(archive, binary, tmp_path):
-    with running(binary, tmp_path / "new", PORT + 860, 1, extract(archive, tmp_path / "old") / "bucket") as cluster:
+    with running(binary, tmp_path / "new", 1, extract(archive, tmp_path / "old") / "bucket") as cluster:
         assert restore(cluster, "cluster")["acls"] == 2
         settings = {"bootstrap.servers": cluster.kafka}
         assert read(settings, "history") == ORDERS

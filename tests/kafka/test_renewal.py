@@ -9,7 +9,7 @@ import pytest
 
 from clients import Confluent, Record
 from cluster import Cluster, until
-from conftest import NOTHING_MOVES_BY_ITSELF, PORT
+from conftest import NOTHING_MOVES_BY_ITSELF
 from loads import LOADS, Reader, all_in_sync, check_log
 from test_security import python_settings
 
@@ -20,7 +20,7 @@ class Renewed(Cluster):
     """A cluster with TLS everywhere. Each node has its certificate, its key and the CAs in its own directory."""
 
     def __init__(self, binary, directory):
-        super().__init__(binary, directory, PORT + 540, settings=NOTHING_MOVES_BY_ITSELF)
+        super().__init__(binary, directory, settings=NOTHING_MOVES_BY_ITSELF)
         self.nodes = {"controller-1": self.controller} | {f"broker-{number}": it for number, it in self.brokers.items()}
         self.first = self.make_certificates("first")
         # Clients trust both CAs from the start, because Kafka clients read this file only once.
@@ -90,11 +90,9 @@ def write(node, files):
 @pytest.fixture
 def renewed(binary, tmp_path):
     running = Renewed(binary, tmp_path)
-    try:
+    with running:
         running.start()
         yield running
-    finally:
-        running.end()
 
 
 @pytest.fixture

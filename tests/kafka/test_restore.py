@@ -10,7 +10,7 @@ import pytest
 
 from clients import Confluent, KafkaPython, Record
 from cluster import SOON_S, Cluster, until
-from conftest import NOTHING_MOVES_BY_ITSELF, PORT
+from conftest import NOTHING_MOVES_BY_ITSELF
 
 TIERED = ["-c", "remote.storage.enable=true"]
 # These records fill several blocks of a snapshot.
@@ -18,9 +18,9 @@ STATES = [Record(b"%09d," % number * 1000, key=b"%d" % number) for number in ran
 
 
 @contextlib.contextmanager
-def running(binary, directory, port, brokers, bucket):
+def running(binary, directory, brokers, bucket):
     """Runs a cluster with the id "prod"."""
-    cluster = Cluster(binary, directory, port, brokers, [*NOTHING_MOVES_BY_ITSELF, "controller.cluster_id=prod"])
+    cluster = Cluster(binary, directory, brokers, [*NOTHING_MOVES_BY_ITSELF, "controller.cluster_id=prod"])
     for broker in cluster.brokers.values():
         intervals = {f"{name}_interval_ms": 300 for name in ("upload", "catalog", "snapshot")}
         broker.configure("tier", bucket=f"file://{bucket}", catalog_credentials=True, **intervals)
@@ -69,7 +69,7 @@ def bucket(tmp_path_factory):
 @pytest.fixture(scope="module")
 def objects(binary, bucket, tmp_path_factory):
     """Fills the bucket, and kills the cluster. Returns the files of some objects."""
-    with running(binary, tmp_path_factory.mktemp("old"), PORT + 800, 3, bucket) as old:
+    with running(binary, tmp_path_factory.mktemp("old"), 3, bucket) as old:
         old.command("topic", "create", "orders", "clicks", "-p", 1, "-r", 3, *TIERED, "-c", "retention.ms=30d")
         old.command("topic", "create", "states", "-p", 1, "-r", 3, "-c", "cleanup.policy=compact", "-c", "backup.enable=true")
         old.command("topic", "create", "plain", "-p", 2, "-r", 3)
@@ -104,7 +104,7 @@ def objects(binary, bucket, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def new(binary, bucket, objects, tmp_path_factory):
-    with running(binary, tmp_path_factory.mktemp("new"), PORT + 820, 2, bucket) as cluster:
+    with running(binary, tmp_path_factory.mktemp("new"), 2, bucket) as cluster:
         yield cluster
 
 
@@ -213,7 +213,7 @@ def test_the_deletion_of_a_topic_is_undone(new, bucket):
 
 def test_restored_metadata_gets_its_newer_configs_before_retention_deletes_objects(binary, tmp_path):
     (bucket := tmp_path / "bucket").mkdir()
-    with running(binary, tmp_path / "cluster", PORT + 840, 1, bucket) as cluster:
+    with running(binary, tmp_path / "cluster", 1, bucket) as cluster:
         data = cluster.controller.directory / "data"
         cluster.command("topic", "create", "raised", "-r", 1, *TIERED, "-c", "retention.ms=1000")
         cluster.command("topic", "create", "enabled", "-r", 1, "-c", "retention.ms=-1")

@@ -120,7 +120,7 @@ def scrape(secured, token):
 def test_no_secret_is_shown_anywhere(secured, tmp_path_factory):
     shown = {"errors of Kafka clients": use_by_kafka_protocol(secured)}
     shown |= use_by_command_line(secured, tmp_path_factory.mktemp("client"))
-    shown |= {"DescribeConfigs": described_configs(secured), "the arguments of the server": command_line_of(secured.process)}
+    shown |= {"DescribeConfigs": described_configs(secured), "the arguments of the server": command_line_of(secured.node.process)}
     with pytest.raises(urllib.error.HTTPError, match="401") as rejection:
         scrape(secured, WRONG_METRICS_TOKEN)
     shown |= {"the rejection of a scraper": rejection.value.read(), "the metrics": scrape(secured, METRICS_TOKEN)}

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 import os
 import signal
 import ssl
@@ -17,12 +16,12 @@ import kafka
 import pytest
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
 
-from cluster import SOON_S, Node, until
-from conftest import PORT
+from cluster import SOON_S, Node, reserve_ports, until
 from jvm import JARS, compiled
 
 # The listeners of the server: TLS with certificates, authentication without encryption, and authentication over TLS.
-SSL, SASL, SASL_SSL = PORT + 500, PORT + 501, PORT + 502
+SSL = reserve_ports()
+SASL, SASL_SSL = SSL + 1, SSL + 2
 PASSWORD = "correct horse"
 
 
@@ -54,25 +53,18 @@ class Secured:
                 **security,
             },
         }
-        lines = []
-        for section, settings in sections.items():
-            # Strings and lists of them look the same in JSON and in TOML.
-            lines += [f"[{section}]", *(f"{name} = {json.dumps(value)}" for name, value in settings.items())]
-        (directory / "highwater.toml").write_text("\n".join(lines) + "\n")
-        self.node = Node(self.binary, directory)
+        self.node = Node(self.binary, directory, **sections)
 
     def path(self, name):
         return str(self.certificates / name)
 
     def start(self):
-        with open(self.directory / "node.log", "ab") as log:
-            command = [self.binary, "server", "--end-with-stdin", "--config", self.directory / "highwater.toml"]
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
+        self.node.start()
         self.admin = confluent_kafka.admin.AdminClient(self.as_admin())
         until("the server responds", self.is_ready)
 
     def is_ready(self):
-        assert self.process.poll() is None, (self.directory / "node.log").read_text()[-2000:]
+        self.node.check_running()
         try:
             return self.admin.list_topics(timeout=1).brokers
         except confluent_kafka.KafkaException:
@@ -81,8 +73,7 @@ class Secured:
     def end(self):
         # The client would go on connecting, also to the next server with these ports.
         self.admin = None
-        self.process.send_signal(signal.SIGTERM)
-        self.process.wait(timeout=60)
+        self.node.stop()
 
     @contextlib.contextmanager
     def serving(self):
@@ -379,6 +370,6 @@ def test_renewed_certificates_are_used_without_a_restart(secured):
     )
     for name in "node-1.pem", "node-1.key":
         os.replace(renewed / name, secured.certificates / name)
-    secured.process.send_signal(signal.SIGHUP)
+    secured.node.process.send_signal(signal.SIGHUP)
     until("the new certificate", lambda: ssl.get_server_certificate(("localhost", SSL)) != before)
     assert secured.admin.list_topics(timeout=SOON_S).brokers

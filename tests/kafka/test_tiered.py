@@ -10,8 +10,8 @@ import confluent_kafka
 import pytest
 
 from clients import Confluent, KafkaPython, Record
-from cluster import SOON_S, Cluster, until
-from conftest import NOTHING_MOVES_BY_ITSELF, PORT
+from cluster import SOON_S, Cluster, reserve_ports, until
+from conftest import NOTHING_MOVES_BY_ITSELF
 from jvm import JARS, compiled
 from s3 import BUCKET, CREDENTIALS, Hold, Proxy, minio
 
@@ -22,7 +22,8 @@ TIERED = {"remote_storage_enable": "true", "local_retention_bytes": 1, "segment_
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory):
-    with pytest.MonkeyPatch.context() as patch, minio(tmp_path_factory.mktemp("minio"), PORT + 750), Proxy(PORT + 750) as proxy:
+    port = reserve_ports()
+    with pytest.MonkeyPatch.context() as patch, minio(tmp_path_factory.mktemp("minio"), port), Proxy(port) as proxy:
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             patch.delenv(name)
         for name, value in CREDENTIALS.items():
@@ -33,16 +34,14 @@ def store(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(binary, store, tmp_path_factory):
-    running = Cluster(binary, tmp_path_factory.mktemp("tiered"), PORT + 700, settings=NOTHING_MOVES_BY_ITSELF)
-    for number, broker in running.brokers.items():
+    running = Cluster(binary, tmp_path_factory.mktemp("tiered"), settings=NOTHING_MOVES_BY_ITSELF)
+    for broker in running.brokers.values():
         broker.configure("tier", bucket=f"s3://{BUCKET}/test", endpoint=store.endpoint, upload_interval_ms=200)
-        broker.configure("node", metrics_listen=f"127.0.0.1:{PORT + 740 + number}")
+        broker.configure("node", metrics_listen=f"127.0.0.1:{broker.port + 3}")
         broker.configure("broker", retention_interval_ms=200)
-    try:
+    with running:
         running.start()
         yield running
-    finally:
-        running.end()
 
 
 def value(number):
@@ -150,8 +149,11 @@ def test_tiering_ends_without_a_loss_after_a_pause(cluster, new_topic):
 
 
 def test_a_rejection_fails_the_check_and_the_start_and_names_the_call(binary, store, tmp_path):
+    port = reserve_ports()
+
     def run(*command, bucket=BUCKET, endpoint=store.endpoint, **variables):
         command = [binary, *command, "--config", os.devnull, f"--tier-bucket=s3://{bucket}", f"--tier-endpoint={endpoint}"]
+        command += [f"--broker-listen=127.0.0.1:{port}", f"--controller-listen=127.0.0.1:{port + 1}"]
         done = subprocess.run(command, env=os.environ | variables, cwd=tmp_path, capture_output=True, text=True, timeout=SOON_S)
         return done.returncode, done.stderr
 

@@ -9,7 +9,6 @@ import pytest
 
 from clients import Confluent, Record
 from cluster import Cluster, until
-from conftest import PORT
 from jvm import HAS_TOOLS, Java
 
 pytestmark = pytest.mark.skipif(not HAS_TOOLS, reason="HIGHWATER_KAFKA_CLIENTS_JARS has no tools")
@@ -67,17 +66,15 @@ class Tools:
 @pytest.fixture(scope="module")
 def cluster(binary, tmp_path_factory):
     """Brokers with two data dirs each. There is access control, and everybody is an administrator."""
-    running = Cluster(binary, tmp_path_factory.mktemp("tools"), PORT + 80)
+    running = Cluster(binary, tmp_path_factory.mktemp("tools"))
     for node in (running.controller, *running.brokers.values()):
         node.configure("security", super_users=["User:ANONYMOUS"])
     for broker in running.brokers.values():
         # Throttles hold only for what is not in the cache.
         broker.configure("broker", data_dirs=data_dirs(broker), cache_bytes=1 << 20)
-    try:
+    with running:
         running.start()
         yield running
-    finally:
-        running.end()
 
 
 def data_dirs(broker):

@@ -2,7 +2,6 @@
 
 import resource
 import struct
-from pathlib import Path
 
 from clients import Confluent, Record
 from cluster import until
@@ -18,12 +17,6 @@ def fetch(topic, wait_ms):
     return frame(FETCH, 4, head + text(topic) + struct.pack(">iiqi", 1, 0, 0, 1 << 20))
 
 
-def cpu_seconds(broker):
-    """The CPU time that the broker has used, in seconds."""
-    fields = Path(f"/proc/{broker.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / 100
-
-
 def test_long_polls_cost_nothing_while_they_wait_and_end_with_the_first_record(cluster, new_topic):
     wanted = CONSUMERS + 200
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -34,11 +27,11 @@ def test_long_polls_cost_nothing_while_they_wait_and_end_with_the_first_record(c
 
     def while_polls_end(count):
         """The CPU time that the broker uses while `count` polls of 0.1 s end without a record."""
-        before = cpu_seconds(broker)
+        before = broker.cpu_seconds()
         for _ in range(count):
             bell.send(fetch(other, 100))
             assert bell.next_response()
-        return cpu_seconds(broker) - before
+        return broker.cpu_seconds() - before
 
     def begun():
         return broker.metric("highwater_kafka_requests_total", api="Fetch")

@@ -18,8 +18,7 @@ import confluent_kafka
 import kafka
 import pytest
 
-from cluster import SOON_S
-from conftest import PORT
+from cluster import SOON_S, reserve_ports
 from jvm import JARS
 from test_oauth import ForAiokafka, ForKafkaPython
 from test_security import Secured, java_settings, kcat_command, python_settings, run_java
@@ -47,7 +46,7 @@ HIDDEN = {("aiokafka", "foreign certificate"), ("aiokafka", "no certificate")}
 @pytest.fixture(scope="module")
 def secured(binary, tmp_path_factory):
     """A server that requires certificates and accepts no tokens. No other test uses its ports, so its metrics count only these."""
-    running = Secured(binary, tmp_path_factory.mktemp("wrong-logins"), PORT + 520, client_certificate_required=True)
+    running = Secured(binary, tmp_path_factory.mktemp("wrong-logins"), reserve_ports(), client_certificate_required=True)
     names = ["--node", "1@localhost", "--user", "alice"]
     subprocess.run([binary, "certificates", *names, "--dir", running.path("foreign")], check=True, stdout=subprocess.PIPE)
     with running.serving():

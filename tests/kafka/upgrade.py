@@ -7,13 +7,13 @@ import os
 
 from clients import Confluent
 from cluster import Cluster, until
-from conftest import NOTHING_MOVES_BY_ITSELF, PORT
+from conftest import NOTHING_MOVES_BY_ITSELF
 from loads import ConfluentLoad, ConfluentTransactionLoad, Reader, all_in_sync, check_log
 
 
 def test_a_rolling_upgrade_and_its_rollback_lose_nothing_and_fail_no_request(binary, tmp_path):
     previous = os.environ["HIGHWATER_PREVIOUS"]
-    cluster = Cluster(previous, tmp_path / "cluster", PORT + 90, settings=NOTHING_MOVES_BY_ITSELF, controllers=3)
+    cluster = Cluster(previous, tmp_path / "cluster", settings=NOTHING_MOVES_BY_ITSELF, controllers=3)
     try:
         cluster.start()
         for topic in "records", "transactions":

@@ -10,7 +10,7 @@ all=${2:-}
 cd "$(dirname "$0")"
 # The nodes mount their own directories over /run and /var, so their files must be elsewhere.
 work=$(mktemp -d /tmp/highwater-kubernetes.XXXXXX)
-export HIGHWATER KUBE_DIR=$work/cluster KUBE_TOOLS=${KUBE_TOOLS:-$work/tools}
+export HIGHWATER KUBE_DIR=$work/cluster KUBE_TOOLS
 trap '[ ! -d "$KUBE_DIR" ] || ./cluster.sh down; rm -rf --one-file-system "$work"' EXIT
 trap 'exit 1' INT TERM
 
@@ -20,14 +20,14 @@ skip() {
   exit 0
 }
 
-if [ ! -d "$KUBE_TOOLS" ]; then
+if [ -z "${KUBE_TOOLS:-}" ]; then
   command -v micromamba >/dev/null || skip "the chart's tests need micromamba, which installs Helm and Kubernetes"
   packages=(kubernetes-{server,node,client}=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16 coredns=1.8.4 cni-plugins=1.3.0)
-  micromamba create --yes --quiet --prefix "$KUBE_TOOLS" --channel conda-forge "${packages[@]}"
+  KUBE_TOOLS=$(../install.sh kubernetes "${packages[@]}")
+  # The nodes would not see tools in a target directory below /run or /var.
+  case $KUBE_TOOLS in /run/* | /var/*) cp -a "$KUBE_TOOLS" "$work/tools"; KUBE_TOOLS=$work/tools ;; esac
 fi
-python3 -m venv "$work/venv"
-"$work/venv/bin/pip" install --quiet --disable-pip-version-check --requirement requirements.txt
-"$work/venv/bin/python" lint.py
+../python/run.sh lint.py
 
 [ "$(id -u)" -eq 0 ] || skip "the installation needs root"
 [ -w /sys/fs/cgroup/memory ] || skip "the installation needs cgroup v1"
@@ -42,4 +42,4 @@ done
 version=$(sed -n 's/^appVersion: //p' ../../deploy/chart/Chart.yaml)
 ./cluster.sh image "highwater:$version" "$work/image" '{"User": "65532:65532", "Entrypoint": ["/highwater"]}'
 tests=$PWD
-(cd "$work" && venv/bin/python -u "$tests/sequence.py" $all)
+(cd "$work" && "$tests/../python/run.sh" -u "$tests/sequence.py" $all)

@@ -7,7 +7,7 @@ use highwater_testkit::oracle::{Expectations, Report};
 use highwater_testkit::workloads::appends::{Writers, WritersConfig};
 use highwater_testkit::workloads::readers::{Tail, read_whole};
 use highwater_testkit::{History, LocalCluster, LocalClusterConfig, NodeId};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_highwater");
@@ -17,11 +17,12 @@ pub const PARTITIONS: u32 = 3;
 /// How long an expected state may take, on a slow machine with a debug build.
 pub const SOON: Duration = Duration::from_secs(30);
 
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+/// Limits the clusters that run at a time, whatever `--test-threads` says, so that two cores keep up with their timeouts.
+static CLUSTERS: Semaphore = Semaphore::const_new(3);
 
-/// Waits until no other test runs, for a test that starts its cluster by itself.
-pub async fn one_at_a_time() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().await
+/// Waits until one more cluster may run, for a test that starts its cluster by itself.
+pub async fn cluster_permit() -> SemaphorePermit<'static> {
+    CLUSTERS.acquire().await.expect("the semaphore is never closed")
 }
 
 /// A cluster with one topic, a client and a history.
@@ -31,7 +32,7 @@ pub struct Scene {
     pub history: History,
     /// The number of readers so far. Each reader of a history has a number of its own.
     pub readers: u32,
-    _turn: MutexGuard<'static, ()>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl Scene {
@@ -45,23 +46,23 @@ impl Scene {
         config: impl FnOnce(LocalClusterConfig) -> LocalClusterConfig,
         topic: impl FnOnce(NewTopic) -> NewTopic,
     ) -> Self {
-        let turn = one_at_a_time().await;
+        let permit = cluster_permit().await;
         let config = config(LocalClusterConfig::new(BINARY));
         let cluster = LocalCluster::start(config).await.unwrap_or_else(|error| panic!("{error}"));
-        Self::of(cluster, turn, topic).await
+        Self::of(cluster, permit, topic).await
     }
 
-    /// Creates the scene of a cluster that runs already. `turn` is the result of [`one_at_a_time`].
+    /// Creates the scene of a cluster that runs already. `permit` is the result of [`cluster_permit`].
     pub async fn of(
         cluster: LocalCluster,
-        turn: MutexGuard<'static, ()>,
+        permit: SemaphorePermit<'static>,
         topic: impl FnOnce(NewTopic) -> NewTopic,
     ) -> Self {
         let client = Client::connect(cluster.bootstrap()).await.expect("the cluster was ready");
         let replicas = u32::try_from(cluster.broker_ids().len()).expect("few brokers").min(3);
         let new = NewTopic::new(TOPIC, PARTITIONS, replicas).config("min.insync.replicas", "2");
         client.admin().create_topic(topic(new)).await.expect("a new cluster takes a topic");
-        Self { cluster, client, history: History::new(), readers: 0, _turn: turn }
+        Self { cluster, client, history: History::new(), readers: 0, _permit: permit }
     }
 
     pub fn start_writers(&self) -> Writers {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_client::{ControllerId, HostPort, NewTopic};
-use highwater_testkit::local_cluster::SmallDisk;
+use highwater_testkit::local_cluster::{SmallDisk, report_skip};
 use highwater_testkit::oracle::Expectations;
 use highwater_testkit::{LocalClusterConfig, NodeId};
 
@@ -75,7 +75,7 @@ async fn a_controller_is_added_and_an_initial_voter_removed_while_records_are_wr
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controllers_start_on_full_disks_and_decide() {
     if !SmallDisk::is_possible() {
-        println!("skipped: this process may not mount a file system");
+        report_skip("this process may not mount a file system");
         return;
     }
     let controllers = [1, 2, 3].map(|id| NodeId::Controller(ControllerId::new(id)));

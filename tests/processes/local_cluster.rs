@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::common::{BINARY, one_at_a_time};
+use crate::common::{BINARY, cluster_permit};
 
 /// A running `highwater cluster up`, which ends with the test.
 struct Up {
@@ -17,7 +17,7 @@ struct Up {
 impl Up {
     fn command(data: &Path) -> Command {
         let mut command = Command::new(BINARY);
-        command.args(["cluster", "up", "--controllers", "1", "--brokers", "2", "--port", "24092", "--data-dir"]);
+        command.args(["cluster", "up", "--controllers", "1", "--brokers", "2", "--port", "9692", "--data-dir"]);
         command.arg(data);
         command
     }
@@ -52,7 +52,7 @@ fn cluster(command: &str, node: &str, data: &Path) -> (bool, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_dies_is_started_again_and_one_that_was_ended_on_purpose_only_by_command() {
-    let _turn = one_at_a_time().await;
+    let _permit = cluster_permit().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("cluster");
     let mut up = Up::start(&data);

@@ -1,6 +1,6 @@
 //! Tests of a cluster of real processes, which are killed, paused and restarted. The oracle checks the guarantees.
 //!
-//! Each test starts its own cluster. Only one test runs at a time, so that timeouts mean the same on every machine.
+//! Each test starts its own cluster. `common::cluster_permit` limits how many run at a time.
 
 mod audit;
 mod cli;

@@ -3,10 +3,11 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use crate::common::BINARY;
+use crate::common::{BINARY, cluster_permit};
 
-#[test]
-fn the_quick_start_works_with_a_users_own_file() {
+#[tokio::test]
+async fn the_quick_start_works_with_a_users_own_file() {
+    let _permit = cluster_permit().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("events.jsonl");
     let lines: String = (0..5000).map(|n| format!("{{\"user\":\"u{}\",\"n\":{n}}}\n", n % 97)).collect();

@@ -10,7 +10,7 @@ use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use tempfile::NamedTempFile;
 
 use crate::cli::{fails, json, succeeds};
-use crate::common::{BINARY, SOON, Scene, TOPIC, broker, one_at_a_time, wait_until};
+use crate::common::{BINARY, SOON, Scene, TOPIC, broker, cluster_permit, wait_until};
 
 /// Formats broker ids as arguments, as in `4,1,2`.
 fn list(brokers: &[BrokerId]) -> String {
@@ -72,14 +72,14 @@ fn four_brokers(mut config: LocalClusterConfig, auto_balance: bool) -> LocalClus
 
 /// Starts a cluster whose topic is on the brokers 1, 2 and 3. Broker 4 is configured, and has never run.
 async fn before_broker_4_joins(auto_balance: bool) -> Scene {
-    let turn = one_at_a_time().await;
+    let permit = cluster_permit().await;
     let config = four_brokers(LocalClusterConfig { controllers: 1, ..LocalClusterConfig::new(BINARY) }, auto_balance);
     let mut cluster = LocalCluster::prepare(config).unwrap_or_else(|error| panic!("{error}"));
     for node in [NodeId::controller(1), NodeId::broker(1), NodeId::broker(2), NodeId::broker(3)] {
         cluster.start_node(node).expect("the binary starts");
     }
     cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    Scene::of(cluster, turn, |topic| topic).await
+    Scene::of(cluster, permit, |topic| topic).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

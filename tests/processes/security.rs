@@ -28,11 +28,11 @@ use highwater_tls::{Authority, CertificateFiles, ClientTls, IssueError, IssuedCe
 use highwater_types::NodeName;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::MutexGuard;
+use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use crate::common::{BINARY, SOON, TOPIC, one_at_a_time, wait_until};
+use crate::common::{BINARY, SOON, TOPIC, cluster_permit, wait_until};
 
 /// The days for which certificates are valid.
 const DAYS: u32 = 2;
@@ -148,12 +148,12 @@ pub struct SecureCluster {
     pub client: Client,
     /// The ports on which brokers 1 and 2 listen for other nodes.
     ports_for_nodes: [u16; 2],
-    _turn: MutexGuard<'static, ()>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl SecureCluster {
     pub async fn start() -> Self {
-        let turn = one_at_a_time().await;
+        let permit = cluster_permit().await;
         let certificates = Certificates::new();
         let config = LocalClusterConfig { controllers: 1, brokers: 2, ..LocalClusterConfig::new(BINARY) };
         let mut cluster = LocalCluster::prepare(config.setting("log.level", "\"trace\"")).expect("a new directory");
@@ -186,7 +186,7 @@ impl SecureCluster {
         let topic = NewTopic::with_assignments(TOPIC, vec![[1, 2].map(BrokerId::new).to_vec()]);
         let created = client.admin().create_topic(topic.config("min.insync.replicas", "2")).await;
         created.unwrap_or_else(|error| panic!("{error}"));
-        Self { cluster, certificates, client, ports_for_nodes, _turn: turn }
+        Self { cluster, certificates, client, ports_for_nodes, _permit: permit }
     }
 
     pub fn port(&self, node: NodeId) -> u16 {

@@ -9,13 +9,8 @@ case $1 in
   seaweedfs) package=seaweedfs program=weed ;;
   *) echo "usage: $0 minio|seaweedfs" >&2; exit 2 ;;
 esac
-tools=$(realpath -m "${S3_TOOLS:-${CARGO_TARGET_DIR:-target}/tools/conda/$package}")
-if [ ! -x "$tools/bin/$program" ]; then
-  if [ -n "${S3_TOOLS:-}" ] || ! command -v micromamba >/dev/null; then
-    echo "$tools/bin/$program is missing: install micromamba, or set S3_TOOLS to a directory that has bin/$program" >&2
-    exit 1
-  fi
-  mkdir -p "$(dirname "$tools")"
-  micromamba create --yes --quiet --prefix "$tools" --channel conda-forge "$package" >&2
+if ! tools=$(realpath "${S3_TOOLS:-$(tests/install.sh "$1" "$package")}") || [ ! -x "$tools/bin/$program" ]; then
+  echo "$program is missing: install micromamba, or set S3_TOOLS to a directory that has bin/$program" >&2
+  exit 1
 fi
 echo "$tools/bin/$program"

@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum as _};
 
-use crate::faults::Kind;
+use crate::faults::{Kind, Plan};
 use crate::mutation::MutationArgs;
+use crate::size::Size;
 use crate::swarm::Swarm;
 use crate::workloads::mix::{self, Mix, Workload};
 
 /// The exit code if a seed failed.
 pub const FAILED: u8 = 1;
-
-const MINUTES_DEFAULT: f64 = 0.5;
 
 /// Runs a simulated cluster under faults that follow from a seed, and checks that it keeps its guarantees.
 ///
@@ -33,9 +32,12 @@ pub struct Args {
     /// The seed to run, or the first of several. With --for, the default is drawn from the clock.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// How long the load lasts, in simulated minutes.
-    #[arg(long, default_value_t = MINUTES_DEFAULT, value_parser = minutes)]
-    pub minutes: f64,
+    /// The size of the run. By default the seed decides, and most seeds are small.
+    #[arg(long)]
+    pub size: Option<Size>,
+    /// How long the load lasts, in simulated minutes. By default the size decides.
+    #[arg(long, value_parser = minutes)]
+    pub minutes: Option<f64>,
     /// Kinds of faults: all (the seed chooses some), none, or a list of crash, power, hang, disk, bits, network, clock,
     /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
     /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs, bucket. Scenarios run
@@ -106,24 +108,29 @@ impl Args {
         self.seeds.is_none() && self.for_time.is_none() && self.regressions.is_none()
     }
 
-    /// The workloads that run.
-    pub fn mix(&self) -> Mix {
-        let swarm = Swarm::draw(self.seed.unwrap_or(1), &self.faults.set);
-        let drawn = || mix::draw(swarm.seed).into_iter().filter(|workload| swarm.admits(*workload)).collect();
+    /// Draws from the seed what these arguments leave open.
+    pub fn plan_of(&self, seed: u64) -> Plan {
+        let size = self.size.unwrap_or_else(|| Size::draw(seed));
+        let swarm = Swarm::draw(seed, size, &self.faults.set);
+        let drawn = || mix::draw(seed, size).into_iter().filter(|workload| swarm.admits(*workload)).collect();
         let mut mix: Mix = self.workloads.set.clone().unwrap_or_else(drawn);
         let needs_bucket = self.faults.set != Kind::swarm() && self.faults.set.iter().any(|kind| kind.needs_bucket());
         let is_drawn = mix.remove(&Workload::Tiered);
         if self.workloads.is_tiered.unwrap_or(is_drawn || needs_bucket) {
             mix.insert(Workload::Tiered);
         }
-        mix
+        let lasts = self.minutes.map_or(size.load(), |minutes| Duration::from_secs_f64(minutes * 60.0));
+        Plan { swarm: swarm.with_mix(mix), lasts }
     }
 
     /// The arguments that run `seed` as these arguments do, with only the faults `only`.
     pub fn to_repeat(&self, seed: u64, only: Option<&BTreeSet<usize>>) -> Vec<String> {
         let mut flags = vec!["--seed".to_owned(), seed.to_string()];
-        if self.minutes != MINUTES_DEFAULT {
-            flags.extend(["--minutes".to_owned(), self.minutes.to_string()]);
+        if let Some(size) = self.size {
+            flags.extend(["--size".to_owned(), size.to_string()]);
+        }
+        if let Some(minutes) = self.minutes {
+            flags.extend(["--minutes".to_owned(), minutes.to_string()]);
         }
         if self.faults.text != "all" {
             flags.extend(["--faults".to_owned(), self.faults.text.clone()]);
@@ -138,10 +145,6 @@ impl Args {
         }
         flags.extend(self.mutation.flags());
         flags
-    }
-
-    pub fn load(&self) -> Duration {
-        Duration::from_secs_f64(self.minutes * 60.0)
     }
 }
 

@@ -15,11 +15,11 @@ use highwater_types::{BrokerId, ControllerId, HostPort};
 
 use crate::node::{Node, Storage, Switch};
 use crate::tier;
-use crate::workloads::mix::{Mix, Workload};
+use crate::workloads::mix::Workload;
 use crate::workloads::permissions;
 use crate::world::World;
 
-/// The controllers that a new cluster starts with. One more runs, and waits to be added.
+/// The number of controllers that a cluster starts with, unless it has only one.
 pub const CONTROLLERS: u64 = 3;
 /// The fewest brokers that a cluster has.
 pub const BROKERS: u32 = 3;
@@ -42,7 +42,7 @@ pub fn broker_of(host: &str) -> Option<BrokerId> {
     host.strip_prefix("broker-")?.parse().ok().map(BrokerId::new)
 }
 
-/// The hosts of the controllers that a new cluster starts with.
+/// The hosts of the first [`CONTROLLERS`].
 pub fn voters() -> Vec<String> {
     (1..=CONTROLLERS).map(controller_host).collect()
 }
@@ -53,11 +53,6 @@ pub fn bootstrap() -> Vec<String> {
 
 pub fn brokers() -> Vec<String> {
     (1..=BROKERS).map(broker_host).collect()
-}
-
-/// The hosts of all controllers, with the one that waits to be added.
-pub fn controllers() -> Vec<String> {
-    (1..=CONTROLLERS + 1).map(controller_host).collect()
 }
 
 /// Returns whether the cluster of this seed balances itself. Automatic moves are one more cause of changes, so only
@@ -73,17 +68,20 @@ pub type Nodes = BTreeMap<String, Node>;
 const RETENTION_INTERVAL_MS: u64 = 500;
 
 /// Registers all nodes with the simulation. Some workloads and faults need brokers with other settings.
-pub fn build(sim: &mut turmoil::Sim<'_>, world: &World, mix: &Mix, has_spares: bool) -> Nodes {
-    let controllers = (1..=CONTROLLERS + 1).map(|id| (controller_host(id), add_controller(sim, world, id)));
+pub fn build(sim: &mut turmoil::Sim<'_>, world: &World, has_spares: bool) -> Nodes {
+    let controllers =
+        world.swarm.controllers().into_iter().zip(1..).map(|(host, id)| (host, add_controller(sim, world, id)));
     let mut nodes: Nodes = controllers.collect();
     let data_dirs: Vec<PathBuf> = DATA_DIRS[..world.swarm.data_dirs].iter().map(PathBuf::from).collect();
     let brokers = if has_spares { ALL_BROKERS } else { world.swarm.brokers };
-    nodes.extend((1..=brokers).map(|id| (broker_host(id), add_broker(sim, world, id, mix, &data_dirs))));
+    nodes.extend((1..=brokers).map(|id| (broker_host(id), add_broker(sim, world, id, &data_dirs))));
     nodes
 }
 
-fn initial_voters() -> BTreeMap<ControllerId, HostPort> {
-    (1..=CONTROLLERS).map(|id| (ControllerId::new(id), HostPort::new(controller_host(id), PORT))).collect()
+fn initial_voters(world: &World) -> BTreeMap<ControllerId, HostPort> {
+    (1..=world.swarm.voter_count())
+        .map(|id| (ControllerId::new(id), HostPort::new(controller_host(id), PORT)))
+        .collect()
 }
 
 fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
@@ -100,7 +98,7 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
         let settings = ControllerSettings {
             id: ControllerId::new(id),
             listen: HostPort::new(name.clone(), PORT),
-            voters: Voters(if switch.joins() { BTreeMap::new() } else { initial_voters() }),
+            voters: Voters(if switch.joins() { BTreeMap::new() } else { initial_voters(&world) }),
             join: switch.joins(),
             rebuild_from_survivors: switch.rebuilds(),
             // A low value, so that logs are purged and snapshots are sent during a run.
@@ -124,7 +122,7 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
     node
 }
 
-fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, data_dirs: &[PathBuf]) -> Node {
+fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[PathBuf]) -> Node {
     let host = broker_host(id);
     let disk = SimDisk::new(world.seed().wrapping_add(u64::from(id)));
     disk.set_latency(SimLatency::ssd());
@@ -133,12 +131,13 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, mix: &Mix, dat
         node.switch.end_use();
     }
     let (plain, swarm) = (BrokerConfig::default(), &world.swarm);
+    let mix = &swarm.mix;
     let has_retention = !mix
         .is_disjoint(&[Workload::Retention, Workload::KafkaRetention, Workload::PrunedQueue, Workload::Tiered].into());
     let settings = BrokerSettings {
         id: BrokerId::new(id),
         listen: HostPort::new(host.clone(), PORT),
-        controllers: initial_voters().into_values().collect(),
+        controllers: initial_voters(world).into_values().collect(),
         data_dirs: data_dirs.to_vec(),
         // Shorter than the longest fault, so that other members take over the partitions of a dead one.
         group_session_timeout_ms: 3_000,

@@ -24,19 +24,13 @@ const SYMPTOM_WORDS: usize = 6;
 
 /// Returns whether the seed passed.
 pub fn run(args: &Args) -> io::Result<bool> {
-    let task = RunConfig {
-        seed: args.seed.unwrap_or(1),
-        kinds: args.faults.set.clone(),
-        mix: args.mix(),
-        load: args.load(),
-        only: args.only.clone().map(BTreeSet::from_iter),
-    };
-    let seed = task.seed;
+    let seed = args.seed.unwrap_or(1);
+    let task = RunConfig { plan: args.plan_of(seed), only: args.only.clone().map(BTreeSet::from_iter) };
     let began = Instant::now();
     let progress = Progress::default();
     let result = run_watched(&task, args.log.clone(), &progress)?;
     let simulated = simulated_text(progress.simulated(), began.elapsed());
-    let faults = task.schedule().chosen(task.only.as_ref()).count();
+    let faults = task.plan.draw().chosen(task.only.as_ref()).count();
     let why = match result {
         // A run without an acknowledged record proves nothing.
         Ok(outcome) if outcome.report.acknowledged == 0 => "nothing was acknowledged".to_owned(),
@@ -81,7 +75,7 @@ fn symptom(violations: &[Violation], why: &str) -> String {
 fn run_watched(task: &RunConfig, log: Option<String>, progress: &Progress) -> io::Result<Result<Outcome, String>> {
     let (done, is_done) = mpsc::channel();
     // The futures of a whole cluster are deeply nested, and are polled on one stack.
-    let thread = std::thread::Builder::new().name(format!("seed-{}", task.seed)).stack_size(16 << 20);
+    let thread = std::thread::Builder::new().name(format!("seed-{}", task.plan.swarm.seed)).stack_size(16 << 20);
     let task = task.clone();
     let shared = progress.clone();
     let running = thread.spawn(move || {

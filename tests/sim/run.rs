@@ -12,14 +12,13 @@ use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Violation};
 
 use crate::cluster;
 use crate::disks::{DiskWatch, SharedDiskWatch};
-use crate::faults::{Fault, FaultInjector, Kind, MESSAGE_MAX, Plan, Schedule};
+use crate::faults::{Fault, FaultInjector, MESSAGE_MAX, Plan};
 use crate::operator::Operator;
 use crate::restore::Restore;
 use crate::scaler::Scaler;
 use crate::story::Story;
-use crate::swarm::Swarm;
-use crate::workloads::mix::{Mix, Workload};
-use crate::workloads::{self, Workloads};
+use crate::workloads::Workloads;
+use crate::workloads::mix::Workload;
 use crate::world::World;
 
 /// After the last fault everything must work again within this time.
@@ -30,26 +29,9 @@ const REST_MAX: Duration = Duration::from_secs(600);
 /// What to run.
 #[derive(Clone)]
 pub struct RunConfig {
-    pub seed: u64,
-    /// Kinds of faults to draw from.
-    pub kinds: BTreeSet<Kind>,
-    /// When the writers stop. Faults are over before that, except for some scenarios.
-    pub load: Duration,
-    /// The workloads that run besides those that always do.
-    pub mix: Mix,
+    pub plan: Plan,
     /// If set, only the episodes with these numbers are injected.
     pub only: Option<BTreeSet<usize>>,
-}
-
-impl RunConfig {
-    fn swarm(&self) -> Swarm {
-        Swarm::draw(self.seed, &self.kinds).for_mix(&self.mix)
-    }
-
-    /// The faults of the run.
-    pub fn schedule(&self) -> Schedule {
-        Plan { swarm: self.swarm(), lasts: self.load, clients: workloads::hosts() }.draw()
-    }
 }
 
 pub struct Outcome {
@@ -96,24 +78,25 @@ impl Progress {
 pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let story = progress.story.clone();
     let mut sim = new_simulation(task);
-    let world = World::new(task.swarm());
-    let schedule = task.schedule();
-    let nodes = cluster::build(&mut sim, &world, &task.mix, schedule.changes_brokers());
+    let world = World::new(task.plan.swarm.clone());
+    let schedule = task.plan.draw();
+    let nodes = cluster::build(&mut sim, &world, schedule.changes_brokers());
     let history = progress.history.clone();
     let scaler = schedule.changes_brokers().then(|| Scaler::new(&world, &nodes, &story));
     let watch = DiskWatch::start(&nodes, &world.bucket, &history);
     let operator = Operator::start(&mut sim, &world, &story, scaler, &watch);
-    let work = Workloads::start(&mut sim, &world, &task.mix, &history, &operator);
+    let work = Workloads::start(&mut sim, &world, &history, &operator);
     while !work.is_ready() {
         step(&mut sim, progress, &history);
     }
     let start = sim.elapsed();
     story.tell_at(start, format!("the load begins, with {}", world.swarm));
-    let mut restore = task
+    let mut restore = world
+        .swarm
         .mix
         .contains(&Workload::Tiered)
-        .then(|| Restore::draw(&world, &nodes, &watch, &story, start..start + task.load));
-    let mut injector = FaultInjector::new(world.clone(), nodes, workloads::hosts(), watch.clone());
+        .then(|| Restore::draw(&world, &nodes, &watch, &story, start..start + task.plan.lasts));
+    let mut injector = FaultInjector::new(world.clone(), nodes, watch.clone());
     let mut agenda = schedule.agenda(task.only.as_ref());
     let mut is_over = false;
     let mut wrong_clocks = BTreeSet::new();
@@ -131,7 +114,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
                 continue;
             }
             story.tell_at(now, format!("[{number}] {fault}"));
-            record_fault(&history, now, &fault, &mut wrong_clocks);
+            record_fault(&history, &world.swarm.clients(), now, &fault, &mut wrong_clocks);
             if let Fault::Crash { host, .. } = &fault {
                 work.on_crash(host, now);
             }
@@ -144,7 +127,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
             story.tell_at(sim.elapsed(), reported);
         }
         // Some faults end after the load should. The checks of recovery begin only after the last fault.
-        if !is_over && sim.elapsed() >= start + task.load && agenda.is_empty() {
+        if !is_over && sim.elapsed() >= start + task.plan.lasts && agenda.is_empty() {
             story.tell_at(sim.elapsed(), "the load ends");
             work.stop();
             operator.end_faults();
@@ -193,12 +176,18 @@ fn run_restore(
 }
 
 /// Adds a fault to the history. `wrong_clocks`: the hosts whose clocks are wrong.
-fn record_fault(history: &History, at: Duration, fault: &Fault, wrong_clocks: &mut BTreeSet<String>) {
+fn record_fault(
+    history: &History,
+    clients: &[String],
+    at: Duration,
+    fault: &Fault,
+    wrong_clocks: &mut BTreeSet<String>,
+) {
     history.record_at(at, Event::Fault { what: fault.to_string() });
     if *fault == Fault::RestoreMetadata {
         history.record_at(at, Event::MetadataRestored);
     }
-    if may_set_cluster_time_back(fault) {
+    if may_set_cluster_time_back(fault, clients) {
         history.record_at(at, Event::ClusterTimeInDoubt);
     }
     if let Fault::Clock { host, ms } = fault {
@@ -209,15 +198,15 @@ fn record_fault(history: &History, at: Duration, fault: &Fault, wrong_clocks: &m
         };
         // Brokers use the median of all clocks for retention, so one wrong clock must not matter. Two may.
         // Timestamps come from clients, so the wrong clock of a client matters too.
-        if wrong_clocks.len() > 1 || workloads::hosts().contains(host) {
+        if wrong_clocks.len() > 1 || clients.contains(host) {
             history.record_at(at, Event::ClockWrong { node: host.clone() });
         }
     }
 }
 
 /// Returns whether the fault changes the clock of a node, or begins or ends a delay of heartbeats.
-fn may_set_cluster_time_back(fault: &Fault) -> bool {
-    let is_node = |host: &String| !workloads::hosts().contains(host);
+fn may_set_cluster_time_back(fault: &Fault, clients: &[String]) -> bool {
+    let is_node = |host: &String| !clients.contains(host);
     match fault {
         Fault::Clock { host, .. } | Fault::Hang { host } | Fault::Resume { host } => is_node(host),
         Fault::Hold { a, b } | Fault::Release { a, b } | Fault::Delay { a, b, .. } | Fault::NoDelay { a, b } => {
@@ -229,8 +218,8 @@ fn may_set_cluster_time_back(fault: &Fault) -> bool {
 
 fn new_simulation<'a>(task: &RunConfig) -> turmoil::Sim<'a> {
     turmoil::Builder::new()
-        .rng_seed(task.seed)
-        .simulation_duration(task.load + REST_MAX)
+        .rng_seed(task.plan.swarm.seed)
+        .simulation_duration(task.plan.lasts + REST_MAX)
         .tick_duration(Duration::from_millis(1))
         .min_message_latency(Duration::from_micros(100))
         .max_message_latency(MESSAGE_MAX)

@@ -17,7 +17,7 @@ pub const SYMPTOM: &str = "symptom: ";
 /// Runs the seed again and again with fewer of its faults, until each of those that are left is needed for `symptom`.
 /// Prints the timeline of the smallest run. Returns false, and prints no timeline, if all faults are needed.
 pub fn print_smallest_run(task: &RunConfig, args: &Args, symptom: &str) -> io::Result<bool> {
-    let all: BTreeSet<usize> = task.schedule().chosen(task.only.as_ref()).map(|(number, _)| number).collect();
+    let all: BTreeSet<usize> = task.plan.draw().chosen(task.only.as_ref()).map(|(number, _)| number).collect();
     let this = std::env::current_exe()?;
     let expected = format!("{SYMPTOM}{symptom}");
     let began = Instant::now();
@@ -29,7 +29,8 @@ pub fn print_smallest_run(task: &RunConfig, args: &Args, symptom: &str) -> io::R
         }
         runs += 1;
         // A run that could not be started has not failed.
-        let Ok(run) = Command::new(&this).args(args.to_repeat(task.seed, Some(part))).arg("--no-shrink").output()
+        let Ok(run) =
+            Command::new(&this).args(args.to_repeat(task.plan.swarm.seed, Some(part))).arg("--no-shrink").output()
         else {
             return false;
         };

@@ -11,11 +11,10 @@ use highwater_client::NewTopic;
 use crate::cluster::BROKERS;
 use crate::dice::Dice;
 use crate::faults::Kind;
+use crate::size::Size;
 use crate::workloads::mix::{Mix, Workload};
 use crate::workloads::{REPLICAS, TOPICS_WITHOUT_COORDINATORS};
 
-/// The chances, in percent, with which a seed has each kind. The seed draws one of them.
-const DENSITIES: [u64; 4] = [12, 25, 35, 55];
 /// The chance of [`Kind::Moves`] and [`Kind::Configs`], whatever the density. They matter together with all other kinds.
 const COMMON_PERCENT: u64 = 55;
 /// The chance that a seed whose faults destroy disks lets them destroy the last copy of a partition.
@@ -28,6 +27,9 @@ const TIER_SCENARIO_PERCENT: u64 = 30;
 #[derive(Debug, Clone)]
 pub struct Swarm {
     pub seed: u64,
+    pub size: Size,
+    /// The workloads that run besides those that always do.
+    pub mix: Mix,
     pub kinds: BTreeSet<Kind>,
     /// The scenario that the seed adds to `kinds` if the run is tiered.
     tier_scenario: Option<Kind>,
@@ -64,9 +66,9 @@ impl TopicShape {
 
 impl Swarm {
     /// Draws a subset of the kinds if `asked` is [`Kind::swarm`], and otherwise takes all that are asked for.
-    pub fn draw(seed: u64, asked: &BTreeSet<Kind>) -> Self {
+    pub fn draw(seed: u64, size: Size, asked: &BTreeSet<Kind>) -> Self {
         let dice = Dice::new(seed, "swarm");
-        let mut kinds = if *asked == Kind::swarm() { draw_kinds(seed, &dice) } else { asked.clone() };
+        let mut kinds = if *asked == Kind::swarm() { draw_kinds(seed, size, &dice) } else { asked.clone() };
         // The guides cover lost disks of controllers only for a quorum that does not change at the same time.
         if kinds.contains(&Kind::ControllerDisks) || kinds.contains(&Kind::Restore) {
             kinds.remove(&Kind::Membership);
@@ -75,6 +77,8 @@ impl Swarm {
         let is_shaped = has(Kind::Configs) || has(Kind::Moves);
         Self {
             seed,
+            size,
+            mix: Mix::new(),
             tier_scenario: (*asked == Kind::swarm()).then(|| draw_tier_scenario(seed, &kinds)).flatten(),
             // Corruption of the only copy needs an operator to give up single batches, which is not simulated.
             is_reckless: has(Kind::DivergedFromTier)
@@ -83,22 +87,23 @@ impl Swarm {
                     && dice.chance(RECKLESS_PERCENT)),
             brokers: if is_shaped { dice.pick(&[3, 3, 4, 5, 5]) } else { BROKERS },
             data_dirs: if has(Kind::LogMoves) || (is_shaped && dice.chance(15)) { 2 } else { 1 },
-            internal_partitions: (*asked == Kind::swarm() || is_shaped).then(|| dice.pick(&[1, 2, 3, 5])),
+            internal_partitions: (*asked == Kind::swarm() || is_shaped || size == Size::Small)
+                .then(|| dice.pick(&[1, 2, 3, 5])),
             checkpoint_interval_ms: is_shaped.then(|| dice.pick(&[500, 1_000, 5_000])),
             journal_bytes: dice.pick(&[0, 64 << 10, 256 << 10, 1 << 20, 1 << 20, 2 << 20]),
             kinds,
         }
     }
 
-    /// Adds the scenario of tiered storage if the workloads use a bucket, and otherwise leaves out the bucket's faults.
-    pub fn for_mix(mut self, mix: &Mix) -> Self {
+    /// Sets the workloads. Adds the scenario of tiered storage if they use a bucket, and otherwise leaves out its faults.
+    pub fn with_mix(mut self, mix: Mix) -> Self {
         if mix.contains(&Workload::Tiered) {
             self.kinds.extend(self.tier_scenario);
             self.is_reckless |= self.has(Kind::DivergedFromTier);
         } else {
             self.kinds.remove(&Kind::Bucket);
         }
-        self
+        Self { mix, ..self }
     }
 
     pub fn has(&self, kind: Kind) -> bool {
@@ -144,8 +149,8 @@ impl Swarm {
     }
 }
 
-fn draw_kinds(seed: u64, dice: &Dice) -> BTreeSet<Kind> {
-    let density = dice.pick(&DENSITIES);
+fn draw_kinds(seed: u64, size: Size, dice: &Dice) -> BTreeSet<Kind> {
+    let density = dice.pick(&size.densities());
     let is_common = |kind: &Kind| matches!(kind, Kind::Moves | Kind::Configs);
     loop {
         let is_drawn = |kind: &Kind| dice.chance(if is_common(kind) { COMMON_PERCENT } else { density });
@@ -170,7 +175,8 @@ fn draw_tier_scenario(seed: u64, kinds: &BTreeSet<Kind>) -> Option<Kind> {
 impl fmt::Display for Swarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds: Vec<String> = self.kinds.iter().map(Kind::to_string).collect();
-        write!(f, "faults {}; {} brokers with {} data dir(s)", kinds.join(","), self.brokers, self.data_dirs)?;
+        write!(f, "size {}; faults {}; {} controller(s); ", self.size, kinds.join(","), self.voter_count())?;
+        write!(f, "{} brokers with {} data dir(s)", self.brokers, self.data_dirs)?;
         if self.is_reckless { f.write_str("; last copies may be destroyed") } else { Ok(()) }
     }
 }

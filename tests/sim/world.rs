@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use highwater_env::{CertificateNames, Env, SeededEntropy, WallClock};
-use highwater_testkit::sim_net::Connections;
+use highwater_tests::net::Connections;
 use highwater_tier::{BucketFaults, SimulatedBucket};
 
 use crate::committed::CommittedMetadata;

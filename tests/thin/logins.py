@@ -3,17 +3,14 @@ checks."""
 
 import base64
 import json
-import os
-import subprocess
 import time
-import urllib.request
-from pathlib import Path
 
 import grpc
 import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 
-PORT, CONTROLLER_PORT, METRICS_PORT = 19492, 19493, 19494
+from cluster import Node, reserve_ports, run_command
+
 PASSWORD = "correct horse"
 ISSUER, AUDIENCE = "https://id.example.org", "highwater"
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -21,43 +18,27 @@ KEY = ec.generate_private_key(ec.SECP256R1())
 TOLD_WITHIN_S = 5
 
 
-class Secured:
+class Secured(Node):
     """A server that needs TLS and authentication, until the end of the `with` block. alice may write and read the topic
     `orders`."""
 
     def __init__(self, binary, directory):
-        self.binary, self.directory = os.path.abspath(binary), Path(directory)
+        super().__init__(binary, directory)
         for name in "own", "foreign":
             self.command("certificates", "--node", "1@localhost", "--user", "admin", "--user", "alice", "--dir", name)
         keys = [jwt.algorithms.ECAlgorithm.to_jwk(KEY.public_key(), as_dict=True)]
         (self.directory / "keys.json").write_text(json.dumps({"keys": keys}))
-        (self.directory / "highwater.toml").write_text(f"""
-            [node]
-            console_listen = "off"
-            metrics_listen = "127.0.0.1:{METRICS_PORT}"
-            [controller]
-            listen = "127.0.0.1:{CONTROLLER_PORT}"
-            data_dir = "controller"
-            [broker]
-            listen = "127.0.0.1:{PORT}"
-            data_dirs = ["broker"]
-            [security]
-            certificate = "own/node-1.pem"
-            certificate_key = "own/node-1.key"
-            cluster_ca = "own/cluster-ca.pem"
-            client_ca = "own/clients-ca.pem"
-            protocols = ["DEFAULT:SASL_SSL"]
-            super_users = ["User:admin"]
-            oauth_jwks = "keys.json"
-            oauth_issuer = "{ISSUER}"
-            oauth_audience = "{AUDIENCE}"
-        """)
+        port = reserve_ports()
+        self.configure("node", console_listen="off", metrics_listen=f"127.0.0.1:{port + 2}")
+        self.configure("controller", listen=f"127.0.0.1:{port + 1}", data_dir="controller")
+        self.configure("broker", listen=f"127.0.0.1:{port}", data_dirs=["broker"])
+        self.configure("security", certificate="own/node-1.pem", certificate_key="own/node-1.key", cluster_ca="own/cluster-ca.pem")
+        self.configure("security", client_ca="own/clients-ca.pem", protocols=["DEFAULT:SASL_SSL"], super_users=["User:admin"])
+        self.configure("security", oauth_jwks="keys.json", oauth_issuer=ISSUER, oauth_audience=AUDIENCE)
 
     def __enter__(self):
-        command = [self.binary, "server", "--end-with-stdin", "--config", "highwater.toml"]
-        with open(self.directory / "node.log", "wb") as log:
-            self.process = subprocess.Popen(command, cwd=self.directory, stdin=subprocess.PIPE, stdout=log, stderr=log)
-        admin = ["--bootstrap", f"127.0.0.1:{PORT}", "--timeout", "30", "--tls-ca", "own/cluster-ca.pem"]
+        self.start()
+        admin = ["--bootstrap", self.kafka, "--timeout", "30", "--tls-ca", "own/cluster-ca.pem"]
         admin += ["--tls-certificate", "own/user-admin.pem", "--tls-key", "own/user-admin.key"]
         self.command("topic", "create", "orders", "forbidden", *admin)
         self.command("user", "create", "alice", *admin, stdin=PASSWORD)
@@ -65,11 +46,10 @@ class Secured:
         return self
 
     def __exit__(self, *_):
-        self.process.terminate()
-        self.process.wait(timeout=60)
+        self.stop()
 
     def command(self, *arguments, stdin=""):
-        subprocess.run([self.binary, *arguments], cwd=self.directory, input=stdin, text=True, stdout=subprocess.PIPE, check=True)
+        run_command(self.binary, *arguments, stdin=stdin, cwd=self.directory)
 
     def channel(self, header=None, certificate=None, authority="own"):
         """`header` is the value of `authorization`. `certificate` and `authority` name the directories of these files."""
@@ -78,13 +58,13 @@ class Secured:
         if header:
             of_call = grpc.metadata_call_credentials(lambda _, response: response([("authorization", header)], None))
             credentials = grpc.composite_channel_credentials(credentials, of_call)
-        return grpc.secure_channel(f"127.0.0.1:{PORT}", credentials)
+        return grpc.secure_channel(self.kafka, credentials)
 
     def connections(self):
         """The number of connections that the broker has accepted."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{METRICS_PORT}/metrics", timeout=20) as page:
-            [count] = (it.split()[1] for it in page if it.startswith(b"highwater_connections_accepted_total "))
-        return int(count)
+        count = self.metric("highwater_connections_accepted_total")
+        assert count > 0, "the metric is missing"
+        return count
 
 
 def basic(user, password):

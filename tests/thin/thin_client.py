@@ -1,14 +1,10 @@
 """A thin client in another language, which has only the .proto files, against a real cluster.
 
 Starts `highwater cluster up`, creates stubs from /proto in a temporary directory, and checks what
-docs/guides/thin-clients.md promises. Usage: python thin_client.py path/to/highwater (with what requirements.txt lists
-installed)
+docs/guides/thin-clients.md promises. Usage: run.sh path/to/highwater
 """
 
 import queue
-import re
-import signal
-import subprocess
 import sys
 import tempfile
 import threading
@@ -16,7 +12,7 @@ import time
 from pathlib import Path
 
 import grpc
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf import descriptor_pool, message_factory
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 from grpc_status import rpc_status
@@ -24,6 +20,7 @@ from grpc_tools import protoc
 
 import logins
 import work
+from cluster import SupervisedCluster
 
 PROTO = Path(__file__).resolve().parents[2] / "proto"
 STATES_WITHIN_S = 20
@@ -42,31 +39,6 @@ def generate_stubs(directory):
     code = protoc.main(["protoc", f"-I{PROTO}", f"--python_out={directory}", f"--grpc_python_out={directory}", *files])
     assert code == 0, "protoc failed"
     sys.path.insert(0, directory)
-
-
-class Cluster:
-    """A cluster with three brokers, which runs until the end of the `with` block."""
-
-    def __init__(self, binary):
-        command = [binary, "cluster", "up", "--controllers", "1", "--brokers", "3", "--port", "19192"]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-        self.brokers = []
-
-    def __enter__(self):
-        for line in self.process.stdout:
-            if found := re.search(r"HIGHWATER_BOOTSTRAP=(\S+)", line):
-                self.brokers = found.group(1).split(",")
-                # The output must be read on, or the process would block.
-                threading.Thread(target=self.process.stdout.read, daemon=True).start()
-                return self
-        raise AssertionError(f"the cluster did not start: exit code {self.process.wait()}")
-
-    def __exit__(self, *_):
-        self.process.send_signal(signal.SIGINT)
-        try:
-            self.process.wait(timeout=30)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
 
 
 def fails_with(call, grpc_code, error_code):
@@ -403,15 +375,16 @@ def main():
         generate_stubs(directory)
         from highwater.v1 import records_pb2_grpc
 
-        with Cluster(sys.argv[1]) as cluster:
-            channels = [grpc.insecure_channel(address) for address in cluster.brokers]
+        with SupervisedCluster(sys.argv[1], Path(directory, "cluster-data")) as cluster:
+            addresses = cluster.bootstrap.split(",")
+            channels = [grpc.insecure_channel(address) for address in addresses]
             stubs = [records_pb2_grpc.RecordsStub(channel) for channel in channels]
             for topic, partitions in (("plain", 1), ("keyed", 6), ("streamed", 3), ("numbered", 1), ("read", 1), ("grouped", 4)):
                 create_topic(channels[0], topic, partitions)
             create_topic(channels[0], "jobs", 1)
             create_topic(channels[0], "compacted", 1, cleanup_policy="compact")
             for name, check in (
-                ("by reflection and health", lambda: check_by_reflection(cluster.brokers[0])),
+                ("by reflection and health", lambda: check_by_reflection(addresses[0])),
                 ("publish", lambda: check_publish(stubs)),
                 ("rejected records", lambda: check_rejected_records(stubs[0])),
                 ("publish stream", lambda: check_publish_stream(stubs[1])),

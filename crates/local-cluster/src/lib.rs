@@ -34,6 +34,13 @@ pub use ports::free_port;
 pub use small_disk::SmallDisk;
 pub use supervisor::{NodeEvent, RESTART_PAUSE, Supervisor};
 
+/// Says that the calling test, or a part of it, is skipped. Unlike `eprintln!`, this is shown although the test passes.
+pub fn report_skip(reason: &str) {
+    let line = format!("skipped in {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    // A closed stderr is no reason to fail the test.
+    let _ = io::Write::write_all(&mut io::stderr(), line.as_bytes());
+}
+
 /// The directory for the nodes' files.
 #[derive(Debug, Clone, Default)]
 pub enum Directory {

@@ -87,7 +87,7 @@ mod tests {
     /// Mounts a file system. Returns `None`, and prints why, if this process may not do that.
     fn mounted(bytes: u64) -> Option<(tempfile::TempDir, SmallDisk)> {
         if !SmallDisk::is_possible() {
-            println!("skipped: this process may not mount a file system");
+            crate::report_skip("this process may not mount a file system");
             return None;
         }
         let directory = tempfile::tempdir().unwrap();

@@ -1,13 +1,11 @@
 //! Tools for tests of a whole cluster: workloads, a history of what clients did and saw, an oracle that checks the
-//! history against the guarantees, faults that follow from a seed, and a simulated network.
+//! history against the guarantees, and faults that follow from a seed.
 
 pub mod chaos;
 pub mod history;
 pub mod kafka;
 pub mod oracle;
 pub mod shrink;
-#[cfg(feature = "simulation")]
-pub mod sim_net;
 pub mod workloads;
 
 pub use highwater_local_cluster as local_cluster;

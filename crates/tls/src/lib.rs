@@ -22,6 +22,7 @@ mod distinguished_name;
 mod errors;
 mod failed_addresses;
 mod files;
+pub mod fuzzing;
 mod handshake;
 mod net;
 mod own_certificate;

@@ -70,7 +70,7 @@ impl RevocationLists {
 }
 
 /// The fields of a list that tell which other lists it supersedes.
-struct List<'a> {
+pub(crate) struct List<'a> {
     der: &'a [u8],
     issuer: &'a [u8],
     /// The issuing distribution point, by which a CA splits its list. `None`: the list covers all certificates.
@@ -86,7 +86,7 @@ struct List<'a> {
 
 impl<'a> List<'a> {
     /// Returns `None` if the list is malformed. The signature is not checked.
-    fn parse(der: &'a [u8]) -> Option<Self> {
+    pub fn parse(der: &'a [u8]) -> Option<Self> {
         let mut fields = Der(Der(Der(der).expect(SEQUENCE)?).expect(SEQUENCE)?);
         let _version = fields.read_if(INTEGER);
         let _signature_algorithm = fields.expect(SEQUENCE)?;
@@ -116,7 +116,7 @@ impl<'a> List<'a> {
     }
 
     /// Returns whether the list has this certificate.
-    fn revokes(&self, certificate: &Certificate<'_>) -> bool {
+    pub fn revokes(&self, certificate: &Certificate<'_>) -> bool {
         let mut entries = Der(self.entries);
         let mut serials = std::iter::from_fn(|| Der(entries.expect(SEQUENCE)?).expect(INTEGER));
         self.issuer == certificate.issuer && serials.any(|serial| serial == certificate.serial)

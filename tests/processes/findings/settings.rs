@@ -1,13 +1,13 @@
 //! Addresses that clients can't reach, groups that can't start, a quota that is used up, and a full disk.
 
 use highwater_client::{GroupConfig, NewTopic};
-use highwater_testkit::local_cluster::SmallDisk;
+use highwater_testkit::local_cluster::{SmallDisk, report_skip};
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
 use serde_json::Value;
 
 use super::{follow, until, until_found, until_healthy, write};
 use crate::cli::succeeds;
-use crate::common::{BINARY, SOON, Scene, TOPIC, one_at_a_time};
+use crate::common::{BINARY, SOON, Scene, TOPIC, cluster_permit};
 
 const BROKERS: [NodeId; 3] = [NodeId::broker(1), NodeId::broker(2), NodeId::broker(3)];
 /// A broker rejects writes if its disk has less free space.
@@ -15,7 +15,7 @@ const RESERVE: u64 = 8 << 20;
 
 /// Starts a cluster with wrong settings. Broker 3 has a small disk, if this process may mount one.
 async fn start() -> Scene {
-    let turn = one_at_a_time().await;
+    let permit = cluster_permit().await;
     let mut config = LocalClusterConfig { controllers: 1, ..LocalClusterConfig::new(BINARY) }
         .setting("broker.disk_reserve_bytes", RESERVE)
         .setting("broker.retention_interval_ms", 200)
@@ -33,7 +33,7 @@ async fn start() -> Scene {
     }
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
     cluster.wait_ready(SOON).await.unwrap_or_else(|error| panic!("{error}"));
-    Scene::of(cluster, turn, |topic| topic).await
+    Scene::of(cluster, permit, |topic| topic).await
 }
 
 /// Replaces texts in the configuration of a node. It counts from the node's next start.
@@ -109,7 +109,7 @@ async fn a_client_uses_up_its_quota(at: &str) {
 /// The suggested retention frees so much space that the cluster is healthy at the end of the test.
 async fn a_disk_is_full(scene: &Scene, at: &str) {
     let Some(disk) = scene.cluster.disk(BROKERS[2]) else {
-        println!("skipped: this process may not mount a file system");
+        report_skip("this process may not mount a file system");
         return;
     };
     let big = NewTopic::new("big", 1, 3).config("segment.bytes", "1048576");

@@ -17,11 +17,11 @@ use highwater_env::{Env, Net, channel};
 use highwater_protocol::v1::metadata_client::MetadataClient;
 use highwater_protocol::{topic_id_bytes, v1};
 use highwater_testkit::{LocalCluster, LocalClusterConfig, NodeId};
-use tokio::sync::MutexGuard;
+use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use crate::common::{BINARY, SOON, TOPIC, one_at_a_time};
+use crate::common::{BINARY, SOON, TOPIC, cluster_permit};
 use crate::kafka::Kafka;
 use crate::security::{Certificates, SUPER_USER};
 
@@ -105,13 +105,13 @@ struct GuardedCluster {
     /// Connected as the super user.
     admin: Client,
     target: Target,
-    _turn: MutexGuard<'static, ()>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl GuardedCluster {
     /// `security` has further lines for the broker's section `[security]`.
     async fn start(security: &str) -> Self {
-        let turn = one_at_a_time().await;
+        let permit = cluster_permit().await;
         let certificates = Certificates::new();
         let config = LocalClusterConfig { controllers: 1, brokers: 1, ..LocalClusterConfig::new(BINARY) };
         let mut cluster = LocalCluster::prepare(config).expect("a new directory");
@@ -121,7 +121,7 @@ impl GuardedCluster {
         certificates.configure(&cluster, NodeId::broker(1), "require", &security);
         cluster.start_all().expect("the binary starts");
         let (admin, target) = connect(&cluster, &certificates).await;
-        let mut guarded = Self { cluster, certificates, admin, target, _turn: turn };
+        let mut guarded = Self { cluster, certificates, admin, target, _permit: permit };
         guarded.create_topic_if_missing().await;
         guarded
     }

@@ -57,8 +57,8 @@ pub struct FaultInjector {
 }
 
 impl FaultInjector {
-    pub fn new(world: World, nodes: Nodes, clients: Vec<String>, watch: SharedDiskWatch) -> Self {
-        let hosts = nodes.keys().cloned().chain(clients).collect();
+    pub fn new(world: World, nodes: Nodes, watch: SharedDiskWatch) -> Self {
+        let hosts = nodes.keys().cloned().chain(world.swarm.clients()).collect();
         Self {
             mishaps: Mishaps::new(world.clone(), nodes.clone(), watch.clone()),
             watch,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use highwater_env::{Entropy, SeededEntropy};
 
 use super::{Episode, Fault, Kind, Plan, Way};
-use crate::cluster::{broker_host, brokers, controllers};
+use crate::cluster::{broker_host, brokers};
 
 /// The pause before each scenario: a minimum, and a random part of less than the second value. In milliseconds.
 const PAUSE_MS: (u64, u64) = (800, 700);
@@ -23,11 +23,14 @@ const LASTS_MAX: Duration = Duration::from_secs(11);
 /// Draws scenarios of these kinds one after the other, for as long as there is time. At least one is drawn.
 pub fn draw(plan: &Plan, kinds: &[Kind]) -> Vec<Episode> {
     let random = SeededEntropy::new(plan.swarm.seed.rotate_left(23) ^ 0x6469_7265_6374);
+    let clients = plan.swarm.clients();
+    let controllers = plan.swarm.controllers();
     let mut episodes = Vec::new();
     let mut at = Duration::ZERO;
     while !kinds.is_empty() && (episodes.is_empty() || at + LASTS_MAX < plan.lasts) {
         let kind = kinds[random.below(kinds.len() as u64) as usize];
-        let mut scenario = Scenario { random: &random, clients: &plan.clients, at, episode: Episode::new() };
+        let mut scenario =
+            Scenario { random: &random, clients: &clients, controllers: &controllers, at, episode: Episode::new() };
         scenario.wait(PAUSE_MS);
         scenario.play(kind);
         at = scenario.at;
@@ -40,6 +43,7 @@ pub fn draw(plan: &Plan, kinds: &[Kind]) -> Vec<Episode> {
 struct Scenario<'a> {
     random: &'a SeededEntropy,
     clients: &'a [String],
+    controllers: &'a [String],
     at: Duration,
     episode: Episode,
 }
@@ -110,7 +114,7 @@ impl Scenario<'_> {
         } else {
             let leader = [leader];
             let one = [behind.clone()];
-            self.cut(&controllers(), &leader, Way::One);
+            self.cut(self.controllers, &leader, Way::One);
             self.wait((30, 50));
             self.release(&behind, &others);
             self.wait((200, 300));
@@ -118,7 +122,7 @@ impl Scenario<'_> {
             self.wait((400, 600));
             self.kill(&others);
             self.heal(&one, &others, Way::Both);
-            self.heal(&controllers(), &leader, Way::One);
+            self.heal(self.controllers, &leader, Way::One);
         }
         self.wait((1_500, 1_500));
         self.start(&others);
@@ -137,7 +141,7 @@ impl Scenario<'_> {
         let one = [behind.clone()];
         self.drop_from_isr(&behind, &others);
         self.wait((500, 500));
-        self.hold(&leader, &controllers());
+        self.hold(&leader, self.controllers);
         self.wait((30, 50));
         self.release(&behind, &others);
         self.wait((200, 300));
@@ -148,7 +152,7 @@ impl Scenario<'_> {
             self.wait((100, 100));
             self.start(&one);
             self.wait((500, 200));
-            self.release(&leader, &controllers());
+            self.release(&leader, self.controllers);
             self.wait((100, 400));
             self.kill(&others);
             self.release(&behind, &others);
@@ -158,7 +162,7 @@ impl Scenario<'_> {
             let successors = [follower, behind];
             self.cut(&leader, &successors, Way::Both);
             self.wait((4_000, 700));
-            self.release(&leader[0], &controllers());
+            self.release(&leader[0], self.controllers);
             self.wait((100, 400));
             self.kill(&successors);
             self.heal(&leader, &successors, Way::Both);
@@ -304,9 +308,9 @@ impl Scenario<'_> {
                 self.start(&leader);
             }
             _ => {
-                self.cut(&leader, &controllers(), Way::Both);
+                self.cut(&leader, self.controllers, Way::Both);
                 self.wait((3_300, 700));
-                self.heal(&leader, &controllers(), Way::Both);
+                self.heal(&leader, self.controllers, Way::Both);
                 self.wait((200, 300));
             }
         }
@@ -358,7 +362,7 @@ impl Scenario<'_> {
     /// was acknowledged may be missing (T43, T44).
     fn power_loss_during_fsync(&mut self) {
         let fails = self.chance(50);
-        let all = if self.chance(50) { brokers() } else { [brokers(), controllers()].concat() };
+        let all = if self.chance(50) { brokers() } else { [&brokers(), self.controllers].concat() };
         for host in brokers() {
             self.inject(if fails { Fault::FailSyncs { host } } else { Fault::SlowDisk { host } });
         }

@@ -13,14 +13,10 @@ pub struct Plan {
     pub swarm: Swarm,
     /// The time for which faults are injected. Some faults end later, and the load goes on until then.
     pub lasts: Duration,
-    /// Hosts of clients that may be cut off.
-    pub clients: Vec<String>,
 }
 
 /// The time that the workloads get to start.
 const FIRST_BEGINS_MS: u64 = 700;
-/// The numbers of actions in a minute. The seed draws one of them.
-const INTENSITIES: [u64; 3] = [12, 24, 40];
 
 impl Plan {
     /// Draws one action of each kind, and further ones up to the seed's intensity. Their times are independent, so they
@@ -36,7 +32,7 @@ impl Plan {
         // An action that takes all brokers down counts as several, so that the cluster also works in between.
         let weight = |kind: &Kind| 1 + kind.overhead().as_secs() / 3;
         let mut spent: u64 = kinds.iter().map(weight).sum();
-        let budget = dice.pick(&INTENSITIES) * self.lasts.as_secs() / 60;
+        let budget = dice.pick(&self.swarm.size.intensities()) * self.lasts.as_secs() / 60;
         while spent < budget && !kinds.is_empty() {
             let kind = dice.pick(&kinds);
             spent += weight(&kind);

@@ -32,7 +32,7 @@ impl Workloads {
         let shape = self.world.swarm.topic("kafka");
         let configs = [("segment.bytes", "4096")].into_iter().chain(shape.configs);
         let mut config = SuiteConfig {
-            workloads: self.mix.iter().filter_map(|workload| workload.of_suite()).collect(),
+            workloads: self.world.swarm.mix.iter().filter_map(|workload| workload.of_suite()).collect(),
             replicas: shape.replicas,
             topic_configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
             patience: PATIENCE,

@@ -37,7 +37,10 @@ impl Workloads {
     pub(super) fn load(&self, client: &Client) -> Load {
         let mut load = Load::default();
         let random = SeededEntropy::new(self.world.seed().rotate_left(41));
-        let draw = |topic: &str, acks| shape::draw(&random, topic, PARTITIONS, acks, DELIVERY);
+        let draw = |topic: &str, acks| {
+            let config = shape::draw(&random, topic, PARTITIONS, acks, DELIVERY);
+            WritersConfig { every: config.every * self.world.swarm.size.slowdown(), ..config }
+        };
         let writers = |config: &WritersConfig| Writers::start(client, &self.history, config);
         let follow = |reader, topic: &str| Tail::start_as(client, &self.history, reader, topic);
         let two = |first, config| WritersConfig { writers: 2, first_writer: first, ..config };

@@ -17,8 +17,8 @@ use super::queues::Queues;
 use super::{Fallible, PARTITIONS, PATIENCE, TOPIC, boxed, connect};
 use crate::world::World;
 
-/// There are as many members as partitions. If one is dead, another has two partitions.
-const MEMBERS: u32 = PARTITIONS;
+/// A full group has as many members as partitions. If one is dead, another has two partitions.
+pub const MEMBERS: u32 = PARTITIONS;
 pub const GROUP: &str = "billing";
 /// A member's number in the history is its host's number times this, plus how often the host has started.
 const LIVES: u32 = 100;
@@ -37,21 +37,17 @@ pub fn host(number: u32) -> String {
     format!("member-{number}")
 }
 
-pub fn hosts() -> Vec<String> {
-    (1..=MEMBERS).map(host).collect()
-}
-
 impl Members {
     /// Registers the hosts. The first member is static: it gets its partitions back if it returns in time.
     pub fn join(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, queues: &Queues) -> Self {
-        let lives = (1..=MEMBERS).map(|number| (host(number), Cell::new(0))).collect();
+        let lives = (1..=world.swarm.member_count()).map(|number| (host(number), Cell::new(0))).collect();
         let group = Self {
             history: history.clone(),
             lives: Rc::new(lives),
             queues: queues.clone(),
             stop: watch::Sender::new(false),
         };
-        for number in 1..=MEMBERS {
+        for number in 1..=world.swarm.member_count() {
             let group = group.clone();
             let world = world.clone();
             sim.host(host(number), move || {

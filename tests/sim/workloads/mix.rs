@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 
 use crate::dice::Dice;
+use crate::size::Size;
 
 /// What may run besides the writers, the reader and the group of one topic, which always run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -71,21 +72,31 @@ pub enum Workload {
 /// The workloads that run.
 pub type Mix = BTreeSet<Workload>;
 
-/// The chance of each queue, in percent. About half of all seeds have at least one.
+/// The chance of each queue, in percent. About half of the large seeds have at least one.
 const QUEUE_PERCENT: u64 = 15;
 /// The chance of [`Workload::Tiered`], in percent.
 const TIERED_PERCENT: u64 = 40;
 
-/// Draws the workloads from the seed, which also decides whether there are few or many. Those of Kafka's protocol are
-/// half again as likely as the others. With the clients that always run, about half of all clients then speak each protocol.
-pub fn draw(seed: u64) -> Mix {
+/// Draws the workloads from the seed.
+pub fn draw(seed: u64, size: Size) -> Mix {
     let dice = Dice::new(seed, "workloads");
+    let all = Workload::value_variants().iter().copied().filter(|work| *work != Workload::Tiered);
+    let mut mix: Mix = match size {
+        Size::Small => dice.shuffled(all).into_iter().take(dice.pick(&[1, 2])).collect(),
+        Size::Large => draw_many(seed, &dice, all),
+    };
+    mix.extend(Dice::new(seed, "tiered").chance(TIERED_PERCENT).then_some(Workload::Tiered));
+    mix
+}
+
+/// Draws the workloads of a large run. The seed also decides whether there are few or many. Those of Kafka's protocol are
+/// half again as likely as the others. With the clients that always run, about half of all clients then speak each protocol.
+fn draw_many(seed: u64, dice: &Dice, all: impl Iterator<Item = Workload>) -> Mix {
     let percent = dice.pick(&[10, 20, 20, 40]);
     let queue_dice = Dice::new(seed, "queues");
     let is_drawn = |work: &Workload| match work.queue() {
         Some(_) => queue_dice.chance(QUEUE_PERCENT),
-        None if *work == Workload::Tiered => Dice::new(seed, "tiered").chance(TIERED_PERCENT),
         None => dice.chance(if work.of_suite().is_some() { percent * 3 / 2 } else { percent }),
     };
-    Workload::value_variants().iter().copied().filter(is_drawn).collect()
+    all.filter(is_drawn).collect()
 }

@@ -32,11 +32,11 @@ use crate::operator::{self, Operator};
 use crate::tier;
 use crate::world::World;
 use members::Members;
-use mix::{Mix, Workload};
+use mix::Workload;
 use pipelines::Pipelines;
 use queues::Queues;
 
-const CLIENT: &str = "client";
+pub const CLIENT: &str = "client";
 
 pub const TOPIC: &str = "orders";
 /// A topic that is written in transactions.
@@ -129,21 +129,10 @@ mod numbers {
     pub const SUBSCRIBERS: [u32; 2] = [4_000, 7_000];
 }
 
-/// Hosts of clients that faults may kill.
-pub fn killable_hosts() -> Vec<String> {
-    [members::hosts(), pipelines::hosts()].concat()
-}
-
-/// Hosts of all clients.
-pub fn hosts() -> Vec<String> {
-    [vec![CLIENT.to_owned(), operator::HOST.to_owned()], killable_hosts()].concat()
-}
-
 /// All clients of a run. Clones share them.
 #[derive(Clone)]
 pub struct Workloads {
     world: World,
-    mix: Mix,
     history: History,
     operator: Operator,
     members: Members,
@@ -156,11 +145,11 @@ pub struct Workloads {
 
 impl Workloads {
     /// Registers the hosts of the clients.
-    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, mix: &Mix, history: &History, operator: &Operator) -> Self {
+    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, operator: &Operator) -> Self {
+        let mix = &world.swarm.mix;
         let queues = Queues::draw(world, mix, history);
         let work = Self {
             world: world.clone(),
-            mix: mix.clone(),
             history: history.clone(),
             operator: operator.clone(),
             members: Members::join(sim, world, history, &queues),
@@ -197,7 +186,7 @@ impl Workloads {
     }
 
     fn has(&self, work: Workload) -> bool {
-        self.mix.contains(&work)
+        self.world.swarm.mix.contains(&work)
     }
 
     /// Whether a workload writes to the ledger.

@@ -39,16 +39,16 @@ impl Pipelines {
     /// Registers the hosts. If `works` is false, they do nothing.
     pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, works: bool) -> Self {
         let stop = watch::Sender::new(false);
-        for number in 1..=PIPELINES {
+        for (name, number) in world.swarm.pipelines().into_iter().zip(1..) {
             let stop = stop.clone();
             let world = world.clone();
-            sim.host(host(number), move || {
+            sim.host(name, move || {
                 let stopping = stop.subscribe();
                 let world = world.clone();
                 async move {
-                    // The host must exist anyway, because faults may name it.
+                    // The host must exist anyway, because faults may name it. turmoil skips a host whose program has ended.
                     if !works {
-                        std::future::pending::<()>().await;
+                        return Ok(());
                     }
                     let client = connect(&world, &host(number), PATIENCE).await.map_err(boxed)?;
                     run_pipeline(&client, number, GROUP, [TOPIC, OUT], stopping).await;

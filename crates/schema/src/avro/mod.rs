@@ -39,6 +39,10 @@ impl AvroSchema {
             apache_avro::util::max_allocation_bytes(ALLOCATION_BYTES_MAX);
             apache_avro::util::max_decode_recursion_depth(DEPTH_MAX);
         });
+        let references: Vec<&str> = references.collect();
+        if references.iter().copied().any(wraps_named_type) {
+            return Err("the \"type\" of a referenced schema must be \"record\", \"enum\" or \"fixed\"".to_owned());
+        }
         let (root, references) = Schema::parse_str_with_list(text, references).map_err(|error| error.to_string())?;
         let schema = Self { root, references };
         schema.resolve()?;
@@ -85,4 +89,10 @@ impl AvroSchema {
         }
         Ok(())
     }
+}
+
+/// Returns whether a schema has the form `{"name": "A", "type": {"name": "B", ...}}`, which is not valid Avro. The library
+/// stores such a reference as B, and panics when it does not find A.
+fn wraps_named_type(text: &str) -> bool {
+    serde_json::from_str::<serde_json::Value>(text).is_ok_and(|schema| schema.pointer("/type/name").is_some())
 }

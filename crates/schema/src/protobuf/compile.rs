@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, UninterpretedOption};
-use prost_reflect::{DescriptorPool, FileDescriptor};
+use prost_reflect::{DescriptorPool, FileDescriptor, Kind, MessageDescriptor};
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver, IncludeFileResolver};
 use protox::{Compiler, Error};
 
@@ -86,7 +86,19 @@ fn compile(
     let mut compiler = Compiler::with_file_resolver(resolver);
     // The debug text of this error has the file and the line.
     compiler.open_files(files).map_err(|error| format!("{error:?}"))?;
-    Ok(compiler.descriptor_pool())
+    let pool = compiler.descriptor_pool();
+    if let Some(entry) = pool.all_messages().find(|message| message.is_map_entry() && !has_key_and_value(message)) {
+        return Err(format!("{} has the option map_entry, but not the key and the value of a map", entry.full_name()));
+    }
+    Ok(pool)
+}
+
+/// Returns whether a message has the fields of a map's entry. A file can set the option `map_entry` on any message, and
+/// the library panics when it decodes one that lacks them.
+fn has_key_and_value(entry: &MessageDescriptor) -> bool {
+    let singular = |number| entry.get_field(number).filter(|field| !field.is_list() && !field.is_map());
+    let (Some(key), Some(_value)) = (singular(1), singular(2)) else { return false };
+    !matches!(key.kind(), Kind::Double | Kind::Float | Kind::Bytes | Kind::Enum(_) | Kind::Message(_))
 }
 
 /// Files by their names. Their custom options are removed: decoding needs none, the files that define them are often

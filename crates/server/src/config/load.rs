@@ -13,8 +13,8 @@ use super::check::check;
 use super::flags::SettingFlags;
 
 /// Variables that look like settings of a server, and belong to `docker-compose.yml` and to the tests.
-const OTHER_VARIABLES: [&str; 4] =
-    ["HIGHWATER_BROKER_CPUS", "HIGHWATER_CONTROLLER_CPUS", "HIGHWATER_KAFKA_CLIENTS_JARS", "HIGHWATER_KAFKA_VENV"];
+const OTHER_VARIABLES: [&str; 3] =
+    ["HIGHWATER_BROKER_CPUS", "HIGHWATER_CONTROLLER_CPUS", "HIGHWATER_KAFKA_CLIENTS_JARS"];
 
 /// The source of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use highwater_env::Entropy;
 
 use super::Scenario;
-use crate::cluster::{CONTROLLERS, controller_host, controllers};
+use crate::cluster::{CONTROLLERS, controller_host};
 use crate::faults::{Fault, Way};
 
 impl Scenario<'_> {
@@ -37,9 +37,9 @@ impl Scenario<'_> {
         let [leader, ..] = self.shuffled_brokers().map(|host| [host]);
         self.kill(&leader);
         self.wait((200, 400));
-        self.kill(&controllers());
+        self.kill(self.controllers);
         self.wait((100, 300));
-        self.start(&controllers());
+        self.start(self.controllers);
         self.wait((200, 1_000));
         self.start(&leader);
         self.wait((1_500, 1_000));
@@ -58,7 +58,7 @@ impl Scenario<'_> {
         // The first candidate has the highest id. If two controllers are elected in one term, the one with the higher
         // id counts.
         let first = [controller_host(CONTROLLERS)];
-        self.kill(&controllers());
+        self.kill(self.controllers);
         self.cut(&first, &others, Way::Both);
         self.wait((100, 100));
         self.start(&first);

@@ -1,7 +1,7 @@
 //! Scenarios for tiered topics.
 
 use super::Scenario;
-use crate::cluster::{brokers, controllers};
+use crate::cluster::brokers;
 use crate::faults::{BucketFault, Fault, Way};
 
 impl Scenario<'_> {
@@ -30,9 +30,9 @@ impl Scenario<'_> {
         self.cut(&deposed, &followers, Way::Both);
         let is_early = self.chance(50);
         self.wait(if is_early { (0, 50) } else { (700, 500) });
-        self.hold(&leader, &controllers());
+        self.hold(&leader, self.controllers);
         self.wait((5_000, 1_000));
-        self.release(&leader, &controllers());
+        self.release(&leader, self.controllers);
         self.heal(&deposed, &followers, Way::Both);
     }
 

@@ -13,10 +13,9 @@ use highwater_metadata::{ClusterImage, PartitionState};
 use highwater_types::{BrokerId, TopicPartition, is_internal_topic};
 
 use super::{Action, BucketFault, Episode, Fault, Kind};
-use crate::cluster::{broker_host, controllers};
+use crate::cluster::broker_host;
 use crate::dice::Dice;
 use crate::swarm::Swarm;
-use crate::workloads;
 
 /// The state of the cluster when an action begins.
 pub struct Stage<'a> {
@@ -126,7 +125,7 @@ impl Script<'_> {
     }
 
     fn nodes(&self) -> Vec<String> {
-        [self.brokers(), controllers()].concat()
+        [self.brokers(), self.stage.swarm.controllers()].concat()
     }
 
     /// Draws a role in the focus partition, and a broker that has it.
@@ -146,7 +145,7 @@ impl Script<'_> {
     /// Draws a controller, which is the active one in at least half of the cases.
     fn controller(&self) -> String {
         let active = self.stage.active_controller.clone().filter(|_| self.dice.chance(50));
-        active.unwrap_or_else(|| self.dice.pick(&controllers()))
+        active.unwrap_or_else(|| self.dice.pick(&self.stage.swarm.controllers()))
     }
 
     fn node(&self) -> String {
@@ -155,7 +154,7 @@ impl Script<'_> {
 
     /// Draws a node three times out of four, and otherwise a client.
     fn any_host(&self) -> String {
-        if self.dice.chance(25) { self.dice.pick(&workloads::hosts()) } else { self.node() }
+        if self.dice.chance(25) { self.dice.pick(&self.stage.swarm.clients()) } else { self.node() }
     }
 
     /// Draws one broker, or with this chance all of them.

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use super::Script;
-use crate::cluster::{BROKERS, broker_host, controllers};
+use crate::cluster::{BROKERS, broker_host};
 use crate::dice::Dice;
 use crate::faults::{FAR_AHEAD_MS, Fault, Way};
-use crate::workloads;
 
 impl Script<'_> {
     pub(super) fn crash(&mut self, power_loss: bool) {
@@ -15,7 +14,7 @@ impl Script<'_> {
             5 | 6 => return self.crash_at_call(power_loss),
             7 => self.brokers(),
             8 if power_loss => self.nodes(),
-            8 => controllers(),
+            8 => self.stage.swarm.controllers(),
             _ => self.replicas_of_focus(),
         };
         self.for_each(&hosts, |host| Fault::Crash { host, power_loss });
@@ -129,7 +128,11 @@ impl Script<'_> {
 
     /// Cuts one host off from all brokers, all controllers or everybody, in both directions or in one.
     fn isolate(&mut self, host: String) {
-        let mut others = self.dice.pick(&[self.brokers(), controllers(), [self.nodes(), workloads::hosts()].concat()]);
+        let mut others = self.dice.pick(&[
+            self.brokers(),
+            self.stage.swarm.controllers(),
+            [self.nodes(), self.stage.swarm.clients()].concat(),
+        ]);
         others.retain(|other| *other != host);
         let (from, to) = if self.dice.chance(50) { (vec![host], others) } else { (others, vec![host]) };
         self.cut(from, to, self.lasts);
@@ -153,7 +156,8 @@ impl Script<'_> {
 
     /// Shuts nodes down and starts them again: one after the other, as in a rolling upgrade, or a single one.
     pub(super) fn rolling_restart(&mut self) {
-        let hosts = self.dice.pick(&[self.brokers(), controllers(), vec![self.node()], vec![self.node()]]);
+        let hosts =
+            self.dice.pick(&[self.brokers(), self.stage.swarm.controllers(), vec![self.node()], vec![self.node()]]);
         for host in self.dice.shuffled(hosts) {
             self.inject(Fault::Stop { host });
             self.at += self.lasts / 3;
@@ -161,7 +165,7 @@ impl Script<'_> {
     }
 
     pub(super) fn member(&mut self) {
-        let (host, broker) = (self.dice.pick(&workloads::killable_hosts()), self.broker());
+        let (host, broker) = (self.dice.pick(&self.stage.swarm.killable_clients()), self.broker());
         match self.dice.below(5) {
             0 | 1 => self.for_a_while(Fault::Crash { host: host.clone(), power_loss: false }, Fault::Restart { host }),
             2 => self.cut(vec![host], vec![broker], self.lasts),

@@ -189,7 +189,7 @@ impl Drop for SimFile {
 impl DiskFile for SimFile {
     fn write_at(&self, offset: u64, bufs: &[IoSlice<'_>]) -> io::Result<()> {
         self.check_writable()?;
-        let mut data = bufs.iter().flat_map(|buf| buf.iter().copied()).collect::<Vec<u8>>();
+        let mut data = bufs.iter().map(|buf| &buf[..]).collect::<Vec<_>>().concat();
         self.with_state(|state| {
             state.tree.content(self.node).modified = state.time;
             if SimState::is_hit(&state.faults.fail_writes, &self.path) {

@@ -1,0 +1,163 @@
+# shellcheck shell=bash
+# Runs recipes of the justfile as steps, for `run` and `release-check`. Installs what each step needs, and prints a
+# summary of its output. If `passed` names a directory, a step that passes is recorded there, and does not run again.
+export CARGO_TERM_COLOR=never
+tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
+export PATH="$PATH:$tools/bin"
+logs=$(mktemp -d)
+declare -A lanes=()
+clean_up() {
+  local lane
+  for lane in "${lanes[@]}"; do kill -- "-$lane" 2>/dev/null || true; done
+  rm -rf "$logs"
+}
+trap clean_up EXIT
+
+# Runs a command with its output in a file. Ends this script if the command fails.
+quietly() { # name, command...
+  local name=$1 start=$SECONDS code=0
+  shift
+  "$@" </dev/null >"$logs/$name" 2>&1 || code=$?
+  if [ $code -eq 0 ]; then
+    echo "== $name: passed in $((SECONDS - start)) s"
+    summary "$name" "$logs/$name" || true
+    return
+  fi
+  echo "== $name: FAILED (exit $code) after $((SECONDS - start)) s: $*"
+  grep -anE '^(error|warning: unused)|panicked at|FAILED|failed' "$logs/$name" | grep -av 'ok\. .* 0 failed\|\.\.\. ok$' |
+    cut -c 1-300 | head -n 40 || true
+  echo "--- the end of its output:"
+  tail -n 60 "$logs/$name"
+  exit 1
+}
+
+summary() { # name, file with its output
+  case $1 in
+    cargo-test | s3) awk '/^test result/ { p += $4; f += $6; i += $8 } END { printf "%d passed, %d failed, %d skipped\n", p, f, i }' "$2" ;;
+    quickstart) tail -n 25 "$2" ;;
+    containers) grep -aE 'SKIPPED|image:|acknowledged' "$2" ;;
+    chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
+    fuzz) grep -a executions "$2" ;;
+    test | simulation | regressions | simulation-long | code-blocks | console | thin-client | kafka | conformance) tail -n 1 "$2" ;;
+  esac
+}
+
+has() { command -v "$1" >/dev/null; }
+
+apt_install() {
+  local apt=(env DEBIAN_FRONTEND=noninteractive apt-get -o Acquire::Retries=3)
+  [ "$(id -u)" -eq 0 ] || apt=(sudo "${apt[@]}")
+  # The package lists may be missing, or may name versions that were replaced since.
+  "${apt[@]}" install -y --no-install-recommends "$@" ||
+    { "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "$@"; }
+}
+
+# Takes a Rust tool from conda-forge, which takes seconds. Compiles the tool if that is not possible.
+tool_install() { # name, version
+  local prefix=$tools/conda/$1
+  mkdir -p "$tools/bin" "$tools/conda"
+  if has micromamba && timeout 300 micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$1=$2" &&
+    "$prefix/bin/$1" --version; then
+    ln -sf "$prefix/bin/$1" "$tools/bin/$1"
+  else
+    cargo install --locked --debug --root "$tools" "$1@$2"
+  fi
+}
+
+debian() { quietly "install $1" apt_install "$@"; } # package...
+tool() { has "$1" || quietly "install $1" tool_install "$@"; }
+python_with_venv() { python3 -c 'import venv, ensurepip' 2>/dev/null || debian python3 python3-venv; }
+
+install_for() { # step
+  case $1 in
+    book) python_with_venv; tool mdbook 0.5.2 ;;
+    deny | advisories) tool cargo-deny 0.19.0 ;;
+    test) tool cargo-nextest 0.9.132 ;;
+    deploy | thin-client | conformance) python_with_venv ;;
+    s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
+    code-blocks) python_with_venv; has kcat || debian kcat ;;
+    kafka | upgrade) install_for code-blocks; has javac || debian default-jdk-headless ;;
+    console) python_with_venv; { has chromium && has chromedriver; } || debian chromium chromium-driver fonts-dejavu-core ;;
+    containers)
+      if timeout 10 docker info >/dev/null 2>&1; then
+        has kcat || debian kcat
+        docker compose version >/dev/null 2>&1 || has docker-compose || debian docker-compose
+      fi
+      ;;
+    chart | kubernetes)
+      python_with_venv
+      has objcopy || debian binutils
+      if [ "$(id -u)" -eq 0 ]; then
+        has containerd || debian containerd runc
+        { has ip && has nft && has openssl && has pgrep; } || debian iproute2 nftables openssl procps
+      fi
+      ;;
+    lint | fuzz) has c++ || debian g++ ;;
+  esac
+}
+
+step() { # name, command that runs `just`...
+  local name=$1
+  shift
+  if [ -n "$passed" ] && [ -e "$passed/$name" ]; then
+    echo "== $name: passed earlier"
+    return
+  fi
+  quietly "$name" "$@" just "$name"
+  [ -z "$passed" ] || cp "$logs/$name" "$passed/$name"
+}
+
+steps() { # step...
+  local name lane
+  for name; do
+    install_for "$name"
+    step "$name"
+    # A failure in a lane ends the run here, and not after all other steps.
+    for lane in "${!lanes[@]}"; do kill -0 "${lanes[$lane]}" 2>/dev/null || join_lane "$lane"; done
+  done
+}
+
+# Runs steps one after the other in the background. CPU-bound steps get the niceness 19: the tests with real processes
+# have timeouts, so they must get the CPU first.
+start_lane() { # name, niceness, step...
+  local lane=$1 niceness=$2 name
+  shift 2
+  for name; do install_for "$name"; done
+  # Job control gives the steps a process group. `setsid` would also give them an equal share of the CPU, whatever `nice`
+  # says (autogroups, see sched(7)).
+  set -m
+  (
+    set +m
+    for name; do step "$name" nice -n "$niceness"; done
+  ) </dev/null >"$logs/lane-$lane" 2>&1 &
+  lanes[$lane]=$!
+  set +m
+}
+
+# Waits for a lane, and prints its output. Ends this script if one of its steps has failed.
+join_lane() { # name
+  [ -n "${lanes[$1]:-}" ] || return 0
+  local code=0
+  wait "${lanes[$1]}" || code=$?
+  unset "lanes[$1]"
+  cat "$logs/lane-$1"
+  [ $code -eq 0 ] || exit 1
+}
+
+# Runs everything that a change must pass. The arguments are CPU-bound steps, which begin in the lane `extra` once the
+# release binary is built. The caller joins that lane.
+check_change() { # step...
+  steps fmt deny book
+  start_lane build 19 release
+  steps cargo-test
+  join_lane build
+  start_lane extra 19 "$@"
+  # These steps call cargo, so they must not wait for its lock behind `lint` and `doc`.
+  steps code-blocks s3
+  start_lane source 19 lint doc simulation
+  steps kafka quickstart containers deploy chart console thin-client conformance
+  join_lane source
+}
+
+has cc || debian gcc libc6-dev
+tool just 1.48.1

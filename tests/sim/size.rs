@@ -1,0 +1,66 @@
+//! The size of a run.
+//!
+//! Most bugs need one workload and two or three faults, so many small runs find them sooner than a few large ones. Large
+//! runs find the bugs that need a long history, or many things at once.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use crate::dice::Dice;
+
+/// The chance that a seed is large.
+const LARGE_PERCENT: u64 = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Size {
+    /// Ten seconds with dense faults of a few kinds, one or two workloads, and only the hosts that these need.
+    Small,
+    /// Thirty seconds with up to all kinds of faults, about eight workloads, and all hosts.
+    Large,
+}
+
+impl Size {
+    pub fn draw(seed: u64) -> Self {
+        if Dice::new(seed, "size").chance(LARGE_PERCENT) { Self::Large } else { Self::Small }
+    }
+
+    /// The length of the load, unless `--minutes` sets it.
+    pub fn load(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Small => 10,
+            Self::Large => 30,
+        })
+    }
+
+    /// The chances, in percent, with which a seed has each kind of fault. The seed draws one of them.
+    pub fn densities(self) -> [u64; 4] {
+        match self {
+            Self::Small => [6, 10, 14, 20],
+            Self::Large => [12, 25, 35, 55],
+        }
+    }
+
+    /// The numbers of actions in a minute. The seed draws one of them.
+    pub fn intensities(self) -> [u64; 3] {
+        match self {
+            Self::Small => [24, 40, 60],
+            Self::Large => [12, 24, 40],
+        }
+    }
+
+    /// The factor by which the pauses of writers are longer than their drawn ones.
+    pub fn slowdown(self) -> u32 {
+        match self {
+            Self::Small => 3,
+            Self::Large => 1,
+        }
+    }
+}
+
+impl fmt::Display for Size {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("no size is hidden").get_name())
+    }
+}
