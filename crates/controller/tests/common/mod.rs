@@ -22,7 +22,7 @@ use highwater_protocol::{error_from_status, v1};
 use highwater_settings::{ControllerSettings, Voters};
 use highwater_types::{BrokerId, ControllerId, FeatureLevel, HostPort};
 use tempfile::TempDir;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -42,6 +42,10 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condit
     }
 }
 
+/// Limits the quorums that run at a time. sled has one lock for all databases of a process, and holds it while it
+/// flushes. With dozens of controllers, storing a vote takes longer than the election timeout.
+static QUORUMS: Semaphore = Semaphore::const_new(2);
+
 /// The controllers of a test, by id.
 pub struct Quorum {
     pub running: BTreeMap<u64, ControllerHandle>,
@@ -50,6 +54,7 @@ pub struct Quorum {
     pub voters: Voters,
     pub env: BTreeMap<u64, Env>,
     pub adjust: fn(&mut ControllerConfig),
+    _permit: SemaphorePermit<'static>,
 }
 
 impl Quorum {
@@ -65,6 +70,7 @@ impl Quorum {
             voters: Voters::default(),
             env: (1..=size).map(|id| (id, env(id))).collect(),
             adjust,
+            _permit: QUORUMS.acquire().await.unwrap(),
         };
         let mut listeners = BTreeMap::new();
         for id in 1..=size {
