@@ -1,7 +1,7 @@
 //! The size of a run.
 //!
-//! Most bugs need one workload and two or three faults, so many small runs find them sooner than a few large ones. Large
-//! runs find the bugs that need a long history, or many things at once.
+//! Small runs try many schedules in little time. Large runs find the bugs that need a long history, or many workloads
+//! and faults together.
 
 use std::fmt;
 use std::time::Duration;
