@@ -24,7 +24,7 @@ pub(crate) fn plain_samples() -> Vec<Vec<u8>> {
     vec!["\0alice\0secret".into(), "alice\0alice\0secret".into()]
 }
 
-/// Nobody authenticates by SCRAM without the password, whatever the client's two messages are. The byte 0xff, which is in
+/// SCRAM rejects a client without the password, whatever its two messages are. The byte 0xff, which is in
 /// no valid message, separates them.
 pub fn check_scram(input: &[u8]) -> bool {
     let mut messages = input.splitn(2, |byte| *byte == 0xff);

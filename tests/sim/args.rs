@@ -35,7 +35,7 @@ pub struct Args {
     /// The size of the run. By default the seed decides, and most seeds are small.
     #[arg(long)]
     pub size: Option<Size>,
-    /// How long the load lasts, in simulated minutes. By default the size decides.
+    /// The duration of the load, in simulated minutes. By default the size decides.
     #[arg(long, value_parser = minutes)]
     pub minutes: Option<f64>,
     /// Kinds of faults: all (the seed chooses some), none, or a list of crash, power, hang, disk, bits, network, clock,
