@@ -196,10 +196,10 @@ simulator:
 regressions: simulator
     "{{ simulator }}" --regressions tests/sim/seeds.txt
 
-# Simulate random seeds. They follow from the tree's hash, so a second attempt can't avoid one that has failed
+# Simulate random seeds. They follow from `first_seed`, so a second attempt runs the one that has failed
 [group("before a release")]
 simulation-long seeds="600": simulator
-    "{{ simulator }}" --seeds {{ seeds }} --seed "$((16#$(git rev-parse 'HEAD^{tree}' | cut -c 1-8)))"
+    "{{ simulator }}" --seeds {{ seeds }} --seed {{ first_seed }}000
 
 # Run a cluster of real processes under load and faults; the driver shares its build with the tests
 [group("before a release")]

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Runs recipes of the justfile as steps, for `run` and `release-check`. Installs what each step needs, and prints a
-# summary of its output. If `passed` names a directory, a step that passes is recorded there, and does not run again.
+# summary of its output. If `passed` names a directory, a step that passes is recorded there, and does not run again
+# until its inputs change.
 export CARGO_TERM_COLOR=never
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
 export PATH="$PATH:$tools/bin"
@@ -96,15 +97,30 @@ install_for() { # step
   esac
 }
 
+# Prints a hash of the committed files on which the result of a step depends.
+hash_inputs() { # step
+  local product=(.cargo Cargo.toml Cargo.lock justfile crates proto) paths
+  case $1 in
+    simulation-long | regressions) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
+    deliberate-bugs) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs}) ;;
+    fuzz) paths=("${product[@]}" fuzz) ;;
+    chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
+    kafka | kubernetes | chart | containers | console) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;
+    *) paths=(.) ;;
+  esac
+  git ls-files --stage -- "${paths[@]}" | git hash-object --stdin
+}
+
 step() { # name, command that runs `just`...
-  local name=$1
+  local name=$1 record=''
   shift
-  if [ -n "$passed" ] && [ -e "$passed/$name" ]; then
+  [ -z "$passed" ] || record=$passed/$name.$(hash_inputs "$name")
+  if [ -e "$record" ]; then
     echo "== $name: passed earlier"
     return
   fi
   quietly "$name" "$@" just "$name"
-  [ -z "$passed" ] || cp "$logs/$name" "$passed/$name"
+  [ -z "$record" ] || cp "$logs/$name" "$record"
 }
 
 steps() { # step...

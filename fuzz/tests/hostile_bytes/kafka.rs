@@ -11,10 +11,13 @@ use proptest::prelude::*;
 
 const METADATA: i16 = 3;
 
-/// Generates two bytes that choose an API and a version, and a body. `byte` should often be a valid length, count, null
-/// or tag.
-fn message(byte: impl Strategy<Value = u8>) -> impl Strategy<Value = Vec<u8>> {
-    (vec(any::<u8>(), 2), vec(byte, 0..600)).prop_map(|(choice, body)| [choice, body].concat())
+/// Generates two bytes that choose an API and a version, and a body. Seven of eight bytes of the body are from `common`,
+/// which should be valid lengths, counts, nulls and tags.
+fn message(common: [u8; 7]) -> impl Strategy<Value = Vec<u8>> {
+    // `prop_oneof!` would create a random generator for each byte, which takes longer than the test.
+    let byte = move |draw: u16| common.get(usize::from(draw >> 13)).copied().unwrap_or(draw.to_le_bytes()[0]);
+    (vec(any::<u8>(), 2), vec(any::<u16>(), 0..600))
+        .prop_map(move |(choice, body)| choice.into_iter().chain(body.into_iter().map(byte)).collect())
 }
 
 proptest! {
@@ -22,14 +25,14 @@ proptest! {
 
     #[test]
     fn the_memory_for_a_request_is_in_proportion_to_its_size(
-        input in message(prop_oneof![3 => Just(0), 2 => 1..4u8, 1 => Just(0xff), 1 => Just(0x7f), 1 => any::<u8>()]),
+        input in message([0, 0, 0, 1, 2, 0x7f, 0xff]),
     ) {
         check_request_body(&input);
     }
 
     #[test]
     fn the_memory_for_a_response_is_in_proportion_to_its_size(
-        input in message(prop_oneof![5 => 0..2u8, 2 => 2..4u8, 1 => 0x7f..=0xffu8]),
+        input in message([0, 0, 0, 1, 1, 2, 3]),
     ) {
         check_response(&input);
     }
