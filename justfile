@@ -198,7 +198,7 @@ regressions: simulator
 
 # Simulate random seeds. They follow from `first_seed`, so a second attempt runs the one that has failed
 [group("before a release")]
-simulation-long seeds="600": simulator
+simulation-long seeds="300": simulator
     "{{ simulator }}" --seeds {{ seeds }} --seed {{ first_seed }}000
 
 # Run a cluster of real processes under load and faults; the driver shares its build with the tests

@@ -103,7 +103,7 @@ hash_inputs() { # step
   case $1 in
     simulation-long | regressions) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
     deliberate-bugs) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs}) ;;
-    fuzz) paths=("${product[@]}" fuzz) ;;
+    fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
     chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
     kafka | kubernetes | chart | containers | console) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;
     *) paths=(.) ;;

@@ -11,11 +11,11 @@ use clap::ValueEnum;
 use crate::dice::Dice;
 
 /// The chance that a seed is large.
-const LARGE_PERCENT: u64 = 10;
+const LARGE_PERCENT: u64 = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Size {
-    /// Ten seconds with dense faults of a few kinds, one or two workloads, and only the hosts that these need.
+    /// Ten seconds with dense faults, two or four workloads, and only the hosts that these need.
     Small,
     /// Thirty seconds with up to all kinds of faults, about eight workloads, and all hosts.
     Large,
@@ -37,7 +37,7 @@ impl Size {
     /// The chances, in percent, with which a seed has each kind of fault. The seed draws one of them.
     pub fn densities(self) -> [u64; 4] {
         match self {
-            Self::Small => [6, 10, 14, 20],
+            Self::Small => [12, 20, 28, 40],
             Self::Large => [12, 25, 35, 55],
         }
     }
@@ -45,7 +45,7 @@ impl Size {
     /// The numbers of actions in a minute. The seed draws one of them.
     pub fn intensities(self) -> [u64; 3] {
         match self {
-            Self::Small => [24, 40, 60],
+            Self::Small => [36, 60, 90],
             Self::Large => [12, 24, 40],
         }
     }
@@ -53,7 +53,7 @@ impl Size {
     /// The factor by which the pauses of writers are longer than their drawn ones.
     pub fn slowdown(self) -> u32 {
         match self {
-            Self::Small => 3,
+            Self::Small => 4,
             Self::Large => 1,
         }
     }

@@ -82,7 +82,7 @@ pub fn draw(seed: u64, size: Size) -> Mix {
     let dice = Dice::new(seed, "workloads");
     let all = Workload::value_variants().iter().copied().filter(|work| *work != Workload::Tiered);
     let mut mix: Mix = match size {
-        Size::Small => dice.shuffled(all).into_iter().take(dice.pick(&[1, 2])).collect(),
+        Size::Small => dice.shuffled(all).into_iter().take(dice.pick(&[2, 4])).collect(),
         Size::Large => draw_many(seed, &dice, all),
     };
     mix.extend(Dice::new(seed, "tiered").chance(TIERED_PERCENT).then_some(Workload::Tiered));
