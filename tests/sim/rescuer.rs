@@ -33,8 +33,7 @@ impl Rescuer {
         let mut was_settled = false;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let (image, brokers) = (self.metadata.newest(), self.watch.borrow().brokers_in_use());
-            let is_settled = self.are_faults_over.get() && brokers.into_iter().all(|id| image.is_active(id));
+            let is_settled = self.are_faults_over.get() && self.watch.borrow().are_all_brokers_back();
             if std::mem::replace(&mut was_settled, is_settled)
                 && is_settled
                 && let Err(error) = self.rescue(&admin).await

@@ -144,7 +144,15 @@ impl Restore {
         let admin = client.admin();
         // Retention is off, so that the restored partitions keep their starts while they are read.
         let configs = ["retention.ms", "retention.bytes"].map(|key| (key.to_owned(), "-1".to_owned())).into();
-        let restored = admin.restore_cluster(&RestoreOptions { configs, ..RestoreOptions::default() }).await?;
+        // The bucket has two backups if the metadata was restored from a time before the first catalog.
+        let newest = admin
+            .list_backups("", None)
+            .await?
+            .into_iter()
+            .filter(|backup| !backup.is_own)
+            .max_by_key(|backup| backup.written_at);
+        let from = newest.ok_or("the bucket has no backup")?.name;
+        let restored = admin.restore_cluster(&RestoreOptions { from, configs, ..RestoreOptions::default() }).await?;
         let topics: BTreeSet<String> = restored.topics.into_iter().map(|topic| topic.name).collect();
         if !restored.failures.iter().all(|failure| copy.is_about_deleted_topic(failure))
             || !topics.is_superset(&copy.topics)

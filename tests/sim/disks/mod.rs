@@ -48,6 +48,8 @@ struct WatchedBroker {
     /// When its latest process started, and when that ended.
     started_at: Duration,
     ended_at: Option<Duration>,
+    /// The metadata's registration of the broker is that of its latest process.
+    is_registered: bool,
     /// When a fault last took records from its disk.
     harmed_at: Option<Duration>,
     /// Files were removed under the broker's latest process.
@@ -94,6 +96,7 @@ impl DiskWatch {
                 switch,
                 started_at: Duration::ZERO,
                 ended_at: None,
+                is_registered: false,
                 harmed_at: None,
                 has_lost_files: false,
                 is_unmounted: false,
@@ -128,7 +131,7 @@ impl DiskWatch {
     pub fn on_process_start(&mut self, host: &str) {
         if let Some(broker) = broker_of(host).and_then(|id| self.brokers.get_mut(&id)) {
             (broker.started_at, broker.ended_at) = (self.now, None);
-            broker.has_lost_files = false;
+            (broker.is_registered, broker.has_lost_files) = (false, false);
         }
         if let Some(id) = broker_of(host).filter(|id| self.brokers.contains_key(id)) {
             self.note_uncreated_logs(id);
@@ -144,6 +147,12 @@ impl DiskWatch {
     /// The brokers that belong to the cluster: they were added, and were neither stopped for their removal nor lost.
     pub fn brokers_in_use(&self) -> Vec<BrokerId> {
         self.brokers.iter().filter(|(_, broker)| broker.switch.is_used()).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns whether the latest processes of all brokers in use are unfenced. The metadata alone does not tell that,
+    /// because it shows a dead process as unfenced until its session times out.
+    pub fn are_all_brokers_back(&self) -> bool {
+        self.brokers_in_use().into_iter().all(|id| self.brokers[&id].is_registered && self.image.is_active(id))
     }
 
     /// Returns whether the partitions that `is_hit` selects survive the loss of their logs on `broker`. With
@@ -330,6 +339,9 @@ impl DiskWatch {
             if epoch == self.epoch_of(id) {
                 continue;
             }
+            // An epoch goes back only with a restore of the metadata.
+            let is_new = epoch > self.epoch_of(id);
+            self.brokers.entry(id).and_modify(|broker| broker.is_registered = is_new);
             self.note_uncreated_logs(id);
             if self.brokers[&id].has_lost_files {
                 self.partitions.values_mut().for_each(|watched| watched.ledger.on_registered_without_files(id, epoch));
