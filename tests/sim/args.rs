@@ -40,7 +40,8 @@ pub struct Args {
     pub minutes: Option<f64>,
     /// Kinds of faults: all (the seed chooses some), none, or a list of crash, power, hang, disk, bits, network, clock,
     /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
-    /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs, bucket. Scenarios run
+    /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs, bucket, administration.
+    /// Scenarios run
     /// one after the other, and all draws only from the last four: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache,
     /// deposed, power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped,
     /// cancelled, returned, bucket-outage, deposed-uploader, retry-at-tier-end, diverged-from-tier.

@@ -13,6 +13,8 @@ use highwater_settings::{BrokerSettings, ControllerSettings, Voters};
 use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_types::{BrokerId, ControllerId, HostPort};
 
+use crate::administration;
+use crate::faults::Kind;
 use crate::node::{Node, Storage, Switch};
 use crate::tier;
 use crate::workloads::mix::Workload;
@@ -149,7 +151,13 @@ fn add_broker(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, data_dirs: &[P
         retention_interval_ms: if has_retention { RETENTION_INTERVAL_MS } else { plain.settings.retention_interval_ms },
         ..plain.settings
     };
-    let security = if mix.contains(&Workload::Permissions) { permissions::security() } else { plain.security };
+    let security = if swarm.has(Kind::Administration) {
+        administration::security()
+    } else if mix.contains(&Workload::Permissions) {
+        permissions::security()
+    } else {
+        plain.security
+    };
     // With small segments, the coordinators' logs are compacted during a run.
     let internal_segment_bytes = if world.seed().is_multiple_of(3) { plain.internal_segment_bytes } else { 4 << 10 };
     let mut config = BrokerConfig { settings, security, internal_segment_bytes, ..plain };
@@ -185,6 +193,7 @@ async fn run_node(setup: NodeSetup, world: &World, host: &str, switch: &Switch) 
     if let Some(controller) = node.controller() {
         world.metadata.follow(host, controller.watch_image());
     }
+    let _followed = node.broker_api().map(|broker| world.metadata.follow_broker(broker));
     let why = tokio::select! {
         biased;
         () = switch.stopped() => "was told to stop".to_owned(),

@@ -2,14 +2,15 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_broker::BrokerApi;
 use highwater_metadata::{BrokerState, ClusterImage, PartitionState, TopicState};
 use highwater_testkit::History;
 use highwater_testkit::history::{Event, PartitionName, ReplicaRoles};
-use highwater_types::{BrokerId, TopicPartition};
+use highwater_types::{BrokerId, TopicId, TopicPartition};
 use tokio::sync::watch;
 
 /// Follows the images of all controllers. It starts no task and sends no message, so it does not change a run. Clones
@@ -21,6 +22,8 @@ pub struct CommittedMetadata(Rc<RefCell<Inner>>);
 struct Inner {
     /// The image of each controller's latest process, by host.
     controllers: BTreeMap<String, watch::Receiver<Arc<ClusterImage>>>,
+    /// The brokers, for as long as their processes live.
+    brokers: Vec<Weak<BrokerApi>>,
     newest: Arc<ClusterImage>,
     /// The state of each partition that was last added to the history.
     recorded: BTreeMap<TopicPartition, ReplicaRoles>,
@@ -47,6 +50,17 @@ impl CommittedMetadata {
         self.0.borrow_mut().controllers.insert(host.to_owned(), image);
     }
 
+    /// Follows the image of a broker until the returned value is dropped.
+    pub fn follow_broker(&self, broker: &BrokerApi) -> Rc<BrokerApi> {
+        let broker = Rc::new(broker.clone());
+        self.0.borrow_mut().brokers.push(Rc::downgrade(&broker));
+        broker
+    }
+
+    pub fn is_deleted_on_all_brokers(&self, topic: TopicId) -> bool {
+        self.0.borrow().brokers.iter().filter_map(Weak::upgrade).all(|broker| broker.image().was_deleted(topic))
+    }
+
     /// The image with the highest version that any controller has had.
     pub fn newest(&self) -> Arc<ClusterImage> {
         Arc::clone(&self.0.borrow().newest)
@@ -65,7 +79,7 @@ impl CommittedMetadata {
 
     /// Looks for a newer image, and adds the partitions that have changed to the history.
     pub fn record_changes(&self, history: &History, at: Duration) -> Option<MetadataChange> {
-        let Inner { controllers, newest, recorded } = &mut *self.0.borrow_mut();
+        let Inner { controllers, newest, recorded, .. } = &mut *self.0.borrow_mut();
         let before = Arc::clone(newest);
         for image in controllers.values().map(watch::Receiver::borrow) {
             if image.version > newest.version {

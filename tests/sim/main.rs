@@ -12,11 +12,11 @@ compile_error!(
      setting: unset RUSTFLAGS, or add the flag to it"
 );
 
+mod administration;
 mod args;
 mod budget;
 mod cluster;
 mod committed;
-mod dice;
 mod disks;
 mod faults;
 mod hosts;
@@ -43,6 +43,7 @@ mod world;
 use std::process::ExitCode;
 
 use clap::Parser;
+use highwater_testkit::dice;
 
 use crate::args::Args;
 

@@ -124,7 +124,9 @@ impl Restore {
 
     /// Kills the old cluster, and starts the new one. The simulation ends once the history has the restored partitions.
     pub fn start(mut self, sim: &mut turmoil::Sim<'_>, history: &History) {
-        let copy = self.copy.take().unwrap_or_else(|| self.copy_bucket(sim.elapsed()));
+        let mut copy = self.copy.take().unwrap_or_else(|| self.copy_bucket(sim.elapsed()));
+        // The newest catalog may be from a time at which such a topic was deleted.
+        copy.topics.retain(|topic| !history.was_withdrawn(topic));
         let others = [self.world.swarm.killable_clients(), vec![crate::operator::HOST.to_owned()]].concat();
         self.old_nodes.iter().chain(&others).for_each(|host| sim.crash(host.as_str()));
         add_node(sim, &self.world, controller_host(CONTROLLER), || (Some(controller()), None));

@@ -10,6 +10,7 @@ use highwater_testkit::History;
 use highwater_testkit::history::Event;
 use highwater_testkit::oracle::{self, Anomaly, Expectations, Report, Violation};
 
+use crate::administration::Administrator;
 use crate::cluster;
 use crate::disks::{DiskWatch, SharedDiskWatch};
 use crate::faults::{Fault, FaultInjector, MESSAGE_MAX, Plan};
@@ -86,6 +87,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     let watch = DiskWatch::start(&nodes, &world.bucket, &history);
     let operator = Operator::start(&mut sim, &world, &story, scaler, &watch);
     let work = Workloads::start(&mut sim, &world, &history, &operator);
+    let administrator = Administrator::start(&mut sim, &world, &history, &story);
     while !work.is_ready() {
         step(&mut sim, progress, &history);
     }
@@ -98,7 +100,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         .then(|| Restore::draw(&world, &nodes, &watch, &story, start..start + task.plan.lasts));
     let mut injector = FaultInjector::new(world.clone(), nodes, watch.clone());
     let mut agenda = schedule.agenda(task.only.as_ref());
-    let mut is_over = false;
+    let (mut is_over, mut last_fault) = (false, start);
     let mut wrong_clocks = BTreeSet::new();
     loop {
         let now = sim.elapsed();
@@ -106,6 +108,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         if !watch.borrow_mut().advance(now, change.as_ref()) {
             give_up(&history, &format!("at {now:?}: a check of the disks has failed"), "");
         }
+        administrator.iter().for_each(|administrator| administrator.observe(now));
         restore.iter_mut().for_each(|restore| restore.advance(now));
         change.iter().for_each(|change| agenda.on_change(now - start, change));
         while let Some((number, fault)) = agenda.next_due(now - start, || injector.stage(&world.swarm)) {
@@ -119,6 +122,8 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
                 work.on_crash(host, now);
             }
             operator.enqueue(&fault);
+            administrator.iter().for_each(|administrator| administrator.enqueue(&fault));
+            last_fault = now;
         }
         if let Some(removed) = operator.take_removed() {
             injector.remove_controller(&mut sim, removed);
@@ -128,12 +133,16 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         }
         // Some faults end after the load should. The checks of recovery begin only after the last fault.
         if !is_over && sim.elapsed() >= start + task.plan.lasts && agenda.is_empty() {
-            story.tell_at(sim.elapsed(), "the load ends");
-            work.stop();
             operator.end_faults();
-            // The checks of recovery begin now, so their time counts from here.
-            history.record_at(sim.elapsed(), Event::Healed);
-            is_over = true;
+            is_over = administrator.as_ref().is_none_or(|administrator| administrator.is_done(now, last_fault));
+            if is_over {
+                story.tell_at(now, "the load ends");
+                work.stop();
+                // The checks of recovery begin now, so their time counts from here.
+                history.record_at(now, Event::Healed);
+            } else if now > last_fault.max(start + task.plan.lasts) + 2 * RECOVERY {
+                give_up_recovery(&history, now, "the administrator can't complete a change of a topic");
+            }
         }
         if step(&mut sim, progress, &history) {
             break;

@@ -21,6 +21,8 @@ const COMMON_PERCENT: u64 = 55;
 const RECKLESS_PERCENT: u64 = 20;
 /// The chance of [`Kind::Bucket`] in a tiered run.
 const BUCKET_PERCENT: u64 = 70;
+/// The chance of [`Kind::Administration`] in a small run.
+const ADMINISTRATION_PERCENT: u64 = 40;
 /// The chance that a tiered run with drawn faults also has a scenario of tiered storage, which overlaps with them.
 const TIER_SCENARIO_PERCENT: u64 = 30;
 
@@ -72,6 +74,10 @@ impl Swarm {
         // The guides cover lost disks of controllers only for a quorum that does not change at the same time.
         if kinds.contains(&Kind::ControllerDisks) || kinds.contains(&Kind::Restore) {
             kinds.remove(&Kind::Membership);
+        }
+        // A restore of the metadata undoes changes of topics and ACLs.
+        if kinds.contains(&Kind::Restore) {
+            kinds.remove(&Kind::Administration);
         }
         let has = |kind| kinds.contains(&kind);
         let is_shaped = has(Kind::Configs) || has(Kind::Moves);
@@ -155,9 +161,13 @@ fn draw_kinds(seed: u64, size: Size, dice: &Dice) -> BTreeSet<Kind> {
     loop {
         let is_drawn = |kind: &Kind| dice.chance(if is_common(kind) { COMMON_PERCENT } else { density });
         let mut kinds: BTreeSet<Kind> =
-            Kind::swarm().into_iter().filter(|kind| *kind != Kind::Bucket).filter(is_drawn).collect();
+            Kind::swarm().into_iter().filter(|kind| !Kind::INDEPENDENT.contains(kind)).filter(is_drawn).collect();
         if !kinds.iter().all(is_common) {
             kinds.extend(Dice::new(seed, "bucket").chance(BUCKET_PERCENT).then_some(Kind::Bucket));
+            // Large runs keep their topics, for the bugs that need a long history.
+            let is_administered =
+                size == Size::Small && Dice::new(seed, "administration").chance(ADMINISTRATION_PERCENT);
+            kinds.extend(is_administered.then_some(Kind::Administration));
             return kinds;
         }
     }

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use highwater_env::{CertificateNames, Env, SeededEntropy, WallClock};
 use highwater_tests::net::Connections;
 use highwater_tier::{BucketFaults, SimulatedBucket};
+use tokio::sync::watch;
 
 use crate::committed::CommittedMetadata;
-use crate::faults::BucketFault;
+use crate::faults::{BucketFault, Kind};
 use crate::swarm::Swarm;
 use crate::tier;
 
@@ -24,6 +25,8 @@ pub struct World {
     pub metadata: CommittedMetadata,
     /// Only the brokers of a tiered run use it.
     pub bucket: SimulatedBucket,
+    /// False until the ACLs exist that clients need.
+    are_clients_admitted: watch::Sender<bool>,
     /// How far each host's wall clock is off, in milliseconds.
     skews: Rc<RefCell<BTreeMap<String, Arc<AtomicI64>>>>,
 }
@@ -43,6 +46,7 @@ impl World {
     pub fn new(swarm: Swarm) -> Self {
         let world = Self {
             bucket: SimulatedBucket::new(swarm.seed),
+            are_clients_admitted: watch::Sender::new(!swarm.has(Kind::Administration)),
             swarm: Rc::new(swarm),
             connections: Connections::default(),
             metadata: CommittedMetadata::default(),
@@ -56,6 +60,15 @@ impl World {
     pub fn set_bucket_faults(&self, faults: &[BucketFault]) {
         let healthy = BucketFaults { latency: tier::latency(self.seed()), ..BucketFaults::default() };
         self.bucket.set_faults(faults.iter().fold(healthy, |others, fault| fault.added_to(others)));
+    }
+
+    pub fn admit_clients(&self) {
+        self.are_clients_admitted.send_replace(true);
+    }
+
+    pub async fn clients_admitted(&self) {
+        // This can't fail, because `self` has the sender.
+        let _ = self.are_clients_admitted.subscribe().wait_for(|admitted| *admitted).await;
     }
 
     pub fn seed(&self) -> u64 {

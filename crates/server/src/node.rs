@@ -132,6 +132,10 @@ impl Node {
         self.controller.as_ref()
     }
 
+    pub fn broker_api(&self) -> Option<&highwater_broker::BrokerApi> {
+        self.broker().map(BrokerHandle::api)
+    }
+
     pub(crate) fn broker(&self) -> Option<&BrokerHandle> {
         self.broker.as_ref()
     }

@@ -170,6 +170,7 @@ impl FaultInjector {
             | Fault::RemoveController { .. }
             | Fault::Move { .. }
             | Fault::CancelMoves
+            | Fault::ChangeTopic { .. }
             | Fault::MoveLogs { .. }
             | Fault::MoveAmong { .. }
             | Fault::Broker { .. }

@@ -25,7 +25,7 @@ impl Plan {
         let dice = Dice::new(self.swarm.seed, "schedule");
         let (directed, mut kinds): (Vec<Kind>, Vec<Kind>) =
             self.swarm.kinds.iter().partition(|kind| kind.is_directed());
-        kinds.retain(|kind| !matches!(kind, Kind::Scaling | Kind::Configs | Kind::Bucket));
+        kinds.retain(|kind| !matches!(kind, Kind::Scaling | Kind::Configs) && !Kind::INDEPENDENT.contains(kind));
         let mut episodes = directed::draw(self, &directed);
         episodes.push(scaling::draw(self));
         episodes.extend(kinds.iter().map(|kind| self.draw_action(&dice, *kind)));
@@ -40,17 +40,17 @@ impl Plan {
         }
         episodes.retain(|episode| !episode.is_empty());
         episodes.sort_by_key(|episode| episode.first().map(|(at, _)| *at));
-        episodes.extend(self.draw_bucket_actions());
+        episodes.extend(Kind::INDEPENDENT.into_iter().flat_map(|kind| self.draw_independent_actions(kind)));
         Schedule(episodes)
     }
 
-    /// These actions have dice of their own, so that a seed has the same other faults with and without a bucket.
-    fn draw_bucket_actions(&self) -> Vec<Episode> {
-        if !self.swarm.has(Kind::Bucket) {
+    fn draw_independent_actions(&self, kind: Kind) -> Vec<Episode> {
+        if !self.swarm.has(kind) {
             return Vec::new();
         }
-        let dice = Dice::new(self.swarm.seed, "bucket schedule");
-        (0..=dice.below(self.lasts.as_secs() / 5)).map(|_| self.draw_action(&dice, Kind::Bucket)).collect()
+        let dice = Dice::new(self.swarm.seed, &format!("{kind} schedule"));
+        let seconds_each = if kind == Kind::Bucket { 5 } else { 2 };
+        (0..=dice.below(self.lasts.as_secs() / seconds_each)).map(|_| self.draw_action(&dice, kind)).collect()
     }
 
     fn draw_action(&self, dice: &Dice, kind: Kind) -> Episode {

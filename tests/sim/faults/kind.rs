@@ -60,6 +60,8 @@ pub enum Kind {
     Configs,
     /// The bucket is slow, rejects calls, loses responses, or is away. Only tiered runs have a bucket.
     Bucket,
+    /// Topics are deleted and created again, get partitions, lose records, and change their configs and ACLs.
+    Administration,
     /// All replicas die but one, which was cut off while the others went on.
     LeftBehind,
     /// All replicas die but one, which has just joined the ISR or is about to.
@@ -103,6 +105,9 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// These kinds have dice of their own, so that a seed has the same other faults with and without them.
+    pub const INDEPENDENT: [Self; 2] = [Self::Bucket, Self::Administration];
+
     /// The kinds of `--faults all`: all but the scenarios.
     pub fn swarm() -> BTreeSet<Self> {
         Self::value_variants().iter().copied().filter(|kind| !kind.is_directed()).collect()

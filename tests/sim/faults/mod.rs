@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use highwater_types::{BrokerId, TopicPartition};
 
+use crate::administration::TopicChange;
 pub use action::{Action, Agenda, Trigger};
 pub use apply::{FaultInjector, MESSAGE_MAX};
 pub use bucket::BucketFault;
@@ -207,6 +208,12 @@ pub enum Fault {
     },
     /// The administrator cancels all moves of replicas.
     CancelMoves,
+    /// The administrator changes a topic. A deletion or a denial is undone after `lasts`.
+    ChangeTopic {
+        topic: &'static str,
+        change: TopicChange,
+        lasts: Duration,
+    },
     /// The administrator chooses a data dir for each replica, by the number `draw`.
     MoveLogs {
         draw: u64,
@@ -297,6 +304,7 @@ impl fmt::Display for Fault {
             Self::AddController { id } => write!(f, "controller {id} is to be added"),
             Self::RemoveController { id } => write!(f, "controller {id} is to be removed"),
             Self::Move { targets } => write!(f, "{} partitions are to move", targets.len()),
+            Self::ChangeTopic { topic, change, .. } => write!(f, "topic {topic} is to change: {change:?}"),
             Self::CancelMoves => write!(f, "moves of replicas are to be cancelled"),
             Self::MoveLogs { draw } => write!(f, "replicas are to change their data dirs, as {draw:x} says"),
             Self::MoveAmong { brokers, draw } => write!(f, "replicas are to move to {brokers:?}, as {draw:x} says"),

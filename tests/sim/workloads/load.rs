@@ -1,12 +1,13 @@
 //! The load: what the clients do while faults are injected.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{Acks, Client, IsolationLevel};
 use highwater_env::SeededEntropy;
 use highwater_testkit::workloads::appends::{Writers, WritersConfig};
 use highwater_testkit::workloads::front::FrontReader;
-use highwater_testkit::workloads::readers::{Reader, Tail, read_and_seek_back};
+use highwater_testkit::workloads::readers::{Reader, Tail, read_and_seek_back, read_from_now};
 use highwater_testkit::workloads::replays::Replayer;
 use highwater_testkit::workloads::subscribers::Subscriber;
 use highwater_testkit::workloads::thin::Publisher;
@@ -20,7 +21,6 @@ use super::{
     patient_producer, pipelines,
 };
 use crate::cluster::{self, PORT};
-use crate::dice::Dice;
 
 /// Clients that run until the load ends.
 #[derive(Default)]
@@ -45,8 +45,10 @@ impl Workloads {
         let follow = |reader, topic: &str| Tail::start_as(client, &self.history, reader, topic);
         let two = |first, config| WritersConfig { writers: 2, first_writer: first, ..config };
         let history = || self.history.clone();
-        let transactions =
-            |number, topic: &str| transactors::TransactionLoad::new(&self.history, number, topic, PARTITIONS);
+        let transactions = |number, topic: &str| transactors::TransactionLoad {
+            cancellations: Some(Arc::new(self.dice(&format!("transactor {number}")))).filter(|dice| dice.chance(50)),
+            ..transactors::TransactionLoad::new(&self.history, number, topic, PARTITIONS)
+        };
         let front = |topic: &str, reader| FrontReader {
             client: client.clone(),
             history: history(),
@@ -137,14 +139,15 @@ impl Workloads {
         }
         if self.has(Workload::Thin) {
             load.followers.push(follow(Reader::of_committed(numbers::THIN_FOLLOWER), THIN));
-            for (writer, name) in numbers::THIN.into_iter().zip([None, Some("press".to_owned())]) {
+            for (writer, has_ids) in numbers::THIN.into_iter().zip([false, true]) {
                 let publisher = Publisher {
                     net: self.world.env(CLIENT).net,
                     brokers: broker_addresses(),
                     history: history(),
                     writer,
                     topic: THIN.into(),
-                    name,
+                    has_ids,
+                    dice: self.dice(&format!("publisher {writer}")),
                     patience: DELIVERY,
                 };
                 let every = Duration::from_millis(100);
@@ -159,7 +162,14 @@ impl Workloads {
                     brokers: broker_addresses(),
                     history: history(),
                     group: AUDIENCE.into(),
-                    topic: TOPIC.into(),
+                    topics: [TOPIC]
+                        .into_iter()
+                        .chain(self.has(Workload::Hasty).then_some(HASTY))
+                        .map(str::to_owned)
+                        .collect(),
+                    starts_at_latest: self.subscribers_start_at_latest(),
+                    dice: self.dice(&format!("subscriber {first_reader}")),
+                    is_load_over: self.stop.subscribe(),
                     first_reader,
                 };
                 load.subscribers.push(BackgroundTask::start(|stopping| subscriber.subscribe(stopping)));
@@ -169,6 +179,9 @@ impl Workloads {
             let reader = Reader::of_all(numbers::SEEKER);
             load.others.push(BackgroundTask::start(|stopping| {
                 read_and_seek_back(client.clone(), history(), reader, TOPIC.into(), stopping)
+            }));
+            load.others.push(BackgroundTask::start(|stopping| {
+                read_from_now(client.clone(), self.world.env(CLIENT).clock, history(), TOPIC.into(), stopping)
             }));
         }
         if self.has(Workload::Leavers) {
@@ -221,7 +234,7 @@ impl Workloads {
             history: self.history.clone(),
             reader: Reader { number, isolation },
             topic: topic.into(),
-            random: SeededEntropy::new(Dice::new(self.world.seed(), &format!("replays of {topic}")).seed()),
+            random: SeededEntropy::new(self.dice(&format!("replays of {topic}")).seed()),
         });
         replayers.map(|replayer| BackgroundTask::start(|stopping| replayer.run(stopping))).collect()
     }

@@ -16,18 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{Client, NewTopic, ProducerConfig};
-use highwater_env::{Entropy, SeededEntropy};
+use highwater_env::{Entropy, Env, SeededEntropy};
 use highwater_testkit::History;
 use highwater_testkit::history::{Event, FIRST_MEMBER_READER, ProgressSignal, Removal, life_of};
 pub use highwater_testkit::workloads::Fallible;
 use highwater_testkit::workloads::probe::{Probe, ProbeTargets};
-use highwater_testkit::workloads::readers::{Reader, read_whole_as, unread};
+use highwater_testkit::workloads::readers::{Reader, read_whole_as, unread, unread_since_assignment};
 use highwater_testkit::workloads::retention::Bound;
 use highwater_testkit::workloads::{create, retention, table};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::cluster::bootstrap;
+use crate::dice::Dice;
 use crate::operator::{self, Operator};
 use crate::tier;
 use crate::world::World;
@@ -65,6 +66,8 @@ const HASTY: &str = "hasty";
 pub const TOPICS_WITHOUT_COORDINATORS: [&str; 7] = [TABLE, TRIMS, LIVES, GROWTH, VAULT, FAST, HASTY];
 /// The topics that are deleted and created again.
 pub const RECREATED_TOPICS: [&str; 2] = [LIVES, "kafka-lives"];
+/// The topics that [`crate::administration`] changes.
+pub const ADMINISTERED_TOPICS: [&str; 6] = [TOPIC, LEDGER, THIN, FAST, HASTY, GROWTH];
 pub const PARTITIONS: u32 = 3;
 const PARTITIONS_MAX: u32 = 6;
 pub const REPLICAS: u32 = 3;
@@ -88,7 +91,8 @@ mod numbers {
     pub const TABLE: u32 = 31;
     pub const KEYED: u32 = 32;
     pub const TRIMS: u32 = 41;
-    pub const THIN: [u32; 2] = [51, 52];
+    /// The second publisher uses its number and as many after it as it needs.
+    pub const THIN: [u32; 2] = [51, 100_000];
     pub const GROWTH: u32 = 61;
     /// Two writers: this one and the next number.
     pub const RETAINED: u32 = 81;
@@ -153,7 +157,7 @@ impl Workloads {
             history: history.clone(),
             operator: operator.clone(),
             members: Members::join(sim, world, history, &queues),
-            pipelines: Pipelines::start(sim, world, mix.contains(&Workload::Pipeline)),
+            pipelines: Pipelines::start(sim, world, history, mix.contains(&Workload::Pipeline)),
             queues,
             stop: watch::Sender::new(false),
             is_ready: Rc::default(),
@@ -364,11 +368,24 @@ impl Workloads {
         }
     }
 
+    fn dice(&self, purpose: &str) -> Dice {
+        Dice::new(self.world.seed(), purpose)
+    }
+
+    fn subscribers_start_at_latest(&self) -> bool {
+        self.dice("offset reset").chance(40)
+    }
+
     async fn wait_for_subscribers(&self) -> Fallible<()> {
         let deadline = Instant::now() + PATIENCE;
         let first = numbers::SUBSCRIBERS[0];
         loop {
-            let unread = unread(&self.history, TOPIC, |reader| (first..FIRST_MEMBER_READER).contains(&reader));
+            let is_subscriber = |reader| (first..FIRST_MEMBER_READER).contains(&reader);
+            let unread = if self.subscribers_start_at_latest() {
+                unread_since_assignment(&self.history, TOPIC, is_subscriber)
+            } else {
+                unread(&self.history, TOPIC, is_subscriber)
+            };
             let Some(one) = unread.first() else { return Ok(()) };
             if Instant::now() >= deadline {
                 return Err(format!("subscribers were not given {} record(s), such as {one}", unread.len()).into());
@@ -410,9 +427,15 @@ pub fn boxed(error: Box<dyn Error + Send + Sync>) -> Box<dyn Error> {
 
 /// Creates a client on `host`, as soon as any broker responds.
 pub async fn connect(world: &World, host: &str, patience: Duration) -> Fallible<Client> {
+    world.clients_admitted().await;
+    connect_with(|| world.env(host), patience).await
+}
+
+/// Like [`connect`], for a client with an environment of its own.
+pub async fn connect_with(env: impl Fn() -> Env, patience: Duration) -> Fallible<Client> {
     let deadline = Instant::now() + patience;
     loop {
-        let attempt = Client::builder().bootstrap(bootstrap()).env(world.env(host)).build().await;
+        let attempt = Client::builder().bootstrap(bootstrap()).env(env()).build().await;
         match attempt {
             Ok(client) => return Ok(client),
             Err(error) if Instant::now() >= deadline => return Err(error.into()),

@@ -20,18 +20,21 @@ pub fn security() -> SecuritySettings {
     SecuritySettings { super_users: vec![Principal::anonymous()], ..SecuritySettings::default() }
 }
 
+pub fn certificate_of(user: &str) -> CertificateNames {
+    CertificateNames {
+        subject: format!("CN={user}"),
+        common_name: Some(user.to_owned()),
+        uris: Vec::new(),
+        hosts: Vec::new(),
+    }
+}
+
 impl Workloads {
     pub(super) fn changing_permissions(&self, admin: &Client) -> ChangingPermissions {
-        let certificate = CertificateNames {
-            subject: format!("CN={USER}"),
-            common_name: Some(USER.to_owned()),
-            uris: Vec::new(),
-            hosts: Vec::new(),
-        };
         ChangingPermissions {
             admin: admin.clone(),
             bootstrap: bootstrap(),
-            env: self.world.env_with_certificate(CLIENT, certificate),
+            env: self.world.env_with_certificate(CLIENT, certificate_of(USER)),
             user: USER.to_owned(),
             history: self.history.clone(),
             writer: numbers::PERMISSIONS,

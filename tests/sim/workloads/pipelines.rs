@@ -37,21 +37,21 @@ pub fn copies_event() -> Event {
 
 impl Pipelines {
     /// Registers the hosts. If `works` is false, they do nothing.
-    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, works: bool) -> Self {
+    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, works: bool) -> Self {
         let stop = watch::Sender::new(false);
         for (name, number) in world.swarm.pipelines().into_iter().zip(1..) {
             let stop = stop.clone();
-            let world = world.clone();
+            let (world, history) = (world.clone(), history.clone());
             sim.host(name, move || {
                 let stopping = stop.subscribe();
-                let world = world.clone();
+                let (world, history) = (world.clone(), history.clone());
                 async move {
                     // The host must exist anyway, because faults may name it. turmoil skips a host whose program has ended.
                     if !works {
                         return Ok(());
                     }
                     let client = connect(&world, &host(number), PATIENCE).await.map_err(boxed)?;
-                    run_pipeline(&client, number, GROUP, [TOPIC, OUT], stopping).await;
+                    run_pipeline(&client, &history, number, GROUP, [TOPIC, OUT], stopping).await;
                     Ok(())
                 }
             });

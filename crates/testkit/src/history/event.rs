@@ -322,6 +322,20 @@ pub enum Event {
     /// The controllers have committed a change of the partition. Changes that follow each other at once may appear as
     /// one.
     Decided { partition: PartitionName, roles: Box<ReplicaRoles> },
+    /// A subscriber was told that its commit of `offset` has succeeded. After that, the coordinator reported `stored`.
+    CommitConfirmed {
+        group: Arc<str>,
+        partition: PartitionName,
+        offset: Offset,
+        stored: Option<Offset>,
+        began: Duration,
+    },
+    /// An administrator begins to delete the topic, or to deny access to it. Clients may get such errors from now on.
+    TopicWithdrawn { topic: Arc<str> },
+    /// No broker serves the oldest deleted topic of this name any more.
+    TopicGone { topic: Arc<str> },
+    /// The controllers have created the successor of a deleted topic. Events call both by the same name.
+    TopicRecreated { topic: Arc<str> },
     /// A fault was injected, or ended.
     Fault { what: String },
     /// The metadata was restored from a backup. The next [`Self::Decided`] continue that one.

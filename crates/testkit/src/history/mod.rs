@@ -102,6 +102,11 @@ impl History {
         self.lock().iter().filter(|timed| matches!(timed.event, Event::Acknowledged { .. })).count()
     }
 
+    /// Returns whether the topic has had an [`Event::TopicWithdrawn`].
+    pub fn was_withdrawn(&self, name: &str) -> bool {
+        self.lock().iter().any(|timed| matches!(&timed.event, Event::TopicWithdrawn { topic } if &**topic == name))
+    }
+
     /// The events as text, one JSON object on each line.
     pub fn to_json_lines(&self) -> String {
         let mut text = String::new();

@@ -13,6 +13,7 @@ mod facts;
 #[cfg(test)]
 mod history_builder;
 mod liveness;
+mod lives;
 mod metadata;
 mod p1_durable;
 mod p2_immutable;
@@ -37,6 +38,7 @@ use highwater_types::Offset;
 use crate::history::{AckedBy, PartitionName, ProgressSignal, Timed};
 pub use excuses::Excuses;
 use facts::Facts;
+pub use lives::split_lives;
 pub use report::{Anomaly, Promise, Report, Stall, Violation};
 
 /// The oracle's assumptions about a history, where the history itself does not say.
@@ -98,7 +100,8 @@ impl Expectations {
 /// Checks a history against all guarantees. The oracle can tell that a record is lost only where a reader has read
 /// the whole partition ([`Event::ReadWhole`](crate::Event::ReadWhole)).
 pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
-    let facts = Facts::gather(events, expectations);
+    let events = split_lives(events);
+    let facts = Facts::gather(&events, expectations);
     let mut report = Report::from_facts(&facts);
     for checker in [
         p1_durable::check,

@@ -63,7 +63,7 @@ fn must_survive(facts: &Facts<'_>, id: RecordId, outcome: &RecordOutcome<'_>) ->
 
 /// The latest read of the whole partition that must have returned the record, if it is still there. For a record of a
 /// transaction that is a read of everything: what readers of committed records are given is checked with P4.
-fn decisive_read<'p>(
+pub(super) fn decisive_read<'p>(
     facts: &Facts<'_>,
     outcome: &RecordOutcome<'_>,
     known: &'p PartitionFacts,

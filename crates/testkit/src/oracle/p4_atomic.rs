@@ -15,7 +15,7 @@ use highwater_types::Offset;
 
 use super::facts::{Copies, Facts, TransactionFacts};
 use super::{Anomaly, Violation};
-use crate::history::{Event, PartitionName, RecordId, Removal, ReportedResult, TransactionId};
+use crate::history::{Event, PartitionName, RecordId, ReportedResult, TransactionId};
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let accepted = accepted_instances(facts);
@@ -104,7 +104,7 @@ fn check_atomicity(
     }
 }
 
-/// Returns whether retention may have deleted the record before a reader of committed records came to it. Nothing
+/// Returns whether the record may have been deleted before a reader of committed records came to it. Nothing
 /// says at which offset such a record was, because records of a transaction are not acknowledged one by one.
 fn may_be_deleted(facts: &Facts<'_>, id: RecordId, topic: &Arc<str>) -> bool {
     let is_there = |(partition, offset): &(&PartitionName, Offset)| {
@@ -112,8 +112,7 @@ fn may_be_deleted(facts: &Facts<'_>, id: RecordId, topic: &Arc<str>) -> bool {
     };
     let lets_go =
         || facts.partitions.iter().any(|(partition, other)| &partition.topic == topic && other.start > Offset::ZERO);
-    facts.removal(topic) == Removal::Retention
-        && committed_reads(facts, id, topic).is_empty()
+    committed_reads(facts, id, topic).is_empty()
         && lets_go()
         && !facts.stored.get(&id).is_some_and(|partitions| partitions.iter().any(is_there))
 }
@@ -227,7 +226,8 @@ fn check_copies(facts: &Facts<'_>, copies: &Copies<'_>, violations: &mut Vec<Vio
         facts.outcomes.iter().filter(|(_, outcome)| outcome.topic == copies.from && outcome.transaction.is_none())
     {
         let Some(ack) = &outcome.acknowledged else { continue };
-        if !outputs.contains(id) && is_read_whole_since(facts, copies.to, ack.at) {
+        let is_kept = facts.partitions.get(ack.partition).is_none_or(|known| ack.offset >= known.start);
+        if is_kept && !outputs.contains(id) && is_read_whole_since(facts, copies.to, ack.at) {
             let what = format!(
                 "{id}, acknowledged at {}@{} at {:?}, did not come out in {}",
                 ack.partition, ack.offset, ack.at, copies.to
@@ -242,7 +242,7 @@ fn check_copies(facts: &Facts<'_>, copies: &Copies<'_>, violations: &mut Vec<Vio
             && is_read_whole_since(facts, copies.to, timed.at)
             && let Some(known) = facts.partitions.get(partition)
         {
-            for (at, seen) in &known.seen {
+            for (at, seen) in known.seen.range(known.start..) {
                 let Some(id) = seen.id else { continue };
                 let (anomaly, is, came_out) = match (at < offset, outputs.contains(&id)) {
                     (true, false) => (Anomaly::OffsetsWithoutRecords, "past", "did not come out"),

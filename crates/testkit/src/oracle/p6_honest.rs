@@ -98,6 +98,12 @@ fn check_response(facts: &Facts<'_>, at: Duration, event: &Event, violations: &m
                 violations.push(Violation::new(Anomaly::FalselyOutOfRange, at, what));
             }
         }
+        Event::CommitConfirmed { group, partition, offset, stored, .. }
+            if *stored < Some(*offset) && !facts.excuses.covers_groups(&partition.topic) =>
+        {
+            let what = format!("a commit of {partition}@{offset} was confirmed, and then group {group} had {stored:?}");
+            violations.push(Violation::new(Anomaly::CommitForgotten, at, what));
+        }
         Event::FoundByTime { partition, timestamp_ms, offset, asked } => {
             if let Some(why_not) = why_not_first(facts, partition, *timestamp_ms, *offset, *asked) {
                 let offset = offset.map_or("nothing".to_owned(), |offset| offset.to_string());
@@ -137,8 +143,8 @@ fn why_in_range(
     Some(format!("reader {} was given {seen} there at {:?}", seen.reader, seen.at))
 }
 
-/// Why `found` is not the first record with `timestamp_ms` or a later time; `None` if it may be. Only records that
-/// somebody had read before the lookup count.
+/// Why `found` is not the first record with `timestamp_ms` or a later time; `None` if it may be. If nothing was
+/// found, only records count that somebody had read before the lookup.
 fn why_not_first(
     facts: &Facts<'_>,
     partition: &PartitionName,
@@ -151,8 +157,9 @@ fn why_not_first(
         return None;
     }
     let mut before = known.seen.range(known.start..found.unwrap_or(Offset::MAX).max(known.start));
-    let earlier =
-        before.find(|(_, seen)| seen.at < asked && seen.timestamp_ms.is_some_and(|time| time >= timestamp_ms));
+    let earlier = before.find(|(_, seen)| {
+        (found.is_some() || seen.at < asked) && seen.timestamp_ms.is_some_and(|time| time >= timestamp_ms)
+    });
     if let Some((offset, seen)) = earlier {
         return Some(format!("{seen} at {offset} has {:?} ms", seen.timestamp_ms.unwrap_or_default()));
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use highwater_types::Offset;
 
 use super::facts::{Facts, RecordOutcome};
+use super::p1_durable::decisive_read;
 use super::{Anomaly, Violation};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal};
 
@@ -44,7 +45,7 @@ fn check_stored(
         return None;
     }
     let known = facts.partitions.get(partition)?;
-    let whole = facts.last_whole(known, false).filter(|whole| at <= whole.began)?;
+    let whole = decisive_read(facts, outcome, known).filter(|whole| at <= whole.began)?;
     let lowest = lowest_offset(facts, partition, outcome.sent_at);
     (lowest >= known.start.max(whole.from)).then(|| {
         let what = format!(

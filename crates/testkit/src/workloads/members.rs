@@ -12,10 +12,10 @@ use highwater_client::{
 use highwater_types::ErrorCode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::readers::read_event;
-use super::{Fallible, OwnRuntime, PAUSE};
+use super::{Fallible, OwnRuntime, PAUSE, is_caused_by_administrator};
 use crate::history::{Event, History, PartitionName, reader_of};
 use crate::oracle::Excuses;
 
@@ -106,6 +106,7 @@ pub async fn run_member(
             Ok(records) => records.iter().for_each(|record| recorder.record_read(record)),
             // Coordinators and leaders are unavailable now and then in these tests.
             Err(error) if error.is_retriable() => {}
+            Err(error) if is_caused_by_administrator(&recorder.history, topic, error.code()) => sleep(PAUSE).await,
             // The log was truncated below the position of this member. The oracle decides whether that was allowed.
             Err(ConsumeError::LogTruncated { partition, diverged_at, .. }) => {
                 recorder.record_seek(topic, partition, diverged_at);
@@ -155,7 +156,7 @@ pub async fn all_have_left(client: &Client, group: &str, patience: Duration) -> 
         if Instant::now() >= deadline {
             return Err(format!("group {group} is not empty after {patience:?}: {found}").into());
         }
-        tokio::time::sleep(PAUSE).await;
+        sleep(PAUSE).await;
     }
 }
 

@@ -25,11 +25,14 @@ pub mod zombies;
 use std::error::Error;
 use std::time::Duration;
 
-use highwater_client::{AdminError, Client, NewTopic};
+use highwater_client::{AdminError, Client, ErrorCode, NewTopic};
 use tokio::runtime::{self, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::History;
+use crate::dice::Dice;
 
 /// The pause before a failed request is sent again.
 pub const PAUSE: Duration = Duration::from_millis(200);
@@ -123,4 +126,20 @@ where
 pub async fn create(client: &Client, topic: NewTopic, patience: Duration) -> Result<(), AdminError> {
     let admin = client.admin();
     retry(patience, || admin.create_topic(topic.clone())).await.map(drop)
+}
+
+/// Returns whether a client of `topic` may get this error because an administrator has deleted the topic or denied access.
+pub fn is_caused_by_administrator(history: &History, topic: &str, code: ErrorCode) -> bool {
+    use ErrorCode as E;
+    matches!(code, E::UnknownTopic | E::UnknownTopicId | E::UnknownPartition | E::TopicNotAuthorized)
+        && history.was_withdrawn(topic)
+}
+
+/// Awaits `future`, and with this chance sets a deadline of a few round trips. Returns `None` if the future was dropped.
+pub async fn maybe_cancel<T>(dice: &Dice, percent: u64, future: impl Future<Output = T>) -> Option<T> {
+    if dice.chance(percent) {
+        timeout(dice.millis(0..dice.pick(&[3, 20, 100])), future).await.ok()
+    } else {
+        Some(future.await)
+    }
 }

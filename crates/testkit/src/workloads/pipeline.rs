@@ -5,16 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::{
-    AdminError, Client, ConsumeError, GroupConfig, GroupConsumer, GroupMetadata, IsolationLevel, Offset,
+    AdminError, Client, ConsumeError, ErrorCode, GroupConfig, GroupConsumer, GroupMetadata, IsolationLevel, Offset,
     OffsetToCommit, PartitionId, ProducerRecord, StartAt, TopicName, TransactionError, TransactionalConfig,
     TransactionalProducer,
 };
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{OwnRuntime, retry};
+use super::readers::acknowledged_and_kept;
+use super::{OwnRuntime, PAUSE, is_caused_by_administrator, retry};
 use crate::history::{Event, History, PartitionName, RecordId, Timed};
-use crate::oracle::Excuses;
+use crate::oracle::{Excuses, split_lives};
 
 /// Longer than a broker needs to fail over within a transaction. Short enough for a test that waits until the
 /// transaction of a dead pipeline times out.
@@ -42,9 +43,10 @@ impl Pipeline {
         let group = group.to_owned();
         let from = from.to_owned();
         let to = to.to_owned();
+        let recorded = history.clone();
         let task = runtime.spawn(async move {
             let client = Client::connect(&bootstrap).await.expect("the cluster is there");
-            run_pipeline(&client, number, &group, [&from, &to], stopping).await;
+            run_pipeline(&client, &recorded, number, &group, [&from, &to], stopping).await;
         });
         Self { number, history: history.clone(), stop, task, runtime }
     }
@@ -74,6 +76,7 @@ impl Pipeline {
 /// On an error that a retry can't help.
 pub async fn run_pipeline(
     client: &Client,
+    history: &History,
     number: u32,
     group: &str,
     [from, to]: [&str; 2],
@@ -82,8 +85,13 @@ pub async fn run_pipeline(
     let mut config = GroupConfig::new(group).auto_commit(false);
     config.consumer.isolation = IsolationLevel::ReadCommitted;
     config.consumer.poll_records_max = 200;
-    let mut consumer = client.group_consumer(config).expect("the settings of a test's consumer");
-    consumer.subscribe(from);
+    let join = || {
+        let mut consumer = client.group_consumer(config.clone()).expect("the settings of a test's consumer");
+        consumer.subscribe(from);
+        consumer
+    };
+    let is_withdrawn = |code| is_caused_by_administrator(history, from, code);
+    let mut consumer = join();
     let mut producer = None;
     loop {
         let polled = tokio::select! {
@@ -94,6 +102,10 @@ pub async fn run_pipeline(
         let records = match polled {
             Ok(records) => records,
             Err(error) if error.is_retriable() => continue,
+            Err(error) if is_withdrawn(error.code()) => {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
             // The log was truncated below the position of this pipeline. The oracle decides whether that was allowed.
             Err(ConsumeError::LogTruncated { partition, diverged_at, .. }) => {
                 match consumer.seek(from, partition, StartAt::Offset(diverged_at)).await {
@@ -117,7 +129,12 @@ pub async fn run_pipeline(
             }
             let partitions: BTreeSet<_> =
                 records.iter().map(|record| (record.topic.clone(), record.partition)).collect();
-            rewind(&mut consumer, &Vec::from_iter(partitions)).await;
+            if let Err((code, why)) = rewind(&mut consumer, &Vec::from_iter(partitions)).await {
+                assert!(is_withdrawn(code), "pipeline {number} can't go back: {why}");
+                // A new member starts at the committed offsets.
+                let _ = consumer.close().await;
+                consumer = join();
+            }
         }
     }
     // The partitions go to other members whether or not this succeeds.
@@ -165,13 +182,16 @@ async fn transact(
 
 /// Moves the consumer back to the group's committed offsets in these partitions. In a partition without one it starts
 /// at the beginning.
-async fn rewind(consumer: &mut GroupConsumer, partitions: &[(TopicName, PartitionId)]) {
+async fn rewind(
+    consumer: &mut GroupConsumer,
+    partitions: &[(TopicName, PartitionId)],
+) -> Result<(), (ErrorCode, String)> {
     loop {
         let committed = match consumer.committed(partitions).await {
             Ok(committed) => committed,
             // The coordinator is unavailable for a while.
             Err(error) if error.is_retriable() => continue,
-            Err(error) => panic!("the group's offsets can't be read: {error}"),
+            Err(error) => return Err((error.code, error.to_string())),
         };
         for (topic, id) in partitions {
             let at = committed.iter().find(|committed| committed.topic == *topic && committed.partition == *id);
@@ -179,10 +199,10 @@ async fn rewind(consumer: &mut GroupConsumer, partitions: &[(TopicName, Partitio
             match consumer.seek(topic.as_str(), *id, start).await {
                 // The partition belongs to another member by now, which starts at the committed offset.
                 Ok(()) | Err(ConsumeError::NotAssigned { .. }) => {}
-                Err(error) => panic!("can't go back: {error}"),
+                Err(error) => return Err((error.code(), error.to_string())),
             }
         }
-        return;
+        return Ok(());
     }
 }
 
@@ -194,15 +214,14 @@ pub fn copies_event(group: &str, from: &str, to: &str) -> Event {
 /// The records that were acknowledged in topic `from`, and of which no reader of committed records has found a copy in
 /// topic `to`. Other readers also find the copies of aborted transactions. Empty if the faults excuse that.
 pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> {
-    let mut waiting = BTreeSet::new();
     if Excuses::gather(events).covers_pipeline(from, to) {
-        return waiting;
+        return BTreeSet::new();
     }
+    let mut waiting: BTreeSet<_> = acknowledged_and_kept(&split_lives(events), from).into_keys().collect();
     let mut copied = BTreeSet::new();
     let mut read_committed = BTreeSet::new();
     for timed in events {
         match &timed.event {
-            Event::Acknowledged { id, partition, .. } if &*partition.topic == from => _ = waiting.insert(*id),
             Event::ReadsCommitted { reader } => _ = read_committed.insert(*reader),
             Event::Read { reader, partition, id: Some(id), .. }
                 if &*partition.topic == to && read_committed.contains(reader) =>

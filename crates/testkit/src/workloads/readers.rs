@@ -8,12 +8,13 @@ use highwater_client::{
     AdminError, Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, IsolationLevel, Offset, OffsetAt,
     PartitionId, StartAt, TimestampMs,
 };
+use highwater_env::WallClock;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::BackgroundTask;
-use crate::history::{Event, History, PartitionName, RecordId, checksum, record_id};
-use crate::oracle::Excuses;
+use super::{BackgroundTask, PAUSE, is_caused_by_administrator};
+use crate::history::{Event, History, PartitionName, RecordId, Timed, checksum, record_id};
+use crate::oracle::{Excuses, split_lives};
 
 /// The header that carries the id of a tombstone, which has no value to carry it.
 pub const ID_HEADER: &str = "id";
@@ -197,35 +198,104 @@ async fn follow(
 ) -> Result<u64, ConsumeError> {
     let mut consumer = reader.consumer(&client, &history);
     let mut read = 0;
-    consumer.assign_topic(&topic, StartAt::Beginning).await?;
+    let mut is_assigned = false;
     loop {
+        let step = async {
+            if !is_assigned {
+                assign_from_beginning(&mut consumer, &history, reader.number, &topic).await?;
+                is_assigned = true;
+            }
+            poll_and_record(&mut consumer, &history, reader.number, &topic).await
+        };
         let polled = tokio::select! {
             biased;
             _ = stopping.wait_for(|stop| *stop) => return Ok(read),
-            polled = consumer.poll(Duration::from_millis(200)) => polled,
+            polled = step => polled,
         };
         match polled {
-            Ok(records) => {
-                read += records.len() as u64;
-                records.iter().for_each(|record| history.record(read_event(reader.number, &topic, record)));
-            }
+            Ok(count) => read += count,
             // Leaders are unavailable now and then in these tests.
             Err(error) if error.is_retriable() => {}
-            // The records were deleted before they were read. The reader continues at the log start offset.
-            Err(ref error @ ConsumeError::OffsetOutOfRange { partition, start, .. }) => {
-                let tp = PartitionName { topic: Arc::clone(&topic), partition };
-                record_out_of_range(&history, reader.number, &tp, error);
-                history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(start) });
-                consumer.seek(&topic, partition, StartAt::Offset(start)).await?;
-            }
-            // The log was truncated below the position of this reader. The oracle decides whether that was allowed.
-            Err(ConsumeError::LogTruncated { partition, diverged_at, .. }) => {
-                let tp = PartitionName { topic: Arc::clone(&topic), partition };
-                history.record(Event::Sought { reader: reader.number, partition: tp, to: Some(diverged_at) });
-                consumer.seek(&topic, partition, StartAt::Offset(diverged_at)).await?;
+            Err(error) if is_caused_by_administrator(&history, &topic, error.code()) => {
+                is_assigned = false;
+                sleep(PAUSE).await;
             }
             Err(error) => return Err(error),
         }
+    }
+}
+
+async fn assign_from_beginning(
+    consumer: &mut Consumer,
+    history: &History,
+    reader: u32,
+    topic: &str,
+) -> Result<(), ConsumeError> {
+    consumer.assign_topic(topic, StartAt::Beginning).await?;
+    for (_, partition) in consumer.assignment() {
+        history.record(Event::Sought { reader, partition: PartitionName::new(topic, partition.get()), to: None });
+    }
+    Ok(())
+}
+
+/// Polls once, and seeks if a position is not in the log any more. Returns the number of records.
+async fn poll_and_record(
+    consumer: &mut Consumer,
+    history: &History,
+    reader: u32,
+    topic: &Arc<str>,
+) -> Result<u64, ConsumeError> {
+    let name = |partition| PartitionName { topic: Arc::clone(topic), partition };
+    let (partition, to) = match consumer.poll(Duration::from_millis(200)).await {
+        Ok(records) => {
+            records.iter().for_each(|record| history.record(read_event(reader, topic, record)));
+            return Ok(records.len() as u64);
+        }
+        // The records were deleted before they were read. The reader continues at the log start offset.
+        Err(ref error @ ConsumeError::OffsetOutOfRange { partition, start, .. }) => {
+            record_out_of_range(history, reader, &name(partition), error);
+            (partition, start)
+        }
+        // The log was truncated below the position of this reader. The oracle decides whether that was allowed.
+        Err(ConsumeError::LogTruncated { partition, diverged_at, .. }) => (partition, diverged_at),
+        Err(error) => return Err(error),
+    };
+    history.record(Event::Sought { reader, partition: name(partition), to: Some(to) });
+    consumer.seek(topic, partition, StartAt::Offset(to)).await.map(|()| 0)
+}
+
+/// Opens one consumer after the other at the current time, while records with that time arrive. Records the first such
+/// record of each partition as the result of a lookup. Ends when told to stop.
+pub async fn read_from_now(
+    client: Client,
+    clock: Arc<dyn WallClock>,
+    history: History,
+    topic: Arc<str>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    while super::sleep_unless_stopped(&mut stopping, PAUSE).await {
+        let (asked, timestamp_ms) = (history.now(), clock.now_ms());
+        let mut consumer = client.consumer(ConsumerConfig::default());
+        let mut found = BTreeSet::new();
+        let read = async {
+            consumer.assign_topic(&topic, StartAt::Timestamp(TimestampMs::new(timestamp_ms))).await?;
+            while found.len() < consumer.assignment().len() {
+                for record in consumer.poll(PAUSE).await? {
+                    if record.timestamp.get() >= timestamp_ms && found.insert(record.partition) {
+                        let partition = PartitionName { topic: Arc::clone(&topic), partition: record.partition };
+                        history.record(Event::FoundByTime {
+                            partition,
+                            timestamp_ms,
+                            offset: Some(record.offset),
+                            asked,
+                        });
+                    }
+                }
+            }
+            Ok::<(), ConsumeError>(())
+        };
+        // Leaders may be unavailable, and partitions may get no records.
+        let _ = timeout(Duration::from_secs(1), read).await;
     }
 }
 
@@ -248,9 +318,10 @@ pub async fn read_and_seek_back(
         let polled = if assigned {
             consumer.poll(Duration::from_millis(300)).await
         } else {
-            consumer.assign_topic(&topic, StartAt::Beginning).await.map(|()| Vec::new())
+            given.clear();
+            assign_from_beginning(&mut consumer, &history, reader.number, &topic).await.map(|()| Vec::new())
         };
-        let Ok(records) = polled else { continue };
+        let Ok(records) = polled.inspect_err(|error| assigned &= error.is_retriable()) else { continue };
         assigned = true;
         for record in &records {
             history.record(read_event(reader.number, &topic, record));
@@ -284,23 +355,65 @@ pub async fn read_and_seek_back(
     }
 }
 
-/// The acknowledged records of `topic` that no reader was given for which `is_one` returns true. Empty if
-/// the faults excuse that groups skip records of the topic.
+/// The acknowledged records that `topic` still has, and that no reader was given for which `is_one` returns true. Empty
+/// if the faults excuse that groups skip records of the topic.
 pub fn unread(history: &History, topic: &str, is_one: impl Fn(u32) -> bool) -> BTreeSet<RecordId> {
-    let mut unread = BTreeSet::new();
-    let mut read = BTreeSet::new();
     let events = history.events();
-    if Excuses::gather(&events).covers_groups(topic) {
-        return unread;
-    }
-    for timed in events {
-        match timed.event {
-            Event::Acknowledged { id, partition, .. } if &*partition.topic == topic => _ = unread.insert(id),
-            // A record may be read before its writer hears that it is acknowledged. So all reads are collected first.
-            Event::Read { reader, id: Some(id), .. } if is_one(reader) => _ = read.insert(id),
+    unread_in(&split_lives(&events), topic, is_one).into_keys().collect()
+}
+
+/// Like [`unread`], for a group that starts at the latest offset. It must be given the records that are sent after the
+/// first assignment of their partition. If records are deleted on request, its policy lets it skip to the end again.
+pub fn unread_since_assignment(history: &History, topic: &str, is_one: impl Fn(u32) -> bool) -> BTreeSet<RecordId> {
+    let events = history.events();
+    let events = split_lives(&events);
+    let mut unread = unread_in(&events, topic, &is_one);
+    let mut assigned = BTreeSet::new();
+    for timed in events.iter() {
+        match &timed.event {
+            Event::Sought { reader, partition, .. } if is_one(*reader) => _ = assigned.insert(partition),
+            Event::Sent { id, .. } if unread.get(id).is_some_and(|partition| !assigned.contains(partition)) => {
+                unread.remove(id);
+            }
+            Event::DeleteRecords { partition, .. } => unread.retain(|_, other| *other != partition),
             _ => {}
         }
     }
-    unread.retain(|id| !read.contains(id));
+    unread.into_keys().collect()
+}
+
+fn unread_in<'a>(
+    events: &'a [Timed],
+    topic: &str,
+    is_one: impl Fn(u32) -> bool,
+) -> BTreeMap<RecordId, &'a PartitionName> {
+    if Excuses::gather(events).covers_groups(topic) {
+        return BTreeMap::new();
+    }
+    let mut unread = acknowledged_and_kept(events, topic);
+    for timed in events {
+        if let Event::Read { reader, id: Some(id), .. } = &timed.event
+            && is_one(*reader)
+        {
+            unread.remove(id);
+        }
+    }
     unread
+}
+
+/// The acknowledged records of `topic` that nobody has asked to delete, with their partitions.
+pub(super) fn acknowledged_and_kept<'a>(events: &'a [Timed], topic: &str) -> BTreeMap<RecordId, &'a PartitionName> {
+    let mut starts = BTreeMap::new();
+    for timed in events {
+        if let Event::DeleteRecords { partition, before } = &timed.event {
+            starts.entry(partition).and_modify(|start| *start = before.max(*start)).or_insert(before);
+        }
+    }
+    let kept = events.iter().filter_map(|timed| match &timed.event {
+        Event::Acknowledged { id, partition, offset } if &*partition.topic == topic => {
+            starts.get(partition).is_none_or(|start| offset >= *start).then_some((*id, partition))
+        }
+        _ => None,
+    });
+    kept.collect()
 }

@@ -1,27 +1,29 @@
 //! Thin clients that subscribe: a broker keeps their membership of a group for them. They know only the addresses of
 //! some brokers, and go to the next one when theirs fails or falls silent.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream;
+use futures::{future, stream};
 use highwater_client::{Client, OffsetAt};
 use highwater_env::{Net, channel};
 use highwater_protocol::error_from_status;
 use highwater_protocol::v1::{
     self, AssignmentChangeKind, records_client::RecordsClient, subscribe_request::Request, subscribe_response::Response,
 };
-use highwater_types::{Offset, PartitionId};
+use highwater_types::Offset;
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{PAUSE, sleep_unless_stopped};
+use crate::dice::Dice;
 use crate::history::{Event, History, PartitionName, checksum, record_id};
 
 /// A broker may take this long to accept the subscriber, and may be silent for this long after that. There are always
 /// records to send.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The number of records that a broker may send ahead.
+/// The number of records that a broker may send ahead to an eager subscriber.
 const CREDIT: u64 = 100;
 /// Offsets can be reset only once the other subscribers have left too. A subscriber tries that this many times.
 const RESETS_MAX: usize = 20;
@@ -33,16 +35,52 @@ enum StreamEnd {
     LogTruncated,
 }
 
-/// A thin client that subscribes to a topic.
+/// How the application uses one stream.
+struct Habits {
+    credit: u64,
+    /// The time for which the application works on a delivery before it commits.
+    work: Duration,
+    /// True: commits name their offsets. False: they name a delivery.
+    commits_offsets: bool,
+    /// The application drops the stream after this time, without a commit.
+    lifetime: Option<Duration>,
+}
+
+impl Habits {
+    const EAGER: Self = Self { credit: CREDIT, work: Duration::ZERO, commits_offsets: false, lifetime: None };
+
+    fn draw(dice: &Dice) -> Self {
+        Self {
+            credit: dice.pick(&[1, 5, CREDIT]),
+            work: dice.millis(0..dice.pick(&[0, 100, 2_000])),
+            commits_offsets: dice.chance(50),
+            lifetime: Some(dice.millis(0..dice.pick(&[1_000, 8_000]))),
+        }
+    }
+}
+
+/// A commit that is to be compared with what the coordinator has stored.
+struct CommitToCheck {
+    id: u64,
+    last: v1::SubscribeOffset,
+    began: Duration,
+}
+
+/// A thin client that subscribes to topics.
 pub struct Subscriber {
     pub net: Arc<dyn Net>,
-    /// Only for resetting the group's offsets, as its administrator would.
+    /// Only for reading and resetting the group's offsets, as its administrator would.
     pub client: Client,
     /// Host and port of some brokers.
     pub brokers: Vec<(String, u16)>,
     pub history: History,
     pub group: Arc<str>,
-    pub topic: Arc<str>,
+    pub topics: Vec<String>,
+    /// True if the group has `OFFSET_RESET_LATEST`.
+    pub starts_at_latest: bool,
+    /// Decides the habits of each stream, until `is_load_over`. Later streams read as fast as they can.
+    pub dice: Dice,
+    pub is_load_over: watch::Receiver<bool>,
     /// Each stream is a new reader in the history. Their numbers begin with this one.
     pub first_reader: u32,
 }
@@ -65,12 +103,13 @@ impl Subscriber {
         }
     }
 
-    /// Tries to reset the group to the beginning of the topic. Every stream would fail at the committed offset again.
+    /// Tries to reset the group to the beginning of its topics. Every stream would fail at the committed offset again.
     async fn rewind_group(&self, stopping: &mut watch::Receiver<bool>) {
         let admin = self.client.admin();
         for _ in 0..RESETS_MAX {
-            let reset = admin.reset_group_offsets(&self.group, &self.topic, &[], OffsetAt::Earliest);
-            let is_done = matches!(timeout(SILENCE_MAX, reset).await, Ok(Ok(_)));
+            let resets =
+                self.topics.iter().map(|topic| admin.reset_group_offsets(&self.group, topic, &[], OffsetAt::Earliest));
+            let is_done = matches!(timeout(SILENCE_MAX, future::try_join_all(resets)).await, Ok(Ok(_)));
             if is_done || !sleep_unless_stopped(stopping, PAUSE).await {
                 return;
             }
@@ -85,12 +124,17 @@ impl Subscriber {
         reader: u32,
         mut stopping: watch::Receiver<bool>,
     ) -> Option<StreamEnd> {
+        let habits = if *self.is_load_over.borrow() { Habits::EAGER } else { Habits::draw(&self.dice) };
+        let opened = Instant::now();
+        let reset = if self.starts_at_latest { v1::OffsetReset::Latest } else { v1::OffsetReset::Earliest };
+        let mut to_check: Option<CommitToCheck> = None;
         let (requests, to_send) = mpsc::channel(100);
         let ask = async |request| requests.send(v1::SubscribeRequest { request: Some(request) }).await.ok();
         ask(Request::Join(v1::SubscribeJoin {
             group_id: self.group.to_string(),
-            topics: vec![self.topic.to_string()],
-            credit: CREDIT,
+            topics: self.topics.clone(),
+            offset_reset: reset.into(),
+            credit: habits.credit,
             ..v1::SubscribeJoin::default()
         }))
         .await?;
@@ -110,17 +154,27 @@ impl Subscriber {
                     return is_truncated.then_some(StreamEnd::LogTruncated);
                 }
             };
+            if habits.lifetime.is_some_and(|lifetime| opened.elapsed() > lifetime) {
+                return None;
+            }
             match response.response? {
                 Response::Delivery(delivery) => {
                     delivery.records.iter().for_each(|record| self.record_read(reader, record));
-                    let up_to_delivery = delivery.delivery_id;
-                    ask(Request::Commit(v1::SubscribeCommit { up_to_delivery, ..v1::SubscribeCommit::default() }))
-                        .await?;
+                    tokio::time::sleep(habits.work).await;
+                    let mut commit = commit_of(&delivery);
+                    if to_check.is_none() && self.dice.chance(20) {
+                        let last = commit.offsets.last()?.clone();
+                        to_check = Some(CommitToCheck { id: commit.commit_id, last, began: self.history.now() });
+                    }
+                    if !habits.commits_offsets {
+                        (commit.up_to_delivery, commit.offsets) = (delivery.delivery_id, Vec::new());
+                    }
+                    ask(Request::Commit(commit)).await?;
                     ask(Request::Credit(v1::SubscribeCredit { records: delivery.records.len() as u64 })).await?;
                 }
                 Response::Change(change) => match change.kind() {
                     AssignmentChangeKind::Assigned => change.partitions.iter().for_each(|partition| {
-                        let tp = self.partition(partition.partition);
+                        let tp = PartitionName::new(&partition.topic, partition.partition);
                         // The reader starts at the group's committed offset, which it does not know.
                         self.history.record(Event::Sought { reader, partition: tp, to: None });
                     }),
@@ -130,23 +184,58 @@ impl Subscriber {
                     _ => {}
                 },
                 // If a commit fails, the next member is given the records again.
-                Response::Commit(_) => {}
+                Response::Commit(result) => {
+                    if let Some(commit) = to_check.take_if(|commit| commit.id == result.commit_id)
+                        && result.error.is_none()
+                    {
+                        self.record_stored(commit).await;
+                    }
+                }
             }
         }
     }
 
-    fn partition(&self, partition: u32) -> PartitionName {
-        PartitionName { topic: Arc::clone(&self.topic), partition: PartitionId::new(partition) }
+    /// Asks the coordinator what it has stored for a commit that was confirmed.
+    async fn record_stored(&self, CommitToCheck { last, began, .. }: CommitToCheck) {
+        let partition = PartitionName::new(&last.topic, last.partition);
+        let admin = self.client.admin();
+        let stored = timeout(PAUSE, admin.stable_group_offset(&self.group, &last.topic, partition.partition)).await;
+        // The offsets of a topic are deleted with it.
+        if let Ok(Ok(stored)) = stored
+            && (stored.is_some() || !self.history.was_withdrawn(&last.topic))
+        {
+            let (offset, stored) = (Offset::new(last.offset), stored.map(|stored| stored.position.offset));
+            self.history.record(Event::CommitConfirmed {
+                group: Arc::clone(&self.group),
+                partition,
+                offset,
+                stored,
+                began,
+            });
+        }
     }
 
     fn record_read(&self, reader: u32, record: &v1::ReadRecord) {
         self.history.record(Event::Read {
             reader,
-            partition: self.partition(record.partition),
+            partition: PartitionName::new(&record.topic, record.partition),
             offset: Offset::new(record.offset),
             id: record.value.as_deref().and_then(record_id),
             checksum: checksum(record.key.as_deref(), record.value.as_deref()),
             timestamp_ms: Some(record.timestamp_ms),
         });
     }
+}
+
+/// Returns the commit that names the offsets after the records of a delivery.
+fn commit_of(delivery: &v1::SubscribeDelivery) -> v1::SubscribeCommit {
+    let ends: BTreeMap<_, _> =
+        delivery.records.iter().map(|record| ((&record.topic, record.partition), record.offset + 1)).collect();
+    let offsets = ends.into_iter().map(|((topic, partition), offset)| v1::SubscribeOffset {
+        topic: topic.clone(),
+        partition,
+        offset,
+        ..v1::SubscribeOffset::default()
+    });
+    v1::SubscribeCommit { commit_id: delivery.delivery_id, up_to_delivery: 0, offsets: offsets.collect() }
 }

@@ -1,21 +1,28 @@
 //! Thin clients that publish. They know only the addresses of some brokers, and ask one after the other.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream;
 use highwater_env::{Net, channel};
 use highwater_protocol::error_from_status;
 use highwater_protocol::v1::{self, records_client::RecordsClient};
-use highwater_types::{Offset, PartitionId};
+use highwater_types::Offset;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::{PAUSE, sleep_unless_stopped};
+use super::{PAUSE, maybe_cancel, sleep_unless_stopped};
+use crate::dice::Dice;
 use crate::history::{AckedBy, Event, History, PartitionName, RecordId, checksum, payload};
 
 /// A broker may take this long to respond.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 const RECORDS: u64 = 3;
+/// The chance that a call has a short deadline.
+const CANCEL_PERCENT: u64 = 10;
+/// The chance that a publisher with an id is replaced by a new one after a round of requests.
+const REPLACE_PERCENT: u64 = 30;
 
 /// A thin client that publishes to a topic.
 pub struct Publisher {
@@ -23,95 +30,124 @@ pub struct Publisher {
     /// Host and port of some brokers.
     pub brokers: Vec<(String, u16)>,
     pub history: History,
+    /// The number of the first writer. A publisher with ids also uses as many after it as it needs.
     pub writer: u32,
     pub topic: Arc<str>,
-    /// The publisher's id, if it has one. Its requests are then stored once, however often they are sent.
-    pub name: Option<String>,
+    /// With publisher ids, requests are stored once, however often they are sent. Several are then in flight.
+    pub has_ids: bool,
     /// A request is sent again for this long, through other brokers, before the publisher gives it up.
     pub patience: Duration,
+    pub dice: Dice,
 }
 
+/// The requests that have no results yet, by their correlation ids.
+type Pending = BTreeMap<u64, v1::PublishRequest>;
+
 impl Publisher {
-    /// Publishes a request after each interval, until told to stop.
-    pub async fn publish(self, every: Duration, mut stopping: watch::Receiver<bool>) {
-        self.history.record(Event::Writer { writer: self.writer, acks: AckedBy::All, idempotent: self.name.is_some() });
-        let mut sequence = 0;
+    /// Publishes a round of requests after each interval, until told to stop.
+    pub async fn publish(mut self, every: Duration, mut stopping: watch::Receiver<bool>) {
+        let mut next = 1;
         while sleep_unless_stopped(&mut stopping, every).await {
-            let ids: Vec<_> =
-                (0..RECORDS).map(|n| RecordId { writer: self.writer, number: sequence * RECORDS + n }).collect();
-            sequence += 1;
-            let request = self.request(&ids, sequence);
-            if !self.send_until_response(&ids, &request, sequence).await {
-                // The cluster may or may not have stored this request, so the next one can't be given a sequence
-                // number.
-                return;
+            if next == 1 {
+                self.history.record(Event::Writer {
+                    writer: self.writer,
+                    acks: AckedBy::All,
+                    idempotent: self.has_ids,
+                });
+            }
+            let count = if self.has_ids { self.dice.pick(&[1, 1, 3, 5]) } else { 1 };
+            let requests = (next..next + count).map(|number| (number, self.request(number))).collect();
+            next += count;
+            let is_settled = self.send_until_response(requests).await;
+            // After a request that was given up, the next one can't be given a sequence number.
+            if self.has_ids && (!is_settled || self.dice.chance(REPLACE_PERCENT)) {
+                (self.writer, next) = (self.writer + 1, 1);
             }
         }
     }
 
-    fn request(&self, ids: &[RecordId], sequence: u64) -> v1::PublishRequest {
-        let records = ids.iter().map(|id| {
-            let value = payload(*id, 40);
-            self.history.record(Event::sent(*id, &self.topic, checksum(None, Some(&value))));
+    fn ids(&self, request: u64) -> impl Iterator<Item = RecordId> {
+        (0..RECORDS).map(move |index| RecordId { writer: self.writer, number: request * RECORDS + index })
+    }
+
+    fn request(&self, number: u64) -> v1::PublishRequest {
+        let records = self.ids(number).map(|id| {
+            let value = payload(id, 40);
+            self.history.record(Event::sent(id, &self.topic, checksum(None, Some(&value))));
             v1::PublishRecord { value: Some(value), partition: Some(0), ..v1::PublishRecord::default() }
         });
         v1::PublishRequest {
             topic: self.topic.to_string(),
             records: records.collect(),
             acks: v1::Acks::All.into(),
-            publisher_id: self.name.clone().unwrap_or_default(),
-            sequence: if self.name.is_some() { sequence } else { 0 },
-            ..v1::PublishRequest::default()
+            correlation_id: number,
+            publisher_id: if self.has_ids { format!("press-{}", self.writer) } else { String::new() },
+            sequence: if self.has_ids { number } else { 0 },
         }
     }
 
-    /// Sends the request to one broker after the other until one responds. Returns whether the publisher can continue.
-    async fn send_until_response(&self, ids: &[RecordId], request: &v1::PublishRequest, sequence: u64) -> bool {
+    /// Sends the requests to one broker after the other. Returns whether all of them have got results.
+    async fn send_until_response(&self, mut pending: Pending) -> bool {
         let until = Instant::now() + self.patience;
-        let mut why = "not asked".to_owned();
         let mut is_unknown = false;
-        for turn in sequence as usize.. {
-            let (host, port) = &self.brokers[turn % self.brokers.len()];
-            let mut client = RecordsClient::new(channel(&self.net, host, *port));
-            match timeout(RESPONSE_MAX, client.publish(request.clone())).await {
-                Ok(Ok(response)) => {
-                    for (id, result) in ids.iter().zip(response.into_inner().results) {
-                        self.record_result(*id, &result);
-                    }
-                    return true;
-                }
-                Ok(Err(status)) => {
-                    let error = error_from_status(&status);
-                    is_unknown |= error.outcome_unknown;
-                    why = format!("{host}: {}", error.message);
-                }
-                Err(_) => {
-                    is_unknown = true;
-                    why = format!("{host} did not respond within {RESPONSE_MAX:?}");
-                }
-            }
+        let why = loop {
+            let (host, port) = self.dice.pick(&self.brokers);
+            let call = timeout(RESPONSE_MAX, self.call(&host, port, &mut pending));
+            let error = match maybe_cancel(&self.dice, CANCEL_PERCENT, call).await {
+                Some(Ok(Ok(()))) => return true,
+                Some(Ok(Err(error))) => Some(error),
+                Some(Err(_)) | None => None,
+            };
+            is_unknown |= error.as_ref().is_none_or(|error| error.outcome_unknown);
+            let is_final = error.as_ref().is_some_and(|error| error.code() == v1::ErrorCode::OutOfOrderSequence);
             // Without a publisher id, a request that may be stored would be stored twice.
-            let give_up = self.name.is_none() && is_unknown;
-            if give_up || Instant::now() >= until {
-                break;
+            if is_final || (!self.has_ids && is_unknown) || Instant::now() >= until {
+                break format!(
+                    "{host}: {}",
+                    error.map_or_else(|| "no response in time".to_owned(), |error| error.message)
+                );
             }
             tokio::time::sleep(PAUSE).await;
-        }
-        for id in ids {
+        };
+        for id in pending.keys().flat_map(|request| self.ids(*request)) {
             let why = why.clone();
-            let id = *id;
             self.history.record(if is_unknown { Event::Unknown { id, why } } else { Event::Rejected { id, why } });
         }
-        self.name.is_none()
+        false
     }
 
-    fn record_result(&self, id: RecordId, result: &v1::PublishResult) {
-        let partition = PartitionName { topic: Arc::clone(&self.topic), partition: PartitionId::new(result.partition) };
-        self.history.record(match (&result.error, result.offset) {
-            (Some(error), _) if error.outcome_unknown => Event::Unknown { id, why: error.message.clone() },
-            (Some(error), _) => Event::Rejected { id, why: error.message.clone() },
-            (None, Some(offset)) => Event::Acknowledged { id, partition, offset: Offset::new(offset) },
-            (None, None) => Event::Unknown { id, why: "stored, long ago: nobody knows where".to_owned() },
-        });
+    /// Sends one request with Publish, or several with PublishStream. Returns the first error, whose outcome is unknown if
+    /// that of any request is.
+    async fn call(&self, host: &str, port: u16, pending: &mut Pending) -> Result<(), v1::Error> {
+        let mut client = RecordsClient::new(channel(&self.net, host, port));
+        let requests: Vec<_> = pending.values().cloned().collect();
+        if let [request] = &requests[..] {
+            let response = client.publish(request.clone()).await.map_err(|status| error_from_status(&status))?;
+            self.record_results(request.correlation_id, response.get_ref(), pending);
+            return Ok(());
+        }
+        let broken = |status| v1::Error { outcome_unknown: true, ..error_from_status(&status) };
+        let mut responses = client.publish_stream(stream::iter(requests)).await.map_err(broken)?.into_inner();
+        let mut first: Option<v1::Error> = None;
+        while let Some(response) = responses.message().await.map_err(broken)? {
+            match &response.error {
+                Some(error) => first.get_or_insert_with(|| error.clone()).outcome_unknown |= error.outcome_unknown,
+                None => self.record_results(response.correlation_id, &response, pending),
+            }
+        }
+        first.map_or(Ok(()), Err)
+    }
+
+    fn record_results(&self, request: u64, response: &v1::PublishResponse, pending: &mut Pending) {
+        pending.remove(&request);
+        for (id, result) in self.ids(request).zip(&response.results) {
+            let partition = PartitionName::new(&self.topic, result.partition);
+            self.history.record(match (&result.error, result.offset) {
+                (Some(error), _) if error.outcome_unknown => Event::Unknown { id, why: error.message.clone() },
+                (Some(error), _) => Event::Rejected { id, why: error.message.clone() },
+                (None, Some(offset)) => Event::Acknowledged { id, partition, offset: Offset::new(offset) },
+                (None, None) => Event::AcknowledgedWithoutOffset { id, partition },
+            });
+        }
     }
 }

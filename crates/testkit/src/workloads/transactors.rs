@@ -9,11 +9,14 @@ use highwater_client::{
 };
 use tokio::sync::watch;
 
-use super::BackgroundTask;
+use super::{BackgroundTask, PAUSE, maybe_cancel};
+use crate::dice::Dice;
 use crate::history::{Event, History, RecordId, ReportedResult, TransactionId, checksum, payload};
 
 /// The number of records that a transaction appends to each partition.
 const PER_PARTITION: u64 = 2;
+/// The chance that a transaction has a short deadline, if its writer cancels at all.
+const CANCEL_PERCENT: u64 = 30;
 
 /// A running producer of transactions.
 pub struct Transactor(BackgroundTask);
@@ -48,6 +51,8 @@ pub struct TransactionLoad {
     pub held: Option<Duration>,
     /// True if each record has a key that no other has, as a compacted topic needs it.
     pub has_keys: bool,
+    /// If set, these dice decide where the writer drops a transaction or one of its futures, as `?` and `timeout` do.
+    pub cancellations: Option<Arc<Dice>>,
 }
 
 async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bool>) {
@@ -70,12 +75,17 @@ async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bo
                 Err(error) => panic!("{}: {error}", load.producer),
             },
         };
-        let ended = load.transact(open, instance, turn, turn % 3 != 2).await;
-        if let Err((reported, error)) = ended
-            && (error.is_fatal() || reported == ReportedResult::Unknown)
-        {
-            // The next producer with this transactional id ends the open transaction.
-            producer = None;
+        let transaction = load.transact(open, instance, turn, turn % 3 != 2);
+        let ended = match &load.cancellations {
+            Some(dice) => maybe_cancel(dice, CANCEL_PERCENT, transaction).await,
+            None => Some(transaction.await),
+        };
+        if let Some(Err((reported, error))) = ended {
+            if error.is_fatal() || reported == ReportedResult::Unknown {
+                // The next producer with this transactional id ends the open transaction.
+                producer = None;
+            }
+            tokio::time::sleep(PAUSE).await;
         }
     }
     if let Some(producer) = producer {
@@ -92,9 +102,24 @@ pub fn config(producer: &str) -> TransactionalConfig {
 
 /// An open transaction whose records were sent.
 pub struct RunningTransaction<'w, 'p> {
-    load: &'w TransactionLoad,
-    transaction: TransactionId,
+    end: EndRecorder<'w>,
     open: Transaction<'p>,
+}
+
+/// What the writer knows of a transaction's end. Records that when it is dropped, so also after a cancellation.
+struct EndRecorder<'w> {
+    history: &'w History,
+    transaction: TransactionId,
+    reported: ReportedResult,
+    asked: Duration,
+    why: String,
+}
+
+impl Drop for EndRecorder<'_> {
+    fn drop(&mut self) {
+        let Self { history, transaction, reported, asked, .. } = *self;
+        history.record(Event::Ended { transaction, reported, asked, why: std::mem::take(&mut self.why) });
+    }
 }
 
 impl TransactionLoad {
@@ -108,6 +133,7 @@ impl TransactionLoad {
             partitions,
             held: None,
             has_keys: false,
+            cancellations: None,
         }
     }
 
@@ -126,6 +152,7 @@ impl TransactionLoad {
         commit: bool,
     ) -> Result<(), (ReportedResult, TransactionError)> {
         match self.open(producer, instance, turn).await {
+            Ok(_dropped) if !commit && self.cancellations.as_ref().is_some_and(|dice| dice.chance(50)) => Ok(()),
             Ok(open) => open.end(commit).await,
             // The transaction has no records.
             Err(error) => Err((ReportedResult::Aborted, error)),
@@ -142,6 +169,14 @@ impl TransactionLoad {
         let transaction = TransactionId { writer: self.writer, number: turn };
         let open = producer.begin().await?;
         self.history.record(Event::Began { transaction, producer: Arc::clone(&self.producer), instance });
+        // Until the writer asks for a commit, the transaction can only be aborted.
+        let end = EndRecorder {
+            history: &self.history,
+            transaction,
+            reported: ReportedResult::Aborted,
+            asked: self.history.now(),
+            why: "dropped".to_owned(),
+        };
         let count = u64::from(self.partitions) * PER_PARTITION;
         for (number, partition) in (turn * count..).zip((0..self.partitions).cycle().take(count as usize)) {
             let id = RecordId { writer: self.writer, number };
@@ -159,32 +194,35 @@ impl TransactionLoad {
             {
                 let _ = delivery.await;
             }
+            if let Some(dice) = self.cancellations.as_ref().filter(|dice| dice.chance(20)) {
+                tokio::time::sleep(dice.millis(0..60)).await;
+            }
         }
         if let Some(held) = self.held {
             tokio::time::sleep(held).await;
         }
-        Ok(RunningTransaction { load: self, transaction, open })
+        Ok(RunningTransaction { end, open })
     }
 }
 
 impl RunningTransaction<'_, '_> {
     /// Commits or aborts the transaction, and records what the producer was told.
     pub async fn end(self, commit: bool) -> Result<(), (ReportedResult, TransactionError)> {
-        let history = &self.load.history;
-        let asked = history.now();
-        let (reported, ended) = if commit {
-            match self.open.commit().await {
-                Ok(()) => (ReportedResult::Committed, Ok(())),
-                Err(error @ TransactionError::Unavailable { .. }) => (ReportedResult::Unknown, Err(error)),
-                Err(error) => (ReportedResult::Aborted, Err(error)),
-            }
+        let Self { mut end, open } = self;
+        end.asked = end.history.now();
+        let ended = if commit {
+            end.reported = ReportedResult::Unknown;
+            let ended = open.commit().await;
+            end.reported = match &ended {
+                Ok(()) => ReportedResult::Committed,
+                Err(TransactionError::Unavailable { .. }) => ReportedResult::Unknown,
+                Err(_) => ReportedResult::Aborted,
+            };
+            ended
         } else {
-            // The producer has not asked for a commit. So the transaction can't be committed, even if its abort is
-            // not confirmed.
-            (ReportedResult::Aborted, self.open.abort().await)
+            open.abort().await
         };
-        let why = ended.as_ref().err().map_or_else(|| "as asked".to_owned(), ToString::to_string);
-        history.record(Event::Ended { transaction: self.transaction, reported, asked, why });
-        ended.map_err(|error| (reported, error))
+        end.why = ended.as_ref().err().map_or_else(|| "as asked".to_owned(), ToString::to_string);
+        ended.map_err(|error| (end.reported, error))
     }
 }

@@ -13,9 +13,11 @@ use highwater_metadata::{ClusterImage, PartitionState};
 use highwater_types::{BrokerId, TopicPartition, is_internal_topic};
 
 use super::{Action, BucketFault, Episode, Fault, Kind};
+use crate::administration::TopicChange;
 use crate::cluster::broker_host;
 use crate::dice::Dice;
 use crate::swarm::Swarm;
+use crate::workloads::ADMINISTERED_TOPICS;
 
 /// The state of the cluster when an action begins.
 pub struct Stage<'a> {
@@ -54,6 +56,16 @@ pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
         Kind::Restore => script.restore_metadata(),
         Kind::Moves => script.move_replicas(),
         Kind::LogMoves => script.move_logs(),
+        Kind::Administration => {
+            let topics = ADMINISTERED_TOPICS.into_iter().filter(|topic| stage.image.topic_by_name(topic).is_some());
+            if let Some(topic) = script.dice.shuffled(topics).pop() {
+                script.inject(Fault::ChangeTopic {
+                    topic,
+                    change: TopicChange::draw(&script.dice),
+                    lasts: action.lasts,
+                });
+            }
+        }
         Kind::Bucket => {
             let fault = script.dice.pick(&BucketFault::ALL);
             script.for_a_while(Fault::Bucket(fault), Fault::BucketRecovers(fault));

@@ -1,0 +1,252 @@
+//! Administration as a kind of fault: changes of topics and ACLs, while the clients of those topics keep running.
+//!
+//! Clients are anonymous, and ACLs allow them everything. The administrator is a super user, and revokes access with ACLs
+//! that deny it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_client::{
+    Acl, AclFilter, Admin, AdminError, ErrorCode, NewTopic, Offset, OffsetAt, Operation, PatternType, Permission,
+    Principal, ResourceType, TopicAlteration,
+};
+use highwater_metadata::TopicState;
+use highwater_settings::SecuritySettings;
+use highwater_testkit::History;
+use highwater_testkit::history::{Event, PartitionName};
+use highwater_testkit::workloads::{PAUSE, retry};
+use highwater_types::TopicId;
+use tokio::time::{sleep, timeout};
+
+use crate::dice::Dice;
+use crate::faults::{Fault, Kind};
+use crate::story::Story;
+use crate::workloads::permissions::certificate_of;
+use crate::workloads::{ADMINISTERED_TOPICS, Fallible, PATIENCE, boxed, connect_with};
+use crate::world::World;
+
+/// The name of the administrator's host and user.
+const NAME: &str = "administrator";
+/// A change is given up after this time. Its request may still arrive later.
+const CHANGE_MAX: Duration = Duration::from_secs(5);
+/// The load goes on for this long after the last change, so that its consequences show.
+const AFTERMATH: Duration = Duration::from_secs(2);
+
+/// What the administrator does to a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TopicChange {
+    /// Deletes the topic, and creates it again after a while.
+    Recreate,
+    /// Denies the operation for a while. [`Operation::All`] also hides the topic.
+    Deny(Operation),
+    AddPartition,
+    /// Deletes this percentage of the records of one partition.
+    DeleteRecords {
+        draw: u64,
+        percent: i64,
+    },
+    SetConfig(&'static str, &'static str),
+}
+
+impl TopicChange {
+    pub fn draw(dice: &Dice) -> Self {
+        match dice.below(9) {
+            0..3 => Self::Recreate,
+            3..6 => Self::Deny(dice.pick(&[Operation::All, Operation::All, Operation::Read, Operation::Write])),
+            6 => Self::AddPartition,
+            7 => Self::DeleteRecords { draw: dice.below(60), percent: dice.pick(&[50, 100]) },
+            _ => dice.pick(&[
+                Self::SetConfig("segment.bytes", "65536"),
+                Self::SetConfig("segment.ms", "1000"),
+                Self::SetConfig("index.interval.bytes", "2048"),
+            ]),
+        }
+    }
+}
+
+/// The security settings of the brokers.
+pub fn security() -> SecuritySettings {
+    SecuritySettings { super_users: vec![Principal::user(NAME)], ..SecuritySettings::default() }
+}
+
+/// Makes the changes one after the other. Clones share their state.
+#[derive(Clone)]
+pub struct Administrator(Rc<Inner>);
+
+struct Inner {
+    world: World,
+    history: History,
+    story: Story,
+    /// The changes that are not complete, each with its topic and with the time until it is undone.
+    changes: RefCell<VecDeque<(&'static str, TopicChange, Duration)>>,
+    /// The last known state of each topic, which outlives its deletion.
+    topics: RefCell<BTreeMap<&'static str, Arc<TopicState>>>,
+    /// The topics that the controllers or a broker still have.
+    served: RefCell<BTreeSet<(&'static str, TopicId)>>,
+    /// The last time at which a change was incomplete.
+    busy_at: Cell<Duration>,
+}
+
+impl Administrator {
+    /// Registers the administrator's host. Returns `None` in a run without this kind of fault.
+    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, story: &Story) -> Option<Self> {
+        world.swarm.has(Kind::Administration).then(|| {
+            let administrator = Self(Rc::new(Inner {
+                world: world.clone(),
+                history: history.clone(),
+                story: story.clone(),
+                changes: RefCell::default(),
+                topics: RefCell::default(),
+                served: RefCell::default(),
+                busy_at: Cell::default(),
+            }));
+            let inner = Rc::clone(&administrator.0);
+            sim.host(NAME, move || {
+                let inner = Rc::clone(&inner);
+                async move { inner.run().await.map_err(boxed) }
+            });
+            administrator
+        })
+    }
+
+    /// Queues the fault, if it is a change of a topic.
+    pub fn enqueue(&self, fault: &Fault) {
+        if let Fault::ChangeTopic { topic, change, lasts } = *fault {
+            self.0.changes.borrow_mut().push_back((topic, change, lasts));
+        }
+    }
+
+    /// Returns whether the load may end, because all topics have been available for a while.
+    pub fn is_done(&self, now: Duration, faults_ended: Duration) -> bool {
+        now >= self.0.busy_at.get().max(faults_ended) + AFTERMATH
+    }
+
+    /// Adds the ends and beginnings of topics to the history. Must be called for each step of the simulation.
+    pub fn observe(&self, now: Duration) {
+        let Inner { world, history, topics, served, changes, busy_at, .. } = &*self.0;
+        let image = world.metadata.newest();
+        let (mut topics, mut served) = (topics.borrow_mut(), served.borrow_mut());
+        for name in ADMINISTERED_TOPICS {
+            let Some(topic) = image.topic_by_name(name) else { continue };
+            served.insert((name, topic.id));
+            if topics.insert(name, Arc::clone(topic)).is_some_and(|before| before.id != topic.id) {
+                history.record_at(now, Event::TopicRecreated { topic: name.into() });
+            }
+        }
+        served.retain(|(name, id)| {
+            let is_gone = image.topic(*id).is_none() && world.metadata.is_deleted_on_all_brokers(*id);
+            if is_gone {
+                history.record_at(now, Event::TopicGone { topic: (*name).into() });
+            }
+            !is_gone
+        });
+        if !changes.borrow().is_empty() || topics.values().any(|topic| image.topic(topic.id).is_none()) {
+            busy_at.set(now);
+        }
+    }
+}
+
+impl Inner {
+    async fn run(&self) -> Fallible<()> {
+        let admin =
+            connect_with(|| self.world.env_with_certificate(NAME, certificate_of(NAME)), PATIENCE).await?.admin();
+        let resources = [
+            (ResourceType::Topic, "*"),
+            (ResourceType::Group, "*"),
+            (ResourceType::TransactionalId, "*"),
+            (ResourceType::Cluster, "kafka-cluster"),
+        ];
+        let allow_all = resources.map(|(resource, name)| acl(resource, name, Operation::All, Permission::Allow));
+        retry(PATIENCE, || admin.create_acls(&allow_all)).await?;
+        self.world.admit_clients();
+        loop {
+            let next = self.changes.borrow().front().copied();
+            if let Some((topic, change, lasts)) = next {
+                let result = timeout(CHANGE_MAX, self.apply(&admin, topic, change)).await;
+                self.story.tell(format!("{change:?} of {topic}: {result:?}"));
+                if matches!(change, TopicChange::Recreate | TopicChange::Deny(_)) {
+                    sleep(lasts).await;
+                }
+            } else {
+                sleep(PAUSE).await;
+            }
+            // This also runs without a change, because the request of an earlier one may arrive late.
+            while !matches!(timeout(CHANGE_MAX, self.undo(&admin)).await, Ok(Ok(()))) {
+                self.busy_at.set(self.history.now());
+                sleep(PAUSE).await;
+            }
+            if next.is_some() {
+                self.changes.borrow_mut().pop_front();
+            }
+        }
+    }
+
+    async fn apply(&self, admin: &Admin, topic: &str, change: TopicChange) -> Result<(), AdminError> {
+        self.history.fault(format!("{change:?} of {topic}"));
+        let alter = async |alteration| admin.alter_topic(topic, alteration).await.map(drop);
+        match change {
+            TopicChange::Recreate => {
+                self.history.record(Event::TopicWithdrawn { topic: topic.into() });
+                admin.delete_topic(topic).await
+            }
+            TopicChange::Deny(operation) => {
+                self.history.record(Event::TopicWithdrawn { topic: topic.into() });
+                admin.create_acls(&[acl(ResourceType::Topic, topic, operation, Permission::Deny)]).await
+            }
+            TopicChange::AddPartition => {
+                let count = admin.describe_topic(topic).await?.partitions.len() as u32;
+                alter(TopicAlteration::new().partitions(count + 1)).await
+            }
+            TopicChange::DeleteRecords { draw, percent } => {
+                let ends = admin.list_offsets(topic, OffsetAt::Latest).await?;
+                let (partition, end) = &ends[draw as usize % ends.len()];
+                let before = Offset::new(end.offset.map_or(0, Offset::get) * percent / 100);
+                self.history
+                    .record(Event::DeleteRecords { partition: PartitionName::new(topic, partition.get()), before });
+                admin.delete_records(topic, *partition, Some(before)).await.map(drop)
+            }
+            TopicChange::SetConfig(key, value) => alter(TopicAlteration::new().set(key, value)).await,
+        }
+    }
+
+    /// Creates the topics that are deleted, and deletes the ACLs that deny access.
+    async fn undo(&self, admin: &Admin) -> Result<(), AdminError> {
+        let image = self.world.metadata.newest();
+        let deleted: Vec<_> =
+            self.topics.borrow().values().filter(|topic| image.topic(topic.id).is_none()).cloned().collect();
+        for old in deleted {
+            let new = NewTopic::new(
+                old.name.as_str(),
+                old.partitions.len() as u32,
+                self.world.swarm.topic(old.name.as_str()).replicas,
+            );
+            match admin.create_topic(old.configs.iter().fold(new, |new, (key, value)| new.config(key, value))).await {
+                Err(error) if error.code != ErrorCode::TopicAlreadyExists => return Err(error),
+                _ => self.story.tell(format!("{} exists again", old.name)),
+            }
+        }
+        let denials =
+            AclFilter { principal: Some(Principal::anonymous()), permission: Some(Permission::Deny), ..AclFilter::ALL };
+        if image.access.acls.iter().any(|acl| denials.matches(acl)) {
+            admin.delete_acls(&[denials]).await?;
+            self.busy_at.set(self.history.now());
+            self.story.tell("access is granted again");
+        }
+        Ok(())
+    }
+}
+
+fn acl(resource_type: ResourceType, name: &str, operation: Operation, permission: Permission) -> Acl {
+    Acl {
+        resource_type,
+        name: name.to_owned(),
+        pattern_type: PatternType::Literal,
+        principal: Principal::anonymous(),
+        host: "*".to_owned(),
+        operation,
+        permission,
+    }
+}
