@@ -37,6 +37,11 @@ const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(1);
 /// The runtime may end before the client. This happens to a `static` client under `#[tokio::test]`, which creates a
 /// runtime for each test. The client then goes on in the runtime of its next caller. Its producers and consumers do
 /// not: they return an error that says to create new ones.
+///
+/// # Cancel safety
+///
+/// All methods are cancel safe, and so is [`ClientBuilder::build`]. A cancelled
+/// [`transactional_producer`](Self::transactional_producer) may still fence other producers with its transactional id.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientInner>,

@@ -61,6 +61,12 @@ use crate::{AdminError, OffsetAt, TimestampedOffset};
 const UNCLEAN_ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client for administration. Cloning is cheap.
+///
+/// # Cancel safety
+///
+/// Methods that only read are cancel safe. A cancelled change has an unknown outcome: the cluster may still apply it.
+/// A cancelled [`restore_cluster`](Self::restore_cluster) may have done some of its steps, and can be repeated.
+/// The client stays usable in each case.
 #[derive(Clone)]
 pub struct Admin {
     client: Arc<ClientInner>,

@@ -54,6 +54,12 @@ use crate::{FlushError, InvalidSetting, ProduceError};
 ///   what each of them guarantees.
 /// - When the last clone is dropped, the accepted records are still sent while the tokio runtime lives.
 ///   [`close`](Self::close) waits for that.
+///
+/// # Cancel safety
+///
+/// All methods are cancel safe. A cancelled [`send`](Self::send) has not accepted its record. After a cancelled
+/// [`flush`](Self::flush) or [`close`](Self::close), the records are still sent, and the next call reports their
+/// failures.
 #[derive(Clone)]
 pub struct Producer {
     handle: Arc<ProducerHandle>,
@@ -147,6 +153,11 @@ impl Producer {
     /// Waits until every record accepted before this call is settled. Their batches are sent without lingering. Fails
     /// if any record accepted since the last flush was not acknowledged.
     pub async fn flush(&self) -> Result<(), FlushError> {
+        self.wait_until_settled().await;
+        self.shared().lock().take_failure().map_or(Ok(()), Err)
+    }
+
+    async fn wait_until_settled(&self) {
         let shared = &*self.handle.shared;
         let target = shared.lock().stop_lingering();
         loop {
@@ -158,18 +169,17 @@ impl Producer {
             }
             settled.await;
         }
-        shared.lock().take_failure().map_or(Ok(()), Err)
     }
 
     /// Rejects further records, flushes, and ends the connections. With `acks=none` it also waits, for a few seconds at
     /// most, until the brokers have read everything. It may be called several times.
     pub async fn close(&self) -> Result<(), FlushError> {
         self.handle.shared.close();
-        let flushed = self.flush().await;
+        self.wait_until_settled().await;
         let mut ended = self.handle.shared.ended.subscribe();
         // The tasks end by themselves, but a slow broker must not hold up the caller for longer.
         let _ = timeout(TASKS_END_WAIT, ended.wait_for(|ended| *ended)).await;
-        flushed
+        self.flush().await
     }
 
     /// Reserves `bytes` of the buffer, if they are free now. `Err(Some(permits))`: so many permits have to be waited

@@ -88,6 +88,11 @@ impl TransactionalConfig {
 /// A producer has one transaction at a time, and a transactional id has one producer. After a [fatal
 /// error](TransactionError::is_fatal), create a new producer with the same id. It fences this one, and aborts what it
 /// left open.
+///
+/// # Cancel safety
+///
+/// All methods are cancel safe. A cancelled [`begin`](Self::begin) begins no transaction, and the next call continues
+/// to end the previous one.
 pub struct TransactionalProducer {
     core: Arc<TransactionCore>,
 }
@@ -100,6 +105,9 @@ pub struct TransactionalProducer {
 #[must_use = "a transaction that is dropped is aborted"]
 pub struct Transaction<'a> {
     core: &'a Arc<TransactionCore>,
+    /// See [`TransactionState::number`].
+    number: u64,
+    /// True once `commit` or `abort` has run to its end.
     ended: bool,
 }
 
@@ -119,6 +127,9 @@ struct TransactionCore {
 struct TransactionState {
     session: ProducerSession,
     phase: Phase,
+    /// The number of the transaction that `phase` is about. It grows with each `begin`, so that the cleanup of a
+    /// dropped transaction can't end a later one.
+    number: u64,
 }
 
 #[derive(Clone)]
@@ -141,7 +152,7 @@ impl TransactionalProducer {
         let shared = ProducerShared::new(Arc::clone(&client), config.producer.clone(), config.transactional_id.clone());
         let producer = Producer::start(shared);
         producer.shared().lock().begin_session(session);
-        let state = tokio::sync::Mutex::new(TransactionState { session, phase: Phase::Ready });
+        let state = tokio::sync::Mutex::new(TransactionState { session, phase: Phase::Ready, number: 0 });
         let groups = Mutex::default();
         let may_be_known = AtomicBool::new(false);
         Ok(Self {
@@ -157,9 +168,9 @@ impl TransactionalProducer {
         let mut state = self.core.state.lock().await;
         self.core.end_previous(&mut state).await?;
         state.phase = Phase::Open;
-        drop(state);
+        state.number += 1;
         self.core.may_be_known.store(false, Ordering::Relaxed);
-        Ok(Transaction { core: &self.core, ended: false })
+        Ok(Transaction { core: &self.core, number: state.number, ended: false })
     }
 
     /// Aborts a transaction that was left open, and ends the connections.
@@ -175,6 +186,10 @@ impl TransactionalProducer {
 impl Transaction<'_> {
     /// Sends a record as part of the transaction, like [`Producer::send`]. If the record fails, now or later, the
     /// transaction can only be aborted.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The record of a cancelled call is not part of the transaction.
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivery, ProduceError> {
         self.core.may_be_known.store(true, Ordering::Relaxed);
         let sent = self.core.producer.send(record).await;
@@ -188,6 +203,10 @@ impl Transaction<'_> {
     ///
     /// `group` says which member commits. If the partitions have gone to another member since, this fails, and the
     /// transaction can only be aborted (KIP-447).
+    ///
+    /// # Cancel safety
+    ///
+    /// A cancelled call may or may not have added the offsets, so the transaction can then only be aborted.
     pub async fn send_offsets(
         &self,
         offsets: &[OffsetToCommit],
@@ -197,7 +216,9 @@ impl Transaction<'_> {
             return Ok(());
         }
         self.core.may_be_known.store(true, Ordering::Relaxed);
+        let if_cancelled = AbortOnlyOnDrop(self.core.producer.shared());
         let sent = self.core.send_offsets(offsets, group).await;
+        std::mem::forget(if_cancelled);
         if let Err(error) = &sent {
             let code = error.code();
             self.core
@@ -216,24 +237,27 @@ impl Transaction<'_> {
     /// If a record or an offset failed, the transaction is aborted instead, and the error is
     /// [`TransactionError::Aborted`]. After [`TransactionError::Unavailable`] the outcome is unknown: the next
     /// [`begin`](TransactionalProducer::begin) sends the commit again first.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the call is cancelled, the transaction ends in the background, atomically and with an unknown outcome. It is
+    /// aborted if the call still waited for records. Otherwise the commit continues.
     pub async fn commit(mut self) -> Result<(), TransactionError> {
+        let result = self.core.commit(&mut *self.core.state.lock().await).await;
         self.ended = true;
-        let mut state = self.core.state.lock().await;
-        match self.core.flush().await {
-            Ok(()) => self.core.end_transaction(&mut state, true).await,
-            Err(cause) => {
-                self.core.abort(&mut state).await?;
-                Err(TransactionError::Aborted { transactional_id: self.core.config.transactional_id.clone(), cause })
-            }
-        }
+        result
     }
 
     /// Aborts the transaction. Records that are not sent yet fail with [`ErrorCode::TransactionAbortable`]. Records
     /// that were sent are never shown to `read_committed` consumers. The transaction's offsets are not committed.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The abort continues in the background.
     pub async fn abort(mut self) -> Result<(), TransactionError> {
+        let result = self.core.abort(&mut *self.core.state.lock().await).await;
         self.ended = true;
-        let mut state = self.core.state.lock().await;
-        self.core.abort(&mut state).await
+        result
     }
 }
 
@@ -242,19 +266,29 @@ impl Drop for Transaction<'_> {
         if self.ended {
             return;
         }
-        // If there is no runtime, the next `begin` aborts the transaction.
+        // If there is no runtime, the next `begin` ends the transaction.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let core = Arc::clone(self.core);
+            let (core, number) = (Arc::clone(self.core), self.number);
             runtime.spawn(async move {
                 let mut state = core.state.lock().await;
-                if matches!(state.phase, Phase::Open)
-                    && let Err(error) = core.abort(&mut state).await
+                if state.number == number
+                    && let Err(error) = core.end_previous(&mut state).await
                 {
                     tracing::warn!(id = core.config.transactional_id, %error,
-                        "could not abort a dropped transaction yet; the next one begins with that");
+                        "could not end a dropped transaction yet; the next one begins with that");
                 }
             });
         }
+    }
+}
+
+/// Makes the transaction abort-only if a call that adds offsets is cancelled.
+struct AbortOnlyOnDrop<'a>(&'a ProducerShared);
+
+impl Drop for AbortOnlyOnDrop<'_> {
+    fn drop(&mut self) {
+        let why = "`send_offsets` was cancelled, so its offsets may be missing";
+        self.0.make_abort_only(ErrorCode::TransactionAbortable, why);
     }
 }
 
@@ -279,10 +313,15 @@ impl TransactionCore {
         self.producer.shared().lock().abort_reason().map_or(flushed, Err)
     }
 
+    /// Waits for all records, and commits the transaction. Aborts it if a record or an offset has failed.
+    async fn commit(&self, state: &mut TransactionState) -> Result<(), TransactionError> {
+        let Err(cause) = self.flush().await else { return self.end_transaction(state, true).await };
+        self.abort(state).await?;
+        Err(TransactionError::Aborted { transactional_id: self.config.transactional_id.clone(), cause })
+    }
+
     /// Fails the queued records, waits for those in flight, and aborts the transaction.
     async fn abort(&self, state: &mut TransactionState) -> Result<(), TransactionError> {
-        // If this future is dropped half-way, the next `begin` aborts the transaction.
-        state.phase = Phase::Open;
         self.producer.shared().make_abort_only(ErrorCode::TransactionAbortable, "the transaction was aborted");
         // The records of an aborted transaction are expected to fail.
         let _ = self.flush().await;
@@ -347,7 +386,8 @@ impl TransactionCore {
         } else {
             shared.lock().begin_session(next)
         }
-        *state = TransactionState { session: next, phase: Phase::Ready };
+        state.session = next;
+        state.phase = Phase::Ready;
     }
 
     async fn send_offsets(&self, offsets: &[OffsetToCommit], group: &GroupMetadata) -> Result<(), TransactionError> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use highwater_client::{
     Acks, Client, ConsumerConfig, ErrorCode, GroupMetadata, IsolationLevel, LeaderEpoch, Offset, OffsetToCommit,
     Outcome, PartitionId, Position, StartAt, Transaction, TransactionError, TransactionalConfig, TransactionalProducer,
@@ -206,6 +207,60 @@ async fn a_dropped_transaction_is_aborted() {
     soon(transaction.commit()).await.unwrap();
     soon(producer.close()).await.unwrap();
     assert_eq!(ended(&fake), [(0, false), (1, true)]);
+}
+
+#[tokio::test]
+async fn dropping_a_transaction_does_not_abort_the_next_one() {
+    let (fake, client) = cluster().await;
+    let mut producer = producer(&client).await;
+    let dropped = producer.begin().await.unwrap();
+    send(&dropped, "dropped", 1).await;
+    drop(dropped);
+    let transaction = soon(producer.begin()).await.unwrap();
+    for value in ["debit", "credit"] {
+        soon(transaction.send(record(value).partition(0)).await.unwrap()).await.unwrap();
+    }
+    soon(transaction.commit()).await.unwrap();
+    assert_eq!(ended(&fake), [(0, false), (1, true)]);
+}
+
+#[tokio::test]
+async fn a_transaction_ends_although_its_commit_or_abort_is_cancelled_and_its_producer_dropped() {
+    for (commit, is_acknowledged) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (fake, client) = cluster().await;
+        let mut producer = producer(&client).await;
+        fake.lock().coordination.on("end_transaction", [OnCall::Reject(error(ErrorCode::NotCoordinator))]);
+        let transaction = producer.begin().await.unwrap();
+        let delivery = soon(transaction.send(record("a"))).await.unwrap();
+        if is_acknowledged {
+            soon(delivery).await.unwrap();
+        }
+        let result = if commit { transaction.commit().now_or_never() } else { transaction.abort().now_or_never() };
+        assert!(result.is_none());
+        drop(producer);
+        until("the transaction ends", || ended(&fake) == [(0, commit && is_acknowledged)]).await;
+    }
+}
+
+#[tokio::test]
+async fn records_are_not_committed_without_the_offsets_of_a_cancelled_call() {
+    let (fake, client) = cluster().await;
+    let mut producer = producer(&client).await;
+    let transaction = producer.begin().await.unwrap();
+    send(&transaction, "a", 0).await;
+    assert!(transaction.send_offsets(&[offset(7)], &group()).now_or_never().is_none());
+    assert!(matches!(soon(transaction.commit()).await, Err(TransactionError::Aborted { .. })));
+    assert_eq!(ended(&fake), [(0, false)]);
+}
+
+#[tokio::test]
+async fn a_cancelled_close_leaves_its_failures_to_the_next_call() {
+    let (fake, client) = cluster().await;
+    fake.on_produce([OnProduce::Reject(error(ErrorCode::BatchTooLarge))]);
+    let producer = client.producer(quick()).unwrap();
+    soon(producer.send(record("a")).await.unwrap()).await.unwrap_err();
+    assert!(producer.close().now_or_never().is_none());
+    assert_eq!(soon(producer.close()).await.unwrap_err().failed, 1);
 }
 
 #[tokio::test]
