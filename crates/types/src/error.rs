@@ -132,9 +132,10 @@ error_codes! {
     /// The operation is not supported by this server, or not with the cluster's current metadata.
     Unsupported = 43, false, NotApplied;
     /// The batch's sequence number does not follow the producer's last one in this partition. A batch between
-    /// them is missing.
+    /// them is missing, or the batch is older than those that the partition remembers.
     OutOfOrderSequence = 44, false, NotApplied;
-    /// The batch is stored already, once. That was so long ago that its offset is not known any more.
+    /// Brokers up to 0.4.0 send this for a batch that is older than those that they remember. It does not prove that
+    /// the batch is stored.
     DuplicateSequence = 45, false, NotApplied;
     /// The partition has forgotten this producer, and the batch does not start at sequence number 0.
     UnknownProducerId = 46, false, NotApplied;

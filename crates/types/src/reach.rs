@@ -125,7 +125,6 @@ marks! {
         ConsumerDiverged = "a consumer has read records that were truncated since";
     }
     "producers" {
-        DuplicateTooOld = "a batch is sent again after five later ones";
         MarkerOfOldCoordinator = "a transaction marker comes from a coordinator that was replaced";
         BatchOfFencedProducer = "a batch has an older producer epoch than the log";
         BatchBehindRejected = "a batch follows one that was rejected with a retriable error";

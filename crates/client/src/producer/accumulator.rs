@@ -6,6 +6,8 @@
 //! Invariants:
 //! - A partition is in the `active` set of its leader exactly if it has a leader, has batches, and has none in flight.
 //! - `unsettled` has the id of every batch that exists.
+//! - A topic id has one entry for the producer's whole life, and with it one series of sequence numbers for each
+//!   partition. A topic that leaves the metadata may not be deleted: it comes back if an ACL had only hidden it.
 
 mod append;
 
@@ -74,6 +76,8 @@ const TOPIC_DELETED: &str =
 
 pub(crate) struct Accumulator {
     pub(super) topics: Vec<TopicQueues>,
+    by_id: BTreeMap<TopicId, usize>,
+    /// The topics that accept records.
     by_name: BTreeMap<TopicName, usize>,
     pub brokers: BTreeMap<BrokerId, BrokerQueue>,
     next_id: u64,
@@ -100,6 +104,7 @@ impl Accumulator {
             session_wanted: false,
             abort_reason: None,
             topics: Vec::new(),
+            by_id: BTreeMap::new(),
             by_name: BTreeMap::new(),
             brokers: BTreeMap::new(),
             next_id: 0,
@@ -328,21 +333,20 @@ impl Accumulator {
         self.unsettled.is_empty()
     }
 
-    /// Adds a topic, unless it is known already.
+    /// Lets a topic accept records. One that was removed continues with its sequence numbers.
     pub fn add_topic(&mut self, topic: &Arc<TopicMetadata>, config: &ProducerConfig) {
-        let known = self.by_name.get(&topic.name).copied().filter(|index| self.topics[*index].topic.id == topic.id);
-        if let Some(index) = known {
-            if topic.partitions.len() > self.topics[index].queues.len() {
-                self.apply_topic(index, topic, config);
-            }
-            return;
+        let index = *self.by_id.entry(topic.id).or_insert_with(|| {
+            self.topics.push(TopicQueues::new(Arc::clone(topic)));
+            self.topics.len() - 1
+        });
+        self.by_name.insert(topic.name.clone(), index);
+        let was_removed = std::mem::take(&mut self.topics[index].removed);
+        if was_removed || topic.partitions.len() > self.topics[index].queues.len() {
+            self.apply_topic(index, topic, config);
         }
-        self.by_name.insert(topic.name.clone(), self.topics.len());
-        self.topics.push(TopicQueues::new(Arc::clone(topic)));
-        self.apply_topic(self.topics.len() - 1, topic, config);
     }
 
-    /// Applies new metadata. Returns the batches that can't be delivered any more, because their topic is deleted.
+    /// Applies new metadata. Returns the batches that can't be delivered, because their topic is deleted or hidden.
     #[must_use]
     pub fn apply_metadata(&mut self, image: &ClusterMetadata, config: &ProducerConfig) -> Vec<SettledBatch> {
         let mut settled = Vec::new();
@@ -384,8 +388,8 @@ impl Accumulator {
         }
     }
 
-    /// Fails the batches of a deleted topic. A topic that is created under the same name has another id, and does not
-    /// get them (T21).
+    /// Fails the batches of a topic that has left the metadata. A topic that is created under the same name has another
+    /// id, and does not get them (T21).
     fn remove_topic(&mut self, index: usize) -> Vec<SettledBatch> {
         let topic = &mut self.topics[index];
         topic.removed = true;
@@ -398,10 +402,15 @@ impl Accumulator {
                 broker.active.remove(&QueueIndex { topic: index, partition: number });
             }
             queue.close_open_batch();
+            queue.retry_at = None;
             for batch in queue.ready.drain(..) {
                 let error = batch.to_error(ErrorCode::UnknownTopic, TOPIC_DELETED, Outcome::NotApplied);
                 settled.push((batch, Err(error)));
             }
+        }
+        for (batch, _) in &settled {
+            let partition = batch.completion.partition.get() as usize;
+            self.on_batch_failed(QueueIndex { topic: index, partition }, batch);
         }
         settled
     }

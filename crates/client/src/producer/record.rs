@@ -174,9 +174,7 @@ pub struct RecordMetadata {
     pub topic: TopicName,
     /// The partition.
     pub partition: PartitionId,
-    /// The record's offset. `None` with [`Acks::None`](crate::Acks::None), where no broker responds. Also `None`, in
-    /// rare cases, after a lost response: the leader says that it has the record already, but stored it too long ago to
-    /// know its offset.
+    /// The record's offset. `None` with [`Acks::None`](crate::Acks::None), where no broker responds.
     pub offset: Option<Offset>,
     /// The record's timestamp in the log. This is the leader's time if the topic has
     /// `message.timestamp.type=LogAppendTime`.

@@ -96,8 +96,9 @@ impl Accumulator {
     }
 
     /// Partitions do not start to number in `session` any more. Those that use it already stay in it.
+    /// So a partition that has left a session never starts at 0 in it again.
     pub fn leave_session(&mut self, session: ProducerSession) {
-        if self.session == Some(session) && self.mode == ProducerMode::Idempotent {
+        if self.session == Some(session) {
             self.session = None;
         }
     }
@@ -156,6 +157,6 @@ impl Accumulator {
 
 /// Returns whether a leader that responds with this code does not accept the session's sequence numbers any more.
 pub(crate) fn ends_session(code: ErrorCode) -> bool {
-    use ErrorCode::{InvalidProducerEpoch, OutOfOrderSequence, ProducerFenced, UnknownProducerId};
-    matches!(code, OutOfOrderSequence | UnknownProducerId | InvalidProducerEpoch | ProducerFenced)
+    use ErrorCode::{DuplicateSequence, InvalidProducerEpoch, OutOfOrderSequence, ProducerFenced, UnknownProducerId};
+    matches!(code, OutOfOrderSequence | DuplicateSequence | UnknownProducerId | InvalidProducerEpoch | ProducerFenced)
 }

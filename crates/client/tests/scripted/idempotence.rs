@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_client::{Acks, Compression, ErrorCode, Offset, Outcome, TimestampMs};
+use highwater_client::{Acks, Client, Compression, ErrorCode, Offset, Outcome, Producer, TimestampMs};
 use highwater_env::{Entropy as _, SeededEntropy};
 use highwater_record::{BatchHeader, split};
 
@@ -66,21 +66,51 @@ async fn every_record_is_stored_once_and_in_order_whatever_happens_to_the_respon
     assert_eq!(fake.lock().coordination.producer_ids, 1);
 }
 
+/// Hides topic `t` until the producer has noticed, as the deletion of an ACL does, and shows it again. Partition 1 must
+/// have no leader.
+async fn hide_and_show_topic(fake: &Fake, client: &Client, producer: &Producer) {
+    let waiting = producer.send(record("waits").partition(1)).await.unwrap();
+    let topic = fake.lock().topics["t"].clone();
+    fake.delete_topic("t");
+    assert_eq!(soon(waiting).await.unwrap_err().code, ErrorCode::UnknownTopic);
+    fake.lock().topics.insert("t".into(), topic);
+    fake.publish();
+    soon(client.metadata_when(|metadata| metadata.topic("t").is_some())).await;
+}
+
 #[tokio::test]
-async fn a_duplicate_whose_offset_the_leader_has_forgotten_is_a_success_without_an_offset() {
-    let fake = Fake::start(1).await;
-    fake.create_topic("t", &[1]);
-    fake.on_produce([OnProduce::AppendThenDrop, OnProduce::Reject(error(ErrorCode::DuplicateSequence))]);
-    let producer = fake.client().await.producer(quick()).unwrap();
-    assert_eq!(soon(producer.send(record("a")).await.unwrap()).await.unwrap().offset, None);
-    soon(producer.send(record("b")).await.unwrap()).await.unwrap();
-    assert_eq!(fake.values("t", 0), ["a", "b"]);
-    assert_eq!(sent(&fake).last(), Some(&(1, 1)));
+async fn no_sequence_number_is_used_twice_when_a_topic_was_invisible_for_a_while() {
+    for (first_attempt, stored, next) in [
+        (OnProduce::Accept, vec!["a", "b"], (1, 1)),
+        (OnProduce::Reject(error(ErrorCode::NotEnoughReplicas)), vec!["b"], (1, 0)),
+        (OnProduce::AppendThenFail(error(ErrorCode::RequestTimedOut)), vec!["a", "b"], (2, 0)),
+    ] {
+        let fake = Fake::start(1).await;
+        fake.create_topic("t", &[1, 1, 1]);
+        fake.change_leader("t", 1, None);
+        fake.on_produce([first_attempt]);
+        let client = fake.client().await;
+        let never = Duration::from_secs(3600);
+        let producer = client.producer(quick().retry_backoff(never).retry_backoff_max(never)).unwrap();
+        drop(producer.send(record("a").partition(0)).await.unwrap());
+        until("one attempt", || fake.requests() == 1).await;
+        // Responses come in order, so the producer has handled the first one after this.
+        soon(producer.send(record("later").partition(2)).await.unwrap()).await.unwrap();
+        hide_and_show_topic(&fake, &client, &producer).await;
+        soon(producer.send(record("b").partition(0)).await.unwrap()).await.unwrap();
+        assert_eq!(fake.values("t", 0), stored);
+        assert_eq!(sent(&fake)[2..], [next]);
+    }
 }
 
 #[tokio::test]
 async fn batches_that_are_not_stored_go_on_in_a_new_session_if_the_leader_has_forgotten_the_producer() {
-    for code in [ErrorCode::UnknownProducerId, ErrorCode::OutOfOrderSequence, ErrorCode::InvalidProducerEpoch] {
+    for code in [
+        ErrorCode::UnknownProducerId,
+        ErrorCode::OutOfOrderSequence,
+        ErrorCode::DuplicateSequence,
+        ErrorCode::InvalidProducerEpoch,
+    ] {
         let fake = Fake::start(1).await;
         fake.create_topic("t", &[1, 1]);
         let producer = fake.client().await.producer(quick()).unwrap();
@@ -224,11 +254,7 @@ async fn nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_is_t
         for (value, delivery) in deliveries {
             let is_stored = stored.binary_search(&value);
             match soon(delivery).await {
-                // There may be no offset, because the script also responds with `DuplicateSequence` where there is no
-                // duplicate.
-                Ok(at) => {
-                    assert!(at.offset.is_none_or(|at| is_stored == Ok(at.get() as usize)), "seed {seed}: {value}")
-                }
+                Ok(at) => assert_eq!(is_stored, Ok(at.offset.unwrap().get() as usize), "seed {seed}: {value}"),
                 Err(error) if error.outcome == Outcome::NotApplied => {
                     assert!(is_stored.is_err(), "seed {seed}: {value}: {error}");
                 }

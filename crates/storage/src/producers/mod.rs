@@ -13,6 +13,8 @@
 //! **Invariants**
 //! - The last [`BATCHES_KEPT`] batches of each producer are known. If one of them is sent again, it is not stored
 //!   again, and the response has its offset (T29).
+//! - No other batch counts as a duplicate. An older sequence number is out of order, as in Kafka, because its producer
+//!   may have used the number again for other records.
 //! - Producer epochs and coordinator epochs never decrease.
 //! - Any client can state any producer id, but only the owner of a transactional id gets transactional batches and
 //!   markers into the log. So other batches never change the state of a transactional producer: they are rejected once
@@ -164,12 +166,10 @@ pub enum SequenceCheck {
 /// Why a batch can't be appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerStateError {
-    #[error("expected sequence number {expected}, got {found}: a batch before this one is missing")]
+    #[error("expected sequence number {expected}, got {found}: a batch is missing, or this number was used before")]
     OutOfOrder { expected: Sequence, found: Sequence },
     #[error("producer epoch {found} is fenced: epoch {current} has written to this partition")]
     Fenced { current: ProducerEpoch, found: ProducerEpoch },
-    #[error("the batch with sequence number {found} is stored already, but its offset is not known any more")]
-    DuplicateTooOld { found: Sequence },
     #[error("the transaction marker has coordinator epoch {found}, but one with epoch {current} came before")]
     CoordinatorFenced { current: i32, found: i32 },
     #[error("the producer id belongs to a transactional producer, but the batch is not transactional")]
@@ -181,7 +181,6 @@ impl ProducerStateError {
         match self {
             Self::OutOfOrder { .. } => ErrorCode::OutOfOrderSequence,
             Self::Fenced { .. } => ErrorCode::InvalidProducerEpoch,
-            Self::DuplicateTooOld { .. } => ErrorCode::DuplicateSequence,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
             Self::NotInTransaction => ErrorCode::InvalidTransactionState,
         }
@@ -267,14 +266,6 @@ impl ProducerStates {
         let expected = advance_sequence(newest.last_sequence, 1);
         if found.get() == expected {
             return Ok(SequenceCheck::Append);
-        }
-        // The batch may be older than all that are remembered. Sequence numbers wrap, so a number counts as older if it
-        // lies less than half of their range behind.
-        let oldest = producer.batches.front().map_or(expected, |oldest| oldest.first_sequence);
-        let behind = (i64::from(oldest) - i64::from(last)).rem_euclid(i64::from(i32::MAX) + 1);
-        if producer.batches.len() == BATCHES_KEPT && behind > 0 && behind < i64::from(i32::MAX) / 2 {
-            reach::mark(Mark::DuplicateTooOld);
-            return Err(ProducerStateError::DuplicateTooOld { found });
         }
         Err(ProducerStateError::OutOfOrder { expected: Sequence::new(expected), found })
     }

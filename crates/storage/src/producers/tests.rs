@@ -53,9 +53,14 @@ fn the_last_five_batches_are_recognized_if_they_are_sent_again() {
         let SequenceCheck::Duplicate(of) = check else { panic!("{check:?}") };
         assert_eq!((of.base_offset.get(), of.last_offset.get()), (i64::from(n) * 2, i64::from(n) * 2 + 1));
     }
-    let old = states.check(&header(99, 0, 4, 2, false));
-    assert_eq!(old, Err(ProducerStateError::DuplicateTooOld { found: Sequence::new(4) }));
-    assert_eq!(old.unwrap_err().code(), ErrorCode::DuplicateSequence);
+}
+
+#[test]
+fn a_batch_that_is_not_remembered_is_not_called_a_duplicate() {
+    for sequence in [0, 4, 8] {
+        let rejected = ten().check(&header(99, 0, sequence, 2, false)).unwrap_err();
+        assert_eq!(rejected.code(), ErrorCode::OutOfOrderSequence);
+    }
 }
 
 #[test]

@@ -273,11 +273,6 @@ impl Sender {
     /// Handles the result of one partition.
     fn on_partition_result(&self, partition: SentPartition, result: &v1::ProducePartitionResult) {
         if let Some(error) = &result.error {
-            if error.error_code() == ErrorCode::DuplicateSequence
-                && partition.batches.iter().all(|b| b.sequence.is_some())
-            {
-                return self.on_duplicate(partition, error);
-            }
             if let Some(fault) = &result.fault
                 && !error.retriable
                 // If a record of a transaction fails, the transaction is aborted as a whole.
@@ -321,19 +316,6 @@ impl Sender {
             Some(batch)
         };
         self.shared.on_batch_rejected(partition.queue_index, given_up, partition.batches, &failure);
-    }
-
-    /// Handles `DuplicateSequence`: the leader has stored the batch already, but too long ago to know its offset. This
-    /// is a success.
-    fn on_duplicate(&self, partition: SentPartition, error: &v1::Error) {
-        if partition.batches.len() == 1 {
-            tracing::debug!(partition = ?partition.id, reason = error.message,
-                "the leader had stored this batch before, at an offset that it does not know any more");
-            return self.settle_stored(partition, |_| Acknowledged { base_offset: None, append_time: None });
-        }
-        // The leader does not say which of the batches it has. They are sent again one by one, to find out.
-        let failure = AttemptFailure { outcome: Outcome::Unknown, retriable: true, ..failure_from_broker(error) };
-        self.shared.on_attempt_failed(partition.queue_index, partition.batches, &failure);
     }
 
     /// Settles the partition's batches as stored. `at` returns where each of them is.

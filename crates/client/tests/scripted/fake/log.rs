@@ -57,7 +57,6 @@ impl FakeLog {
             None if first == 0 => Ok(None),
             None => Err(ErrorCode::UnknownProducerId),
             Some(next) if next == first => Ok(None),
-            Some(next) if first < next => Err(ErrorCode::DuplicateSequence),
             Some(_) => Err(ErrorCode::OutOfOrderSequence),
         }
     }
