@@ -30,14 +30,16 @@ pub(crate) fn check(thin_client: &ThinClient, request: &v1::PublishRequest) -> R
 }
 
 /// Hands the records of a request to the producer, in order. Waits while the producer's buffer is full.
+/// `failed_before` is the lowest sequence number of the request's publisher that has failed on the same stream.
 pub(crate) async fn accept(
     state: &GatewayState,
     thin_client: &ThinClient,
     request: v1::PublishRequest,
+    failed_before: Option<u64>,
 ) -> Result<Accepted, v1::Error> {
     check(thin_client, &request)?;
     if !request.publisher_id.is_empty() {
-        return publisher::publish(state, thin_client, request).await.map(Accepted::Stored);
+        return Box::pin(publisher::publish(state, thin_client, &request, failed_before)).await.map(Accepted::Stored);
     }
     let producer = state.producer(wire::parse_acks(request.acks)?).await?;
     state.find_topic(&request.topic).await?;
@@ -100,7 +102,11 @@ impl Accepted {
                     Ok(metadata) => stored_at(&metadata),
                     Err(error) => {
                         let partition = error.partition.map_or(0, |partition| partition.get());
-                        v1::PublishResult { partition, ..failed(error.into_error()) }
+                        v1::PublishResult {
+                            partition,
+                            partition_unknown: error.partition.is_none(),
+                            ..failed(error.into_error())
+                        }
                     }
                 },
                 Err(error) => failed(error),
@@ -129,6 +135,7 @@ fn bound_messages(results: &mut [v1::PublishResult], mut bytes_max: usize) {
 pub(crate) fn stored_at(at: &RecordMetadata) -> v1::PublishResult {
     v1::PublishResult {
         error: None,
+        partition_unknown: false,
         partition: at.partition.get(),
         offset: at.offset.map(|offset| offset.get()),
         timestamp_ms: at.timestamp.get(),
@@ -136,7 +143,7 @@ pub(crate) fn stored_at(at: &RecordMetadata) -> v1::PublishResult {
 }
 
 fn failed(error: v1::Error) -> v1::PublishResult {
-    v1::PublishResult { error: Some(error), partition: 0, offset: None, timestamp_ms: -1 }
+    v1::PublishResult { error: Some(error), partition_unknown: true, partition: 0, offset: None, timestamp_ms: -1 }
 }
 
 /// The error of a request as a whole, or `None` if all of its records are stored. It is the first record's error. If
@@ -157,7 +164,7 @@ mod tests {
     use super::*;
 
     fn ok() -> v1::PublishResult {
-        v1::PublishResult { error: None, partition: 1, offset: Some(4), timestamp_ms: 0 }
+        v1::PublishResult { error: None, partition_unknown: false, partition: 1, offset: Some(4), timestamp_ms: 0 }
     }
 
     fn bad(code: ErrorCode) -> v1::PublishResult {

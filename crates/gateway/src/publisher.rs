@@ -14,15 +14,24 @@
 //! **Invariant**: a session is taken out of its slot while a request uses it. It is put back only if it is certain
 //! how the transaction ended. If a call is cancelled in the middle, no session is left, and the next call asks the
 //! group again.
+//!
+//! **Invariant**: a session belongs to one topic id, as the group's offset does. It says nothing about a later topic of
+//! the same name, and commits nothing to it.
+
+mod failed;
+mod stored;
+
+pub(crate) use failed::FailedRequests;
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
 use highwater_client::{
-    Acks, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, ProduceError,
-    ProducerConfig, TopicRef, TransactionError, TransactionalConfig, TransactionalProducer,
+    Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, ProduceError,
+    ProducerConfig, TopicId, TopicRef, TransactionError, TransactionalConfig, TransactionalProducer,
 };
 use highwater_protocol::v1;
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};
@@ -32,10 +41,9 @@ use crate::publish::stored_at;
 use crate::state::{DELIVERY_TIMEOUT, GatewayState};
 use crate::thin_client::ThinClient;
 use crate::wire;
+use stored::{Positions, SequenceCheck, StoredRange, check_sequence};
 
 const ID_MAX: usize = 200;
-/// The coordinator accepts 4096 bytes of metadata with a committed offset. This stays below that.
-const POSITIONS_BYTES_MAX: usize = 4000;
 /// The partition for which the sequence number is committed.
 const SEQUENCE_PARTITION: PartitionId = PartitionId::new(0);
 
@@ -62,38 +70,12 @@ struct SessionSlot {
     used: Mutex<u64>,
 }
 
-/// A producer with the publisher's transactional id, and the last request that is known to be stored.
+/// A producer with the publisher's transactional id, and the requests that are known to be stored in its topic.
 struct PublisherSession {
+    client: Client,
+    topic_id: TopicId,
     producer: TransactionalProducer,
-    last: Option<LastRequest>,
-}
-
-/// The last request that was stored.
-#[derive(Debug, Clone, PartialEq)]
-struct LastRequest {
-    sequence: u64,
-    /// The positions of its records; `None` if there are too many to remember.
-    positions: Option<Vec<v1::PublishResult>>,
-}
-
-#[derive(Debug, PartialEq)]
-enum SequenceCheck {
-    Store,
-    /// The request was stored before. The value is where its records are, if that is still known.
-    StoredBefore(Option<Vec<v1::PublishResult>>),
-    Gap {
-        expected: u64,
-    },
-}
-
-fn check_sequence(last: Option<&LastRequest>, sequence: u64) -> SequenceCheck {
-    match last {
-        None => SequenceCheck::Store,
-        Some(last) if sequence == last.sequence => SequenceCheck::StoredBefore(last.positions.clone()),
-        Some(last) if sequence < last.sequence => SequenceCheck::StoredBefore(None),
-        Some(last) if sequence == last.sequence + 1 => SequenceCheck::Store,
-        Some(last) => SequenceCheck::Gap { expected: last.sequence + 1 },
-    }
+    stored: Option<StoredRange>,
 }
 
 impl Publishers {
@@ -140,68 +122,52 @@ pub(crate) struct StoredRequest {
 pub(crate) async fn publish(
     state: &GatewayState,
     thin_client: &ThinClient,
-    request: v1::PublishRequest,
+    request: &v1::PublishRequest,
+    failed_before: Option<u64>,
 ) -> Result<StoredRequest, v1::Error> {
-    check_request(&request)?;
+    check_request(request)?;
     let key = (thin_client.publisher_name(&request.publisher_id), request.topic.clone());
     let slot = state.publishers.slot(&key)?;
     let mut kept = slot.session.lock().await;
-    let mut is_tried = false;
-    // The session leaves its slot while it is in use: see the invariant above.
-    if let Some(session) = kept.take() {
-        match session.publish(&key, request.clone()).await {
-            (SessionOutcome::Outdated(outdated), _) => is_tried = matches!(outdated, Outdated::Fenced(_)),
-            (published, session) => {
-                *kept = session;
-                return published.respond(&request);
-            }
+    // The topic is checked first, so that a request to a missing topic leaves no transactional id behind.
+    let topic_id = state.find_topic(&request.topic).await?;
+    // The session leaves its slot while it is in use: see the invariants above.
+    if let Some(session) = kept.take().filter(|session| session.topic_id == topic_id) {
+        let (published, session) = session.publish(&key, request, failed_before).await;
+        if !matches!(published, SessionOutcome::Outdated(_)) {
+            *kept = session;
+            return published.into_result();
         }
     }
     // There is no session yet, or another broker has served this publisher in the meantime. A new session asks the
     // group what is stored.
-    let (published, session) = PublisherSession::open(state, &key).await?.publish(&key, request.clone()).await;
+    let session = PublisherSession::open(state, &key, topic_id).await?;
+    let (published, session) = session.publish(&key, request, failed_before).await;
     *kept = session;
-    let mut stored = published.respond(&request)?;
-    // The records may have been stored by this call's own first attempt. Then they were not stored before the call.
-    stored.before &= !is_tried;
-    Ok(stored)
+    published.into_result()
 }
 
 /// The outcome of a request, as far as one session can tell.
 enum SessionOutcome {
-    Stored(Vec<v1::PublishResult>),
-    /// The records were stored by an earlier request.
-    StoredBefore(Option<Vec<v1::PublishResult>>),
-    /// A sequence number is missing, or another broker has fenced the session. So the session may not know the last
-    /// request that was stored.
-    Outdated(Outdated),
+    Stored(StoredRequest),
+    /// The sequence number is out of order, or another broker has fenced the session. The session has stored nothing,
+    /// and may not know the last request that was stored.
+    Outdated(v1::Error),
     Failed(v1::Error),
 }
 
-enum Outdated {
-    Gap { expected: u64 },
-    Fenced(v1::Error),
-}
-
 impl SessionOutcome {
-    fn respond(self, request: &v1::PublishRequest) -> Result<StoredRequest, v1::Error> {
+    fn into_result(self) -> Result<StoredRequest, v1::Error> {
         match self {
-            Self::Stored(results) => Ok(StoredRequest { results, before: false }),
-            Self::StoredBefore(positions) => {
-                let positions = positions.filter(|positions| positions.len() == request.records.len());
-                let results =
-                    positions.unwrap_or_else(|| request.records.iter().map(|_| stored_at_unknown_position()).collect());
-                Ok(StoredRequest { results, before: true })
-            }
-            Self::Outdated(Outdated::Gap { expected }) => {
-                let v1::PublishRequest { publisher_id, topic, sequence, .. } = request;
-                let message = format!(
-                    "sequence {sequence} of publisher {publisher_id:?} to topic {topic:?}: the next one is {expected}"
-                );
-                Err(v1::Error::new(ErrorCode::OutOfOrderSequence, message))
-            }
-            Self::Outdated(Outdated::Fenced(error)) | Self::Failed(error) => Err(error),
+            Self::Stored(stored) => Ok(stored),
+            Self::Outdated(error) | Self::Failed(error) => Err(error),
         }
+    }
+
+    fn out_of_order(request: &v1::PublishRequest, why: &str) -> Self {
+        let v1::PublishRequest { publisher_id, topic, sequence, .. } = request;
+        let message = format!("sequence {sequence} of publisher {publisher_id:?} to topic {topic:?}: {why}");
+        Self::Outdated(v1::Error::new(ErrorCode::OutOfOrderSequence, message))
     }
 }
 
@@ -225,11 +191,6 @@ fn check_request(request: &v1::PublishRequest) -> Result<(), v1::Error> {
     }
 }
 
-/// The result for a record that is stored, but nobody remembers where.
-fn stored_at_unknown_position() -> v1::PublishResult {
-    v1::PublishResult { error: None, partition: 0, offset: None, timestamp_ms: -1 }
-}
-
 enum StoreFailure {
     /// The transaction is aborted. Nothing of the request is or will be stored, and the session can go on.
     Aborted(v1::Error),
@@ -246,10 +207,12 @@ impl From<TransactionError> for StoreFailure {
 }
 
 impl PublisherSession {
-    async fn open(state: &GatewayState, (publisher, topic): &PublisherKey) -> Result<Self, v1::Error> {
-        let client = state.client().await?;
-        // The topic is checked first, so that a request to a missing topic leaves no transactional id behind.
-        state.find_topic(topic).await?;
+    async fn open(
+        state: &GatewayState,
+        (publisher, topic): &PublisherKey,
+        topic_id: TopicId,
+    ) -> Result<Self, v1::Error> {
+        let client = state.client().await?.clone();
         let buffer_bytes = state.limits.publish_bytes_max;
         let config = TransactionalConfig::new(transactional_id(publisher, topic))
             .producer(ProducerConfig::default().buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT));
@@ -258,41 +221,50 @@ impl PublisherSession {
         // it. From then on nobody else can change the group's offset.
         let producer = client.transactional_producer(config).await.map_err(|error| error.into_error())?;
         let committed = client.admin().stable_group_offset(&group(publisher), topic, SEQUENCE_PARTITION).await;
-        let last = committed.map_err(|error| error.into_error())?.map(|committed| LastRequest {
-            sequence: committed.position.offset.get().unsigned_abs(),
-            positions: parse_positions(&committed.metadata),
-        });
-        Ok(Self { producer, last })
+        let stored = committed
+            .map_err(|error| error.into_error())?
+            .map(|committed| StoredRange::parse(committed.position.offset.get().unsigned_abs(), &committed.metadata));
+        Ok(Self { client, topic_id, producer, stored })
     }
 
     /// Publishes a request. Also returns the session, if it can go on.
-    async fn publish(mut self, key: &PublisherKey, request: v1::PublishRequest) -> (SessionOutcome, Option<Self>) {
-        let sequence = request.sequence;
-        match check_sequence(self.last.as_ref(), sequence) {
-            SequenceCheck::StoredBefore(positions) => (SessionOutcome::StoredBefore(positions), Some(self)),
-            SequenceCheck::Gap { expected } => (SessionOutcome::Outdated(Outdated::Gap { expected }), Some(self)),
+    async fn publish(
+        mut self,
+        key: &PublisherKey,
+        request: &v1::PublishRequest,
+        failed_before: Option<u64>,
+    ) -> (SessionOutcome, Option<Self>) {
+        let outcome = match check_sequence(self.stored.as_ref(), request.sequence, failed_before) {
+            SequenceCheck::StoredBefore(positions) => {
+                SessionOutcome::Stored(StoredRequest { results: positions.results(&request.records), before: true })
+            }
+            SequenceCheck::Gap { expected } => {
+                SessionOutcome::out_of_order(request, &format!("the next one is {expected}"))
+            }
+            SequenceCheck::BelowFirst { first, expected } => {
+                let why = format!("the requests known to be stored begin at {first}; the next one is {expected}");
+                SessionOutcome::out_of_order(request, &why)
+            }
             SequenceCheck::Store => match self.store(key, request).await {
-                Ok(positions) => {
-                    self.last = Some(LastRequest { sequence, positions: Some(positions.clone()) });
-                    (SessionOutcome::Stored(positions), Some(self))
-                }
-                Err(StoreFailure::Aborted(error)) => (SessionOutcome::Failed(error), Some(self)),
-                Err(StoreFailure::Fenced(error)) => (SessionOutcome::Outdated(Outdated::Fenced(error)), None),
-                Err(StoreFailure::Unknown(error)) => (SessionOutcome::Failed(error), None),
+                Ok(results) => SessionOutcome::Stored(StoredRequest { results, before: false }),
+                Err(StoreFailure::Aborted(error)) => SessionOutcome::Failed(error),
+                Err(StoreFailure::Fenced(error)) => return (SessionOutcome::Outdated(error), None),
+                Err(StoreFailure::Unknown(error)) => return (SessionOutcome::Failed(error), None),
             },
-        }
+        };
+        (outcome, Some(self))
     }
 
     async fn store(
         &mut self,
         (publisher, topic): &PublisherKey,
-        request: v1::PublishRequest,
+        request: &v1::PublishRequest,
     ) -> Result<Vec<v1::PublishResult>, StoreFailure> {
         let transaction = self.producer.begin().await?;
         let topic_ref = TopicRef::from(topic.clone());
         let sent = async {
             let mut deliveries = Vec::with_capacity(request.records.len());
-            for record in request.records {
+            for record in request.records.iter().cloned() {
                 deliveries.push(transaction.send(wire::to_producer_record(&topic_ref, record)).await?);
             }
             try_join_all(deliveries).await
@@ -308,6 +280,13 @@ impl PublisherSession {
                 return Err(if is_fencing(code) { StoreFailure::Fenced(error) } else { StoreFailure::Aborted(error) });
             }
         };
+        let stored = StoredRange {
+            first: self.stored.as_ref().map_or(request.sequence, |stored| stored.first),
+            last: request.sequence,
+            positions: Positions::Listed(positions.clone()),
+        };
+        let own_topic = || self.client.metadata().topic(topic).filter(|topic| topic.id == self.topic_id).cloned();
+        let partitions = own_topic().and_then(|topic| NonZeroU32::new(topic.partitions.len() as u32));
         let sequence = OffsetToCommit {
             topic: topic.clone(),
             partition: SEQUENCE_PARTITION,
@@ -315,7 +294,7 @@ impl PublisherSession {
                 offset: Offset::new(i64::try_from(request.sequence).unwrap_or(i64::MAX)),
                 leader_epoch: LeaderEpoch::NONE,
             },
-            metadata: format_positions(&positions).unwrap_or_default(),
+            metadata: stored.to_metadata(&request.records, partitions),
         };
         let nobody = GroupMetadata {
             group_id: group(publisher),
@@ -324,7 +303,14 @@ impl PublisherSession {
             instance_id: None,
         };
         transaction.send_offsets(&[sequence], &nobody).await?;
+        // Records name their topic, so some of them may have gone to its successor.
+        if own_topic().is_none() {
+            transaction.abort().await?;
+            let message = format!("topic {topic:?} was deleted while the request was being stored");
+            return Err(StoreFailure::Aborted(v1::Error::new(ErrorCode::UnknownTopic, message)));
+        }
         transaction.commit().await?;
+        self.stored = Some(stored);
         Ok(positions)
     }
 }
@@ -345,68 +331,9 @@ fn transactional_id(publisher: &str, topic: &str) -> String {
     format!("{PUBLISHER_PREFIX}{publisher}/{topic}")
 }
 
-/// `partition:offset:timestamp` of each record. `None` if that is too long to be committed.
-fn format_positions(positions: &[v1::PublishResult]) -> Option<String> {
-    let mut text = String::new();
-    for place in positions {
-        let separator = if text.is_empty() { "" } else { " " };
-        text += &format!("{separator}{}:{}:{}", place.partition, place.offset?, place.timestamp_ms);
-        if text.len() > POSITIONS_BYTES_MAX {
-            return None;
-        }
-    }
-    Some(text)
-}
-
-fn parse_positions(text: &str) -> Option<Vec<v1::PublishResult>> {
-    let one = |place: &str| {
-        let mut parts = place.splitn(3, ':');
-        let partition = parts.next()?.parse().ok()?;
-        let offset = parts.next()?.parse().ok()?;
-        let timestamp_ms = parts.next()?.parse().ok()?;
-        Some(v1::PublishResult { error: None, partition, offset: Some(offset), timestamp_ms })
-    };
-    text.split(' ').map(one).collect()
-}
-
 #[cfg(test)]
 mod tests {
-
     use super::*;
-
-    fn place(partition: u32, offset: i64) -> v1::PublishResult {
-        v1::PublishResult { error: None, partition, offset: Some(offset), timestamp_ms: 1_790_000_000_000 }
-    }
-
-    #[test]
-    fn each_sequence_number_is_stored_once_and_none_is_skipped() {
-        let last = LastRequest { sequence: 7, positions: Some(vec![place(1, 2)]) };
-        assert_eq!(check_sequence(None, 5), SequenceCheck::Store);
-        assert_eq!(check_sequence(Some(&last), 8), SequenceCheck::Store);
-        assert_eq!(check_sequence(Some(&last), 7), SequenceCheck::StoredBefore(last.positions.clone()));
-        assert_eq!(check_sequence(Some(&last), 6), SequenceCheck::StoredBefore(None));
-        assert_eq!(check_sequence(Some(&last), 9), SequenceCheck::Gap { expected: 8 });
-    }
-
-    #[test]
-    fn positions_can_be_parsed_again_unless_there_are_too_many() {
-        let positions = vec![place(0, 0), place(4_294_967_295, i64::MAX)];
-        assert_eq!(parse_positions(&format_positions(&positions).unwrap()), Some(positions));
-        assert_eq!(format_positions(&vec![place(1, 1 << 40); 500]), None);
-        for broken in ["", "1", "1:2", "1:2:x", "1:2:3 "] {
-            assert_eq!(parse_positions(broken), None, "{broken}");
-        }
-    }
-
-    #[test]
-    fn the_response_says_whether_a_request_was_stored_before() {
-        let request = v1::PublishRequest { records: vec![v1::PublishRecord::default(); 2], ..Default::default() };
-        let now = SessionOutcome::Stored(vec![place(0, 1), place(0, 2)]).respond(&request).unwrap();
-        assert!(!now.before);
-        let before = SessionOutcome::StoredBefore(None).respond(&request).unwrap();
-        assert!(before.before);
-        assert_eq!(before.results, [stored_at_unknown_position(), stored_at_unknown_position()]);
-    }
 
     #[test]
     fn no_two_publishers_share_a_transactional_id() {

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::error::{ending, invalid, status};
 use crate::publish::{self, Accepted, Publishing};
+use crate::publisher::FailedRequests;
 use crate::read::Reading;
 use crate::responses::{Responses, responses};
 use crate::state::GatewayState;
@@ -52,7 +53,7 @@ impl Records for Service {
             trace_context::pass_on(&metadata, &mut request);
         }
         let publishing =
-            Publishing::begin(request, |request| publish::accept(&self.state, &thin_client, request)).await;
+            Publishing::begin(request, |request| publish::accept(&self.state, &thin_client, request, None)).await;
         let response = publishing.respond(&thin_client).await;
         match response.error {
             Some(error) => Err(status(error)),
@@ -153,6 +154,7 @@ async fn accept_requests(
 ) {
     let timeout = Duration::from_millis(state.limits.unauthorized_stream_timeout_ms);
     let deadline = Instant::now() + timeout;
+    let mut failed = FailedRequests::default();
     loop {
         let request = tokio::select! {
             biased;
@@ -172,8 +174,9 @@ async fn accept_requests(
         };
         let step = match request {
             Ok(Some(request)) => {
-                let accept = |request| accept_with_slot(&state, &thin_client, &responses, request);
-                PublishStep::Taken(Publishing::begin(request, accept).await)
+                let accept =
+                    |request, failed_before| accept_with_slot(&state, &thin_client, &responses, request, failed_before);
+                PublishStep::Taken(Publishing::begin(request, |request| failed.track(request, accept)).await)
             }
             Ok(None) => PublishStep::End(Ok(())),
             Err(status) => PublishStep::End(Err(status)),
@@ -191,12 +194,13 @@ async fn accept_with_slot(
     thin_client: &ThinClient,
     responses: &Responses<v1::PublishResponse>,
     request: v1::PublishRequest,
+    failed_before: Option<u64>,
 ) -> Result<Accepted, v1::Error> {
     if !responses.has_slot() {
         publish::check(thin_client, &request)?;
         responses.hold(state.admit_stream(thin_client)?);
     }
-    publish::accept(state, thin_client, request).await
+    publish::accept(state, thin_client, request, failed_before).await
 }
 
 /// Returns the next request, once the client's quota allows it. Until then, HTTP/2's flow control stops the client.

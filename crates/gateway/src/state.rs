@@ -5,7 +5,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig};
+use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig, TopicId};
 use highwater_env::{Env, FairSlots, LogLimiter, Slot};
 use highwater_protocol::v1;
 use highwater_security::{ClientIdentity, ShareOwner};
@@ -94,12 +94,12 @@ impl GatewayState {
         self.client.get_or_try_init(connect).await.map_err(|error| error.into_error())
     }
 
-    /// Returns an error if there is no such topic. Waits for one that may have been created a moment ago.
-    pub async fn find_topic(&self, name: &str) -> Result<(), v1::Error> {
+    /// Returns the id of the topic with this name. Waits for a topic that may have been created a moment ago.
+    pub async fn find_topic(&self, name: &str) -> Result<TopicId, v1::Error> {
         let client = self.client().await?;
         let wait = self.missing().wait_for(name, Instant::now());
-        if let Ok(Some(_)) = timeout(wait, client.topic(name)).await {
-            return Ok(());
+        if let Ok(Some(topic)) = timeout(wait, client.topic(name)).await {
+            return Ok(topic.id);
         }
         self.missing().note(name, Instant::now());
         Err(v1::Error::new(

@@ -6,6 +6,7 @@ mod errors;
 #[path = "../../../client/tests/scripted/fake/mod.rs"]
 mod fake;
 mod permissions;
+mod publisher;
 mod quotas;
 mod subscribe;
 mod work;
