@@ -2,6 +2,7 @@
 //!
 //! - [`config`]: the file, environment variables and flags, and their checks.
 //! - `process`: everything that belongs to a real process: log, signals, TLS files, the console and the metrics port.
+//! - `watchdog`: notices from outside that the runtime of a process is stuck.
 //! - `node`: starts, restarts and stops the controller and the broker. The simulation calls it as well.
 //! - `broker`: binds the ports of a broker, and connects the protocols to its request layer.
 
@@ -23,6 +24,7 @@ mod server_tls;
 #[cfg(test)]
 mod tests;
 mod token_keys;
+mod watchdog;
 mod web_console;
 
 pub use bucket::check_configured_bucket;

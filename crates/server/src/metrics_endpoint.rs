@@ -32,6 +32,7 @@ use tracing::debug;
 use crate::metrics_token::MetricsToken;
 use crate::process_stats;
 use crate::readiness::Readiness;
+use crate::watchdog::RuntimeHealth;
 
 /// Connections that are open at a time.
 const CONNECTIONS_MAX: usize = 64;
@@ -41,13 +42,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// response for 10 s, if it is not configured otherwise.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(15);
 
-/// The sources of the metrics of this process, and of its readiness.
+/// The sources of the metrics of this process, and of its probes.
 #[derive(Clone, Default)]
 pub struct Scrape {
     pub broker: Option<BrokerScrape>,
     pub controller: Option<ControllerScrape>,
     pub tls: Option<Arc<TlsNet>>,
     pub readiness: Readiness,
+    pub runtime: RuntimeHealth,
 }
 
 impl Scrape {
@@ -140,6 +142,9 @@ async fn respond(request: &Request<Incoming>, may_read: bool, scrape: Scrape, te
             let collect = async move { scrape.render().await.to_string() };
             (StatusCode::OK, Page::CONTENT_TYPE, text.get(collect).await)
         }
+        (&Method::GET, "/healthz") if scrape.runtime.is_stuck() => {
+            (StatusCode::SERVICE_UNAVAILABLE, "text/plain", "a worker thread is stuck; restart the node\n".to_owned())
+        }
         (&Method::GET, "/healthz") => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
         (&Method::GET, "/readyz") => match scrape.readiness.check() {
             Ok(()) => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
@@ -182,9 +187,9 @@ mod tests {
     }
 
     /// Serves the metrics of a process without roles, until the test ends.
-    fn start(token: Option<MetricsToken>) -> mpsc::UnboundedSender<BoxedIo> {
+    fn start(scrape: Scrape, token: Option<MetricsToken>) -> mpsc::UnboundedSender<BoxedIo> {
         let (connections, accepted) = mpsc::unbounded_channel();
-        let (_, scrape) = watch::channel(Scrape::default());
+        let (_, scrape) = watch::channel(scrape);
         tokio::spawn(serve(Box::new(QueuedListener(accepted)), scrape, token.map(Arc::new)));
         connections
     }
@@ -193,7 +198,7 @@ mod tests {
     async fn metrics_need_the_token_and_health_checks_do_not() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "0123456789abcdef\n").unwrap();
-        let connections = start(Some(MetricsToken::open(file.path()).unwrap()));
+        let connections = start(Scrape::default(), Some(MetricsToken::open(file.path()).unwrap()));
         for (path, header, status) in [
             ("/metrics", "authorization: Bearer 0123456789abcdef", 200),
             ("/metrics", "authorization: Bearer 0123456789abcdeF", 401),
@@ -213,7 +218,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn clients_that_hold_their_connections_do_not_keep_a_scraper_from_its_response() {
-        let connections = start(None);
+        let connections = start(Scrape::default(), None);
         const GET: &str = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n";
         let mut held = Vec::new();
         for _ in 0..CONNECTIONS_MAX {
@@ -226,6 +231,16 @@ mod tests {
         let read = tokio::time::timeout(Duration::from_secs(1), scraper.read_to_string(&mut response)).await;
         read.expect("others had to go").unwrap();
         assert!(response.starts_with("HTTP/1.1 200 OK") && response.contains("highwater_build_info"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn the_liveness_probe_fails_while_the_runtime_is_stuck() {
+        let scrape = Scrape::default();
+        scrape.runtime.report(1);
+        let connections = start(scrape, None);
+        let mut response = String::new();
+        connect(&connections, "GET /healthz HTTP/1.1\r\n\r\n").await.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 503"), "{response}");
     }
 
     #[tokio::test]

@@ -1,4 +1,7 @@
 //! A server process: its log, its runtime, TLS, the console, the port for metrics and signals, around one [`Node`].
+//!
+//! **Invariant**: the main thread runs no code of the node. It has a small runtime of its own for the signals, the
+//! deadline of the shutdown and the watchdog. So these work even if the node's runtime is stuck.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,7 +11,9 @@ use highwater_controller::ControllerHandle;
 use highwater_env::{Env, Listener, ListenerRole};
 use highwater_settings::Config;
 use highwater_types::{BrokerId, HostPort};
-use tokio::sync::watch;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::broker::BrokerHandle;
@@ -24,10 +29,13 @@ use crate::node::{Node, NodeFailure, NodeSetup};
 use crate::readiness::Readiness;
 use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
+use crate::watchdog::{RuntimeHealth, watch_runtime};
 use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
+/// The stack of the thread that starts and stops the node, which is as large as that of a main thread.
+const NODE_STACK_BYTES: usize = 8 << 20;
 
 /// Runs a server until a signal ends it, or until it fails. `file` is where `config` was read from.
 pub fn run(config: Config, file: Option<&Path>) -> Result<(), ServerError> {
@@ -39,16 +47,57 @@ pub fn run(config: Config, file: Option<&Path>) -> Result<(), ServerError> {
         0 => std::thread::available_parallelism().map_or(1, usize::from),
         given => given,
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let runtime = Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("highwater")
         .enable_all()
         .build()
-        .map_err(|error| ServerError::Failed(format!("can't start the runtime: {error}")))?;
-    let outcome = runtime.block_on(serve(config, shares));
-    // Tasks that still run after the shutdown have nothing left to do.
-    runtime.shutdown_background();
-    outcome
+        .map_err(cant_start)?;
+    Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
+        let mut end = EndSignal::new()?;
+        let health = RuntimeHealth::default();
+        tokio::spawn(watch_runtime(runtime.metrics(), health.clone()));
+        supervise(runtime, async || end.wait().await, move |stop| serve(config, shares, health, stop)).await
+    })
+}
+
+fn cant_start(error: std::io::Error) -> ServerError {
+    ServerError::Failed(format!("can't start the runtime: {error}"))
+}
+
+/// Runs `node` in `runtime`, on another thread. The shutdown begins when its token is cancelled, by a signal or by the
+/// node itself. Gives the node up after [`SHUTDOWN_MAX`], or at a further signal.
+async fn supervise<F: Future<Output = Result<(), ServerError>>>(
+    runtime: Runtime,
+    mut signal: impl AsyncFnMut(),
+    node: impl FnOnce(CancellationToken) -> F + Send + 'static,
+) -> Result<(), ServerError> {
+    let stop = CancellationToken::new();
+    let (report, outcome) = oneshot::channel();
+    let stop_of_node = stop.clone();
+    let run_node = move || {
+        // Dropping the runtime waits for its tasks. After a panic, `report` must be dropped before that.
+        let (runtime, report) = (runtime, report);
+        let outcome = runtime.block_on(node(stop_of_node));
+        // Tasks that still run after the shutdown have nothing left to do.
+        runtime.shutdown_background();
+        let _ = report.send(outcome);
+    };
+    let thread = std::thread::Builder::new().name("node".to_owned()).stack_size(NODE_STACK_BYTES);
+    thread.spawn(run_node).map_err(cant_start)?;
+    let give_up = async {
+        stop.run_until_cancelled(signal()).await;
+        stop.cancel();
+        match tokio::time::timeout(SHUTDOWN_MAX, signal()).await {
+            Ok(()) => "ended by a second signal, before the shutdown was done".to_owned(),
+            Err(_) => format!("the shutdown was not done after {SHUTDOWN_MAX:?}"),
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = outcome => outcome.unwrap_or_else(|_| Err(ServerError::Failed("the node has panicked".to_owned()))),
+        why = give_up => Err(ServerError::Failed(why)),
+    }
 }
 
 /// Warns a user who has probably forgotten `--config`, and would get an empty server without protection.
@@ -62,9 +111,13 @@ fn log_configuration_file(file: Option<&Path>) {
     }
 }
 
-async fn serve(config: Config, shares: DescriptorShares) -> Result<(), ServerError> {
+async fn serve(
+    config: Config,
+    shares: DescriptorShares,
+    runtime: RuntimeHealth,
+    stop: CancellationToken,
+) -> Result<(), ServerError> {
     let started = Instant::now();
-    let mut end = EndSignal::new()?;
     info!(version = env!("CARGO_PKG_VERSION"), "starting");
     for problem in find_unknown_variables(variable_names()) {
         warn!("ignored {problem}");
@@ -92,25 +145,20 @@ async fn serve(config: Config, shares: DescriptorShares) -> Result<(), ServerErr
     let console_port = console.as_ref().map(BoundConsole::port);
     let mut node = Node::start(NodeSetup::new(&config, env, shares, tokens, bucket, console_port)).await?;
     let readiness = Readiness::new(node.controller().map(ControllerHandle::progress));
-    let scrape = Scrape { broker: None, controller: node.controller().map(ControllerHandle::scrape), tls, readiness };
+    let scrape =
+        Scrape { broker: None, controller: node.controller().map(ControllerHandle::scrape), tls, readiness, runtime };
     let observers = Observers { scrapes: watch::Sender::new(scrape), console: console.map(BoundConsole::serve) };
     observers.set_broker(node.broker());
     let metrics = metrics_listener.map(|(listener, at)| {
         info!(host = at.host, port = listener.port(), "metrics");
         tokio::spawn(metrics_endpoint::serve(listener, observers.scrapes.subscribe(), metrics_token))
     });
-    let why = run_until_end(&mut end, &mut node, config.broker.id, started, &observers).await;
+    let why = run_until_end(&stop, &mut node, config.broker.id, started, &observers).await;
     info!("shutting down");
     let stopping = Instant::now();
-    tokio::select! {
-        biased;
-        () = end.wait() => return Err(ServerError::Failed("ended by a second signal, before the shutdown was done".to_owned())),
-        ended = tokio::time::timeout(SHUTDOWN_MAX, node.shutdown()) => {
-            if ended.is_err() {
-                return Err(ServerError::Failed(format!("the shutdown was not done after {SHUTDOWN_MAX:?}")));
-            }
-        }
-    }
+    // After a failure, this starts the deadline of the shutdown.
+    stop.cancel();
+    node.shutdown().await;
     info!(after_ms = millis(stopping), "shut down cleanly");
     if let Some(metrics) = metrics {
         metrics.abort();
@@ -127,7 +175,7 @@ async fn serve(config: Config, shares: DescriptorShares) -> Result<(), ServerErr
 /// Waits until the process has to end. Returns the reason if that is a failure, and `None` after a signal. Replaces the
 /// broker, without an end of the process, where that is enough.
 async fn run_until_end(
-    end: &mut EndSignal,
+    stop: &CancellationToken,
     node: &mut Node,
     id: BrokerId,
     started: Instant,
@@ -147,7 +195,7 @@ async fn run_until_end(
         };
         let why = tokio::select! {
             biased;
-            () = end.wait() => return None,
+            () = stop.cancelled() => return None,
             broken = node.wait_for_failure() => match broken {
                 NodeFailure::EndProcess(why) => return Some(why),
                 NodeFailure::RestartBroker(why) => why,
@@ -191,4 +239,27 @@ async fn bind_metrics_listener(env: &Env, at: &HostPort) -> Result<Box<dyn Liste
 
 fn millis(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn signals_end_a_process_whose_runtime_is_stuck() {
+        for (signals, expected) in [(1, "was not done after"), (2, "second signal")] {
+            let signals = Semaphore::new(signals);
+            let (_release, released) = std::sync::mpsc::channel::<()>();
+            let stuck = |_| async move {
+                let _ = released.recv();
+                Ok(())
+            };
+            let runtime = Builder::new_current_thread().build().unwrap();
+            let error =
+                supervise(runtime, async || signals.acquire().await.unwrap().forget(), stuck).await.unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
 }
