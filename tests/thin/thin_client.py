@@ -238,6 +238,16 @@ def check_read(stubs):
     late = read(partitions=[partition(partition=0)], start=start(timestamp_ms=2_500))
     assert late and late[0].offset >= first, late
 
+    def after(record, **wrong):
+        checks = {"topic_id": record.topic_id, "leader_epoch": record.leader_epoch} | wrong
+        return [partition(partition=0, start=start(offset=record.offset + 1), **checks)]
+
+    assert read(partitions=after(null)) == [headed] and read(partitions=after(headed)) == []
+    other_topic = after(null, topic_id=b"0123456789abcdef")
+    fails_with(lambda: read(partitions=other_topic), grpc.StatusCode.NOT_FOUND, "ERROR_CODE_UNKNOWN_TOPIC_ID")
+    lost = after(records_pb2.ReadRecord(offset=99, topic_id=null.topic_id, leader_epoch=null.leader_epoch))
+    fails_with(lambda: read(partitions=lost), grpc.StatusCode.OUT_OF_RANGE, "ERROR_CODE_LOG_TRUNCATED")
+
     beyond = partition(partition=0, start=start(offset=1_000_000))
     error = fails_with(
         lambda: read(partitions=[beyond]), grpc.StatusCode.OUT_OF_RANGE, "ERROR_CODE_OFFSET_OUT_OF_RANGE"
@@ -261,7 +271,7 @@ def check_read(stubs):
 class Member:
     """A stream, which is a member of a group. A thread receives its responses."""
 
-    def __init__(self, stub, credit):
+    def __init__(self, stub, credit, group_id="readers", **join):
         from highwater.v1 import records_pb2
 
         self.requests = queue.Queue()
@@ -269,7 +279,7 @@ class Member:
         self.owned = set()
         self.ask(
             join=records_pb2.SubscribeJoin(
-                group_id="readers", topics=["grouped"], credit=credit, release_wait_ms=5_000
+                group_id=group_id, topics=["grouped"], credit=credit, release_wait_ms=5_000, **join
             )
         )
         self.call = stub.Subscribe(iter(self.requests.get, None))
@@ -369,6 +379,23 @@ def check_subscribe(stubs):
     three.call.cancel()
 
 
+def check_static_member(stubs):
+    """A stream waits while another one has its instance id, and then takes over from the committed start."""
+    from highwater.v1 import records_pb2
+
+    static = {"credit": 10, "group_id": "static", "instance_id": "a", "offset_reset": records_pb2.OFFSET_RESET_LATEST}
+    one = Member(stubs[0], **static)
+    while len(one.owned) < 4:
+        one.next()
+    two = Member(stubs[1], **static)
+    stubs[0].Publish(records_pb2.PublishRequest(topic="grouped", records=[records_pb2.PublishRecord()]), timeout=20)
+    uncommitted, _ = one.records(lambda found: found)
+    assert two.responses.empty()
+    one.call.cancel()
+    assert two.records(lambda found: found)[0] == uncommitted
+    two.call.cancel()
+
+
 def main():
     started = time.monotonic()
     with tempfile.TemporaryDirectory() as directory:
@@ -391,6 +418,7 @@ def main():
                 ("publisher", lambda: check_publisher(stubs)),
                 ("read", lambda: check_read(stubs)),
                 ("subscribe", lambda: check_subscribe(stubs)),
+                ("static member", lambda: check_static_member(stubs)),
                 ("work", lambda: work.check_work(channels[0], stubs)),
             ):
                 check()

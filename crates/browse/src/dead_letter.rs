@@ -80,6 +80,7 @@ mod tests {
         };
         ConsumerRecord {
             topic: TopicName::new("dlq.billing").unwrap(),
+            topic_id: highwater_client::TopicId::NIL,
             partition: PartitionId::new(0),
             offset: Offset::ZERO,
             leader_epoch: LeaderEpoch::FIRST,

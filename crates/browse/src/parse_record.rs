@@ -187,6 +187,7 @@ mod tests {
         for (key, value) in [(None, bytes(b"v\n\"")), (bytes(b"k"), None), (bytes(b""), bytes(b"\x00\xfe"))] {
             let consumed = ConsumerRecord {
                 topic: TopicName::new("other").unwrap(),
+                topic_id: highwater_client::TopicId::NIL,
                 partition: PartitionId::new(2),
                 offset: Offset::new(7),
                 leader_epoch: LeaderEpoch::FIRST,

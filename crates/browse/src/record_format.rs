@@ -120,6 +120,7 @@ mod tests {
     fn shown(format: &str, key: Option<&'static [u8]>, value: Option<&'static [u8]>) -> String {
         let record = ConsumerRecord {
             topic: TopicName::new("t").unwrap(),
+            topic_id: highwater_client::TopicId::NIL,
             partition: PartitionId::new(2),
             offset: Offset::new(7),
             leader_epoch: LeaderEpoch::FIRST,

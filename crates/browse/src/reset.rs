@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use highwater_client::{
     Admin, AdminError, IsolationLevel, LeaderEpoch, Offset, OffsetAt, OffsetToCommit, PartitionId, Position,
-    QueuePartition, StartAt, TopicName,
+    QueuePartition, StartAt, TopicId, TopicName,
 };
 
 use crate::scan::{OffsetRange, offset_ranges};
@@ -150,14 +150,18 @@ async fn plan_changes(
 }
 
 /// Commits these offsets for the group. Fails while the group has members.
+///
+/// `topic_id` is the id that the topic had before the plan was made. The commit fails if that topic was deleted since.
 pub async fn apply_reset(
     admin: &Admin,
     group: &str,
     topic: &str,
+    topic_id: TopicId,
     offsets: impl IntoIterator<Item = (PartitionId, Offset)>,
 ) -> Result<(), AdminError> {
     let offset = |(partition, offset)| OffsetToCommit {
         topic: topic.to_owned(),
+        topic_id,
         partition,
         // The leader epoch of the record before this offset is not known. Without one, consumers don't check here
         // whether the log was truncated.

@@ -355,6 +355,7 @@ mod tests {
     fn record(partition: PartitionId, offset: i64, timestamp: i64) -> ConsumerRecord {
         ConsumerRecord {
             topic: TopicName::new("t").unwrap(),
+            topic_id: highwater_client::TopicId::NIL,
             partition,
             offset: Offset::new(offset),
             leader_epoch: LeaderEpoch::FIRST,

@@ -336,7 +336,7 @@ impl From<CommitError> for Failure {
 
 /// Says which offsets a partition has, after `asked`, which it does not have. `end` is the offset after its last
 /// record.
-pub fn describe_out_of_range(topic: &str, partition: PartitionId, asked: Offset, start: Offset, end: Offset) -> String {
+fn describe_out_of_range(topic: &str, partition: PartitionId, asked: Offset, start: Offset, end: Offset) -> String {
     let there = match end.get() - 1 {
         last if last < start.get() => format!("has no records now, and the next one gets offset {end}"),
         last => format!("has the offsets {start} to {last}, and the next record gets {end}"),

@@ -126,7 +126,8 @@ pub struct FlushError {
 ///
 /// An error of one partition stops the reading of that partition until [`seek`](crate::Consumer::seek) gives it a new
 /// position. Other partitions are not affected. After [`ConsumeError::Unavailable`] nothing has stopped: repeat the
-/// same call.
+/// same call. A partition that the user may no longer see or read is reported once. It keeps its position, and is read
+/// again when the permission is back.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsumeError {
@@ -339,6 +340,11 @@ impl CommitError {
                        offsets of the records that are returned then";
         let (group, code) = (group.to_owned(), ErrorCode::UnknownMemberId);
         Self { group, code, message: message.to_owned(), outcome }
+    }
+
+    pub(crate) fn timed_out_in_queue(group: &str) -> Self {
+        let message = "the earlier commits of this member did not end in time".to_owned();
+        Self { group: group.to_owned(), code: ErrorCode::RequestTimedOut, message, outcome: Outcome::NotApplied }
     }
 
     /// The task that commits was ended from outside, with its tokio runtime.

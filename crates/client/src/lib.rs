@@ -61,8 +61,8 @@ pub use admin::{
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
 pub use consumer::{
-    Assignor, CommittedOffset, Consumer, ConsumerConfig, ConsumerRecord, GroupCommitter, GroupConfig, GroupConsumer,
-    GroupMetadata, NoListener, OffsetReset, OffsetToCommit, Position, RebalanceListener, StallTimeout,
+    Assignor, BoundedRead, CommittedOffset, Consumer, ConsumerConfig, ConsumerRecord, GroupCommitter, GroupConfig,
+    GroupConsumer, GroupMetadata, NoListener, OffsetReset, OffsetToCommit, Position, RebalanceListener, StallTimeout,
     StalledPartition, StartAt, Subscription,
 };
 pub use error::{

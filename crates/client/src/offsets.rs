@@ -49,6 +49,24 @@ pub(crate) async fn look_up_offsets(
     lookups: Vec<OffsetLookup>,
     isolation: IsolationLevel,
 ) -> Vec<(OffsetLookup, Response)> {
+    look_up_with(client, lookups, isolation, Retries::UntilTimeout).await
+}
+
+/// Whether look-ups that fail with a retriable error are repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Retries {
+    UntilTimeout,
+    /// The caller repeats them, so that one partition does not delay the results of the others.
+    ByCaller,
+}
+
+/// Looks up offsets like [`look_up_offsets`], with or without retries.
+pub(crate) async fn look_up_with(
+    client: &Arc<ClientInner>,
+    lookups: Vec<OffsetLookup>,
+    isolation: IsolationLevel,
+    retries: Retries,
+) -> Vec<(OffsetLookup, Response)> {
     let deadline = from_now(client.request_timeout);
     let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
     let mut responses: Vec<Option<Response>> = vec![None; lookups.len()];
@@ -93,7 +111,7 @@ pub(crate) async fn look_up_offsets(
         }
         let done = responses.iter().all(|response| response.as_ref().is_some_and(|response| !may_retry(response)));
         let pause = backoff.next(&*client.env.entropy);
-        if done || Instant::now() + pause >= deadline {
+        if done || retries == Retries::ByCaller || Instant::now() + pause >= deadline {
             break;
         }
         sleep(pause).await;

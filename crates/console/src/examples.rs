@@ -167,6 +167,7 @@ fn broker(id: BrokerId) -> BrokerState {
 pub fn record(key: Option<&[u8]>, value: Option<&[u8]>) -> ConsumerRecord {
     ConsumerRecord {
         topic: TopicName::new("orders").unwrap(),
+        topic_id: highwater_client::TopicId::NIL,
         partition: PartitionId::new(2),
         offset: Offset::new(7),
         leader_epoch: LeaderEpoch::FIRST,

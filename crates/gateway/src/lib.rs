@@ -13,6 +13,7 @@ mod read;
 mod responses;
 mod server;
 mod service;
+mod stalls;
 mod state;
 mod subscribe;
 mod thin_client;

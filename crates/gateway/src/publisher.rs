@@ -288,6 +288,7 @@ impl PublisherSession {
         let own_topic = || self.client.metadata().topic(topic).filter(|topic| topic.id == self.topic_id).cloned();
         let partitions = own_topic().and_then(|topic| NonZeroU32::new(topic.partitions.len() as u32));
         let sequence = OffsetToCommit {
+            topic_id: self.topic_id,
             topic: topic.clone(),
             partition: SEQUENCE_PARTITION,
             position: Position {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::{
-    Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, Offset, OffsetAt, Operation, PartitionId,
-    StallTimeout, StartAt,
+    BoundedRead, Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, LeaderEpoch, Operation, PartitionId,
+    Position, StartAt,
 };
 use highwater_protocol::v1;
 use highwater_security::QuotaKey;
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::GatewayLimits;
 use crate::error::{IntoError as _, invalid};
+use crate::stalls::StallReporter;
 use crate::thin_client::ThinClient;
 use crate::wire;
 
@@ -25,9 +26,10 @@ pub(crate) struct Reading {
     thin_client: ThinClient,
     consumer: Consumer,
     topic: String,
-    /// The partitions that are not read to their ends yet, with these ends. `None` if the call follows the topic.
-    ends: Option<BTreeMap<PartitionId, Offset>>,
-    stall_timeout: StallTimeout,
+    /// `None` if the call follows the topic.
+    bounds: Option<BoundedRead>,
+    /// `None` unless the client has asked for reports.
+    stalls: Option<StallReporter>,
     /// The number of records that may still be returned.
     left: u64,
     response_bytes: usize,
@@ -44,15 +46,6 @@ impl Reading {
     ) -> Result<Self, v1::Error> {
         let isolation = wire::parse_isolation(request.isolation_level)?;
         let starts = parse_starts(&request)?;
-        let mut ends = BTreeMap::new();
-        if !request.follow {
-            let all = client.admin().list_offsets_as(&request.topic, OffsetAt::Latest, isolation).await;
-            let all = all.map_err(|error| error.into_error())?;
-            ends.extend(all.into_iter().filter_map(|(id, end)| Some((id, end.offset?))));
-            if let StartPositions::Some(starts) = &starts {
-                ends.retain(|id, _| starts.contains_key(id));
-            }
-        }
         let mut consumer = client.consumer(consumer_config(limits).isolation(isolation));
         let assigned = match &starts {
             StartPositions::All(at) => consumer.assign_topic(&request.topic, *at).await,
@@ -62,36 +55,21 @@ impl Reading {
             }
         };
         assigned.map_err(|error| error.into_error())?;
-        let reading = Self {
+        check_topic_ids(client, &request)?;
+        let bounds = if request.follow {
+            None
+        } else {
+            Some(BoundedRead::begin(&consumer).await.map_err(|error| error.into_error())?)
+        };
+        Ok(Self {
             thin_client,
             consumer,
             topic: request.topic,
-            ends: (!request.follow).then_some(ends),
-            stall_timeout: StallTimeout::default(),
+            bounds,
+            stalls: request.report_stalls.then(StallReporter::default),
             left: if request.records_max == 0 { u64::MAX } else { request.records_max },
             response_bytes: limits.response_bytes,
-        };
-        reading.reject_starts_beyond_the_ends(client, &starts).await?;
-        Ok(reading)
-    }
-
-    /// Rejects a start beyond the end of a partition. If the call follows the topic, the leader rejects it. Otherwise
-    /// no request would be sent for such a partition, and the client would be given no records and no error.
-    async fn reject_starts_beyond_the_ends(&self, client: &Client, starts: &StartPositions) -> Result<(), v1::Error> {
-        for (id, end) in self.ends.iter().flatten() {
-            if let StartAt::Offset(from) = starts.for_partition(*id)
-                && from > *end
-            {
-                let topic = &self.topic;
-                let earliest = client.admin().list_offsets(topic, OffsetAt::Earliest).await;
-                let earliest = earliest.map_err(|error| error.into_error())?;
-                let start = earliest.iter().find(|(found, _)| found == id).and_then(|(_, found)| found.offset);
-                let message = format!("{topic}-{id} ends at {end}, and offset {from} is beyond that");
-                let error = v1::Error::new(highwater_client::ErrorCode::OffsetOutOfRange, message);
-                return Err(error.with_valid_offsets(start.unwrap_or(Offset::ZERO).get(), end.get()));
-            }
-        }
-        Ok(())
+        })
     }
 
     /// Returns the next responses in order, or `None` at the end. Fails if the client may no longer read the topic,
@@ -99,20 +77,13 @@ impl Reading {
     /// Dropping this future before it is ready loses no record.
     pub async fn next(&mut self) -> Result<Option<Vec<v1::ReadResponse>>, v1::Error> {
         loop {
-            if self.is_at_end() {
+            if self.is_at_end().await? {
                 return Ok(None);
             }
-            if let Some(ends) = &self.ends {
-                self.stall_timeout
-                    .check(&self.consumer, |_, id| ends.contains_key(&id))
-                    .map_err(|error| error.into_error())?;
+            if let Some(report) = self.stalls.as_mut().and_then(|stalls| stalls.next_report(self.consumer.stalled())) {
+                return Ok(Some(vec![v1::ReadResponse { records: Vec::new(), stalls: Some(report) }]));
             }
-            let polled = match self.consumer.poll(POLL_WAIT).await {
-                Ok(polled) => polled,
-                // A leader is being elected. The consumer continues by itself.
-                Err(ConsumeError::Unavailable { .. }) if self.ends.is_none() => continue,
-                Err(error) => return Err(error.into_error()),
-            };
+            let polled = self.consumer.poll(POLL_WAIT).await.map_err(|error| error.into_error())?;
             self.thin_client.check_topic(Operation::Read, &self.topic)?;
             let records = self.select(polled);
             if !records.is_empty() {
@@ -131,18 +102,17 @@ impl Reading {
         Ok(())
     }
 
-    fn is_at_end(&mut self) -> bool {
-        if let Some(ends) = &mut self.ends {
-            ends.retain(|id, end| self.consumer.position(&self.topic, *id).is_none_or(|at| at.offset < *end));
+    async fn is_at_end(&mut self) -> Result<bool, v1::Error> {
+        match &mut self.bounds {
+            _ if self.left == 0 => Ok(true),
+            Some(bounds) => bounds.is_finished(&self.consumer).await.map_err(|error| error.into_error()),
+            None => Ok(false),
         }
-        self.left == 0 || self.ends.as_ref().is_some_and(BTreeMap::is_empty)
     }
 
     /// Leaves out records beyond the partitions' ends, and beyond the number that was asked for.
     fn select(&mut self, polled: Vec<ConsumerRecord>) -> Vec<v1::ReadRecord> {
-        let before_end = |record: &ConsumerRecord| {
-            self.ends.as_ref().is_none_or(|ends| ends.get(&record.partition).is_some_and(|end| record.offset < *end))
-        };
+        let before_end = |record: &ConsumerRecord| self.bounds.as_ref().is_none_or(|bounds| bounds.includes(record));
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
         let records: Vec<_> = polled.into_iter().filter(before_end).take(most).map(wire::to_read_record).collect();
         self.left -= records.len() as u64;
@@ -151,18 +121,21 @@ impl Reading {
 }
 
 /// The positions from which the partitions are read.
+#[derive(Debug, PartialEq)]
 enum StartPositions {
     All(StartAt),
     Some(BTreeMap<PartitionId, StartAt>),
 }
 
-impl StartPositions {
-    fn for_partition(&self, id: PartitionId) -> StartAt {
-        match self {
-            Self::All(at) => *at,
-            Self::Some(starts) => starts.get(&id).copied().unwrap_or(StartAt::Beginning),
+/// Fails if the client resumes a read of an earlier topic with this name.
+fn check_topic_ids(client: &Client, request: &v1::ReadRequest) -> Result<(), v1::Error> {
+    let current = client.metadata().topic(&request.topic).map(|topic| topic.id);
+    for partition in &request.partitions {
+        if wire::parse_topic_id(&partition.topic_id)?.is_some_and(|stated| Some(stated) != current) {
+            return Err(ConsumeError::TopicRecreated { topic: request.topic.clone() }.into_error());
         }
     }
+    Ok(())
 }
 
 fn parse_starts(request: &v1::ReadRequest) -> Result<StartPositions, v1::Error> {
@@ -173,6 +146,12 @@ fn parse_starts(request: &v1::ReadRequest) -> Result<StartPositions, v1::Error> 
     let mut starts = BTreeMap::new();
     for partition in &request.partitions {
         let at = if partition.start.is_some() { wire::parse_start(partition.start.as_ref())? } else { default };
+        // Records from brokers of 0.4.0 have no topic id, and their leader epoch reads as 0.
+        let at = match (at, partition.leader_epoch.filter(|_| !partition.topic_id.is_empty())) {
+            (at, None) => at,
+            (StartAt::Offset(offset), Some(epoch)) => Position { offset, leader_epoch: LeaderEpoch::new(epoch) }.into(),
+            (_, Some(_)) => return Err(invalid("a leader_epoch needs a start at an offset")),
+        };
         if starts.insert(PartitionId::new(partition.partition), at).is_some() {
             return Err(invalid(format!("partition {} is named twice", partition.partition)));
         }
@@ -202,7 +181,7 @@ pub(crate) fn split_into_responses(records: Vec<v1::ReadRecord>, bytes_max: usiz
             }
             _ => {
                 bytes = more;
-                out.push(v1::ReadResponse { records: vec![record] });
+                out.push(v1::ReadResponse { records: vec![record], stalls: None });
             }
         }
     }
@@ -212,6 +191,7 @@ pub(crate) fn split_into_responses(records: Vec<v1::ReadRecord>, bytes_max: usiz
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use highwater_client::Offset;
 
     use super::*;
 
@@ -232,13 +212,12 @@ mod tests {
     #[test]
     fn a_partition_without_a_start_begins_at_that_of_the_request() {
         let at = |offset| Some(v1::ReadStart { at: Some(v1::read_start::At::Offset(offset)) });
-        let partition = |partition, start| v1::PartitionStart { partition, start };
+        let partition = |partition, start| v1::PartitionStart { partition, start, ..Default::default() };
         let mut request = v1::ReadRequest { start: at(5), ..v1::ReadRequest::default() };
-        assert_eq!(parse_starts(&request).unwrap().for_partition(PartitionId::new(3)), StartAt::Offset(Offset::new(5)));
+        assert_eq!(parse_starts(&request), Ok(StartPositions::All(Offset::new(5).into())));
         request.partitions = vec![partition(0, at(9)), partition(1, None)];
-        let found = parse_starts(&request).unwrap();
-        assert_eq!(found.for_partition(PartitionId::new(0)), StartAt::Offset(Offset::new(9)));
-        assert_eq!(found.for_partition(PartitionId::new(1)), StartAt::Offset(Offset::new(5)));
+        let expected = [(0, 9), (1, 5)].map(|(id, offset)| (PartitionId::new(id), Offset::new(offset).into()));
+        assert_eq!(parse_starts(&request), Ok(StartPositions::Some(expected.into())));
         request.partitions.push(partition(1, at(1)));
         assert!(parse_starts(&request).is_err_and(|error| error.message.contains("twice")));
     }

@@ -1,9 +1,9 @@
 //! Converts records, positions and settings from and to protobuf messages.
 
 use highwater_client::{
-    Acks, ConsumerRecord, Header, Offset, PartitionNumber, ProducerRecord, StartAt, TimestampMs, TopicRef,
+    Acks, ConsumerRecord, Header, Offset, PartitionNumber, ProducerRecord, StartAt, TimestampMs, TopicId, TopicRef,
 };
-use highwater_protocol::v1;
+use highwater_protocol::{topic_id_bytes, v1};
 use highwater_types::IsolationLevel;
 use v1::read_start::At;
 
@@ -58,6 +58,8 @@ pub(crate) fn to_read_record(record: ConsumerRecord) -> v1::ReadRecord {
         value: record.value,
         headers: record.headers.into_iter().map(header).collect(),
         topic: record.topic.as_str().to_owned(),
+        topic_id: topic_id_bytes(record.topic_id),
+        leader_epoch: record.leader_epoch.get(),
     }
 }
 
@@ -71,7 +73,15 @@ fn header(header: Header) -> v1::RecordHeader {
 pub(crate) fn size_of_record(record: &v1::ReadRecord) -> usize {
     let length = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, |part| part.len());
     let headers: usize = record.headers.iter().map(|header| header.name.len() + length(&header.value) + 8).sum();
-    length(&record.key) + length(&record.value) + headers + record.topic.len() + 40
+    length(&record.key) + length(&record.value) + headers + record.topic.len() + 60
+}
+
+/// Parses a topic id that a client has copied from a record. `None` if it is empty.
+pub(crate) fn parse_topic_id(bytes: &[u8]) -> Result<Option<TopicId>, v1::Error> {
+    match TopicId::from_slice(bytes) {
+        None if !bytes.is_empty() => Err(invalid(format!("a topic_id has 16 bytes, not {}", bytes.len()))),
+        id => Ok(id),
+    }
 }
 
 pub(crate) fn parse_start(start: Option<&v1::ReadStart>) -> Result<StartAt, v1::Error> {
@@ -97,6 +107,7 @@ mod tests {
     fn read(key: Option<Bytes>, value: Option<Bytes>) -> v1::ReadRecord {
         to_read_record(ConsumerRecord {
             topic: TopicName::new("t").unwrap(),
+            topic_id: TopicId::NIL,
             partition: PartitionId::new(2),
             offset: Offset::new(7),
             leader_epoch: LeaderEpoch::FIRST,

@@ -104,7 +104,7 @@ async fn read_share(
         let left = |(id, end): &(PartitionId, Offset)| {
             consumer
                 .position(&topic, *id)
-                .map_or(0, |at| end.get().saturating_sub(at.offset.get()).max(0))
+                .map_or(end.get(), |at| end.get().saturating_sub(at.offset.get()).max(0))
                 .unsigned_abs()
         };
         ends.retain(|partition| left(partition) > 0);

@@ -234,6 +234,7 @@ mod tests {
         for step in steps.split(' ') {
             let record = ConsumerRecord {
                 topic: TopicName::new("t").unwrap(),
+                topic_id: highwater_client::TopicId::NIL,
                 partition: PartitionId::new(0),
                 offset: Offset::new(step[2..].parse().unwrap()),
                 leader_epoch: LeaderEpoch::FIRST,

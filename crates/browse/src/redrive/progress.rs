@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use highwater_client::{
     Admin, AdminError, Client, GroupCommitter, GroupConfig, GroupConsumer, IsolationLevel, LeaderEpoch, Offset,
-    OffsetToCommit, PartitionId, Position,
+    OffsetToCommit, PartitionId, Position, TopicId,
 };
 use tokio::time::Instant;
 
@@ -48,6 +48,7 @@ pub async fn dead_letters_to_redrive(
 pub(super) struct Progress {
     committer: GroupCommitter,
     topic: String,
+    topic_id: TopicId,
 }
 
 impl Progress {
@@ -55,14 +56,14 @@ impl Progress {
     /// until the returned member is closed.
     pub async fn lock(client: &Client, options: &Redrive) -> Result<(Self, GroupConsumer), RedriveError> {
         let Redrive { group: queue, dead_letter_topic: topic, timeout, .. } = options;
-        let partitions = client.admin().describe_topic(topic).await?.partitions.len();
+        let described = client.admin().describe_topic(topic).await?;
         let config = GroupConfig::new(redrive_group(queue)).auto_commit(false).max_poll_interval(DURATION_MAX);
         // A member retries in silence, so a coordinator that is away would look like another redrive.
         client.admin().group_offsets(&config.group_id).await?;
         let began = Instant::now();
         let mut member = client.group_consumer(config.instance_id(Some(INSTANCE_ID.to_owned())))?;
         member.subscribe(topic.as_str());
-        while member.assignment().len() < partitions {
+        while member.assignment().len() < described.partitions.len() {
             if began.elapsed() > *timeout {
                 member.close().await?;
                 return Err(RedriveError::Busy { group: redrive_group(queue), waited: *timeout });
@@ -70,13 +71,19 @@ impl Progress {
             member.poll(POLL_WAIT).await?;
         }
         member.assignment().into_iter().try_for_each(|(_, partition)| member.pause(topic, partition))?;
-        Ok((Self { committer: member.committer(), topic: topic.clone() }, member))
+        Ok((Self { committer: member.committer(), topic: topic.clone(), topic_id: described.id }, member))
     }
 
     /// Commits the offset at which the next redrive begins. Fails if the lock has been lost.
     pub async fn store(&self, partition: PartitionId, next: Offset) -> Result<(), RedriveError> {
         let position = Position { offset: next, leader_epoch: LeaderEpoch::NONE };
-        let offset = OffsetToCommit { topic: self.topic.clone(), partition, position, metadata: String::new() };
+        let offset = OffsetToCommit {
+            topic: self.topic.clone(),
+            topic_id: self.topic_id,
+            partition,
+            position,
+            metadata: String::new(),
+        };
         Ok(self.committer.commit(&[offset]).await?)
     }
 }

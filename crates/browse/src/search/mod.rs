@@ -172,6 +172,7 @@ mod tests {
             value: Some(Bytes::copy_from_slice(value)),
             headers: vec![Header { name: "trace.id".into(), value: Some("4bf9".into()) }],
             topic: TopicName::new("orders").unwrap(),
+            topic_id: highwater_client::TopicId::NIL,
             partition: PartitionId::new(0),
             offset: Offset::ZERO,
             leader_epoch: LeaderEpoch::FIRST,

@@ -6,12 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use highwater_browse::{NamedPartition, OffsetRange, Order, RecordFormat, ScanLimits, StartPosition, scan};
 use highwater_client::{
-    Client, Consumer, ConsumerConfig, IsolationLevel, Offset, PartitionId, StallTimeout, StartAt, TimestampMs,
+    BoundedRead, Client, Consumer, ConsumerConfig, IsolationLevel, PartitionId, StartAt, TimestampMs,
 };
 use highwater_env::Env;
 use highwater_schema::DataFormat;
 
-use crate::args::{ConnectArgs, block_on, describe_out_of_range, report_connection_loss, run_until_signal};
+use crate::args::{ConnectArgs, block_on, report_connection_loss, run_until_signal};
 use crate::completion;
 use crate::failure::{Failure, Outcome};
 use crate::schema_args::SchemaArgs;
@@ -137,7 +137,6 @@ impl Consume {
         let mut consumer = client.consumer(self.config());
         let mut left = self.max.unwrap_or(u64::MAX);
         let from = self.start_position().start_at(now());
-        let mut ends = BTreeMap::new();
         if let Some(count) = self.tail {
             let ranges = self.offset_ranges(client).await?;
             let records_max = usize::try_from(count.min(left)).unwrap_or(usize::MAX);
@@ -156,29 +155,18 @@ impl Consume {
                 consumer.seek(topic, *id, StartAt::Offset(range.end)).await?;
             }
         } else {
-            if self.until_end {
-                let ranges = self.offset_ranges(client).await?;
-                check_offset_within(from, &ranges)?;
-                ends = ranges.into_iter().map(|(id, range)| (id, range.end)).collect();
-            }
             self.assign(&mut consumer, from).await?;
         }
-        let mut stall_timeout = StallTimeout::default();
+        let mut bounds = if self.until_end { Some(BoundedRead::begin(&consumer).await?) } else { None };
         while left > 0 {
-            if self.until_end {
-                let reached = |(topic, id): &NamedPartition, end: &Offset| {
-                    consumer.position(topic, *id).is_some_and(|position| position.offset >= *end)
-                };
-                ends.retain(|partition, end| !reached(partition, end));
-                if ends.is_empty() {
-                    break;
-                }
-                stall_timeout.check(&consumer, |topic, id| ends.contains_key(&(topic.to_owned(), id)))?;
+            if let Some(bounds) = &mut bounds
+                && bounds.is_finished(&consumer).await?
+            {
+                break;
             }
             for record in consumer.poll(Duration::from_millis(200)).await? {
-                let end = || ends.get(&(record.topic.to_string(), record.partition));
-                let past_end = self.until_end && end().is_none_or(|end| record.offset >= *end);
-                if !past_end && left > 0 && printer.print_if_matching(&record).await? {
+                let is_before_end = bounds.as_ref().is_none_or(|bounds| bounds.includes(&record));
+                if is_before_end && left > 0 && printer.print_if_matching(&record).await? {
                     left -= 1;
                 }
             }
@@ -219,17 +207,5 @@ impl Consume {
             ranges.extend(all.into_iter().filter(|(id, _)| is_wanted(id)).map(|(id, it)| ((topic.clone(), id), it)));
         }
         Ok(ranges)
-    }
-}
-
-/// Fails if `from` is an offset beyond the end of a partition. Without --until-end the broker reports that. With it,
-/// the command would end at once and never ask the broker.
-fn check_offset_within(from: StartAt, ranges: &BTreeMap<NamedPartition, OffsetRange>) -> Outcome {
-    let StartAt::Offset(from) = from else { return Ok(()) };
-    match ranges.iter().find(|(_, range)| from > range.end) {
-        None => Ok(()),
-        Some(((topic, id), range)) => {
-            Err(Failure::failed(describe_out_of_range(topic, *id, from, range.start, range.end)))
-        }
     }
 }

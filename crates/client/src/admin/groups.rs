@@ -1,6 +1,7 @@
 //! Consumer groups: their members, their committed offsets, and how to change these.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use highwater_protocol::{topic_id_bytes, v1};
 use highwater_types::{BrokerId, ErrorCode, Offset, PartitionId, TopicId, TopicName, TopicPartition};
@@ -13,7 +14,8 @@ use crate::consumer::group::offsets::{self, CommitIdentity};
 use crate::consumer::{CommittedOffset, OffsetToCommit, Position};
 use crate::coordinator::Coordinator;
 use crate::deadline::from_now;
-use crate::{AdminError, CommitError, OffsetAt};
+use crate::offsets::{OffsetLookup, look_up_offsets};
+use crate::{AdminError, CommitError, IsolationLevel, OffsetAt};
 
 /// The protocol of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -180,9 +182,8 @@ impl Admin {
             message: error.message,
             outcome: error.outcome,
         };
-        let wire = offsets::to_wire(&self.client, group, offsets).map_err(failed)?;
         let who = CommitIdentity { group: group.to_owned(), epoch: -1, ..CommitIdentity::default() };
-        offsets::commit(&self.coordinator_of(group), who, wire, self.deadline()).await.map_err(failed)
+        offsets::commit(&self.client, &self.coordinator_of(group), who, offsets, self.deadline()).await.map_err(failed)
     }
 
     /// Resets the offsets of a group in a topic, and returns the new ones. Fails while the group has members.
@@ -196,27 +197,30 @@ impl Admin {
         partitions: &[PartitionId],
         at: OffsetAt,
     ) -> Result<Vec<(PartitionId, Offset)>, AdminError> {
-        let mut found = BTreeMap::new();
-        for (partition, offset) in self.list_offsets(topic, at).await? {
-            found.insert(partition, offset);
+        let what = format!("reset group {group:?}");
+        let known = self.client.topic(topic).await.ok_or_else(|| unknown_topic(&self.client, &what, topic))?;
+        if let Some(missing) = partitions.iter().find(|partition| known.partition(**partition).is_none()) {
+            let why = format!("topic {topic:?} has no partition {missing}");
+            return Err(AdminError::new(what, ErrorCode::UnknownPartition, why));
         }
-        if found.values().any(|offset| offset.offset.is_none()) {
-            for (partition, end) in self.list_offsets(topic, OffsetAt::Latest).await? {
-                found.entry(partition).and_modify(|found| found.offset = found.offset.or(end.offset));
+        let mut selected: Vec<_> = known.partitions.iter().map(|partition| partition.id).collect();
+        selected.retain(|partition| partitions.is_empty() || partitions.contains(partition));
+        let mut found = BTreeMap::new();
+        // The end comes first. In the other order, a record that is written between the look-ups would be skipped.
+        for at in [OffsetAt::Latest, at] {
+            let asked =
+                selected.iter().map(|&partition| OffsetLookup { topic: Arc::clone(&known), partition, at }).collect();
+            for (lookup, response) in look_up_offsets(&self.client, asked, IsolationLevel::ReadUncommitted).await {
+                found.extend(response?.offset.map(|offset| (lookup.partition, offset)));
             }
         }
-        if let Some(missing) = partitions.iter().find(|partition| !found.contains_key(partition)) {
-            let why = format!("topic {topic:?} has no partition {missing}");
-            return Err(AdminError::new(format!("reset group {group:?}"), ErrorCode::UnknownPartition, why));
-        }
-        found.retain(|partition, _| partitions.is_empty() || partitions.contains(partition));
-        let one = |(partition, found): (&PartitionId, &crate::TimestampedOffset)| {
+        let one = |(partition, offset)| {
             // The look-up has returned the leader epoch of the record at this offset. A commit needs the epoch of the
             // record before, which is not known.
-            let position = Position { offset: found.offset?, leader_epoch: crate::LeaderEpoch::NONE };
-            Some(OffsetToCommit { topic: topic.to_owned(), partition: *partition, position, metadata: String::new() })
+            let position = Position { offset, leader_epoch: crate::LeaderEpoch::NONE };
+            OffsetToCommit::new(TopicPartition::new(known.id, partition), &known.name, position)
         };
-        let new: Vec<_> = found.iter().filter_map(one).collect();
+        let new: Vec<_> = found.into_iter().map(one).collect();
         self.alter_group_offsets(group, &new).await?;
         Ok(new.into_iter().map(|offset| (offset.partition, offset.position.offset)).collect())
     }

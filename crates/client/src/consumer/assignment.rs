@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::ConsumeError;
 use crate::consumer::aborted::AbortedTransactions;
 use crate::consumer::partition::{AddedBatches, FetchedBatch, PartitionFetch};
-use crate::consumer::{ConsumerConfig, Position};
+use crate::consumer::{ConsumerConfig, Position, StartAt};
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 
 /// A partition is fetched from the replica that its leader has named for this long. The leader is then asked again
@@ -42,8 +42,8 @@ pub(crate) struct Assignment {
     ready: VecDeque<TopicPartition>,
     /// Errors that were not returned yet, with their partitions.
     errors: VecDeque<(TopicPartition, ConsumeError)>,
-    /// Partitions whose next position has to be looked up by time.
-    time_resets: Vec<TimeReset>,
+    /// Partitions whose next position has to be looked up.
+    lookups: Vec<PositionLookup>,
     buffered_bytes: usize,
     /// The last token that was given out.
     tokens: u64,
@@ -70,11 +70,19 @@ pub(crate) struct RequestedPartition {
     pub no_redirect: bool,
 }
 
-/// A partition whose position was not in the log. It goes on at the first record that is not older than `age`.
-pub(crate) struct TimeReset {
+/// The place at which a partition goes on.
+#[derive(Clone, Copy)]
+pub(crate) enum LookupTarget {
+    Start(StartAt),
+    /// The first record that is not older than this.
+    Age(Duration),
+}
+
+/// A partition whose position is not known yet, or was not in the log.
+pub(crate) struct PositionLookup {
     pub id: TopicPartition,
     pub topic: TopicName,
-    pub age: Duration,
+    pub target: LookupTarget,
     token: u64,
 }
 
@@ -87,7 +95,7 @@ pub(crate) struct NextBatch {
 
 impl Assignment {
     /// Reads exactly these partitions from now on.
-    pub fn replace(&mut self, partitions: Vec<(TopicPartition, TopicName, Position)>, image: &ClusterMetadata) {
+    pub fn replace(&mut self, partitions: Vec<(TopicPartition, TopicName, StartAt)>, image: &ClusterMetadata) {
         self.partitions.clear();
         self.ready.clear();
         self.errors.clear();
@@ -101,12 +109,17 @@ impl Assignment {
         self.whole_topics.push((topic.id, topic.name.clone(), topic.partitions.len()));
     }
 
-    /// Reads these partitions in addition.
-    pub fn add(&mut self, partitions: Vec<(TopicPartition, TopicName, Position)>, image: &ClusterMetadata) {
-        for (id, topic, next) in partitions {
+    /// Reads these partitions in addition. A start that is not a position is looked up once there is a leader.
+    pub fn add(&mut self, partitions: Vec<(TopicPartition, TopicName, StartAt)>, image: &ClusterMetadata) {
+        for (id, topic, start) in partitions {
             self.tokens += 1;
             let backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-            self.partitions.insert(id, PartitionFetch::new(id, topic, next, self.tokens, backoff));
+            let (next, unresolved_start) = match start {
+                StartAt::Position(next) => (next, None),
+                other => (Position { offset: Offset::ZERO, leader_epoch: LeaderEpoch::NONE }, Some(other)),
+            };
+            let partition = PartitionFetch::new(id, topic, next, self.tokens, backoff);
+            self.partitions.insert(id, PartitionFetch { unresolved_start, ..partition });
         }
         self.refresh(image);
     }
@@ -121,8 +134,23 @@ impl Assignment {
         self.brokers.values().for_each(|broker| broker.wake.notify_one());
     }
 
-    pub fn contains(&self, id: TopicPartition) -> bool {
-        self.partitions.contains_key(&id)
+    pub fn get(&self, id: TopicPartition) -> Option<&PartitionFetch> {
+        self.partitions.get(&id)
+    }
+
+    /// Drops the batches of paused partitions if they keep other partitions from being fetched. Returns whether it did.
+    pub fn evict_paused(&mut self, config: &ConsumerConfig) -> bool {
+        if self.buffered_bytes < config.prefetch_bytes
+            || self.iter().all(|partition| partition.paused || partition.failed)
+        {
+            return false;
+        }
+        let paused = self.iter().filter(|partition| partition.paused && !partition.buffered.is_empty());
+        let positions: Vec<_> = paused.map(|partition| (partition.id, partition.position())).collect();
+        for (id, position) in &positions {
+            self.seek(*id, *position);
+        }
+        !positions.is_empty()
     }
 
     pub fn set_paused(&mut self, id: TopicPartition, paused: bool) {
@@ -151,18 +179,19 @@ impl Assignment {
         self.buffered_bytes -= partition.restart_at(next, self.tokens);
         self.ready.retain(|ready| *ready != id);
         self.errors.retain(|(failed, _)| *failed != id);
-        self.wake_source(id);
+        // The fetchers of all brokers may have waited for the memory that is free now.
+        self.brokers.values().for_each(|broker| broker.wake.notify_one());
     }
 
     /// Applies new metadata: adds new partitions of topics that are read as a whole, moves partitions to their new
-    /// leaders, and fails partitions whose topic is gone.
+    /// leaders, and reports partitions whose topic is gone.
     pub fn refresh(&mut self, image: &ClusterMetadata) {
         let mut new = Vec::new();
         for (id, name, known) in &mut self.whole_topics {
             let Some(topic) = image.topic(name.as_str()).filter(|topic| topic.id == *id) else { continue };
             let start = Position { offset: Offset::ZERO, leader_epoch: LeaderEpoch::NONE };
             let added = topic.partitions.iter().skip(*known);
-            new.extend(added.map(|p| (TopicPartition::new(*id, p.id), name.clone(), start)));
+            new.extend(added.map(|p| (TopicPartition::new(*id, p.id), name.clone(), start.into())));
             *known = topic.partitions.len().max(*known);
         }
         if !new.is_empty() {
@@ -171,13 +200,12 @@ impl Assignment {
         let mut gone = Vec::new();
         for (id, partition) in &mut self.partitions {
             let topic = image.topic(partition.topic.as_str());
-            let Some(known) =
-                topic.filter(|topic| topic.id == id.topic).and_then(|topic| topic.partition(id.partition))
-            else {
-                gone.push((*id, topic.is_some_and(|topic| topic.id != id.topic)));
-                continue;
-            };
-            if partition.leader == known.leader && partition.epoch == known.leader_epoch {
+            let known = topic.filter(|topic| topic.id == id.topic).and_then(|topic| topic.partition(id.partition));
+            if known.is_none() {
+                gone.push((*id, partition.topic.to_string(), topic.is_some_and(|topic| topic.id != id.topic)));
+            }
+            let (leader, epoch) = known.map_or((None, LeaderEpoch::NONE), |known| (known.leader, known.leader_epoch));
+            if partition.leader == leader && partition.epoch == epoch {
                 continue;
             }
             // Responses from the old leader are ignored from now on.
@@ -185,25 +213,22 @@ impl Assignment {
             partition.token = self.tokens;
             partition.in_flight = false;
             partition.retry_at = None;
-            partition.leader = known.leader;
-            partition.epoch = known.leader_epoch;
+            partition.leader = leader;
+            partition.epoch = epoch;
             partition.preferred = None;
             partition.leader_until = None;
             partition.clear_stall();
-            if let Some(leader) = known.leader {
+            if let Some(leader) = leader {
                 self.brokers.entry(leader).or_default().wake.notify_one();
             }
         }
-        for (id, recreated) in gone {
-            self.fail_partition(id, |partition| {
-                let topic = partition.topic.to_string();
-                let message = || format!("the topic {topic:?} was deleted, or this user may no longer see it");
-                if recreated {
-                    ConsumeError::TopicRecreated { topic }
-                } else {
-                    ConsumeError::UnknownTopic { message: message(), topic }
-                }
-            });
+        for (id, topic, is_recreated) in gone {
+            if is_recreated {
+                self.fail_partition(id, |_| ConsumeError::TopicRecreated { topic });
+            } else {
+                let message = format!("the topic {topic:?} was deleted, or this user may no longer see it");
+                self.on_access_lost(id, ConsumeError::UnknownTopic { message, topic });
+            }
         }
     }
 
@@ -239,6 +264,11 @@ impl Assignment {
             }
             partition.leader_until.take_if(|until| *until <= now);
             partition.in_flight = true;
+            if let Some(target) = partition.unresolved_start.map(LookupTarget::Start) {
+                let (id, topic) = (partition.id, partition.topic.clone());
+                self.lookups.push(PositionLookup { id, topic, target, token: partition.token });
+                continue;
+            }
             asked.push(RequestedPartition {
                 id: partition.id,
                 token: partition.token,
@@ -310,7 +340,7 @@ impl Assignment {
         let AddedBatches { bytes: taken, advanced, error } = partition.add_batches(records, aborted);
         self.buffered_bytes += taken;
         if advanced {
-            partition.clear_stall();
+            partition.on_fetch_success();
             partition.corrupt_responses = 0;
             partition.backoff.reset();
         }

@@ -46,7 +46,7 @@ pub struct ConsumerConfig {
     /// The most bytes in one response from a broker. A single batch that is larger is sent all the same.
     pub fetch_bytes_max: u32,
     /// Fetching pauses while so many bytes, of all partitions together, wait to be polled. Responses to requests in
-    /// flight may exceed this.
+    /// flight may exceed this. Records of paused partitions are dropped if other partitions need their memory.
     pub prefetch_bytes: usize,
     /// A broker responds once it has so many bytes, or after `fetch_wait_max`.
     pub fetch_bytes_min: u32,

@@ -6,6 +6,7 @@
 
 mod aborted;
 mod assignment;
+mod bounded;
 mod config;
 pub(crate) mod group;
 mod partition;
@@ -15,6 +16,7 @@ mod stall;
 mod start;
 mod tasks;
 
+pub use bounded::BoundedRead;
 pub use config::{ConsumerConfig, OffsetReset};
 pub use group::{
     Assignor, CommittedOffset, GroupCommitter, GroupConfig, GroupConsumer, GroupMetadata, NoListener, OffsetToCommit,
@@ -31,7 +33,7 @@ use std::time::Duration;
 use highwater_record::{BatchError, Records};
 use highwater_types::{LeaderEpoch, PartitionId, TopicId, TopicName, TopicPartition};
 use tokio::task::coop::consume_budget;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use crate::ConsumeError;
 use crate::client::ClientInner;
@@ -51,10 +53,12 @@ use crate::producer::PartitionNumber;
 ///   partition is not read until a [`seek`](Self::seek). Other partitions go on.
 /// - The failure of a broker is not an error: the consumer goes on at the next leader.
 /// - Retriable errors are retried forever. [`stalled`](Self::stalled) returns them, and after 5 s a warning is logged.
-///   A read that has to end uses a [`StallTimeout`].
+///   A read that has to end uses a [`BoundedRead`] or a [`StallTimeout`].
 pub struct Consumer {
     shared: Arc<ConsumerShared>,
     current: Option<CurrentBatch>,
+    /// The positions before the records that the last poll returned.
+    before_last_poll: BTreeMap<TopicPartition, Position>,
 }
 
 /// A batch of which some records were returned, and others were not.
@@ -77,13 +81,20 @@ impl Consumer {
     pub(crate) fn new(client: Arc<ClientInner>, config: ConsumerConfig) -> Self {
         let shared = Arc::new(ConsumerShared::new(client, config));
         tokio::spawn(tasks::supervise::supervise(Arc::clone(&shared)));
-        Self { shared, current: None }
+        Self { shared, current: None, before_last_poll: BTreeMap::new() }
     }
 
     /// Reads exactly these partitions from now on, in place of those assigned before.
     ///
     /// The start positions are determined before this returns. So with [`StartAt::End`], every record that is
     /// acknowledged afterwards is read. After an error, the previous assignment stays.
+    ///
+    /// A partition without a leader delays this call only with [`StartAt::End`]. Its beginning, or a timestamp in it, is
+    /// looked up once it has a leader. Until then it is [stalled](Self::stalled), and has no position.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the previous assignment stays.
     pub async fn assign<T: AsRef<str>, P: Into<PartitionNumber>>(
         &mut self,
         partitions: impl IntoIterator<Item = (T, P, StartAt)>,
@@ -105,11 +116,19 @@ impl Consumer {
 
     /// Reads all partitions of this topic from now on, in place of what was assigned before. Works like
     /// [`assign`](Self::assign). Partitions that are added to the topic later are read from their beginning.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the previous assignment stays.
     pub async fn assign_topic(&mut self, topic: &str, at: StartAt) -> Result<(), ConsumeError> {
         self.assign_topics([topic], at).await
     }
 
     /// Reads all partitions of several topics, like [`assign_topic`](Self::assign_topic).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the previous assignment stays.
     pub async fn assign_topics<T: AsRef<str>>(
         &mut self,
         names: impl IntoIterator<Item = T>,
@@ -132,8 +151,12 @@ impl Consumer {
 
     /// Determines the start positions, and replaces the assignment.
     async fn replace_assignment(&mut self, starts: Vec<StartPoint>) -> Result<(), ConsumeError> {
+        let (deferred, mut starts): (Vec<_>, Vec<_>) = starts
+            .into_iter()
+            .partition(|start| !start.has_leader() && matches!(start.at, StartAt::Beginning | StartAt::Timestamp(_)));
         let positions = start::find_positions(&self.shared.client, self.shared.config.isolation, &starts).await?;
-        let assigned = starts.into_iter().zip(positions).map(|(start, at)| (start.id(), start.topic.name.clone(), at));
+        starts.iter_mut().zip(positions).for_each(|(start, position)| start.at = position.into());
+        let assigned = starts.iter().chain(&deferred).map(|start| (start.id(), start.topic.name.clone(), start.at));
         self.current = None;
         self.shared.lock().replace(assigned.collect(), &self.shared.client.image());
         self.shared.attention.notify_one();
@@ -146,6 +169,10 @@ impl Consumer {
     }
 
     /// Changes the position in an assigned partition. A partition that stopped after an error is read again.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the position stays.
     pub async fn seek(
         &mut self,
         topic: &str,
@@ -160,19 +187,25 @@ impl Consumer {
         }
         let start = StartPoint { topic: known, partition, at: at.into() };
         let position = start::find_position(&self.shared.client, self.shared.config.isolation, start).await?;
-        if self.current.as_ref().is_some_and(|current| current.id == id) {
-            self.current = None;
-        }
-        self.shared.lock().seek(id, position);
+        self.before_last_poll.remove(&id);
+        self.restart_at(id, position);
         Ok(())
     }
 
+    /// Drops the fetched records and the errors of a partition, and fetches it from `position` on.
+    fn restart_at(&mut self, id: TopicPartition, position: Position) {
+        self.current.take_if(|current| current.id == id);
+        self.shared.lock().seek(id, position);
+        // If the topic is gone, the supervisor reports that again.
+        self.shared.attention.notify_one();
+    }
+
     /// Pauses an assigned partition: its records are neither fetched nor returned, but it stays assigned. Records that
-    /// were fetched already are kept.
+    /// were fetched already are kept, unless other partitions need their memory.
     pub fn pause(&mut self, topic: &str, partition: impl Into<PartitionNumber>) -> Result<(), ConsumeError> {
         let id = self.assigned_id(topic, partition.into().0)?;
         if let Some(current) = self.current.take_if(|current| current.id == id) {
-            self.shared.lock().seek(id, current.next);
+            self.restart_at(id, current.next);
         }
         self.shared.lock().set_paused(id, true);
         Ok(())
@@ -193,13 +226,13 @@ impl Consumer {
     }
 
     /// Returns the position in an assigned partition: where the next record will be looked for. `None` if the partition
-    /// is not assigned.
+    /// is not assigned, or if its start is not known yet.
     ///
     /// An application can store the position and pass it as [`StartAt::Position`] later. The consumer then notices if
     /// the log was truncated in the meantime.
     pub fn position(&self, topic: &str, partition: impl Into<PartitionNumber>) -> Option<Position> {
         let assignment = self.shared.lock();
-        let found = assignment.find(topic, partition.into().0)?;
+        let found = assignment.find(topic, partition.into().0).filter(|found| found.unresolved_start.is_none())?;
         match &self.current {
             Some(current) if current.id == found.id => Some(current.next),
             _ => Some(found.position()),
@@ -215,27 +248,30 @@ impl Consumer {
     /// Returns records as soon as there are some, `poll_records_max` at most. Returns none if there are none within
     /// `wait`.
     ///
-    /// Fails if a partition can't be read any further. The records before the error are returned first. Dropping the
-    /// future before it is ready loses no record.
+    /// Fails if a partition can't be read any further. The records before the error are returned first.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, no record and no error is lost.
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumerRecord>, ConsumeError> {
-        let deadline = from_now(wait);
         // An application that polls in a loop must not keep the fetchers from running in a single-threaded runtime.
         consume_budget().await;
+        self.poll_until(from_now(wait), self.shared.config.poll_records_max).await
+    }
+
+    /// Waits for at most `max` records. Each turn of the loop returns or waits, so it can't spin.
+    async fn poll_until(&mut self, deadline: Instant, max: usize) -> Result<Vec<ConsumerRecord>, ConsumeError> {
+        self.before_last_poll.clear();
         loop {
-            if self.shared.runtime_ended.load(Ordering::Acquire) {
-                return Err(ConsumeError::RuntimeEnded);
-            }
-            let current = self.current.as_ref().map(|current| current.id);
-            if let Some(error) = self.shared.lock().take_error(current) {
-                return Err(error);
-            }
-            let records = self.take_records();
+            self.check_errors()?;
+            let records = self.take_records(max.max(1));
             if !records.is_empty() {
                 return Ok(records);
             }
             // Reading may have failed just now, for example at a batch that can't be decoded.
-            if self.shared.lock().has_error() {
-                continue;
+            self.check_errors()?;
+            if self.shared.lock().evict_paused(&self.shared.config) {
+                self.shared.attention.notify_one();
             }
             if timeout_at(deadline, self.shared.arrived.notified()).await.is_err() {
                 return Ok(Vec::new());
@@ -243,8 +279,17 @@ impl Consumer {
         }
     }
 
+    /// Fails with the next error that has no records before it.
+    fn check_errors(&self) -> Result<(), ConsumeError> {
+        if self.shared.runtime_ended.load(Ordering::Acquire) {
+            return Err(ConsumeError::RuntimeEnded);
+        }
+        let current = self.current.as_ref().map(|current| current.id);
+        self.shared.lock().take_error(current).map_or(Ok(()), Err)
+    }
+
     /// Adds partitions to the assignment.
-    fn add(&mut self, partitions: Vec<(TopicPartition, TopicName, Position)>) {
+    fn add(&mut self, partitions: Vec<(TopicPartition, TopicName, StartAt)>) {
         self.shared.lock().add(partitions, &self.shared.client.image());
         self.shared.attention.notify_one();
     }
@@ -265,9 +310,8 @@ impl Consumer {
         self.shared.lock().iter().map(|partition| (partition.id, partition.topic.clone(), at(partition))).collect()
     }
 
-    /// Takes records that were fetched, up to `poll_records_max`.
-    fn take_records(&mut self) -> Vec<ConsumerRecord> {
-        let max = self.shared.config.poll_records_max.max(1);
+    /// Takes at most `max` of the records that were fetched.
+    fn take_records(&mut self, max: usize) -> Vec<ConsumerRecord> {
         let mut out = Vec::new();
         while out.len() < max {
             if self.current.is_none() {
@@ -278,6 +322,7 @@ impl Consumer {
                 }
             }
             let Some(current) = &mut self.current else { continue };
+            self.before_last_poll.entry(current.id).or_insert(current.next);
             match current.take_records_into(max, &mut out) {
                 Ok(true) => {}
                 Ok(false) => self.current = None,
@@ -330,6 +375,7 @@ impl CurrentBatch {
             self.next = Position { offset: record.offset.next(), leader_epoch: self.leader_epoch };
             out.push(ConsumerRecord {
                 topic: self.topic.clone(),
+                topic_id: self.id.topic,
                 partition: self.id.partition,
                 offset: record.offset,
                 leader_epoch: self.leader_epoch,

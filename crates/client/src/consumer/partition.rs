@@ -9,13 +9,19 @@ use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicName, Topic
 use tokio::time::Instant;
 
 use crate::consumer::aborted::AbortedTransactions;
-use crate::consumer::{Position, StalledPartition};
+use crate::consumer::{Position, StalledPartition, StartAt};
 
 pub(crate) struct PartitionFetch {
     pub id: TopicPartition,
     pub topic: TopicName,
     /// The position of the next fetch.
     pub next: Position,
+    /// A start that has yet to be looked up. Until then, `next` means nothing.
+    pub unresolved_start: Option<StartAt>,
+    /// True once a broker has accepted a fetch at the position.
+    pub is_position_checked: bool,
+    /// True from the report that the topic is hidden or not authorized until the next successful fetch.
+    pub is_access_lost: bool,
     /// The leader, as far as the metadata says.
     pub leader: Option<BrokerId>,
     /// The leader epoch of `leader`.
@@ -67,6 +73,9 @@ impl PartitionFetch {
             id,
             topic,
             next,
+            unresolved_start: None,
+            is_position_checked: false,
+            is_access_lost: false,
             leader: None,
             epoch: LeaderEpoch::NONE,
             preferred: None,
@@ -102,6 +111,13 @@ impl PartitionFetch {
         self.stall = Some(StalledPartition { topic, partition, offset, since, code, message });
     }
 
+    /// Notes that a fetch has moved the position, or has found it at the end of the log.
+    pub fn on_fetch_success(&mut self) {
+        self.is_position_checked = true;
+        self.is_access_lost = false;
+        self.clear_stall();
+    }
+
     /// Forgets the earlier fetches. A partition without a leader stays stalled, because it is not fetched at all.
     pub fn clear_stall(&mut self) {
         self.stall = None;
@@ -113,6 +129,9 @@ impl PartitionFetch {
     /// Continues at another position, and drops all fetched batches. Returns how many bytes were freed.
     pub fn restart_at(&mut self, next: Position, token: u64) -> usize {
         self.next = next;
+        self.unresolved_start = None;
+        self.is_position_checked = false;
+        self.is_access_lost = false;
         self.token = token;
         self.in_flight = false;
         self.retry_at = None;
@@ -124,13 +143,15 @@ impl PartitionFetch {
         std::mem::take(&mut self.buffered_bytes)
     }
 
-    /// Goes on at another offset, because the position was not in the log. The batches that wait to be polled lie
-    /// before the gap, and are still returned.
+    /// Goes on at another offset, because the position was unknown or not in the log. The batches that wait to be
+    /// polled lie before the gap, and are still returned.
     pub fn reset_to(&mut self, offset: Offset) {
         self.next = Position { offset, leader_epoch: LeaderEpoch::NONE };
         self.clear_stall();
-        tracing::info!(topic = %self.topic, partition = %self.id.partition, %offset,
-            "the position was not in the log; the reset policy has moved it to this offset");
+        if self.unresolved_start.take().is_none() {
+            tracing::info!(topic = %self.topic, partition = %self.id.partition, %offset,
+                "the position was not in the log; the reset policy has moved it to this offset");
+        }
     }
 
     /// Adds the batches of a response, except those of aborted transactions.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use highwater_record::Header;
-use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicName};
+use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId, TopicName};
 
 /// A record that was read.
 ///
@@ -12,6 +12,8 @@ use highwater_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicName};
 pub struct ConsumerRecord {
     /// The topic.
     pub topic: TopicName,
+    /// The topic's id. A topic that is deleted and created again has another id, and other records at its offsets.
+    pub topic_id: TopicId,
     /// The partition.
     pub partition: PartitionId,
     /// The record's offset.

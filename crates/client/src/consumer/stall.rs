@@ -1,10 +1,10 @@
 //! Partitions whose fetches are retried without progress. [`Consumer::poll`] returns no error for them.
 
-use highwater_types::{ErrorCode, Offset, PartitionId, TopicName};
+use highwater_types::{ErrorCode, Offset, PartitionId, TopicName, TopicPartition};
 use tokio::time::Instant;
 
 use crate::ConsumeError;
-use crate::consumer::Consumer;
+use crate::consumer::{Consumer, Position};
 
 /// A [`StallTimeout`] lasts for this number of request timeouts, so that a read outlasts a failover.
 const REQUEST_TIMEOUTS: u32 = 3;
@@ -17,7 +17,7 @@ pub struct StalledPartition {
     pub topic: TopicName,
     /// The partition that is read.
     pub partition: PartitionId,
-    /// The offset that the consumer fetches.
+    /// The offset that the consumer fetches. 0 for a queue, and while the start of the partition is not known.
     pub offset: Offset,
     /// The time of the first fetch without progress.
     pub since: Instant,
@@ -47,6 +47,14 @@ impl StallTimeout {
     ) -> Result<(), ConsumeError> {
         let mut unfinished = consumer.positions();
         unfinished.retain(|(id, topic, _)| is_unfinished(topic.as_str(), id.partition));
+        self.check_positions(consumer, &unfinished)
+    }
+
+    pub(super) fn check_positions(
+        &mut self,
+        consumer: &Consumer,
+        unfinished: &[(TopicPartition, TopicName, Position)],
+    ) -> Result<(), ConsumeError> {
         let offsets: Vec<_> = unfinished.iter().map(|(_, _, position)| position.offset).collect();
         self.last_progress.take_if(|(before, _)| *before != offsets);
         let (_, since) = self.last_progress.get_or_insert_with(|| (offsets, Instant::now()));

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_types::{IsolationLevel, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicPartition};
+use highwater_types::{IsolationLevel, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicName, TopicPartition};
 
 use crate::client::ClientInner;
 use crate::consumer::{Position, StartAt};
-use crate::metadata::TopicMetadata;
-use crate::offsets::{self, OffsetLookup};
+use crate::metadata::{ClusterMetadata, TopicMetadata};
+use crate::offsets::{self, OffsetLookup, Retries};
 use crate::{AdminError, ConsumeError, ErrorCode, OffsetAt};
 
 /// A partition, and where to begin reading it.
@@ -19,8 +19,18 @@ pub(crate) struct StartPoint {
 }
 
 impl StartPoint {
+    /// Returns `None` unless the metadata has the topic with this id.
+    pub fn find(image: &ClusterMetadata, id: TopicPartition, name: &TopicName, at: StartAt) -> Option<Self> {
+        let topic = image.topic(name.as_str()).filter(|topic| topic.id == id.topic)?;
+        Some(Self { topic: Arc::clone(topic), partition: id.partition, at })
+    }
+
     pub fn id(&self) -> TopicPartition {
         TopicPartition::new(self.topic.id, self.partition)
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.topic.partition(self.partition).is_some_and(|partition| partition.leader.is_some())
     }
 
     fn lookup(&self, at: OffsetAt) -> OffsetLookup {
@@ -47,7 +57,7 @@ pub(crate) async fn find_topic_with(
     Ok(topic)
 }
 
-fn unknown_topic(client: &Arc<ClientInner>, name: &str) -> ConsumeError {
+pub(crate) fn unknown_topic(client: &Arc<ClientInner>, name: &str) -> ConsumeError {
     ConsumeError::UnknownTopic { topic: name.to_owned(), message: client.unknown_topic_message(name) }
 }
 
@@ -73,43 +83,47 @@ pub(crate) async fn find_positions(
     isolation: IsolationLevel,
     starts: &[StartPoint],
 ) -> Result<Vec<Position>, ConsumeError> {
-    let at = |offset, leader_epoch| Position { offset, leader_epoch };
-    let mut positions = vec![at(Offset::ZERO, LeaderEpoch::NONE); starts.len()];
-    let mut asked = Vec::new();
-    let mut indexes = Vec::new();
+    find_each_position(client, isolation, starts, Retries::UntilTimeout).await.into_iter().collect()
+}
+
+/// Returns the position or the error of each start point, in the same order.
+///
+/// A start at a timestamp is the end of the log if no record is that new. The end is looked up first. In the other
+/// order, a record that is written between the two look-ups would be skipped.
+pub(crate) async fn find_each_position(
+    client: &Arc<ClientInner>,
+    isolation: IsolationLevel,
+    starts: &[StartPoint],
+    retries: Retries,
+) -> Vec<Result<Position, ConsumeError>> {
+    let at = |offset| Position { offset, leader_epoch: LeaderEpoch::NONE };
+    let mut positions = vec![Ok(at(Offset::ZERO)); starts.len()];
+    let (mut bounds, mut times) = (Vec::new(), Vec::new());
     for (index, start) in starts.iter().enumerate() {
-        let look_up = match start.at {
-            StartAt::Offset(offset) => {
-                positions[index] = at(offset, LeaderEpoch::NONE);
-                continue;
+        match start.at {
+            StartAt::Offset(offset) => positions[index] = Ok(at(offset)),
+            StartAt::Position(position) => positions[index] = Ok(position),
+            StartAt::Beginning => bounds.push((index, OffsetAt::Earliest)),
+            StartAt::End => bounds.push((index, OffsetAt::Latest)),
+            StartAt::Timestamp(time) => {
+                bounds.push((index, OffsetAt::Latest));
+                times.push((index, OffsetAt::Timestamp(time)));
             }
-            StartAt::Position(position) => {
-                positions[index] = position;
-                continue;
-            }
-            StartAt::Beginning => OffsetAt::Earliest,
-            StartAt::End => OffsetAt::Latest,
-            StartAt::Timestamp(time) => OffsetAt::Timestamp(time),
-        };
-        asked.push(start.lookup(look_up));
-        indexes.push(index);
-    }
-    let mut without_record = Vec::new();
-    for (index, (_, response)) in indexes.into_iter().zip(offsets::look_up_offsets(client, asked, isolation).await) {
-        match response.map_err(|error| to_consume_error(client, &starts[index], error))?.offset {
-            Some(offset) => positions[index].offset = offset,
-            // No record has this timestamp or a later one: start at the end.
-            None => without_record.push(index),
         }
     }
-    let asked = without_record.iter().map(|index| starts[*index].lookup(OffsetAt::Latest)).collect();
-    for (index, (_, response)) in
-        without_record.into_iter().zip(offsets::look_up_offsets(client, asked, isolation).await)
-    {
-        let found = response.map_err(|error| to_consume_error(client, &starts[index], error))?;
-        positions[index].offset = found.offset.unwrap_or(Offset::ZERO);
+    for mut asked in [bounds, times] {
+        asked.retain(|(index, _)| positions[*index].is_ok());
+        let lookups = asked.iter().map(|(index, at)| starts[*index].lookup(*at)).collect();
+        let responses = offsets::look_up_with(client, lookups, isolation, retries).await;
+        for ((index, _), (_, response)) in asked.into_iter().zip(responses) {
+            match response.map(|found| found.offset) {
+                Ok(Some(offset)) => positions[index] = Ok(at(offset)),
+                Ok(None) => {}
+                Err(error) => positions[index] = Err(to_consume_error(client, &starts[index], error)),
+            }
+        }
     }
-    Ok(positions)
+    positions
 }
 
 fn to_consume_error(client: &Arc<ClientInner>, start: &StartPoint, error: AdminError) -> ConsumeError {

@@ -404,7 +404,7 @@ impl TransactionCore {
             member_id: group.member_id.clone(),
             member_epoch: group.member_epoch.get(),
             instance_id: group.instance_id.clone().unwrap_or_default(),
-            offsets: group::offsets::to_wire(&self.client, &group.group_id, offsets).map_err(rejected)?,
+            offsets: group::offsets::to_wire(offsets),
             ..Default::default()
         };
         let coordinator = {
@@ -416,7 +416,7 @@ impl TransactionCore {
             let request = request.clone();
             async move {
                 let response = client.commit_offsets_in_transaction(request).await?;
-                group::offsets::fail_if_retriable(response, |response| &response.partitions)
+                group::offsets::fail_if_retriable(&self.client, response, |response| &mut response.partitions)
             }
         };
         // `group` has the member epoch of one moment: if it is stale, it stays so, and a retry can't help.

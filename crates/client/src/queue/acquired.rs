@@ -66,6 +66,7 @@ pub(super) fn decode(
             let delivery_count = u16::try_from(range.delivery_count).unwrap_or(u16::MAX);
             let record = ConsumerRecord {
                 topic: topic.clone(),
+                topic_id: common.partition.topic,
                 partition: common.partition.partition,
                 offset,
                 leader_epoch: batch.header().leader_epoch,

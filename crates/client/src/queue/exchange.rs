@@ -10,7 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use crate::queue::acquired::{Acquired, Lock};
-use crate::{AcknowledgeError, ConsumeError};
+use crate::{AcknowledgeError, ConsumeError, StalledPartition};
 
 /// What the application has decided about a delivery.
 pub(super) struct Decision {
@@ -60,13 +60,14 @@ struct State {
     failure: Option<ConsumeError>,
     /// True once the application wants no more fetches.
     has_stopped_fetching: bool,
-    /// True once the task sends nothing more.
+    /// True once the task takes no more decisions.
     has_ended: bool,
 }
 
 pub(super) struct Exchange {
     state: Mutex<State>,
     bytes_max: usize,
+    pub stalls: Mutex<Vec<StalledPartition>>,
     /// Wakes one caller of `recv`. That caller wakes the next one if something is left.
     pub arrived: Notify,
     /// Wakes the task.
@@ -84,7 +85,13 @@ impl Drop for ExchangeGuard {
 
 impl Exchange {
     pub fn new(bytes_max: usize) -> Self {
-        Self { state: Mutex::default(), bytes_max, arrived: Notify::new(), wake: Notify::new() }
+        Self {
+            state: Mutex::default(),
+            bytes_max,
+            stalls: Mutex::default(),
+            arrived: Notify::new(),
+            wake: Notify::new(),
+        }
     }
 
     /// Takes the oldest record whose lock has certainly not expired. Fails once the worker has failed.
@@ -176,6 +183,11 @@ impl Exchange {
     pub fn fail(&self, error: ConsumeError) {
         self.state.lock().failure.get_or_insert(error);
         self.arrived.notify_one();
+    }
+
+    /// Fails all later decisions. The task still sends the earlier ones.
+    pub fn reject_later_decisions(&self) {
+        self.state.lock().has_ended = true;
     }
 
     /// Fails the decisions that the task has not taken, and all later ones.

@@ -28,7 +28,7 @@ use crate::consumer::group::shared::uuid;
 use crate::queue::driver::Driver;
 use crate::queue::exchange::{Ending, Exchange, ExchangeGuard};
 use crate::queue::heartbeat::Heartbeats;
-use crate::{ConsumeError, InvalidSetting};
+use crate::{ConsumeError, InvalidSetting, StalledPartition};
 
 /// A member of a queue. Any number of workers read the same partitions, and each record is locked for one of them.
 ///
@@ -54,13 +54,19 @@ use crate::{ConsumeError, InvalidSetting};
 pub struct QueueWorker {
     exchange: Arc<Exchange>,
     member_id: String,
-    task: JoinHandle<()>,
+    /// `None` once the worker is closing. The task then ends by itself.
+    task: Option<JoinHandle<()>>,
 }
 
 impl Drop for QueueWorker {
     fn drop(&mut self) {
-        self.exchange.end();
-        self.task.abort();
+        if let Some(task) = &self.task {
+            self.exchange.end();
+            task.abort();
+        } else {
+            // A delivery that is dropped after a cancelled `disconnect` must not release its record.
+            self.exchange.reject_later_decisions();
+        }
     }
 }
 
@@ -87,7 +93,7 @@ impl QueueWorker {
             drop(guard);
             heartbeats.leave().await;
         });
-        Ok(Self { exchange, member_id, task })
+        Ok(Self { exchange, member_id, task: Some(task) })
     }
 
     /// Returns the id under which the group knows this worker. It never changes.
@@ -96,11 +102,15 @@ impl QueueWorker {
     }
 
     /// Waits for the next record. A record whose lock may have expired while it waited is left out, and the queue
-    /// delivers it again. Dropping the future before it is ready loses no record.
+    /// delivers it again.
     ///
     /// Fails if retrying can't help: for example, if the user is not authorized, or if the id is that of a consumer
     /// group. The worker then fetches no more, and each call returns that error. Other failures are retried, and logged
     /// as warnings if they last.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, no record is lost.
     pub async fn recv(&self) -> Result<QueueDelivery, ConsumeError> {
         // An application that receives in a loop must not keep the driver from running in a single-threaded runtime.
         consume_budget().await;
@@ -115,6 +125,11 @@ impl QueueWorker {
     /// Returns a record like [`recv`](Self::recv), if one is there already.
     pub fn try_recv(&self) -> Result<Option<QueueDelivery>, ConsumeError> {
         Ok(self.exchange.take_record()?.map(|acquired| QueueDelivery::new(acquired, Arc::clone(&self.exchange))))
+    }
+
+    /// Returns the assigned partitions that have no leader, or whose last request has failed.
+    pub fn stalled(&self) -> Vec<StalledPartition> {
+        self.exchange.stalls.lock().clone()
     }
 
     /// Allows the worker to acquire so many more records. Has no effect without [`QueueConfig::credit`].
@@ -132,19 +147,30 @@ impl QueueWorker {
     /// Other workers get the released records at once, so finish or stop the work on all deliveries first.
     ///
     /// Takes at most 20 s if brokers do not respond. The [`Confirmation`] of each acknowledgement has its result.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after its first poll, the worker ends in the background. It still sends the
+    /// acknowledgements that were made until then.
     pub async fn close(self) {
         self.end(Ending::Close).await;
     }
 
     /// Does the same as [`close`](Self::close), but ends the sessions as a lost connection does. So an ordered queue
     /// keeps the worker's records locked until their locks expire. This is for work that may still go on elsewhere.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after its first poll, the worker ends in the background. It still sends the
+    /// acknowledgements that were made until then.
     pub async fn disconnect(self) {
         self.end(Ending::Disconnect).await;
     }
 
     async fn end(mut self, ending: Ending) {
         self.exchange.begin_ending(ending);
+        let Some(task) = self.task.take() else { return };
         // The task fails only if its runtime has ended, and then nothing is left to wait for.
-        let _ = (&mut self.task).await;
+        let _ = task.await;
     }
 }

@@ -20,9 +20,9 @@ use highwater_types::share::AcknowledgeType;
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, TopicName, TopicPartition};
 use tokio::time::Instant;
 
-use crate::AcknowledgeError;
 use crate::queue::acquired::Lock;
 use crate::queue::exchange::Decision;
+use crate::{AcknowledgeError, StalledPartition};
 
 /// While so many entries are in flight, further acknowledgements are collected for a fetch, or for [`ACK_LINGER`].
 const ENTRIES_IN_FLIGHT: usize = 2;
@@ -81,6 +81,8 @@ pub(super) struct Partition {
     backoff: Backoff,
     retry_at: Option<Instant>,
     failing_since: Option<Instant>,
+    /// The last failure at the current leader.
+    last_error: Option<(ErrorCode, String)>,
 }
 
 impl Partition {
@@ -100,6 +102,7 @@ impl Partition {
             backoff: Backoff::new(Duration::from_millis(20), Duration::from_millis(500)),
             retry_at: None,
             failing_since: None,
+            last_error: None,
         }
     }
 
@@ -111,6 +114,7 @@ impl Partition {
         self.leader_epoch = epoch;
         if leader != self.leader {
             (self.leader, self.leader_since, self.retry_at) = (leader, now, None);
+            self.last_error = None;
             self.backoff.reset();
         }
     }
@@ -154,11 +158,23 @@ impl Partition {
     }
 
     /// Pauses all requests after a failure. Returns since when they fail, and whether the metadata may be stale.
-    pub fn back_off(&mut self, now: Instant, entropy: &dyn Entropy) -> (Instant, bool) {
+    pub fn back_off(&mut self, error: &v1::Error, now: Instant, entropy: &dyn Entropy) -> (Instant, bool) {
+        self.last_error = Some((error.error_code(), error.message.clone()));
         if self.retry_at.is_none_or(|at| at <= now) {
             self.retry_at = Some(now + self.backoff.next(entropy));
         }
         (*self.failing_since.get_or_insert(now), self.backoff.suggests_stale_metadata())
+    }
+
+    /// Returns why the partition can't be fetched, if it is assigned.
+    pub fn stall(&self, id: TopicPartition) -> Option<StalledPartition> {
+        let (since, (code, message)) = match self.leader {
+            _ if !self.is_assigned => return None,
+            Some(_) => (self.failing_since?, self.last_error.clone()?),
+            None => (self.leader_since, (ErrorCode::LeaderNotAvailable, "the partition has no leader now".to_owned())),
+        };
+        let (topic, partition) = (self.topic.clone(), id.partition);
+        Some(StalledPartition { topic, partition, offset: Offset::ZERO, since, code, message })
     }
 
     pub fn on_success(&mut self) {

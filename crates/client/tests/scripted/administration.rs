@@ -30,9 +30,15 @@ fn place(partition: u32) -> (TopicName, PartitionId) {
     (TopicName::new("t").unwrap(), PartitionId::new(partition))
 }
 
-fn offset(partition: u32, at: i64) -> OffsetToCommit {
+fn offset(fake: &Fake, partition: u32, at: i64) -> OffsetToCommit {
     let position = Position { offset: Offset::new(at), leader_epoch: LeaderEpoch::NONE };
-    OffsetToCommit { topic: "t".into(), partition: PartitionId::new(partition), position, metadata: String::new() }
+    OffsetToCommit {
+        topic: "t".into(),
+        topic_id: fake.topic_id("t"),
+        partition: PartitionId::new(partition),
+        position,
+        metadata: String::new(),
+    }
 }
 
 #[tokio::test]
@@ -40,7 +46,7 @@ async fn lag_is_as_the_coordinator_counts_it_with_and_without_a_commit() {
     let fake = cluster().await;
     let client = fake.client().await;
     let admin = client.admin();
-    soon(admin.alter_group_offsets("g", &[offset(0, 40)])).await.unwrap();
+    soon(admin.alter_group_offsets("g", &[offset(&fake, 0, 40)])).await.unwrap();
     let lags = |found: Vec<highwater_client::PartitionLag>| {
         found.into_iter().map(|lag| (lag.partition.get(), lag.end.map(Offset::get), lag.lag)).collect::<Vec<_>>()
     };
@@ -61,7 +67,7 @@ async fn lag_is_as_the_coordinator_counts_it_with_and_without_a_commit() {
     assert_eq!(found[1].committed, None);
     assert_eq!(found.iter().map(|lag| lag.is_stalled).collect::<Vec<_>>(), [false, true]);
     assert_eq!(lags(found), [(0, Some(100), Some(60)), (1, Some(100), Some(100))]);
-    let rejected = soon(admin.alter_group_offsets("g", &[offset(0, 1)])).await.unwrap_err();
+    let rejected = soon(admin.alter_group_offsets("g", &[offset(&fake, 0, 1)])).await.unwrap_err();
     assert_eq!(rejected.code, ErrorCode::UnknownMemberId);
     assert_eq!(soon(admin.delete_group("g")).await.unwrap_err().code, ErrorCode::NonEmptyGroup);
     let described = soon(admin.describe_group("g")).await.unwrap();

@@ -16,13 +16,13 @@ use tokio::sync::Notify;
 
 use crate::fake::{Fake, OnCall, OnFetch, error, soon, until};
 
-fn config() -> GroupConfig {
+pub fn config() -> GroupConfig {
     let fetching = ConsumerConfig::default().fetch_wait_max(Duration::from_millis(50));
     GroupConfig::new("g").consumer(fetching).auto_commit_interval(Duration::from_secs(3600))
 }
 
 /// Starts a cluster with a topic "t", whose partitions have 100 records each.
-async fn cluster(brokers: u32, partitions: u32) -> Arc<Fake> {
+pub async fn cluster(brokers: u32, partitions: u32) -> Arc<Fake> {
     let fake = Fake::start(brokers).await;
     fake.create_topic("t", &vec![1; partitions as usize]);
     for partition in 0..partitions {
@@ -31,7 +31,7 @@ async fn cluster(brokers: u32, partitions: u32) -> Arc<Fake> {
     fake
 }
 
-fn append(fake: &Fake, partition: u32, numbers: std::ops::Range<usize>) {
+pub fn append(fake: &Fake, partition: u32, numbers: std::ops::Range<usize>) {
     let values: Vec<String> = numbers.map(|number| number.to_string()).collect();
     for batch in values.chunks(10) {
         let batch: Vec<&str> = batch.iter().map(String::as_str).collect();
@@ -39,22 +39,22 @@ fn append(fake: &Fake, partition: u32, numbers: std::ops::Range<usize>) {
     }
 }
 
-async fn member(fake: &Fake, config: GroupConfig) -> GroupConsumer {
+pub async fn member(fake: &Fake, config: GroupConfig) -> GroupConsumer {
     fake.client().await.group_consumer(config).unwrap()
 }
 
-async fn poll(consumer: &mut GroupConsumer) -> Vec<ConsumerRecord> {
+pub async fn poll(consumer: &mut GroupConsumer) -> Vec<ConsumerRecord> {
     soon(consumer.poll(Duration::from_secs(10))).await.unwrap()
 }
 
 /// Returns the committed offsets by partition.
-fn committed(fake: &Fake) -> BTreeMap<u32, i64> {
+pub fn committed(fake: &Fake) -> BTreeMap<u32, i64> {
     let state = fake.lock();
     let group = state.coordination.groups.get("g");
     group.map(|g| g.committed.iter().map(|((_, p), o)| (*p, o.offset)).collect()).unwrap_or_default()
 }
 
-fn members(fake: &Fake) -> usize {
+pub fn members(fake: &Fake) -> usize {
     fake.lock().coordination.groups.get("g").map_or(0, |group| group.members.len())
 }
 
@@ -168,8 +168,15 @@ impl RebalanceListener for Events {
                 offset: Offset::new(77),
                 leader_epoch: highwater_client::LeaderEpoch::new(5),
             };
-            let offset =
-                OffsetToCommit { topic: topic.to_string(), partition: *partition, position, metadata: String::new() };
+            // The fake cluster gives this id to its first topic.
+            let topic_id = highwater_client::TopicId::from_bytes([1; 16]);
+            let offset = OffsetToCommit {
+                topic: topic.to_string(),
+                topic_id,
+                partition: *partition,
+                position,
+                metadata: String::new(),
+            };
             committer.commit(&[offset]).await.unwrap();
         }
     }
@@ -433,10 +440,10 @@ async fn a_final_rejection_is_returned_and_a_temporary_one_is_retried() {
 
 #[tokio::test]
 async fn without_a_committed_offset_the_reset_policy_decides_where_to_begin() {
-    let fake = cluster(1, 1).await;
     for (reset, first) in
         [(OffsetReset::Earliest, Some(0)), (OffsetReset::Latest, Some(100)), (OffsetReset::Error, None)]
     {
+        let fake = cluster(1, 1).await;
         let config = config().offset_reset(reset).auto_commit(false);
         let mut one = member(&fake, config).await;
         one.subscribe("t");
@@ -454,26 +461,6 @@ async fn without_a_committed_offset_the_reset_policy_decides_where_to_begin() {
         assert_eq!(found, first, "{reset:?}");
         soon(one.close()).await.unwrap();
     }
-}
-
-#[tokio::test]
-async fn the_start_position_is_committed_before_any_record_is_read() {
-    let fake = cluster(1, 1).await;
-    // The interval of auto commits is an hour, so none is due by itself.
-    let mut one = member(&fake, config().offset_reset(OffsetReset::Latest)).await;
-    one.subscribe("t");
-    let polling = async {
-        while committed(&fake) != BTreeMap::from([(0, 100)]) {
-            assert!(one.poll(Duration::from_millis(10)).await.unwrap().is_empty());
-        }
-    };
-    soon(polling).await;
-    append(&fake, 0, 100..110);
-    drop(one);
-    until("it has left", || members(&fake) == 0).await;
-    let mut two = member(&fake, config().offset_reset(OffsetReset::Latest)).await;
-    two.subscribe("t");
-    assert_eq!(poll(&mut two).await[0].offset.get(), 100);
 }
 
 /// KIP-1327: records that were written to a new partition before the member knew it are not skipped.

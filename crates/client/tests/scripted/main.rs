@@ -12,6 +12,7 @@ mod insight;
 mod login;
 mod producer;
 mod queue;
+mod read_guarantees;
 mod spans;
 mod tls;
 mod transaction;

@@ -186,6 +186,20 @@ async fn closing_waits_for_acknowledgements_and_then_ends_the_session_and_the_me
 }
 
 #[tokio::test]
+async fn a_cancelled_disconnect_still_sends_acknowledgements_and_releases_nothing() {
+    let (fake, worker) = start(&[1], 2).await;
+    let [first, second] = receive(&fake, &worker).await;
+    let accepted = first.accept();
+    assert_eq!(futures::FutureExt::now_or_never(worker.disconnect()), None);
+    drop(second);
+    let call = fake.share_call().await;
+    assert_eq!(call.acks(), ["0-0 accept"]);
+    call.confirm([None]);
+    assert_eq!(result(accepted).await, Ok(()));
+    until("it has left", || fake.has_left_queue()).await;
+}
+
+#[tokio::test]
 async fn a_worker_that_is_dropped_sends_nothing_more() {
     let (fake, worker) = start(&[1], 1).await;
     let deliveries: [_; 1] = receive(&fake, &worker).await;

@@ -50,9 +50,15 @@ fn sent(fake: &Fake) -> Vec<(i16, i32)> {
     batches.iter().map(|batch| (batch.header().producer_epoch.get(), batch.header().base_sequence.get())).collect()
 }
 
-fn offset(at: i64) -> OffsetToCommit {
+fn offset(fake: &Fake, at: i64) -> OffsetToCommit {
     let position = Position { offset: Offset::new(at), leader_epoch: LeaderEpoch::new(5) };
-    OffsetToCommit { topic: "t".into(), partition: PartitionId::new(0), position, metadata: String::new() }
+    OffsetToCommit {
+        topic: "t".into(),
+        topic_id: fake.topic_id("t"),
+        partition: PartitionId::new(0),
+        position,
+        metadata: String::new(),
+    }
 }
 
 fn group() -> GroupMetadata {
@@ -269,18 +275,18 @@ async fn offsets_are_committed_with_the_transaction_or_not_at_all() {
     let mut producer = producer(&client).await;
     let transaction = producer.begin().await.unwrap();
     fake.lock().coordination.on("commit_offsets_in_transaction", [OnCall::Reject(error(ErrorCode::NotCoordinator))]);
-    soon(transaction.send_offsets(&[offset(7)], &group())).await.unwrap();
+    soon(transaction.send_offsets(&[offset(&fake, 7)], &group())).await.unwrap();
     assert!(committed(&fake).is_empty());
     soon(transaction.commit()).await.unwrap();
     assert_eq!(committed(&fake), [7]);
 
     let transaction = producer.begin().await.unwrap();
-    soon(transaction.send_offsets(&[offset(8)], &group())).await.unwrap();
+    soon(transaction.send_offsets(&[offset(&fake, 8)], &group())).await.unwrap();
     soon(transaction.abort()).await.unwrap();
     // This member has left the group.
     let transaction = producer.begin().await.unwrap();
     let gone = GroupMetadata { member_id: "gone".into(), ..group() };
-    let rejected = soon(transaction.send_offsets(&[offset(9)], &gone)).await.unwrap_err();
+    let rejected = soon(transaction.send_offsets(&[offset(&fake, 9)], &gone)).await.unwrap_err();
     assert!(matches!(rejected, TransactionError::Offsets { .. }) && !rejected.is_fatal(), "{rejected}");
     assert_eq!(soon(transaction.commit()).await.unwrap_err().code(), ErrorCode::UnknownMemberId);
     assert_eq!((committed(&fake), ended(&fake)), (vec![7], vec![(0, true), (1, false), (2, false)]));

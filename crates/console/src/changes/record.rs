@@ -179,6 +179,7 @@ fn as_written(topic: TopicName, content: &RecordContent, context: &PageContext) 
     let header = |(name, value): &(String, Option<Bytes>)| Header { name: name.clone().into(), value: value.clone() };
     ConsumerRecord {
         topic,
+        topic_id: highwater_client::TopicId::NIL,
         partition: PartitionId::new(content.partition.unwrap_or(0)),
         offset: Offset::ZERO,
         leader_epoch: LeaderEpoch::NONE,

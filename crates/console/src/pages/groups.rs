@@ -104,6 +104,7 @@ pub async fn preview_reset(Extension(context): Extension<PageContext>) -> PageRe
     let position = position.map_err(|why| Problem::bad_entry(format!("Continue at {to:?}: {why}.")))?;
     let admin = context.client().await?.admin();
     let partitions: Vec<PartitionId> = partition.into_iter().collect();
+    let topic_id = admin.describe_topic(topic).await.map_err(request_error)?.id;
     let planned = plan_reset(&admin, id, topic, &partitions, ResetTo::At(position.start_at(context.now()))).await?;
     let overview = context.overview().await?;
     let mut command = format!("highwater group reset-offsets {} {topic} --to {}", quote(id), quote(to));
@@ -112,7 +113,7 @@ pub async fn preview_reset(Extension(context): Extension<PageContext>) -> PageRe
     }
     // A group without offsets and members is in no report, and can get its first offsets here.
     let members = find_group(&overview, id).map_or(0, |(group, _)| group.members);
-    let view = ResetView { group: id, topic, planned: &planned, members, command };
+    let view = ResetView { group: id, topic, topic_id, planned: &planned, members, command };
     Ok(HtmlPage::new(Some(Tab::Groups), format!("Reset {id}"), view.render()))
 }
 
@@ -126,8 +127,13 @@ pub async fn reset(Extension(context): Extension<PageContext>, RawForm(form): Ra
         return Err(Problem::bad_entry("The form has no offsets."));
     }
     let admin = context.client().await?.admin();
+    let topic_id = match form.get("topic_id") {
+        // The form comes from a broker of 0.4.0.
+        "" => admin.describe_topic(topic).await.map_err(request_error)?.id,
+        stated => stated.parse().map_err(|_| Problem::bad_entry("The form has an invalid topic id."))?,
+    };
     let details: Vec<String> = offsets.iter().map(|(partition, at)| format!("{topic}-{partition} at {at}")).collect();
     let change = AdminChange::new(&context.caller, "reset offsets", id).with_details(details.join(", "));
-    change.end(apply_reset(&admin, id, topic, offsets).await.map_err(request_error))?;
+    change.end(apply_reset(&admin, id, topic, topic_id, offsets).await.map_err(request_error))?;
     Ok(Redirect::to(&link("/group", &[("id", id), ("reset", "1")])))
 }

@@ -41,6 +41,7 @@ pub struct GroupPartitionRow<'a> {
 pub struct ResetView<'a> {
     pub group: &'a str,
     pub topic: &'a str,
+    pub topic_id: highwater_types::TopicId,
     pub planned: &'a [PlannedReset],
     /// The number of the group's members. Offsets can be changed only if there are none.
     pub members: u32,
@@ -195,6 +196,7 @@ impl ResetView<'_> {
                     form.actions method="post" action="/group/reset" {
                         input type="hidden" name="id" value=(self.group);
                         input type="hidden" name="topic" value=(self.topic);
+                        input type="hidden" name="topic_id" value=(self.topic_id.to_string());
                         input type="hidden" name="offsets" value=(offsets.join(","));
                         button.main { "Reset the offsets" }
                         a.button href=(group_link(self.group)) { "Cancel" }
@@ -241,7 +243,16 @@ mod tests {
     fn preview(members: u32) -> String {
         let planned = [planned(Some(10), 7), planned(Some(10), 11), planned(None, 0)];
         let command = "highwater group reset-offsets".to_owned();
-        ResetView { group: "a\"<b>", topic: "orders", planned: &planned, members, command }.render().into_string()
+        ResetView {
+            group: "a\"<b>",
+            topic: "orders",
+            topic_id: highwater_types::TopicId::NIL,
+            planned: &planned,
+            members,
+            command,
+        }
+        .render()
+        .into_string()
     }
 
     #[test]

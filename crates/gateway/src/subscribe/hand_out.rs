@@ -12,9 +12,9 @@ use v1::subscribe_response::Response;
 
 use crate::error::{IntoError as _, ending};
 use crate::responses::ClientGone;
+use crate::stalls::StallReporter;
 use crate::state::GatewayState;
 use crate::subscribe::SubscribedStream;
-use crate::subscribe::session::PartitionKey;
 
 const POLL_WAIT: Duration = Duration::from_millis(500);
 /// The longest time between two polls of the group while the client grants no credit, reads no responses or has used
@@ -52,7 +52,8 @@ async fn poll_until_failure(
     stream: &SubscribedStream,
     consumer: &mut GroupConsumer,
 ) -> v1::Error {
-    let mut paused = BTreeSet::new();
+    let mut was_waiting = false;
+    let mut stalls = StallReporter::default();
     loop {
         if let Err(error) = check_permissions(stream, consumer) {
             return error;
@@ -80,7 +81,16 @@ async fn poll_until_failure(
         // While records wait for the client, no more are read. The group is still polled, because it may want
         // partitions back.
         let is_waiting = stream.lock().is_waiting();
-        pause(consumer, &mut paused, is_waiting);
+        if std::mem::replace(&mut was_waiting, is_waiting) || is_waiting {
+            set_paused(consumer, is_waiting);
+        }
+        // Paused partitions do not count as stalled.
+        if stream.reports_stalls
+            && !is_waiting
+            && let Some(report) = stalls.next_report(consumer.stalled())
+        {
+            stream.send(Response::Stalls(report)).await;
+        }
         // A poll is never dropped halfway, because it may be telling the client about partitions that come and go.
         let wait = if is_waiting {
             if !is_stuck {
@@ -97,8 +107,6 @@ async fn poll_until_failure(
         let polled = consumer.poll(wait).await;
         match polled {
             Ok(records) => stream.lock().add_records(records),
-            // The consumer continues by itself.
-            Err(ConsumeError::Unavailable { .. }) => {}
             Err(error) if concerns_gone_topic(&error) => {
                 tracing::debug!(%error, "a topic of a subscribed stream is gone; its other topics go on");
                 sleep(FAILURE_PAUSE).await;
@@ -122,18 +130,14 @@ fn concerns_gone_topic(error: &ConsumeError) -> bool {
     matches!(error, UnknownTopic { .. } | TopicRecreated { .. } | UnknownPartition { .. } | NotAssigned { .. })
 }
 
-/// Pauses all partitions, or resumes those that were paused.
-fn pause(consumer: &mut GroupConsumer, paused: &mut BTreeSet<PartitionKey>, is_waiting: bool) {
-    if is_waiting {
-        for (topic, partition) in consumer.assignment() {
-            if !paused.contains(&(topic.clone(), partition)) && consumer.pause(topic.as_str(), partition).is_ok() {
-                paused.insert((topic, partition));
-            }
-        }
-    } else {
-        for (topic, partition) in std::mem::take(paused) {
-            // The partition may have been revoked in the meantime.
-            let _ = consumer.resume(topic.as_str(), partition);
-        }
+/// Pauses or resumes all partitions that the member has now.
+fn set_paused(consumer: &mut GroupConsumer, is_paused: bool) {
+    for (topic, partition) in consumer.assignment() {
+        let changed = if is_paused {
+            consumer.pause(topic.as_str(), partition)
+        } else {
+            consumer.resume(topic.as_str(), partition)
+        };
+        debug_assert!(changed.is_ok(), "the assignment changes only within a poll");
     }
 }

@@ -1,9 +1,10 @@
 //! The call `Subscribe`: each stream is a member of a consumer group.
 //!
 //! A stream has three tasks. One polls the group's consumer and sends records to the client (`hand_out`). One reads
-//! the client's requests. One commits offsets, in the order in which the client asked for that. Partitions are
+//! the client's requests. One carries out commits and releases, in the client's order. Partitions are
 //! assigned and revoked within a poll. The tasks share the [`session`].
 
+mod delivered;
 mod hand_out;
 mod requests;
 mod session;
@@ -16,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_client::{ErrorCode, GroupCommitter, PartitionId, RebalanceListener, TopicName, async_trait};
+use highwater_client::{Client, ErrorCode, GroupCommitter, PartitionId, RebalanceListener, TopicName, async_trait};
 use highwater_protocol::v1;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -30,6 +31,7 @@ use crate::thin_client::ThinClient;
 
 /// The state that the tasks of one stream share.
 pub(crate) struct SubscribedStream {
+    client: Client,
     thin_client: ThinClient,
     /// The id of the group.
     group: String,
@@ -44,6 +46,7 @@ pub(crate) struct SubscribedStream {
     failure: Mutex<Option<v1::Error>>,
     responses: Responses<v1::SubscribeResponse>,
     release_wait: Duration,
+    reports_stalls: bool,
 }
 
 impl SubscribedStream {
@@ -99,7 +102,8 @@ impl RebalanceListener for AssignmentListener {
 
     async fn revoked(&mut self, partitions: &[(TopicName, PartitionId)], _: &GroupCommitter) {
         let stream = &*self.0;
-        // A client that is gone is not told, and not waited for.
+        // A client that is gone is not told, and not waited for. Its positions stay, so that a commit which still
+        // waits is not confirmed without them.
         if !stream.closing.is_cancelled() {
             let (change_id, awaits) = stream.lock().begin_revocation(partitions);
             stream.send_change(change_id, Kind::Revoked, partitions, awaits).await;
@@ -110,18 +114,19 @@ impl RebalanceListener for AssignmentListener {
             };
             tokio::select! {
                 biased;
-                () = stream.closing.cancelled() => {}
+                () = stream.closing.cancelled() => return,
                 _ = timeout(stream.release_wait, released) => {}
             }
+            stream.lock().remove(partitions);
         }
-        stream.lock().remove(partitions);
     }
 
     async fn lost(&mut self, partitions: &[(TopicName, PartitionId)]) {
         let change_id = {
             let mut session = self.0.lock();
+            let change_id = session.next_change();
             session.remove(partitions);
-            session.next_change()
+            change_id
         };
         self.0.send_change(change_id, Kind::Lost, partitions, false).await;
     }

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_client::{GroupCommitter, GroupConfig, OffsetReset, OffsetToCommit, Subscription};
+use highwater_client::{GroupCommitter, GroupConfig, OffsetReset, Subscription};
 use highwater_protocol::{error_from_status, v1};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -65,6 +65,7 @@ async fn join(
     let mut session = SubscriberSession::default();
     session.grant(join.credit);
     let stream = Arc::new(SubscribedStream {
+        client: client.clone(),
         thin_client,
         group: join.group_id,
         session: Mutex::new(session),
@@ -74,6 +75,7 @@ async fn join(
         failure: Mutex::new(None),
         responses: responses.clone(),
         release_wait: release_wait(join.release_wait_ms),
+        reports_stalls: join.report_stalls,
     });
     let consumer = client.group_consumer(config);
     let mut consumer = consumer.map_err(|error| status(invalid(error.to_string())))?;
@@ -121,7 +123,12 @@ fn member_config(
     Ok((config, subscription))
 }
 
-type Commit = (u64, Result<Vec<OffsetToCommit>, v1::Error>);
+/// A request that waits for the commits before it. A release that overtook them would let the partition move without
+/// their offsets.
+enum OrderedRequest {
+    Commit(v1::SubscribeCommit),
+    Release(v1::SubscribeRelease),
+}
 
 /// Reads requests until the client sends no more. Then waits for the commits that it has asked for, and lets the
 /// member leave.
@@ -161,23 +168,16 @@ async fn read_requests(
 async fn handle(
     stream: &SubscribedStream,
     request: v1::SubscribeRequest,
-    commits: &mpsc::Sender<Commit>,
+    commits: &mpsc::Sender<OrderedRequest>,
 ) -> Result<(), v1::Error> {
     match request.request {
         Some(Request::Credit(credit)) => {
             stream.lock().grant(credit.records);
             stream.credit_granted.notify_one();
         }
-        Some(Request::Commit(commit)) => {
-            let allowed = stream.check_permissions(commit.offsets.iter().map(|offset| offset.topic.as_str()));
-            let offsets = allowed.and_then(|()| stream.lock().commit(&commit));
-            // This can't fail, because the receiver lives as long as this task.
-            let _ = commits.send((commit.commit_id, offsets)).await;
-        }
-        Some(Request::Release(release)) => {
-            stream.lock().release(release.change_id)?;
-            stream.released.notify_one();
-        }
+        // Sending can't fail, because the receiver lives as long as this task.
+        Some(Request::Commit(commit)) => _ = commits.send(OrderedRequest::Commit(commit)).await,
+        Some(Request::Release(release)) => _ = commits.send(OrderedRequest::Release(release)).await,
         Some(Request::Join(_)) => return Err(invalid("this stream has joined already; open another one")),
         None => return Err(invalid("a request without anything asked, or of a newer version")),
     }
@@ -186,25 +186,33 @@ async fn handle(
 
 async fn commit_in_order(
     stream: Arc<SubscribedStream>,
-    mut commits: mpsc::Receiver<Commit>,
+    mut commits: mpsc::Receiver<OrderedRequest>,
     committer: GroupCommitter,
 ) {
-    while let Some((commit_id, offsets)) = commits.recv().await {
-        let error = match offsets {
-            Ok(offsets) if offsets.is_empty() => None,
-            Ok(offsets) => match committer.commit(&offsets).await {
-                Ok(()) => None,
-                Err(error) => {
-                    // An offset that was rejected for good is not tried again: the next commit would be rejected
-                    // because of it.
-                    if error.is_retriable() {
-                        stream.lock().commit_failed(offsets);
-                    }
-                    Some(error.into_error())
-                }
+    while let Some(request) = commits.recv().await {
+        match request {
+            OrderedRequest::Commit(request) => {
+                let error = commit(&stream, &request, &committer).await.err();
+                stream.send(Response::Commit(v1::SubscribeCommitResult { commit_id: request.commit_id, error })).await;
+            }
+            OrderedRequest::Release(release) => match stream.lock().release(release.change_id) {
+                Ok(()) => stream.released.notify_one(),
+                Err(error) => stream.fail(error),
             },
-            Err(error) => Some(error),
-        };
-        stream.send(Response::Commit(v1::SubscribeCommitResult { commit_id, error })).await;
+        }
     }
+}
+
+/// Carries out a commit. Its offsets are determined only now, so that they cover those of a failed commit before it.
+async fn commit(
+    stream: &SubscribedStream,
+    request: &v1::SubscribeCommit,
+    committer: &GroupCommitter,
+) -> Result<(), v1::Error> {
+    stream.check_permissions(request.offsets.iter().map(|offset| offset.topic.as_str()))?;
+    let image = stream.client.metadata();
+    let offsets = stream.lock().offsets_for(request, |name| image.topic(name).map(|topic| topic.id))?;
+    committer.commit(&offsets).await.map_err(|error| error.into_error())?;
+    stream.lock().on_committed(request, &offsets);
+    Ok(())
 }

@@ -5,17 +5,26 @@
 //! - No record is sent without credit.
 //! - No record of a partition is sent after its revocation has begun.
 //! - A commit up to a delivery never covers records that were sent after that delivery.
+//! - A position is forgotten only when it is committed, or when its partition is gone.
+//! - An offset is committed only to the topic in which it was read.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use highwater_client::{ConsumerRecord, OffsetToCommit, PartitionId, Position, TopicName};
+use highwater_client::{
+    ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, TopicId, TopicName,
+};
 use highwater_protocol::v1;
 
 use crate::error::invalid;
+use crate::subscribe::delivered::DeliveredPartition;
 use crate::wire;
 
-/// A partition by the name of its topic.
+/// A partition as the client names it. A member gives up a deleted topic before it gets the successor, so it never has
+/// two partitions with one key.
 pub(crate) type PartitionKey = (TopicName, PartitionId);
+
+/// A position, with the id of the topic in which it was read.
+type TopicPosition = (TopicId, Position);
 
 /// The number of deliveries that are remembered one by one. Older ones are remembered as one.
 const DELIVERIES_MAX: usize = 10_000;
@@ -28,17 +37,17 @@ pub(crate) struct SubscriberSession {
     last_delivery: u64,
     /// Deliveries that were sent and not committed, oldest first. Each has the position after its last record of each
     /// partition.
-    sent: VecDeque<(u64, Vec<(PartitionKey, Position)>)>,
-    /// Positions of deliveries up to `older_delivery`, and of commits that failed.
-    older: BTreeMap<PartitionKey, Position>,
+    sent: VecDeque<(u64, Vec<(PartitionKey, TopicPosition)>)>,
+    /// Positions of deliveries up to `older_delivery`.
+    older: BTreeMap<PartitionKey, TopicPosition>,
     older_delivery: u64,
+    /// Also has the partitions that are gone, because a commit may still name them.
+    delivered: BTreeMap<PartitionKey, DeliveredPartition>,
     last_change: u64,
-    revocation: Option<Revocation>,
-}
-
-struct Revocation {
-    change_id: u64,
-    is_released: bool,
+    /// The last revocation, if it needs a release. Otherwise 0.
+    awaited_change: u64,
+    /// The last change that the client has released.
+    released_change: u64,
 }
 
 impl SubscriberSession {
@@ -63,12 +72,14 @@ impl SubscriberSession {
     /// Creates a delivery of about `bytes_max` bytes, as far as the credit goes. `None` if there is nothing to send.
     pub fn deliver(&mut self, bytes_max: usize) -> Option<v1::SubscribeDelivery> {
         let mut records = Vec::new();
-        let mut positions: BTreeMap<PartitionKey, Position> = BTreeMap::new();
+        let mut positions: BTreeMap<PartitionKey, TopicPosition> = BTreeMap::new();
         let mut bytes = 0;
         while self.credit > 0 && bytes < bytes_max {
             let Some(record) = self.pending.pop_front() else { break };
             let position = Position { offset: record.offset.next(), leader_epoch: record.leader_epoch };
-            positions.insert((record.topic.clone(), record.partition), position);
+            let key = (record.topic.clone(), record.partition);
+            self.delivered.entry(key.clone()).or_insert_with(|| DeliveredPartition::new(record.topic_id)).add(&record);
+            positions.insert(key, (record.topic_id, position));
             let record = wire::to_read_record(record);
             bytes += wire::size_of_record(&record);
             records.push(record);
@@ -88,43 +99,69 @@ impl SubscriberSession {
         Some(v1::SubscribeDelivery { delivery_id: self.last_delivery, records })
     }
 
-    /// The offsets to commit for this request. An empty list is a success.
-    pub fn commit(&mut self, request: &v1::SubscribeCommit) -> Result<Vec<OffsetToCommit>, v1::Error> {
-        let mut out: BTreeMap<PartitionKey, OffsetToCommit> = BTreeMap::new();
-        let mut named = Vec::new();
-        for offset in &request.offsets {
-            let topic = TopicName::new(&offset.topic).map_err(|error| invalid(error.to_string()))?;
-            if offset.offset < 0 {
-                return Err(invalid(format!("{} is not an offset; they are numbered from 0", offset.offset)));
-            }
-            let position = Position {
-                offset: highwater_client::Offset::new(offset.offset),
-                leader_epoch: highwater_client::LeaderEpoch::NONE,
-            };
-            let partition_key = (topic, PartitionId::new(offset.partition));
-            named.push((partition_key, position, offset.metadata.clone()));
+    /// Returns the offsets to commit for this request. An empty list is a success. `current_id` returns the id of the
+    /// topic that has a name now.
+    pub fn offsets_for(
+        &self,
+        request: &v1::SubscribeCommit,
+        current_id: impl Fn(&str) -> Option<TopicId>,
+    ) -> Result<Vec<OffsetToCommit>, v1::Error> {
+        let mut out = BTreeMap::new();
+        for (key, position) in self.positions_up_to(request.up_to_delivery)? {
+            out.insert(key.clone(), to_commit(key, position, String::new()));
         }
-        for (partition_key, position) in self.take_up_to(request.up_to_delivery)? {
-            out.insert(partition_key.clone(), to_commit(partition_key, position, String::new()));
-        }
-        for (partition_key, position, metadata) in named {
-            self.forget_below(&partition_key, position);
-            out.insert(partition_key.clone(), to_commit(partition_key, position, metadata));
+        for named in &request.offsets {
+            let topic = TopicName::new(&named.topic).map_err(|error| invalid(error.to_string()))?;
+            let key = (topic, PartitionId::new(named.partition));
+            let position = self.resolve(&key, named, current_id(&named.topic))?;
+            out.insert(key.clone(), to_commit(key, position, named.metadata.clone()));
         }
         Ok(out.into_values().collect())
     }
 
-    /// Takes back offsets that could not be committed. The next commit up to a delivery covers them.
-    pub fn commit_failed(&mut self, offsets: Vec<OffsetToCommit>) {
-        for offset in offsets {
-            if let Ok(topic) = TopicName::new(&offset.topic) {
-                let older = self.older.entry((topic, offset.partition)).or_insert(offset.position);
-                *older = offset.position.max(*older);
-            }
+    /// Finds the topic id and the leader epoch of an offset that the client names.
+    fn resolve(
+        &self,
+        key: &PartitionKey,
+        named: &v1::SubscribeOffset,
+        current: Option<TopicId>,
+    ) -> Result<TopicPosition, v1::Error> {
+        if named.offset < 0 {
+            return Err(invalid(format!("{} is not an offset; they are numbered from 0", named.offset)));
+        }
+        let (offset, stated) = (Offset::new(named.offset), wire::parse_topic_id(&named.topic_id)?);
+        let unknown = |why: &str| {
+            v1::Error::new(ErrorCode::UnknownTopic, format!("offset {offset} of {}-{} {why}", key.0, key.1))
+        };
+        let Some(delivered) = self.delivered.get(key).filter(|known| stated.is_none_or(|id| id == known.topic_id))
+        else {
+            // The client's permission was checked for the name, so the id has to belong to that name.
+            let id = current.filter(|current| stated.is_none_or(|id| id == *current));
+            let id = id.ok_or_else(|| unknown("belongs to a topic that does not exist, or was deleted"))?;
+            return Ok((id, Position { offset, leader_epoch: LeaderEpoch::NONE }));
+        };
+        if stated.is_none() && delivered.is_ambiguous(offset, self.released_change) {
+            return Err(unknown("may belong to a deleted topic of that name; state the topic_id, or subscribe again"));
+        }
+        Ok((delivered.topic_id, Position { offset, leader_epoch: delivered.epoch_before(offset) }))
+    }
+
+    /// Forgets the positions that a successful commit has covered. `offsets` are the result of [`Self::offsets_for`].
+    pub fn on_committed(&mut self, request: &v1::SubscribeCommit, offsets: &[OffsetToCommit]) {
+        if request.up_to_delivery >= self.older_delivery {
+            self.older.clear();
+        }
+        while self.sent.pop_front_if(|(id, _)| *id <= request.up_to_delivery).is_some() {}
+        if !request.offsets.is_empty() {
+            let committed: BTreeMap<_, _> =
+                offsets.iter().map(|offset| ((offset.topic_id, offset.partition), offset.position.offset)).collect();
+            self.forget(|(_, partition), (topic, at)| {
+                committed.get(&(*topic, *partition)).is_some_and(|end| at.offset <= *end)
+            });
         }
     }
 
-    fn take_up_to(&mut self, delivery: u64) -> Result<BTreeMap<PartitionKey, Position>, v1::Error> {
+    fn positions_up_to(&self, delivery: u64) -> Result<BTreeMap<PartitionKey, TopicPosition>, v1::Error> {
         let last = self.last_delivery;
         if delivery == 0 {
             return Ok(BTreeMap::new());
@@ -136,15 +173,18 @@ impl SubscriberSession {
             let message = format!("delivery {delivery} is too long ago, before the last {DELIVERIES_MAX}");
             return Err(invalid(message + "; commit a later one, or by offsets"));
         }
-        let mut positions = std::mem::take(&mut self.older);
-        while let Some((_, sent)) = self.sent.pop_front_if(|(id, _)| *id <= delivery) {
-            positions.extend(sent);
-        }
+        let mut positions = self.older.clone();
+        positions.extend(self.sent.iter().take_while(|(id, _)| *id <= delivery).flat_map(|(_, sent)| sent).cloned());
         Ok(positions)
     }
 
-    fn forget_below(&mut self, partition_key: &PartitionKey, position: Position) {
-        let is_done = |of: &PartitionKey, at: &Position| of == partition_key && at.offset <= position.offset;
+    /// Returns those of these partitions that have delivered records which are not committed.
+    fn uncommitted_among(&self, partitions: &BTreeSet<PartitionKey>) -> BTreeSet<PartitionKey> {
+        let sent = self.sent.iter().flat_map(|(_, sent)| sent).map(|(key, _)| key);
+        sent.chain(self.older.keys()).filter(|key| partitions.contains(*key)).cloned().collect()
+    }
+
+    fn forget(&mut self, is_done: impl Fn(&PartitionKey, &TopicPosition) -> bool) {
         self.older.retain(|of, at| !is_done(of, at));
         for (_, sent) in &mut self.sent {
             sent.retain(|(of, at)| !is_done(of, at));
@@ -163,10 +203,9 @@ impl SubscriberSession {
     pub fn begin_revocation(&mut self, partitions: &[PartitionKey]) -> (u64, bool) {
         let partitions: BTreeSet<PartitionKey> = partitions.iter().cloned().collect();
         self.drop_pending(&partitions);
-        let sent_partitions = self.sent.iter().flat_map(|(_, sent)| sent).map(|(partition_key, _)| partition_key);
-        let awaits = sent_partitions.chain(self.older.keys()).any(|partition_key| partitions.contains(partition_key));
+        let awaits = !self.uncommitted_among(&partitions).is_empty();
         let change_id = self.next_change();
-        self.revocation = Some(Revocation { change_id, is_released: !awaits });
+        self.awaited_change = if awaits { change_id } else { 0 };
         (change_id, awaits)
     }
 
@@ -176,27 +215,22 @@ impl SubscriberSession {
         if change_id == 0 || change_id > self.last_change {
             return Err(invalid(format!("there was no change {change_id}")));
         }
-        if let Some(revocation) = &mut self.revocation
-            && revocation.change_id == change_id
-        {
-            revocation.is_released = true;
-        }
+        self.released_change = self.released_change.max(change_id);
         Ok(())
     }
 
     pub fn is_released(&self) -> bool {
-        self.revocation.as_ref().is_none_or(|revocation| revocation.is_released)
+        self.released_change >= self.awaited_change
     }
 
-    /// Forgets partitions that are gone. What was sent of them can't be committed any more.
+    /// Forgets the partitions that the last change has taken away. Commits by delivery do not cover them any more.
     pub fn remove(&mut self, partitions: &[PartitionKey]) {
         let partitions: BTreeSet<PartitionKey> = partitions.iter().cloned().collect();
-        self.revocation = None;
         self.drop_pending(&partitions);
-        self.older.retain(|partition_key, _| !partitions.contains(partition_key));
-        for (_, sent) in &mut self.sent {
-            sent.retain(|(partition_key, _)| !partitions.contains(partition_key));
+        for key in self.uncommitted_among(&partitions) {
+            self.delivered.entry(key).and_modify(|delivered| delivered.interrupted_by = self.last_change);
         }
+        self.forget(|key, _| partitions.contains(key));
     }
 
     fn drop_pending(&mut self, partitions: &BTreeSet<PartitionKey>) {
@@ -204,6 +238,10 @@ impl SubscriberSession {
     }
 }
 
-fn to_commit((topic, partition): PartitionKey, position: Position, metadata: String) -> OffsetToCommit {
-    OffsetToCommit { topic: topic.to_string(), partition, position, metadata }
+fn to_commit(
+    (topic, partition): PartitionKey,
+    (topic_id, position): TopicPosition,
+    metadata: String,
+) -> OffsetToCommit {
+    OffsetToCommit { topic: topic.to_string(), topic_id, partition, position, metadata }
 }

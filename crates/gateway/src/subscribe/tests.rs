@@ -1,8 +1,13 @@
 use bytes::Bytes;
-use highwater_client::{ConsumerRecord, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicName};
-use highwater_protocol::v1;
+use highwater_client::{
+    ConsumerRecord, ErrorCode, LeaderEpoch, Offset, OffsetToCommit, PartitionId, TimestampMs, TopicId, TopicName,
+};
+use highwater_protocol::{topic_id_bytes, v1};
 
 use super::session::{PartitionKey, SubscriberSession};
+
+const TOPIC: TopicId = TopicId::from_u128(1);
+const SUCCESSOR: TopicId = TopicId::from_u128(2);
 
 fn partition_key(partition: u32) -> PartitionKey {
     (TopicName::new("t").unwrap(), PartitionId::new(partition))
@@ -12,6 +17,7 @@ fn records(partition: u32, offsets: std::ops::Range<i64>) -> Vec<ConsumerRecord>
     let (topic, partition) = partition_key(partition);
     let record = |offset| ConsumerRecord {
         topic: topic.clone(),
+        topic_id: TOPIC,
         partition,
         offset: Offset::new(offset),
         leader_epoch: LeaderEpoch::FIRST,
@@ -28,14 +34,25 @@ fn deliver(session: &mut SubscriberSession) -> Option<(u64, Vec<(u32, i64)>)> {
     Some((delivery.delivery_id, delivery.records.iter().map(|record| (record.partition, record.offset)).collect()))
 }
 
+/// Commits with success, while the topic's name belongs to its successor already.
+fn carry_out(session: &mut SubscriberSession, request: &v1::SubscribeCommit) -> Result<Vec<OffsetToCommit>, v1::Error> {
+    session.offsets_for(request, |_| Some(SUCCESSOR)).inspect(|offsets| session.on_committed(request, offsets))
+}
+
 fn commit(session: &mut SubscriberSession, up_to_delivery: u64) -> Vec<(u32, i64)> {
     let request = v1::SubscribeCommit { up_to_delivery, ..Default::default() };
-    let offsets = session.commit(&request).unwrap();
+    let offsets = carry_out(session, &request).unwrap();
     offsets.iter().map(|offset| (offset.partition.get(), offset.position.offset.get())).collect()
 }
 
 fn by_offset(partition: u32, offset: i64) -> v1::SubscribeCommit {
-    let offset = v1::SubscribeOffset { topic: "t".to_owned(), partition, offset, metadata: "m".to_owned() };
+    let offset = v1::SubscribeOffset {
+        topic: "t".to_owned(),
+        partition,
+        offset,
+        metadata: "m".to_owned(),
+        ..Default::default()
+    };
     v1::SubscribeCommit { offsets: vec![offset], ..Default::default() }
 }
 
@@ -75,7 +92,7 @@ fn a_commit_by_delivery_covers_all_that_went_out_up_to_it_and_nothing_after() {
     assert_eq!(commit(&mut session, 2), [], "it is committed");
     assert_eq!(commit(&mut session, 3), [(0, 5)]);
     let beyond = v1::SubscribeCommit { up_to_delivery: 4, ..Default::default() };
-    assert!(session.commit(&beyond).is_err());
+    assert!(carry_out(&mut session, &beyond).is_err());
 }
 
 #[test]
@@ -86,8 +103,7 @@ fn a_commit_that_failed_is_taken_along_by_the_next_one() {
     deliver(&mut session);
     session.add_records(records(1, 0..1));
     deliver(&mut session);
-    let first = session.commit(&v1::SubscribeCommit { up_to_delivery: 1, ..Default::default() }).unwrap();
-    session.commit_failed(first);
+    session.offsets_for(&v1::SubscribeCommit { up_to_delivery: 1, ..Default::default() }, |_| None).unwrap();
     assert_eq!(commit(&mut session, 2), [(0, 2), (1, 1)]);
 }
 
@@ -97,11 +113,11 @@ fn offsets_that_the_client_names_are_committed_as_given() {
     session.grant(100);
     session.add_records(records(0, 0..4));
     deliver(&mut session);
-    let offsets = session.commit(&by_offset(0, 4)).unwrap();
+    let offsets = carry_out(&mut session, &by_offset(0, 4)).unwrap();
     assert_eq!((offsets[0].position.offset, offsets[0].metadata.as_str()), (Offset::new(4), "m"));
     assert_eq!(session.begin_revocation(&[partition_key(0)]), (1, false), "nothing is left to be committed");
     assert!(session.is_released());
-    assert!(session.commit(&by_offset(0, -1)).is_err());
+    assert!(carry_out(&mut session, &by_offset(0, -1)).is_err());
 }
 
 #[test]
@@ -145,7 +161,46 @@ fn a_client_that_never_commits_takes_a_bounded_amount_of_memory() {
         deliver(&mut session);
     }
     let old = v1::SubscribeCommit { up_to_delivery: 50, ..Default::default() };
-    assert!(session.commit(&old).is_err_and(|error| error.message.contains("too long ago")));
+    assert!(carry_out(&mut session, &old).is_err_and(|error| error.message.contains("too long ago")));
     assert_eq!(commit(&mut session, 200), [(0, 200)]);
     assert_eq!(commit(&mut session, 10_100), [(0, 10_100)]);
+}
+
+#[test]
+fn a_named_offset_gets_the_leader_epoch_of_the_record_before_it() {
+    let mut session = SubscriberSession::default();
+    session.grant(100);
+    for (epoch, offsets) in [(3, 0..4), (7, 6..9)] {
+        let in_epoch = |record| ConsumerRecord { leader_epoch: LeaderEpoch::new(epoch), ..record };
+        session.add_records(records(0, offsets).into_iter().map(in_epoch).collect());
+    }
+    deliver(&mut session);
+    let epoch = |offset| carry_out(&mut session, &by_offset(0, offset)).unwrap()[0].position.leader_epoch.get();
+    assert_eq!([0, 1, 4, 6, 7, 9, 10].map(epoch), [-1, 3, 3, -1, 7, 7, -1]);
+}
+
+#[test]
+fn a_named_offset_goes_to_a_recreated_topic_only_if_it_was_read_there() {
+    let topic_of = |session: &SubscriberSession, offset, stated: Option<TopicId>| {
+        let mut request = by_offset(0, offset);
+        request.offsets[0].topic_id = stated.map(topic_id_bytes).unwrap_or_default();
+        let offsets = session.offsets_for(&request, |_| Some(SUCCESSOR));
+        offsets.map(|offsets| offsets[0].topic_id).map_err(|error| error.error_code())
+    };
+    let mut session = SubscriberSession::default();
+    session.grant(100);
+    session.add_records(records(0, 0..10));
+    deliver(&mut session);
+    let (change, _) = session.begin_revocation(&[partition_key(0)]);
+    session.remove(&[partition_key(0)]);
+    assert_eq!(topic_of(&session, 10, None), Ok(TOPIC));
+    let in_successor = |record| ConsumerRecord { topic_id: SUCCESSOR, ..record };
+    session.add_records(records(0, 0..20).into_iter().map(in_successor).collect());
+    deliver(&mut session);
+    assert_eq!(topic_of(&session, 10, None), Err(ErrorCode::UnknownTopic));
+    assert_eq!(topic_of(&session, 10, Some(TOPIC)), Err(ErrorCode::UnknownTopic));
+    assert_eq!(topic_of(&session, 10, Some(SUCCESSOR)), Ok(SUCCESSOR));
+    assert_eq!(topic_of(&session, 11, None), Ok(SUCCESSOR));
+    session.release(change).unwrap();
+    assert_eq!(topic_of(&session, 10, None), Ok(SUCCESSOR));
 }

@@ -23,6 +23,7 @@ use crate::error::{IntoError as _, ending, invalid, status};
 use crate::read;
 use crate::responses::Responses;
 use crate::service::first_request;
+use crate::stalls::StallReporter;
 use crate::state::GatewayState;
 use crate::thin_client::ThinClient;
 use crate::work::deliveries::Deliveries;
@@ -32,7 +33,7 @@ const ATTEND_WAIT: Duration = Duration::from_millis(200);
 /// The most records that may be locked and not sent yet. Locked records are sent even if the quota is used up, because
 /// they would lose a delivery if their locks expired. So this limits how far a client can exceed its quota.
 const UNSENT_MAX: u64 = 128;
-/// After a failure, the worker may take this long for its acknowledgements, and for leaving its group.
+/// After a failure, the stream waits this long for the worker to send its acknowledgements and leave its group.
 const DISCONNECT_WAIT: Duration = Duration::from_secs(5);
 
 /// The way in which a client has ended its requests.
@@ -78,7 +79,7 @@ pub(crate) async fn work(
         Ok(last) => last,
         Err(error) => {
             responses.end(Err(error));
-            // If this takes too long, the coordinator removes the member after the session timeout.
+            // If this takes too long, the worker ends in the background.
             let _ = timeout(DISCONNECT_WAIT, worker.disconnect()).await;
             return;
         }
@@ -124,6 +125,7 @@ impl WorkStream<'_> {
     ) -> Result<LastRequest, v1::Error> {
         let (state, responses) = (self.state, self.responses);
         let mut attend_at = Instant::now() + ATTEND_WAIT;
+        let (mut reporter, mut stalls) = (StallReporter::default(), None);
         loop {
             self.pass_on_credit(worker);
             let (has_results, may_read) = (self.deliveries.has_results(), self.deliveries.has_room_for_results());
@@ -134,6 +136,9 @@ impl WorkStream<'_> {
                     attend_at = Instant::now() + ATTEND_WAIT;
                     self.check_permissions()?;
                     self.deliveries.drop_expired();
+                    if self.join.report_stalls {
+                        stalls = reporter.next_report(worker.stalled()).or(stalls.take());
+                    }
                 }
                 () = self.deliveries.wait_for_results() => {}
                 // Requests come first, so that those of a client that has just gone are still carried out.
@@ -146,9 +151,9 @@ impl WorkStream<'_> {
                     }
                 }
                 () = responses.client_gone() => return Err(ending()),
-                output = wait_for_output(responses, worker, has_results) => {
+                output = wait_for_output(responses, worker, has_results || stalls.is_some()) => {
                     let (room, first) = output?;
-                    room.send(self.next_response(worker, first)?);
+                    room.send(v1::WorkResponse { stalls: stalls.take(), ..self.next_response(worker, first)? });
                 }
             }
         }
@@ -192,7 +197,7 @@ impl WorkStream<'_> {
         self.check_permissions()?;
         let bytes_max = self.state.limits.response_bytes;
         let mut response =
-            v1::WorkResponse { deliveries: Vec::new(), results: self.deliveries.take_results(bytes_max) };
+            v1::WorkResponse { deliveries: Vec::new(), results: self.deliveries.take_results(bytes_max), stalls: None };
         let mut bytes = 0;
         // If the worker has failed, the next `recv` reports that.
         while bytes < bytes_max
@@ -212,23 +217,23 @@ impl WorkStream<'_> {
         self.deliveries.wait_for_all_results().await;
         while self.deliveries.has_results() {
             let results = self.deliveries.take_results(self.state.limits.response_bytes);
-            if self.responses.send(v1::WorkResponse { deliveries: Vec::new(), results }).await.is_err() {
+            if self.responses.send(v1::WorkResponse { results, ..Default::default() }).await.is_err() {
                 return;
             }
         }
     }
 }
 
-/// Waits until a response can be sent. Unless there are results to send, also waits for a record. Dropping the future
-/// loses no record.
+/// Waits until a response can be sent. Unless there are results or stalls to send, also waits for a record. Dropping
+/// the future loses no record.
 async fn wait_for_output<'a>(
     responses: &'a Responses<v1::WorkResponse>,
     worker: &QueueWorker,
-    has_results: bool,
+    has_output: bool,
 ) -> Result<(Permit<'a, v1::WorkResponse>, Option<QueueDelivery>), v1::Error> {
     // A client that is gone does not get the error.
     let room = responses.reserve().await.map_err(|_| ending())?;
-    if has_results {
+    if has_output {
         return Ok((room, None));
     }
     Ok((room, Some(worker.recv().await.map_err(|error| error.into_error())?)))

@@ -8,5 +8,6 @@ mod fake;
 mod permissions;
 mod publisher;
 mod quotas;
+mod read;
 mod subscribe;
 mod work;

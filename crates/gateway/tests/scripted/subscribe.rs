@@ -21,7 +21,7 @@ use v1::subscribe_request::Request;
 use v1::subscribe_response::Response;
 
 use crate::errors::TestErrors;
-use crate::fake::{Fake, soon, until};
+use crate::fake::{Fake, OnCall, OnFetch, error, soon, until};
 use crate::permissions::TestPermissions;
 use crate::quotas::TestQuotas;
 
@@ -151,6 +151,15 @@ impl Member {
             }
         }
         (last, records)
+    }
+
+    /// Returns the code of the error that ends the stream.
+    async fn failure(&mut self) -> ErrorCode {
+        loop {
+            if let Err(status) = self.next().await {
+                return error_from_status(&status).error_code();
+            }
+        }
     }
 
     async fn commit(&mut self, up_to_delivery: u64) -> Option<v1::Error> {
@@ -319,4 +328,81 @@ async fn an_invalid_request_ends_the_stream_with_an_error_that_says_why() {
     member.ask(Request::Release(v1::SubscribeRelease { change_id: 99 })).await;
     assert_eq!(error_from_status(&member.next().await.unwrap_err()).error_code(), ErrorCode::InvalidRequest);
     until("it has left", || test.members() == 0).await;
+}
+
+#[tokio::test]
+async fn a_release_waits_for_the_commits_before_it() {
+    let test = TestGateway::new(2).await;
+    let mut one = test.join(1000).await;
+    let (up_to_delivery, _) = one.records(200).await;
+    let mut two = test.join(1000).await;
+    let change_id = one.change().await.change_id;
+    let loading = OnCall::Reject(error(ErrorCode::CoordinatorLoadInProgress));
+    test.fake.lock().coordination.on("commit_offsets", vec![loading; 6]);
+    one.ask(Request::Commit(v1::SubscribeCommit { up_to_delivery, ..Default::default() })).await;
+    one.ask(Request::Release(v1::SubscribeRelease { change_id })).await;
+    assert_eq!(two.change().await.kind(), Kind::Assigned);
+    assert_eq!(test.committed(), BTreeMap::from([(0, 100), (1, 100)]));
+}
+
+#[tokio::test]
+async fn a_confirmed_commit_covers_the_records_of_a_failed_one() {
+    let test = TestGateway::new(1).await;
+    let mut member = test.join(10).await;
+    let (last, _) = member.records(10).await;
+    test.fake.lock().coordination.on("commit_offsets", [OnCall::Reject(error(ErrorCode::FencedMemberEpoch))]);
+    assert!(member.commit(last).await.is_some());
+    assert_eq!((member.commit(last).await, test.committed()), (None, BTreeMap::from([(0, 10)])));
+}
+
+#[tokio::test]
+async fn a_stream_with_a_backlog_continues_at_the_beginning_of_a_recreated_topic() {
+    let test = TestGateway::new(1).await;
+    let mut member = test.join(10).await;
+    let (last, _) = member.records(10).await;
+    test.fake.recreate_topic("t");
+    test.fake.with_log("t", 0, |log| log.append_values(&["new"; 20]));
+    let change_id = member.change().await.change_id;
+    assert_eq!(member.commit(last).await.map(|error| error.error_code()), Some(ErrorCode::UnknownTopic));
+    member.ask(Request::Release(v1::SubscribeRelease { change_id })).await;
+    member.ask(Request::Credit(v1::SubscribeCredit { records: 1 })).await;
+    assert_eq!(member.records(1).await.1[0].offset, 0);
+}
+
+#[tokio::test]
+async fn records_of_lost_partitions_are_delivered_again() {
+    let test = TestGateway::new(1).await;
+    let mut member = test.join(101).await;
+    member.records(100).await;
+    test.fake.lock().coordination.groups.get_mut("g").unwrap().members.clear();
+    assert_eq!(member.change().await.kind(), Kind::Lost);
+    assert_eq!(member.records(1).await.1[0].offset, 0);
+}
+
+#[tokio::test]
+async fn errors_of_the_group_and_of_positions_end_the_stream() {
+    let test = TestGateway::new(1).await;
+    test.fake.lock().coordination.on("group_heartbeat", [OnCall::Reject(error(ErrorCode::FencedInstanceId))]);
+    assert_eq!(test.join(1).await.failure().await, ErrorCode::FencedInstanceId);
+    let strict = v1::SubscribeJoin { offset_reset: v1::OffsetReset::Error.into(), ..join(&["t"], 1, 0) };
+    assert_eq!(Member::open(&test, Request::Join(strict)).await.failure().await, ErrorCode::OffsetOutOfRange);
+    test.fake.on_fetch([OnFetch::Diverge { leader_epoch: 4, end_offset: 0 }]);
+    assert_eq!(test.join(1).await.failure().await, ErrorCode::LogTruncated);
+}
+
+#[tokio::test]
+async fn a_subscriber_is_told_when_a_stall_lasts_and_when_it_ends() {
+    let test = TestGateway::new(1).await;
+    let first = Request::Join(v1::SubscribeJoin { report_stalls: true, ..join(&["t"], 1000, 0) });
+    test.fake.change_leader("t", 0, None);
+    let mut member = Member::open(&test, first).await;
+    for expected in [vec![(0, ErrorCode::LeaderNotAvailable)], vec![]] {
+        let report = loop {
+            if let Response::Stalls(report) = member.next().await.unwrap() {
+                break report;
+            }
+        };
+        assert_eq!(crate::read::stalls(&report), expected);
+        test.fake.change_leader("t", 0, Some(1));
+    }
 }

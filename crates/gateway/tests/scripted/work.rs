@@ -24,7 +24,7 @@ impl Worker {
         let responses = test.connect().await.work(UnboundedReceiverStream::new(sent)).await.unwrap().into_inner();
         let worker = Self { requests, responses };
         let (group_id, topics) = ("g".to_owned(), vec!["t".to_owned()]);
-        worker.ask(Request::Join(v1::WorkJoin { group_id, topics, credit, ..Default::default() }));
+        worker.ask(Request::Join(v1::WorkJoin { group_id, topics, credit, report_stalls: true, ..Default::default() }));
         worker
     }
 
@@ -163,4 +163,12 @@ async fn no_record_is_locked_for_a_client_without_quota() {
     test.fake.share_call().await.deliver(&[0], 1);
     let bytes = prost::Message::encoded_len(&worker.next().await);
     assert_eq!(test.quotas.charged(KEY), bytes);
+}
+
+#[tokio::test]
+async fn a_worker_is_told_of_a_lasting_stall() {
+    let test = TestGateway::new(1).await;
+    test.fake.change_leader("t", 0, None);
+    let mut worker = Worker::join(&test, 1).await;
+    assert_eq!(crate::read::stalls(&worker.next().await.stalls.unwrap()), [(0, ErrorCode::LeaderNotAvailable)]);
 }

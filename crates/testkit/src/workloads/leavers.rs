@@ -63,8 +63,15 @@ async fn commit_as(client: &Client, who: &GroupMetadata, topic: &str, offset: Of
     let mut producer = client.transactional_producer(config(&format!("leaver-of-{}", who.group_id))).await?;
     let transaction = producer.begin().await?;
     let position = Position { offset, leader_epoch: LeaderEpoch::NONE };
-    let to =
-        OffsetToCommit { topic: topic.to_owned(), partition: PartitionId::new(0), position, metadata: String::new() };
+    // The coordinator rejects the nil id, as it does that of a deleted topic.
+    let topic_id = client.metadata().topic(topic).map(|topic| topic.id).unwrap_or_default();
+    let to = OffsetToCommit {
+        topic: topic.to_owned(),
+        topic_id,
+        partition: PartitionId::new(0),
+        position,
+        metadata: String::new(),
+    };
     match transaction.send_offsets(&[to], who).await {
         Ok(()) => transaction.commit().await,
         Err(error) => transaction.abort().await.and(Err(error)),

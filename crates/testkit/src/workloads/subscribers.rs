@@ -191,6 +191,7 @@ impl Subscriber {
                         self.record_stored(commit).await;
                     }
                 }
+                Response::Stalls(_) => {}
             }
         }
     }

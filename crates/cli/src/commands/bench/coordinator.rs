@@ -74,9 +74,11 @@ impl Coordinator {
         let admin = target.client.admin();
         let group = format!("{}-group", target.topic);
         let partitions = target.shape.partitions;
+        let topic_id = admin.describe_topic(&target.topic).await?.id;
         let commit = |number: i64| {
             let offset = |partition: usize| OffsetToCommit {
                 topic: target.topic.clone(),
+                topic_id,
                 partition: PartitionId::new(u32::try_from(partition).unwrap_or(u32::MAX)),
                 position: Position { offset: Offset::new(number), leader_epoch: LeaderEpoch::NONE },
                 metadata: String::new(),

@@ -68,6 +68,7 @@ impl ResetOffsets {
             Some(to) => ResetTo::At(to.start_at(now())),
             None => ResetTo::By(self.by.unwrap_or(0)),
         };
+        let topic_id = admin.describe_topic(self.topic.name()).await?.id;
         let planning = plan_reset(&admin, &self.group, self.topic.name(), &partitions, to);
         let (planned, described) = tokio::join!(planning, admin.describe_group(&self.group));
         if described.is_ok_and(|described| described.group.protocol == GroupProtocol::Share) {
@@ -80,7 +81,7 @@ impl ResetOffsets {
         let is_new = !self.group_exists(&admin, &planned).await?;
         if !self.dry_run {
             let offsets = planned.iter().map(|reset| (reset.partition, reset.after));
-            apply_reset(&admin, &self.group, self.topic.name(), offsets).await?;
+            apply_reset(&admin, &self.group, self.topic.name(), topic_id, offsets).await?;
         }
         print_resets(self.output, &planned)?;
         self.print_effect(is_new);

@@ -126,6 +126,7 @@ mod tests {
             Header { name: Bytes::from(LINE_HEADER), value: Some(Bytes::copy_from_slice(&line.to_be_bytes())) };
         ConsumerRecord {
             topic: TopicName::new("t").unwrap(),
+            topic_id: highwater_client::TopicId::NIL,
             partition: PartitionId::new(partition),
             offset: Offset::ZERO,
             leader_epoch: LeaderEpoch::FIRST,

@@ -7,7 +7,7 @@ use highwater_record::BatchError;
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use tokio::time::Instant;
 
-use super::{Assignment, RequestedPartition, TimeReset};
+use super::{Assignment, LookupTarget, PositionLookup, RequestedPartition};
 use crate::ConsumeError;
 use crate::consumer::partition::PartitionFetch;
 use crate::consumer::{ConsumerConfig, OffsetReset, Position, StalledPartition};
@@ -65,9 +65,22 @@ impl Assignment {
                     // Nothing is fetched until the position is known.
                     partition.in_flight = true;
                     let (id, topic) = (partition.id, partition.topic.clone());
-                    self.time_resets.push(TimeReset { id, topic, age, token: partition.token });
+                    self.lookups.push(PositionLookup {
+                        id,
+                        topic,
+                        target: LookupTarget::Age(age),
+                        token: partition.token,
+                    });
                 }
             },
+            (ErrorCode::TopicNotAuthorized, _) => {
+                partition.retry_at = Some(now + partition.backoff.next(entropy));
+                let (topic, message) = (partition.topic.to_string(), error.message.clone());
+                self.on_access_lost(
+                    asked.id,
+                    ConsumeError::Rejected { topic, partition: asked.id.partition, code, message },
+                );
+            }
             _ if error.retriable => {
                 partition.set_stall(code, error.message.clone());
                 partition.retry_at = Some(now + partition.backoff.next(entropy));
@@ -87,7 +100,7 @@ impl Assignment {
     pub fn on_no_records(&mut self, asked: &RequestedPartition, readable_end: Option<Offset>) {
         let Some(partition) = self.partitions.get_mut(&asked.id).filter(|p| p.token == asked.token) else { return };
         if readable_end.is_none_or(|end| end <= partition.next.offset) {
-            partition.clear_stall();
+            partition.on_fetch_success();
         } else if partition.stall.is_none() {
             let message = "the records exist, but the broker has not sent them yet; it may be waiting for the bucket";
             partition.set_stall(ErrorCode::RequestTimedOut, message.to_owned());
@@ -108,26 +121,26 @@ impl Assignment {
             .filter_map(|partition| partition.stall.as_ref())
     }
 
-    /// Returns whether the supervisor has to look up positions by time.
-    pub fn has_time_resets(&self) -> bool {
-        !self.time_resets.is_empty()
+    /// Returns whether the supervisor has to look up positions.
+    pub fn has_lookups(&self) -> bool {
+        !self.lookups.is_empty()
     }
 
-    /// Takes the partitions whose next position has to be looked up by time.
-    pub fn take_time_resets(&mut self) -> Vec<TimeReset> {
-        std::mem::take(&mut self.time_resets)
+    /// Takes the partitions whose next position has to be looked up.
+    pub fn take_lookups(&mut self) -> Vec<PositionLookup> {
+        std::mem::take(&mut self.lookups)
     }
 
-    /// Goes on at the position that was looked up. After an error that may pass, the partition is fetched again at its
-    /// old position, which leads to the next look-up.
-    pub fn on_time_found(
+    /// Goes on at the position that was looked up. After an error that may pass, the partition's next turn to be
+    /// fetched leads to another look-up.
+    pub fn on_position_found(
         &mut self,
-        reset: &TimeReset,
+        lookup: &PositionLookup,
         found: Result<Position, ConsumeError>,
         now: Instant,
         entropy: &dyn Entropy,
     ) {
-        let Some(partition) = self.partitions.get_mut(&reset.id).filter(|p| p.token == reset.token) else { return };
+        let Some(partition) = self.partitions.get_mut(&lookup.id).filter(|p| p.token == lookup.token) else { return };
         partition.in_flight = false;
         match found {
             Ok(position) => partition.reset_to(position.offset),
@@ -135,9 +148,23 @@ impl Assignment {
                 partition.set_stall(error.code(), error.to_string());
                 partition.retry_at = Some(now + partition.backoff.next(entropy));
             }
-            Err(error) => self.fail_partition(reset.id, |_| error),
+            Err(error) if matches!(error.code(), ErrorCode::UnknownTopic | ErrorCode::TopicNotAuthorized) => {
+                partition.retry_at = Some(now + partition.backoff.next(entropy));
+                self.on_access_lost(lookup.id, error);
+            }
+            Err(error) => self.fail_partition(lookup.id, |_| error),
         }
-        self.wake_source(reset.id);
+        self.wake_source(lookup.id);
+    }
+
+    /// Reports once that the topic is hidden or not authorized. The partition is not stopped, because an ACL may come
+    /// back, and a client can't tell a hidden topic from a deleted one.
+    pub(super) fn on_access_lost(&mut self, id: TopicPartition, error: ConsumeError) {
+        let Some(partition) = self.partitions.get_mut(&id).filter(|partition| !partition.failed) else { return };
+        partition.set_stall(error.code(), error.to_string());
+        if !std::mem::replace(&mut partition.is_access_lost, true) {
+            self.errors.push_back((id, error));
+        }
     }
 
     /// Fails the partition, unless its response is outdated.
@@ -157,7 +184,7 @@ impl Assignment {
         }
     }
 
-    /// Returns an error whose partition has no more records to return before it. `in_hand` is the partition whose batch
+    /// Returns an error whose partition has no more records to return before it. `current` is the partition whose batch
     /// the consumer is returning records of.
     pub fn take_error(&mut self, current: Option<TopicPartition>) -> Option<ConsumeError> {
         let due = |id: &TopicPartition| {
@@ -165,10 +192,5 @@ impl Assignment {
         };
         let index = self.errors.iter().position(|(id, _)| due(id))?;
         self.errors.remove(index).map(|(_, error)| error)
-    }
-
-    /// Returns whether there is an error that was not returned yet.
-    pub fn has_error(&self) -> bool {
-        !self.errors.is_empty()
     }
 }

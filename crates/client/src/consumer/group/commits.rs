@@ -1,117 +1,172 @@
-//! Commits of a member's positions: by itself (auto commit), or when the application asks for it.
+//! Commits of a member: by itself (auto commit), or when the application asks for it.
 //!
-//! A commit runs in a task of its own. If the application drops the poll or the call that waits for it, the next one
-//! goes on waiting for the same commit.
+//! **Invariant**: a member's commits are sent one at a time, in the order in which they were asked for. Each runs in a
+//! task of its own. So a commit whose caller is dropped still ends, and does not overtake a later one.
 
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::FutureExt as _;
-use highwater_types::{LeaderEpoch, TopicName, TopicPartition};
+use highwater_types::{Outcome, TopicPartition};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
+use super::shared::GroupShared;
 use super::{GroupConsumer, OffsetToCommit};
 use crate::consumer::Position;
 use crate::deadline::from_now;
 use crate::{CommitError, ErrorCode};
 
-/// The positions in a commit, by partition.
-pub(super) type CommittedPositions = Vec<(TopicPartition, Position)>;
+/// The order of a member's commits, and the last one of each partition.
+#[derive(Default)]
+pub(crate) struct CommitQueue {
+    state: Mutex<QueueState>,
+    /// The number of the last commit that has ended.
+    ended: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    last_number: u64,
+    partitions: BTreeMap<TopicPartition, LastCommit>,
+}
+
+#[derive(Clone, Copy)]
+struct LastCommit {
+    position: Position,
+    /// The number of the commit, until it has succeeded.
+    unconfirmed: Option<u64>,
+}
+
+impl CommitQueue {
+    /// Notes the committed position at which the member begins a partition.
+    pub fn set_committed(&self, id: TopicPartition, position: Position) {
+        self.state.lock().partitions.insert(id, LastCommit { position, unconfirmed: None });
+    }
+
+    pub fn forget(&self, id: TopicPartition) {
+        self.state.lock().partitions.remove(&id);
+    }
+
+    pub fn last_number(&self) -> u64 {
+        self.state.lock().last_number
+    }
+
+    /// Waits until the commit with this number, and all before it, have ended.
+    pub async fn wait_for(&self, number: u64) {
+        // This can't fail, because `self` has the sender.
+        let _ = self.ended.subscribe().wait_for(|ended| *ended >= number).await;
+    }
+
+    fn enqueue(&self, offsets: &[OffsetToCommit]) -> u64 {
+        let mut state = self.state.lock();
+        state.last_number += 1;
+        let unconfirmed = Some(state.last_number);
+        for offset in offsets {
+            state.partitions.insert(offset.id(), LastCommit { position: offset.position, unconfirmed });
+        }
+        state.last_number
+    }
+
+    fn confirm(&self, number: u64) {
+        for last in self.state.lock().partitions.values_mut() {
+            last.unconfirmed.take_if(|unconfirmed| *unconfirmed == number);
+        }
+    }
+}
+
+/// A commit in the queue. Dropping it lets the next one begin.
+struct QueuedCommit {
+    group: Arc<GroupShared>,
+    number: u64,
+}
+
+impl Drop for QueuedCommit {
+    fn drop(&mut self) {
+        self.group.commits.ended.send_modify(|ended| *ended = self.number.max(*ended));
+    }
+}
+
+impl GroupShared {
+    /// Commits offsets after the earlier commits. Ends early if the member loses its partitions: the application must
+    /// hear of that before another member reads them.
+    pub fn spawn_commit(
+        self: &Arc<Self>,
+        offsets: Vec<OffsetToCommit>,
+        deadline: Instant,
+    ) -> JoinHandle<Result<(), CommitError>> {
+        let queued = QueuedCommit { group: Arc::clone(self), number: self.commits.enqueue(&offsets) };
+        let losses = self.watch_losses();
+        tokio::spawn(async move {
+            let (group, number) = (&queued.group, queued.number);
+            group.commits.wait_for(number - 1).await;
+            if deadline <= Instant::now() {
+                return Err(CommitError::timed_out_in_queue(&group.config.group_id));
+            }
+            let committed = losses.run_unless_lost(group.commit_as_member(&offsets, deadline)).await;
+            committed.unwrap_or_else(|| Err(CommitError::partitions_lost(&group.config.group_id, Outcome::Unknown)))?;
+            group.commits.confirm(number);
+            drop(queued);
+            Ok(())
+        })
+    }
+
+    /// Commits offsets like [`spawn_commit`](Self::spawn_commit), and waits for the result.
+    pub async fn commit(self: &Arc<Self>, offsets: Vec<OffsetToCommit>, deadline: Instant) -> Result<(), CommitError> {
+        let ended = self.spawn_commit(offsets, deadline).await;
+        ended.unwrap_or_else(|_| Err(CommitError::ended_early(&self.config.group_id)))
+    }
+
+    /// Waits for the commits up to this number, but no longer than a revocation may take.
+    pub async fn finish_commits(&self, number: u64) {
+        // After a timeout, the next owner reads some records again.
+        let _ = timeout_at(self.revocation_deadline(), self.commits.wait_for(number)).await;
+    }
+}
 
 impl GroupConsumer {
     /// Returns the positions that are not committed yet: for each partition, the next record that was not returned.
     /// Without `with_last`, the records that the last poll returned do not count as processed.
-    pub(super) fn uncommitted_positions(&self, with_last: bool) -> Vec<(TopicPartition, TopicName, Position)> {
-        let mut positions = self.inner.positions();
-        for (id, topic, at) in &mut positions {
-            let waiting = self.buffered.iter().find(|r| r.partition == id.partition && r.topic == *topic);
-            if let Some(record) = waiting {
-                *at = Position { offset: record.offset, leader_epoch: LeaderEpoch::NONE };
-            }
-            let last = self.last_returned.iter().find(|(name, p, _)| *p == id.partition && name == topic);
-            if let Some((_, _, before)) = last.filter(|_| !with_last) {
+    pub(super) fn uncommitted_offsets(&self, with_last: bool) -> Vec<OffsetToCommit> {
+        let mut offsets = Vec::new();
+        for (id, topic, mut at) in self.inner.positions() {
+            let last = self.group.commits.state.lock().partitions.get(&id).copied();
+            if let Some(before) = self.inner.before_last_poll.get(&id).filter(|_| !with_last) {
                 // If the application has committed a later position itself, that one stays.
-                let known = self.committed.get(id).filter(|known| known.offset > before.offset);
-                *at = *known.unwrap_or(before);
+                at = last.map(|last| last.position).filter(|last| last.offset > before.offset).unwrap_or(*before);
+            }
+            if last.is_none_or(|last| last.unconfirmed.is_some() || last.position.offset != at.offset) {
+                offsets.push(OffsetToCommit::new(id, &topic, at));
             }
         }
-        positions.retain(|(id, _, at)| !self.is_committed(*id, *at));
-        positions
+        offsets
     }
 
-    /// Commits these positions, and waits for it until `deadline`.
-    pub(super) async fn commit_positions(
-        &mut self,
-        mut positions: Vec<(TopicPartition, TopicName, Position)>,
-        deadline: Instant,
-    ) -> Result<(), CommitError> {
-        self.finish_commit(Some(deadline)).await;
-        // The commit that has just ended may have had the same positions.
-        positions.retain(|(id, _, at)| !self.is_committed(*id, *at));
-        let (offsets, positions) = to_offsets(positions);
-        if offsets.is_empty() {
-            return Ok(());
-        }
-        let group = Arc::clone(&self.group);
-        let commit = tokio::spawn(async move { group.commit(&offsets, deadline).await });
-        self.commit_in_flight = Some((commit, positions));
-        let result = self.commit_result(None).await;
-        result.unwrap_or_else(|| Err(CommitError::ended_early(&self.group.config.group_id)))
-    }
-
-    fn is_committed(&self, id: TopicPartition, at: Position) -> bool {
-        self.committed.get(&id).is_some_and(|known| known.offset == at.offset)
-    }
-
-    /// Starts an auto commit if it is due and the one before has ended.
+    /// Starts an auto commit if it is due and the earlier commits have ended.
     pub(super) fn auto_commit_if_due(&mut self) {
         if !self.group.config.auto_commit || Instant::now() < self.next_auto_commit {
             return;
         }
         self.next_auto_commit = from_now(self.group.config.auto_commit_interval);
-        if self.finish_commit(None).now_or_never().is_none() {
+        if self.group.commits.last_number() == *self.group.commits.ended.borrow() {
+            self.auto_commit(self.uncommitted_offsets(true), self.group.request_deadline());
+        }
+    }
+
+    /// Starts a commit whose failure is only logged.
+    pub(super) fn auto_commit(&self, offsets: Vec<OffsetToCommit>, deadline: Instant) {
+        if offsets.is_empty() {
             return;
         }
-        let (offsets, positions) = to_offsets(self.uncommitted_positions(true));
-        if !offsets.is_empty() {
-            self.commit_in_flight = Some((self.commit_async(offsets), positions));
-        }
-    }
-
-    /// Ends the commit in flight, if there is one. Waits for it until `deadline`, or without a limit for `None`.
-    async fn finish_commit(&mut self, deadline: Option<Instant>) {
-        match self.commit_result(deadline).await {
-            Some(Err(error)) if error.code != ErrorCode::UnknownMemberId => {
-                tracing::warn!(group = self.group.config.group_id, %error,
-                    "a commit of this member's positions failed; the next one has these offsets too");
+        let commit = self.group.spawn_commit(offsets, deadline);
+        tokio::spawn(async move {
+            if let Ok(Err(error)) = commit.await
+                && error.code != ErrorCode::UnknownMemberId
+            {
+                tracing::warn!(%error,
+                    "an auto commit failed; unless a later one succeeds, the next owner reads some records again");
             }
-            _ => {}
-        }
+        });
     }
-
-    /// Waits for the commit in flight, until `deadline` or without a limit, and returns its result. `None` if there is
-    /// no commit, or if it did not end in time.
-    async fn commit_result(&mut self, deadline: Option<Instant>) -> Option<Result<(), CommitError>> {
-        let (handle, _) = self.commit_in_flight.as_mut()?;
-        let ended = match deadline {
-            Some(deadline) => timeout_at(deadline, handle).await.ok(),
-            None => Some(handle.await),
-        };
-        let (_, positions) = self.commit_in_flight.take()?;
-        let result = ended?.ok()?;
-        if result.is_ok() {
-            let assigned = self.inner.shared.lock();
-            self.committed.extend(positions.into_iter().filter(|(id, _)| assigned.contains(*id)));
-        }
-        Some(result)
-    }
-}
-
-/// Converts positions for a commit, and for the record of what was committed.
-fn to_offsets(positions: Vec<(TopicPartition, TopicName, Position)>) -> (Vec<OffsetToCommit>, CommittedPositions) {
-    let one = |(id, topic, position): (TopicPartition, TopicName, Position)| {
-        let topic = topic.to_string();
-        let offset = OffsetToCommit { topic, partition: id.partition, position, metadata: String::new() };
-        (offset, (id, position))
-    };
-    positions.into_iter().map(one).unzip()
 }

@@ -88,7 +88,8 @@ pub struct GroupConfig {
     /// The group's id.
     pub group_id: String,
     /// Makes this a static member (KIP-345), whose name stays the same over restarts. If it comes back within the
-    /// session timeout, it gets its partitions back, and no partition of other members moves.
+    /// session timeout, it gets its partitions back, and no partition of other members moves. After a crash, it
+    /// has to wait until the session of its predecessor has timed out.
     pub instance_id: Option<String>,
     /// Commits the processed records automatically. Records count as processed once the application polls again.
     ///
@@ -102,6 +103,9 @@ pub struct GroupConfig {
     ///
     /// With [`Latest`](OffsetReset::Latest) there is an exception: a partition that was added to its topic after the
     /// group had subscribed is read from its beginning, so that no record is missed.
+    ///
+    /// With `Latest` and [`ByDuration`](OffsetReset::ByDuration), the member commits the start before it reads the
+    /// partition, also without auto commit. Otherwise the next owner would choose a later start.
     pub offset_reset: OffsetReset,
     /// The way in which the coordinator divides the partitions among the members.
     pub assignor: Assignor,

@@ -16,7 +16,7 @@ const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
 /// The timeout for leaving the group.
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
 
-/// Runs until the consumer is dropped, and then leaves the group.
+/// Runs until the consumer is closed or dropped, and then leaves the group.
 pub(crate) async fn run(group: Arc<GroupShared>) {
     let mut done = group.done.subscribe();
     let mut image = group.client.watch_image();
@@ -85,7 +85,7 @@ pub(crate) async fn run(group: Arc<GroupShared>) {
 }
 
 /// Leaves the group, if the consumer is a member.
-pub(crate) async fn leave_group(group: &GroupShared) {
+async fn leave_group(group: &GroupShared) {
     let Some(request) = group.lock().leave() else { return };
     let what = format!("leave group {:?}", group.config.group_id);
     let send = |mut client: v1::coordinator_client::CoordinatorClient<_>| {

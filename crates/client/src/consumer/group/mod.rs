@@ -18,26 +18,27 @@ pub(crate) mod membership;
 pub(crate) mod offsets;
 mod rebalance;
 pub(crate) mod shared;
+mod starts;
 
 pub use config::{Assignor, GroupConfig, Subscription};
 pub use listener::{NoListener, RebalanceListener};
 pub use offsets::{CommittedOffset, OffsetToCommit};
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::Stream;
-use highwater_types::{LeaderEpoch, MemberEpoch, PartitionId, TopicName, TopicPartition};
+use highwater_types::{MemberEpoch, PartitionId, TopicName, TopicPartition};
 use tokio::task::JoinHandle;
+use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::client::ClientInner;
 use crate::consumer::group::membership::Partitions;
 use crate::consumer::group::rebalance::RebalanceProgress;
 use crate::consumer::group::shared::GroupShared;
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerRecord, Position, StalledPartition, StartAt};
+use crate::consumer::{Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, Position, StalledPartition, StartAt};
 use crate::deadline::from_now;
 use crate::producer::PartitionNumber;
 use crate::{CommitError, ConsumeError, InvalidSetting};
@@ -52,20 +53,17 @@ use crate::{CommitError, ConsumeError, InvalidSetting};
 ///   that, and does not reset silently.
 /// - Each record is returned at least once: after a failure, the next owner of a partition begins at the last committed
 ///   offset.
+/// - A partition whose start can't be found, for example without a leader, is [stalled](Self::stalled). The member
+///   takes it later, and reads the others meanwhile.
+/// - Commits are sent one at a time, in the order of the calls.
 /// - [`close`](Self::close) the consumer, so that other members get its partitions at once. A consumer that is dropped
 ///   leaves the group too, but does not commit.
 pub struct GroupConsumer {
     inner: Consumer,
     group: Arc<GroupShared>,
     listener: Box<dyn RebalanceListener>,
-    /// Records that were taken from the inner consumer, and not returned yet.
-    buffered: VecDeque<ConsumerRecord>,
-    /// The positions before the records that the last poll returned. These records do not count as processed yet.
-    last_returned: Vec<(TopicName, PartitionId, Position)>,
-    /// The position that is known to be committed in each partition.
-    committed: BTreeMap<TopicPartition, Position>,
-    /// The commit in flight, with the positions in it.
-    commit_in_flight: Option<(JoinHandle<Result<(), CommitError>>, commits::CommittedPositions)>,
+    /// The task that sends the heartbeats, and leaves the group in the end.
+    heartbeats: JoinHandle<()>,
     /// When the next auto commit is due.
     next_auto_commit: Instant,
     rebalance: RebalanceProgress,
@@ -94,8 +92,13 @@ pub struct GroupMetadata {
 impl GroupCommitter {
     /// Commits these offsets, and waits for the result. Fails if the member was fenced, or if the coordinator does not
     /// respond within the client's request timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after its first poll, the commit goes on in the background, and only its result is
+    /// lost. Later commits wait for it.
     pub async fn commit(&self, offsets: &[OffsetToCommit]) -> Result<(), CommitError> {
-        self.group.commit(offsets, self.group.request_deadline()).await
+        self.group.commit(offsets.to_vec(), self.group.request_deadline()).await
     }
 
     /// Returns the member as it is now.
@@ -119,19 +122,21 @@ impl Drop for GroupConsumer {
 impl GroupConsumer {
     pub(crate) fn new(client: Arc<ClientInner>, config: GroupConfig) -> Result<Self, InvalidSetting> {
         config.check()?;
-        let fetching = ConsumerConfig { offset_reset: config.offset_reset, ..config.consumer.clone() };
+        let offset_reset = match config.offset_reset {
+            OffsetReset::Earliest => OffsetReset::Earliest,
+            // The member makes the resets that depend on the current time, because it has to commit them.
+            OffsetReset::Error | OffsetReset::Latest | OffsetReset::ByDuration(_) => OffsetReset::Error,
+        };
+        let fetching = ConsumerConfig { offset_reset, ..config.consumer.clone() };
         let inner = Consumer::new(Arc::clone(&client), fetching);
         let group = Arc::new(GroupShared::new(client, config));
-        tokio::spawn(heartbeat::run(Arc::clone(&group)));
+        let heartbeats = tokio::spawn(heartbeat::run(Arc::clone(&group)));
         let next_auto_commit = from_now(group.config.auto_commit_interval);
         Ok(Self {
             inner,
             group,
             listener: Box::new(NoListener),
-            buffered: VecDeque::new(),
-            last_returned: Vec::new(),
-            committed: BTreeMap::new(),
-            commit_in_flight: None,
+            heartbeats,
             next_auto_commit,
             rebalance: RebalanceProgress::default(),
         })
@@ -156,55 +161,38 @@ impl GroupConsumer {
     /// The records of the previous poll count as processed from now on.
     ///
     /// Fails if a partition can't be read any further, or if the group's coordinator rejects this member. Other
-    /// partitions go on with the next poll. Dropping the future before it is ready loses no record.
+    /// partitions go on with the next poll.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, no record is lost, and the next poll continues a
+    /// rebalance. It repeats an interrupted call of the [listener](RebalanceListener). The records of the previous poll
+    /// count as processed all the same.
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumerRecord>, ConsumeError> {
-        let _polling = self.group.polling();
-        self.last_returned.clear();
-        if self.buffered.is_empty() {
-            self.wait_for_records(Some(from_now(wait))).await?;
-        } else {
-            self.reconcile().await?;
-            self.auto_commit_if_due();
-        }
-        let records = Vec::from(std::mem::take(&mut self.buffered));
-        let mut last = None;
-        for record in &records {
-            // Records of a partition usually follow each other, so most need no search.
-            if last != Some((&record.topic, record.partition)) {
-                last = Some((&record.topic, record.partition));
-                if !self.last_returned.iter().any(|(topic, at, _)| *at == record.partition && *topic == record.topic) {
-                    self.last_returned.push(position_before(record));
-                }
-            }
-        }
-        Ok(records)
+        self.wait_for_records(from_now(wait), self.group.config.consumer.poll_records_max).await
     }
 
     /// Returns the next record, and waits for it without a limit. All records that were returned before count as
-    /// processed from now on. Dropping the future before it is ready loses no record.
+    /// processed from now on.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, like [`poll`](Self::poll).
     pub async fn next(&mut self) -> Result<ConsumerRecord, ConsumeError> {
-        self.last_returned.clear();
-        let has_changes = self.rebalance.is_open || self.group.has_changes.load(Ordering::Acquire);
-        if self.buffered.is_empty() || has_changes {
-            let _polling = self.group.polling();
-            self.reconcile().await?;
-            while self.buffered.is_empty() {
-                self.wait_for_records(None).await?;
-            }
-        }
-        self.group.note_poll();
-        self.auto_commit_if_due();
         loop {
-            if let Some(record) = self.buffered.pop_front() {
-                self.last_returned.push(position_before(&record));
+            if let Some(record) = self.wait_for_records(from_now(Duration::from_secs(60)), 1).await?.pop() {
                 return Ok(record);
             }
-            self.wait_for_records(None).await?;
         }
     }
 
     /// Returns an endless stream of records, like repeated calls of [`next`](Self::next). An error does not end the
     /// stream.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the stream loses no record. Do not keep a stream whose `next` was cancelled without polling it again:
+    /// it counts as a running poll, and holds up a rebalance.
     pub fn stream(&mut self) -> impl Stream<Item = Result<ConsumerRecord, ConsumeError>> + Send + '_ {
         futures::stream::unfold(self, |consumer| async move {
             let next = consumer.next().await;
@@ -213,27 +201,30 @@ impl GroupConsumer {
     }
 
     /// Commits the position of every partition, after all records that were returned so far, and waits for the result.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after its first poll, the commit goes on in the background, and only its result is
+    /// lost. Later commits wait for it.
     pub async fn commit(&mut self) -> Result<(), CommitError> {
-        let positions = self.uncommitted_positions(true);
-        self.commit_positions(positions, self.group.request_deadline()).await
+        let offsets = self.uncommitted_offsets(true);
+        self.group.commit(offsets, self.group.request_deadline()).await
     }
 
     /// Commits these offsets, and waits for the result.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after its first poll, the commit goes on in the background, and only its result is
+    /// lost. Later commits wait for it.
     pub async fn commit_sync(&mut self, offsets: &[OffsetToCommit]) -> Result<(), CommitError> {
-        self.committer().commit(offsets).await?;
-        for offset in offsets {
-            if let Some(id) = self.assigned_id(&offset.topic, offset.partition) {
-                self.committed.insert(id, offset.position);
-            }
-        }
-        Ok(())
+        self.committer().commit(offsets).await
     }
 
     /// Commits these offsets in the background. The handle resolves to the result. Dropping it does not stop the
     /// commit.
     pub fn commit_async(&mut self, offsets: Vec<OffsetToCommit>) -> JoinHandle<Result<(), CommitError>> {
-        let committer = self.committer();
-        tokio::spawn(async move { committer.commit(&offsets).await })
+        self.group.spawn_commit(offsets, self.group.request_deadline())
     }
 
     /// Returns a handle that commits offsets from other tasks.
@@ -247,6 +238,10 @@ impl GroupConsumer {
     }
 
     /// Fetches the group's committed offsets for these partitions. Partitions without a committed offset are left out.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. It changes nothing.
     pub fn committed(
         &self,
         partitions: &[(TopicName, PartitionId)],
@@ -270,21 +265,22 @@ impl GroupConsumer {
         self.inner.assignment()
     }
 
-    /// Returns the partitions of this member that make no progress, like [`Consumer::stalled`].
+    /// Returns the partitions of this member that make no progress, like [`Consumer::stalled`]. Includes those whose
+    /// start was not found yet.
     pub fn stalled(&self) -> Vec<StalledPartition> {
-        self.inner.stalled()
+        self.inner.stalled().into_iter().chain(self.rebalance.starts.stalls.values().cloned()).collect()
     }
 
     /// Returns the position of the next record in a partition. `None` if the partition does not belong to this member.
     pub fn position(&self, topic: &str, partition: impl Into<PartitionNumber>) -> Option<Position> {
-        let partition = partition.into().0;
-        let waiting =
-            self.buffered.iter().find(|record| record.partition == partition && record.topic.as_str() == topic);
-        let at = self.inner.position(topic, partition)?;
-        Some(waiting.map_or(at, |record| Position { offset: record.offset, leader_epoch: LeaderEpoch::NONE }))
+        self.inner.position(topic, partition)
     }
 
     /// Changes the position in one of this member's partitions. A partition that stopped after an error is read again.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the position stays.
     pub async fn seek(
         &mut self,
         topic: &str,
@@ -293,25 +289,13 @@ impl GroupConsumer {
     ) -> Result<(), ConsumeError> {
         let partition = partition.into().0;
         self.inner.seek(topic, partition, at).await?;
-        self.buffered.retain(|record| record.partition != partition || record.topic.as_str() != topic);
-        self.last_returned.retain(|(name, at, _)| *at != partition || name.as_str() != topic);
+        self.rebalance.starts.cancel_reset(self.inner.assigned_id(topic, partition)?, &self.group);
         Ok(())
     }
 
     /// Pauses one of this member's partitions: its records are neither fetched nor returned, but it stays assigned.
     pub fn pause(&mut self, topic: &str, partition: impl Into<PartitionNumber>) -> Result<(), ConsumeError> {
-        let partition = partition.into().0;
-        self.inner.pause(topic, partition)?;
-        // Drops the records that wait to be returned. They are fetched again after `resume`.
-        let is_it = |record: &ConsumerRecord| record.partition == partition && record.topic.as_str() == topic;
-        if let Some(first) = self.buffered.iter().find(|record| is_it(record)) {
-            let at = Position { offset: first.offset, leader_epoch: LeaderEpoch::NONE };
-            if let Some(id) = self.assigned_id(first.topic.as_str(), partition) {
-                self.inner.shared.lock().seek(id, at);
-            }
-            self.buffered.retain(|record| !is_it(record));
-        }
-        Ok(())
+        self.inner.pause(topic, partition)
     }
 
     /// Resumes a paused partition, where it was.
@@ -324,12 +308,17 @@ impl GroupConsumer {
     /// With auto commit, the processed records are committed first. Those that the last poll returned do not count as
     /// processed, unless they were [committed](Self::commit). The listener is told that the partitions are revoked. The
     /// partitions of a static member stay reserved for it during the session timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped, the member still leaves the group. But the last
+    /// commits may fail, and the listener may not be told. The next owner then reads some records again.
     pub async fn close(mut self) -> Result<(), CommitError> {
         self.drop_lost_partitions().await;
         let mut result = Ok(());
         if self.group.config.auto_commit && self.group.lock().is_member() {
-            let positions = self.uncommitted_positions(false);
-            result = self.commit_positions(positions, self.group.revocation_deadline()).await;
+            let offsets = self.uncommitted_offsets(false);
+            result = self.group.commit(offsets, self.group.revocation_deadline()).await;
         }
         let owned = self.group.lock().owned().clone();
         let names = self.partition_names(&owned);
@@ -337,39 +326,45 @@ impl GroupConsumer {
             let committer = self.committer();
             self.listener.revoked(&names, &committer).await;
         }
-        heartbeat::leave_group(&self.group).await;
+        self.group.finish_commits(self.group.commits.last_number()).await;
+        self.group.done.send_replace(true);
+        // The task fails only if its runtime has ended, and then nothing is left to wait for.
+        let _ = (&mut self.heartbeats).await;
         result
     }
 
-    /// Waits for records until `deadline`, and makes the due changes of the assignment meanwhile. `None` waits without
-    /// a limit.
-    async fn wait_for_records(&mut self, deadline: Option<Instant>) -> Result<(), ConsumeError> {
+    /// Waits for at most `max` records until `deadline`, and makes the due changes of the assignment meanwhile.
+    async fn wait_for_records(&mut self, deadline: Instant, max: usize) -> Result<Vec<ConsumerRecord>, ConsumeError> {
         let group = Arc::clone(&self.group);
+        let _polling = group.polling();
+        self.inner.before_last_poll.clear();
         loop {
+            // Neither this loop nor an application that ignores errors may keep other tasks from running.
+            consume_budget().await;
             let changed = group.changes.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            self.reconcile().await?;
-            self.auto_commit_if_due();
-            let mut until = deadline.unwrap_or_else(|| Instant::now() + Duration::from_secs(60));
-            if group.config.auto_commit {
-                until = until.min(self.next_auto_commit.max(Instant::now()));
+            if self.rebalance.is_open || self.rebalance.starts.is_active() || group.has_changes.load(Ordering::Acquire)
+            {
+                self.reconcile().await?;
             }
-            let records = tokio::select! {
+            self.auto_commit_if_due();
+            let until = if group.config.auto_commit { deadline.min(self.next_auto_commit) } else { deadline };
+            let polled = tokio::select! {
                 biased;
                 () = changed => continue,
-                polled = self.inner.poll(until.saturating_duration_since(Instant::now())) => polled?,
+                polled = self.inner.poll_until(until, max) => polled,
             };
-            if !records.is_empty() || deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                self.buffered = records.into();
-                return Ok(());
+            match polled {
+                Ok(records) if records.is_empty() && Instant::now() < deadline => {}
+                Err(ConsumeError::OffsetOutOfRange { topic, partition, .. })
+                    if group.config.offset_reset != OffsetReset::Error =>
+                {
+                    self.rebalance.starts.out_of_range.insert(self.inner.assigned_id(&topic, partition)?);
+                }
+                polled => return polled,
             }
         }
-    }
-
-    /// Returns the id of an assigned partition.
-    fn assigned_id(&self, topic: &str, partition: PartitionId) -> Option<TopicPartition> {
-        self.inner.shared.lock().find(topic, partition).map(|found| found.id)
     }
 
     /// Returns the names of these partitions. Leaves out those that are not assigned.
@@ -378,10 +373,4 @@ impl GroupConsumer {
         let read = assignment.iter().filter(|partition| partitions.contains(&partition.id));
         read.map(|partition| (partition.topic.clone(), partition.id.partition)).collect()
     }
-}
-
-/// Returns the position before this record, with its partition.
-fn position_before(record: &ConsumerRecord) -> (TopicName, PartitionId, Position) {
-    let at = Position { offset: record.offset, leader_epoch: LeaderEpoch::NONE };
-    (record.topic.clone(), record.partition, at)
 }

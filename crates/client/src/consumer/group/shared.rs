@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use highwater_protocol::PartitionKey as _;
 use highwater_types::{ErrorCode, Outcome};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::ClientInner;
 use crate::consumer::group::GroupConfig;
+use crate::consumer::group::commits::CommitQueue;
 use crate::consumer::group::membership::{Identity, Membership};
 use crate::consumer::group::offsets::{self, CommitIdentity, CommittedOffset, OffsetToCommit};
 use crate::coordinator::Coordinator;
@@ -22,6 +22,7 @@ pub(crate) struct GroupShared {
     pub client: Arc<ClientInner>,
     pub config: GroupConfig,
     pub coordinator: Coordinator,
+    pub commits: CommitQueue,
     membership: Mutex<Membership>,
     /// When the application last polled. `None` while it is in a poll.
     silent_since: Mutex<Option<Instant>>,
@@ -35,7 +36,7 @@ pub(crate) struct GroupShared {
     pub epoch: watch::Sender<i32>,
     /// Counts how often the member has lost its partitions.
     losses: watch::Sender<u64>,
-    /// True once the consumer is dropped. The background task then leaves the group and ends.
+    /// True once the consumer is closed or dropped. The background task then leaves the group and ends.
     pub done: watch::Sender<bool>,
 }
 
@@ -54,6 +55,7 @@ impl GroupShared {
         let now = Instant::now();
         Self {
             coordinator: Coordinator::for_group(&client, &config.group_id),
+            commits: CommitQueue::default(),
             membership: Mutex::new(Membership::new(identity, now)),
             silent_since: Mutex::new(Some(now)),
             changes: Notify::new(),
@@ -95,9 +97,13 @@ impl GroupShared {
         let membership = self.lock();
         self.losses.send_if_modified(|losses| std::mem::replace(losses, membership.losses()) != membership.losses());
         if !membership.plan().is_empty() || membership.failure().is_some() {
-            self.has_changes.store(true, Ordering::Release);
-            self.changes.notify_one();
+            self.wake_poll();
         }
+    }
+
+    pub fn wake_poll(&self) {
+        self.has_changes.store(true, Ordering::Release);
+        self.changes.notify_one();
     }
 
     /// Returns what identifies this member in a commit.
@@ -112,13 +118,6 @@ impl GroupShared {
         }
     }
 
-    /// Commits offsets as this member. Ends early if the member loses its partitions: the application must hear of that
-    /// before another member reads them.
-    pub async fn commit(&self, offsets: &[OffsetToCommit], deadline: Instant) -> Result<(), CommitError> {
-        let committed = self.watch_losses().run_unless_lost(self.commit_as_member(offsets, deadline)).await;
-        committed.unwrap_or_else(|| Err(CommitError::partitions_lost(&self.config.group_id, Outcome::Unknown)))
-    }
-
     /// Returns a watch that notices if the member loses its partitions from now on.
     pub fn watch_losses(&self) -> LossWatch {
         LossWatch(self.losses.subscribe())
@@ -126,11 +125,10 @@ impl GroupShared {
 
     /// Commits offsets, and repeats the commit in the new epoch if the coordinator has a newer member epoch than this
     /// member (KIP-1251, T40). A heartbeat fetches the new epoch.
-    async fn commit_as_member(&self, offsets: &[OffsetToCommit], deadline: Instant) -> Result<(), CommitError> {
+    pub async fn commit_as_member(&self, offsets: &[OffsetToCommit], deadline: Instant) -> Result<(), CommitError> {
         if offsets.is_empty() {
             return Ok(());
         }
-        let wire = offsets::to_wire(&self.client, &self.config.group_id, offsets)?;
         loop {
             let mut epoch = self.epoch.subscribe();
             let who = self.commit_identity();
@@ -138,11 +136,11 @@ impl GroupShared {
                 return Err(CommitError::not_a_member(&self.config.group_id));
             }
             // The member may have joined again since it lost them. The coordinator would then take the commit.
-            if self.lock().has_lost_any(wire.iter().filter_map(|offset| offset.topic_partition().ok())) {
+            if self.lock().has_lost_any(offsets.iter().map(OffsetToCommit::id)) {
                 return Err(CommitError::partitions_lost(&self.config.group_id, Outcome::NotApplied));
             }
             let stale = who.epoch;
-            let error = match offsets::commit(&self.coordinator, who, wire.clone(), deadline).await {
+            let error = match offsets::commit(&self.client, &self.coordinator, who, offsets, deadline).await {
                 Err(error) if error.code == ErrorCode::StaleMemberEpoch => error,
                 result => return result,
             };
@@ -187,8 +185,8 @@ impl LossWatch {
     pub async fn run_unless_lost<T>(mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            done = work => Some(done),
             _ = self.0.changed() => None,
+            done = work => Some(done),
         }
     }
 }

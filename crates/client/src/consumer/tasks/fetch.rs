@@ -84,23 +84,21 @@ impl Fetcher {
         let wake = Arc::clone(&self.wake);
         loop {
             let next = self.send_due_request();
+            if self.shared.lock().has_lookups() {
+                self.shared.attention.notify_one();
+            }
             let deadline = self.in_flight.values().map(|request| request.deadline).min();
             let timer = [next, deadline].into_iter().flatten().min();
             let timer = sleep_until(timer.unwrap_or_else(|| Instant::now() + Duration::from_secs(3600)));
             tokio::select! {
-                biased;
-                response = next_response(&mut self.stream) => match response {
-                    Ok(response) => {
-                        self.on_response(response);
-                        if self.shared.lock().has_time_resets() {
-                            self.shared.attention.notify_one();
+                            biased;
+                            response = next_response(&mut self.stream) => match response {
+            Ok(response) => self.on_response(response),
+                                Err(status) => self.on_stream_end(&status),
+                            },
+                            () = wake.notified() => {}
+                            () = timer => self.on_timer(),
                         }
-                    }
-                    Err(status) => self.on_stream_end(&status),
-                },
-                () = wake.notified() => {}
-                () = timer => self.on_timer(),
-            }
         }
     }
 

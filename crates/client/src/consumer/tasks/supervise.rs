@@ -1,5 +1,5 @@
 //! Applies the cluster's metadata to the assignment, starts a fetcher for each broker that is read from, looks up
-//! positions by time, and warns of stalled partitions.
+//! positions, and warns of stalled partitions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::AdminError;
 use crate::consumer::StartAt;
-use crate::consumer::assignment::TimeReset;
+use crate::consumer::assignment::{LookupTarget, PositionLookup};
 use crate::consumer::shared::ConsumerShared;
 use crate::consumer::start::{self, StartPoint};
 use crate::consumer::tasks::fetch::Fetcher;
@@ -39,7 +39,7 @@ pub(crate) async fn supervise(shared: Arc<ConsumerShared>) {
     let mut done = shared.done.subscribe();
     let mut fetchers = JoinSet::new();
     fetchers.spawn(warn_of_stalls(Arc::clone(&shared)));
-    let mut time_resets = JoinSet::new();
+    let mut lookups = JoinSet::new();
     loop {
         image.mark_unchanged();
         let now = shared.client.image();
@@ -52,8 +52,8 @@ pub(crate) async fn supervise(shared: Arc<ConsumerShared>) {
                     fetchers.spawn(Fetcher::new(Arc::clone(&shared), *id, Arc::clone(&broker.wake)).run());
                 }
             }
-            for reset in assignment.take_time_resets() {
-                time_resets.spawn(reset_by_time(Arc::clone(&shared), reset));
+            for lookup in assignment.take_lookups() {
+                lookups.spawn(look_up_position(Arc::clone(&shared), lookup));
             }
         }
         // The new metadata may have caused an error, such as a deleted topic.
@@ -63,7 +63,7 @@ pub(crate) async fn supervise(shared: Arc<ConsumerShared>) {
             _ = done.wait_for(|done| *done) => return,
             _ = image.changed() => {}
             () = shared.attention.notified() => {}
-            Some(_) = time_resets.join_next() => {}
+            Some(_) = lookups.join_next() => {}
         }
     }
 }
@@ -81,15 +81,18 @@ async fn warn_of_stalls(shared: Arc<ConsumerShared>) {
     }
 }
 
-/// Looks up where the partition goes on (the reset policy `ByDuration`).
-async fn reset_by_time(shared: Arc<ConsumerShared>, reset: TimeReset) {
+/// Looks up where the partition goes on.
+async fn look_up_position(shared: Arc<ConsumerShared>, lookup: PositionLookup) {
     let image = shared.client.image();
-    // If the topic is gone, the supervisor fails the partition.
-    let Some(topic) = image.topic(reset.topic.as_str()).filter(|topic| topic.id == reset.id.topic) else { return };
-    let at = StartAt::Timestamp(start::time_before_now(&shared.client, reset.age));
-    let point = StartPoint { topic: Arc::clone(topic), partition: reset.id.partition, at };
-    let found = start::find_position(&shared.client, shared.config.isolation, point).await;
-    shared.lock().on_time_found(&reset, found, Instant::now(), &*shared.client.env.entropy);
+    let at = match lookup.target {
+        LookupTarget::Start(at) => at,
+        LookupTarget::Age(age) => StartAt::Timestamp(start::time_before_now(&shared.client, age)),
+    };
+    let found = match StartPoint::find(&image, lookup.id, &lookup.topic, at) {
+        Some(point) => start::find_position(&shared.client, shared.config.isolation, point).await,
+        None => Err(start::unknown_topic(&shared.client, lookup.topic.as_str())),
+    };
+    shared.lock().on_position_found(&lookup, found, Instant::now(), &*shared.client.env.entropy);
     // The look-up may have failed for good.
     shared.arrived.notify_one();
 }

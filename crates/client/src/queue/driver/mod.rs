@@ -108,6 +108,8 @@ impl Driver {
             self.handle_timeouts(now);
             self.send_requests(now);
             self.drop_unused();
+            *exchange.stalls.lock() =
+                self.partitions.iter().filter_map(|(id, partition)| partition.stall(*id)).collect();
             if let Some((ending, deadline)) = self.ending
                 && (deadline <= now || !self.partitions.values().any(Partition::has_unanswered_acks))
             {

@@ -190,7 +190,7 @@ impl Driver {
     /// Pauses a partition after an error, looks for its leader, and logs a warning if the errors last.
     fn back_off(&mut self, key: TopicPartition, error: &v1::Error, now: Instant) {
         let Some(partition) = self.partitions.get_mut(&key) else { return };
-        let (failing_since, is_metadata_suspect) = partition.back_off(now, &*self.client.env.entropy);
+        let (failing_since, is_metadata_suspect) = partition.back_off(error, now, &*self.client.env.entropy);
         let what = format!("work on {}-{} for queue {:?}", partition.topic, key.partition, self.config.group_id);
         let rejection = AdminError::from_wire(what, error);
         // A broker reports a failed download once. Fetches succeed without records while it tries again.

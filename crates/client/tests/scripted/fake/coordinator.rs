@@ -170,6 +170,17 @@ impl Broker {
     }
 }
 
+/// Removes the offsets of topics that do not exist, and returns their rejections.
+fn take_unknown_topics(state: &super::State, offsets: &mut Vec<v1::OffsetToCommit>) -> Vec<v1::CommittedPartition> {
+    let unknown = offsets.extract_if(.., |offset| state.topics.values().all(|topic| topic.topic_id != offset.topic_id));
+    let reject = |v1::OffsetToCommit { topic_id, partition, .. }| v1::CommittedPartition {
+        topic_id,
+        partition,
+        error: Some(super::error(ErrorCode::UnknownTopicId)),
+    };
+    unknown.map(reject).collect()
+}
+
 macro_rules! coordinator {
     ($($unserved:ident($request:ty) -> $response:ty;)*) => {
         #[tonic::async_trait]
@@ -200,10 +211,11 @@ macro_rules! coordinator {
                 &self,
                 request: Request<v1::CommitOffsetsInTransactionRequest>,
             ) -> Result<Response<v1::CommitOffsetsInTransactionResponse>, Status> {
-                let request = request.into_inner();
+                let mut request = request.into_inner();
                 self.run_at_coordinator("commit_offsets_in_transaction", |state| {
+                    let partitions = take_unknown_topics(state, &mut request.offsets);
                     state.coordination.add_offsets(request)?;
-                    Ok(v1::CommitOffsetsInTransactionResponse::default())
+                    Ok(v1::CommitOffsetsInTransactionResponse { partitions })
                 })
             }
             async fn find_coordinator(
@@ -228,11 +240,12 @@ macro_rules! coordinator {
                 &self,
                 request: Request<v1::CommitOffsetsRequest>,
             ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
-                let request = request.into_inner();
+                let mut request = request.into_inner();
                 self.take_time_for_offsets().await;
                 self.run_at_coordinator("commit_offsets", |state| {
+                    let partitions = take_unknown_topics(state, &mut request.offsets);
                     state.coordination.groups.entry(request.group_id.clone()).or_default().commit(&request)?;
-                    Ok(v1::CommitOffsetsResponse::default())
+                    Ok(v1::CommitOffsetsResponse { partitions })
                 })
             }
             async fn fetch_offsets(

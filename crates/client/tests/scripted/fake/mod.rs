@@ -16,7 +16,7 @@ use std::time::Duration;
 use highwater_client::{Client, ClientBuilder};
 use highwater_env::{ListenerRole, Net as _, TcpNet, incoming};
 use highwater_protocol::v1;
-use highwater_types::ErrorCode;
+use highwater_types::{ErrorCode, TopicId};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
@@ -101,6 +101,8 @@ pub struct State {
     pub names_leader: bool,
     /// The replica that leaders name to consumers with a rack.
     pub preferred: Option<u32>,
+    /// A value that is appended right after the next look-up by timestamp.
+    pub append_after_search: Option<&'static str>,
     servers: BTreeMap<u32, AbortHandle>,
 }
 
@@ -192,6 +194,17 @@ impl Fake {
     pub fn delete_topic(&self, name: &str) {
         self.lock().topics.remove(name).unwrap();
         self.publish();
+    }
+
+    pub fn topic_id(&self, name: &str) -> TopicId {
+        TopicId::from_slice(&self.lock().topics[name].topic_id).unwrap()
+    }
+
+    /// Replaces a topic by an empty one with one partition, and lets all groups rebalance.
+    pub fn recreate_topic(&self, name: &str) {
+        self.create_topic(name, &[1]);
+        let state = &mut *self.lock();
+        state.coordination.groups.values_mut().for_each(|group| group.rebalance(&state.topics));
     }
 
     pub fn set_config(&self, topic: &str, key: &str, value: &str) {

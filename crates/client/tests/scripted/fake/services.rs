@@ -434,6 +434,7 @@ impl Data for Broker {
             result.error = self.rejection(&asked.topic_id, asked.partition, asked.leader_epoch);
             if result.error.is_none() {
                 let mut state = self.fake.lock();
+                let late = state.append_after_search.take_if(|_| matches!(asked.at, Some(At::TimestampMs(_))));
                 let log = state.logs.entry((asked.topic_id.to_vec(), asked.partition)).or_default();
                 match asked.at {
                     Some(At::TimestampMs(time)) => {
@@ -443,6 +444,9 @@ impl Data for Broker {
                     }
                     Some(At::Latest(_)) => result.offset = log.end(),
                     _ => result.offset = log.start,
+                }
+                if let Some(value) = late {
+                    log.append_values(&[value]);
                 }
             }
             result

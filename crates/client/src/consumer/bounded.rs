@@ -1,0 +1,85 @@
+//! Reads that stop at the current ends of their partitions.
+
+use std::collections::BTreeMap;
+
+use highwater_types::{LeaderEpoch, Offset, TopicPartition};
+
+use crate::ConsumeError;
+use crate::consumer::start::{self, StartPoint};
+use crate::consumer::{Consumer, ConsumerRecord, StallTimeout, StartAt};
+
+/// Tracks a read of a consumer's partitions up to their current ends. A partition without a leader does not delay the
+/// others: its end is looked up once it has one.
+#[derive(Debug)]
+pub struct BoundedRead {
+    /// The unfinished partitions, with their ends as far as these are known.
+    ends: BTreeMap<TopicPartition, Option<Offset>>,
+    stall_timeout: StallTimeout,
+}
+
+impl BoundedRead {
+    /// Looks up the ends of the assigned partitions. Fails if a partition starts at an offset beyond its end.
+    ///
+    /// # Cancel safety
+    ///
+    /// This function is cancel safe. It does not change the consumer.
+    pub async fn begin(consumer: &Consumer) -> Result<Self, ConsumeError> {
+        let positions = consumer.positions();
+        let ends = positions.iter().map(|(id, _, _)| (*id, None)).collect();
+        let mut read = Self { ends, stall_timeout: StallTimeout::default() };
+        read.look_up_ends(consumer).await?;
+        let client = &consumer.shared.client;
+        for (id, topic, at) in positions {
+            // A position with a leader epoch is left to the leader, which tells where the log was truncated.
+            if let Some(end) = read.ends[&id].filter(|end| at.offset > *end && at.leader_epoch == LeaderEpoch::NONE)
+                && let Some(first) = StartPoint::find(&client.image(), id, &topic, StartAt::Beginning)
+            {
+                let start = start::find_position(client, consumer.shared.config.isolation, first).await?.offset;
+                let (topic, partition) = (topic.to_string(), id.partition);
+                return Err(ConsumeError::OffsetOutOfRange { topic, partition, position: at.offset, start, end });
+            }
+        }
+        Ok(read)
+    }
+
+    /// Returns whether all partitions are read to their ends. Call this before each poll. Fails after the
+    /// [`StallTimeout`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The next call repeats an unfinished look-up.
+    pub async fn is_finished(&mut self, consumer: &Consumer) -> Result<bool, ConsumeError> {
+        self.look_up_ends(consumer).await?;
+        let mut unfinished = consumer.positions();
+        for (id, _, at) in &unfinished {
+            // Only a fetch shows whether the log still has the record before a position at its end.
+            let is_valid = at.leader_epoch == LeaderEpoch::NONE
+                || consumer.shared.lock().get(*id).is_some_and(|partition| partition.is_position_checked);
+            if is_valid && self.ends.get(id).copied().flatten().is_some_and(|end| at.offset >= end) {
+                self.ends.remove(id);
+            }
+        }
+        unfinished.retain(|(id, _, _)| self.ends.contains_key(id));
+        self.stall_timeout.check_positions(consumer, &unfinished)?;
+        Ok(unfinished.is_empty())
+    }
+
+    /// Returns whether a record of the last poll lies before the end of its partition.
+    pub fn includes(&self, record: &ConsumerRecord) -> bool {
+        let end = self.ends.get(&TopicPartition::new(record.topic_id, record.partition));
+        end.is_some_and(|end| end.is_none_or(|end| record.offset < end))
+    }
+
+    /// Looks up the unknown ends of the partitions that have a leader now.
+    async fn look_up_ends(&mut self, consumer: &Consumer) -> Result<(), ConsumeError> {
+        let (shared, image) = (&consumer.shared, consumer.shared.client.image());
+        let mut asked = Vec::new();
+        for partition in shared.lock().iter().filter(|partition| self.ends.get(&partition.id) == Some(&None)) {
+            let end = StartPoint::find(&image, partition.id, &partition.topic, StartAt::End);
+            asked.extend(end.filter(StartPoint::has_leader));
+        }
+        let found = start::find_positions(&shared.client, shared.config.isolation, &asked).await?;
+        self.ends.extend(asked.iter().zip(found).map(|(asked, end)| (asked.id(), Some(end.offset))));
+        Ok(())
+    }
+}
