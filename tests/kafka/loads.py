@@ -173,16 +173,25 @@ LOADS = {"confluent-kafka": ConfluentLoad, "kafka-python": KafkaPythonLoad, "aio
 
 
 def check_log(client, load):
-    """Checks that no acknowledged record is missing or duplicated, and that the records of each key are in order."""
+    """Checks that no acknowledged record is missing or duplicated, and that the records of each key are in order. Returns the records."""
     ends = {it: client.ends(load.topic, it)[1] for it in range(6)}
     got = client.consume(load.topic, {it: 0 for it, end in ends.items() if end}, sum(ends.values()))
     assert len(got) == load.sent, "each record once"
-    assert {(it.key, it.value): (it.partition, it.offset) for it in got} == load.acknowledged
+    stored = {(it.key, it.value): (it.partition, it.offset) for it in got}
+    assert stored.keys() == load.acknowledged.keys(), sorted(stored.keys() ^ load.acknowledged.keys())[:10]
+    last_reported = dict(sorted(place for place in load.acknowledged.values() if place[1] is not None))
+    for record, (partition, offset) in stored.items():
+        # librdkafka sends batch 2 to a new leader while the old one still has batch 1. If batch 1 is replicated but gets
+        # NOT_LEADER_OR_FOLLOWER, the success of batch 2 acknowledges it, without an offset (rd_kafka_dr_implicit_ack).
+        reported = load.acknowledged[record]
+        is_implicit = isinstance(load, ConfluentLoad) and reported == (partition, None) and offset < last_reported[partition]
+        assert is_implicit or reported == (partition, offset), f"{record} is at {partition, offset}, and was acknowledged at {reported}"
     by_key = {}
     for it in sorted(got, key=lambda it: it.offset):
         by_key.setdefault(it.key, []).append(int(it.value))
     for key, values in by_key.items():
         assert values == list(range(len(values))), f"key {key} is out of order"
+    return got
 
 
 class Reader(threading.Thread):

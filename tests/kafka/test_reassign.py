@@ -100,5 +100,5 @@ def test_clients_produce_and_consume_while_every_partition_moves_off_its_leader(
     finally:
         reader.stopping.set()
         member.stopping.set()
-    check_log(client, load)
-    assert sorted(member.seen) == sorted((*place, value) for (_, value), place in load.acknowledged.items())
+    stored = check_log(client, load)
+    assert sorted(member.seen) == sorted((it.partition, it.offset, it.value) for it in stored)
