@@ -22,7 +22,7 @@ fn transactional(topic: &str) -> Event {
 
 async fn read_all_committed(scene: &Scene, topic: &str) {
     let reader = Reader::of_committed(COMMITTED[1]);
-    let read = read_whole_as(&scene.client, &scene.history, reader, topic, &topic.into(), SOON).await;
+    let read = read_whole_as(&scene.client, &scene.history, reader, topic, SOON).await;
     read.unwrap_or_else(|error| panic!("reading all that is committed: {error}"));
 }
 

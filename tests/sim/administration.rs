@@ -16,16 +16,16 @@ use highwater_client::{
 use highwater_metadata::TopicState;
 use highwater_settings::SecuritySettings;
 use highwater_testkit::History;
-use highwater_testkit::history::{Event, PartitionName};
+use highwater_testkit::history::{Event, PartitionName, QueueEvent};
 use highwater_testkit::workloads::{PAUSE, retry};
-use highwater_types::TopicId;
+use highwater_types::{TopicId, is_internal_topic};
 use tokio::time::{sleep, timeout};
 
 use crate::dice::Dice;
 use crate::faults::{Fault, Kind};
 use crate::story::Story;
 use crate::workloads::permissions::certificate_of;
-use crate::workloads::{ADMINISTERED_TOPICS, Fallible, PATIENCE, boxed, connect_with};
+use crate::workloads::{Fallible, PATIENCE, boxed, connect_with};
 use crate::world::World;
 
 /// The name of the administrator's host and user.
@@ -81,13 +81,21 @@ struct Inner {
     history: History,
     story: Story,
     /// The changes that are not complete, each with its topic and with the time until it is undone.
-    changes: RefCell<VecDeque<(&'static str, TopicChange, Duration)>>,
-    /// The last known state of each topic, which outlives its deletion.
-    topics: RefCell<BTreeMap<&'static str, Arc<TopicState>>>,
-    /// The topics that the controllers or a broker still have.
-    served: RefCell<BTreeSet<(&'static str, TopicId)>>,
+    changes: RefCell<VecDeque<(String, TopicChange, Duration)>>,
+    topics: RefCell<BTreeMap<Arc<str>, KnownTopic>>,
+    /// The deleted topics that a broker may still serve.
+    served: RefCell<BTreeSet<(Arc<str>, TopicId)>>,
     /// The last time at which a change was incomplete.
     busy_at: Cell<Duration>,
+}
+
+/// What is needed to create a topic again.
+#[derive(Clone)]
+struct KnownTopic {
+    last: Arc<TopicState>,
+    /// The replication factor before any move.
+    replicas: u32,
+    exists: bool,
 }
 
 impl Administrator {
@@ -114,7 +122,7 @@ impl Administrator {
 
     /// Queues the fault, if it is a change of a topic.
     pub fn enqueue(&self, fault: &Fault) {
-        if let Fault::ChangeTopic { topic, change, lasts } = *fault {
+        if let Fault::ChangeTopic { topic, change, lasts } = fault.clone() {
             self.0.changes.borrow_mut().push_back((topic, change, lasts));
         }
     }
@@ -129,21 +137,30 @@ impl Administrator {
         let Inner { world, history, topics, served, changes, busy_at, .. } = &*self.0;
         let image = world.metadata.newest();
         let (mut topics, mut served) = (topics.borrow_mut(), served.borrow_mut());
-        for name in ADMINISTERED_TOPICS {
-            let Some(topic) = image.topic_by_name(name) else { continue };
-            served.insert((name, topic.id));
-            if topics.insert(name, Arc::clone(topic)).is_some_and(|before| before.id != topic.id) {
-                history.record_at(now, Event::TopicRecreated { topic: name.into() });
+        for topic in image.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str())) {
+            if !topics.contains_key(topic.name.as_str()) {
+                let replicas = topic.partitions[0].replication_factor() as u32;
+                topics
+                    .insert(topic.name.as_str().into(), KnownTopic { last: Arc::clone(topic), replicas, exists: true });
             }
         }
-        served.retain(|(name, id)| {
-            let is_gone = image.topic(*id).is_none() && world.metadata.is_deleted_on_all_brokers(*id);
-            if is_gone {
-                history.record_at(now, Event::TopicGone { topic: (*name).into() });
+        for (name, known) in topics.iter_mut() {
+            if known.exists && image.topic(known.last.id).is_none() {
+                history.record_at(now, Event::TopicDeleted { topic: Arc::clone(name) });
+                served.insert((Arc::clone(name), known.last.id));
+                known.exists = false;
             }
-            !is_gone
-        });
-        if !changes.borrow().is_empty() || topics.values().any(|topic| image.topic(topic.id).is_none()) {
+            if let Some(topic) = image.topic_by_name(name) {
+                if !known.exists {
+                    history.record_at(now, Event::TopicRecreated { topic: Arc::clone(name) });
+                }
+                (known.last, known.exists) = (Arc::clone(topic), true);
+            }
+        }
+        for (topic, _) in served.extract_if(.., |(_, id)| world.metadata.is_deleted_on_all_brokers(*id)) {
+            history.record_at(now, Event::TopicGone { topic });
+        }
+        if !changes.borrow().is_empty() || topics.values().any(|known| !known.exists) {
             busy_at.set(now);
         }
     }
@@ -163,9 +180,11 @@ impl Inner {
         retry(PATIENCE, || admin.create_acls(&allow_all)).await?;
         self.world.admit_clients();
         loop {
-            let next = self.changes.borrow().front().copied();
-            if let Some((topic, change, lasts)) = next {
-                let result = timeout(CHANGE_MAX, self.apply(&admin, topic, change)).await;
+            let next = self.changes.borrow().front().cloned();
+            if let Some((topic, change, lasts)) =
+                next.clone().filter(|(topic, change, _)| self.is_possible(topic, *change))
+            {
+                let result = timeout(CHANGE_MAX, self.apply(&admin, &topic, change)).await;
                 self.story.tell(format!("{change:?} of {topic}: {result:?}"));
                 if matches!(change, TopicChange::Recreate | TopicChange::Deny(_)) {
                     sleep(lasts).await;
@@ -181,6 +200,28 @@ impl Inner {
             if next.is_some() {
                 self.changes.borrow_mut().pop_front();
             }
+        }
+    }
+
+    /// Compacted topics reject delete-records. And the oracle needs all output of pipelines and all dead letters.
+    fn is_possible(&self, topic: &str, change: TopicChange) -> bool {
+        let has_copies = || {
+            self.history.events().iter().any(|timed| match &timed.event {
+                Event::Copies { to, .. } => **to == *topic,
+                Event::Queue { what, .. } => {
+                    matches!(&**what, QueueEvent::Created(rules) if rules.dead_letters.as_deref() == Some(topic))
+                }
+                _ => false,
+            })
+        };
+        match change {
+            TopicChange::DeleteRecords { .. }
+                if self.topics.borrow()[topic].last.config().cleanup_policy.compacts() =>
+            {
+                false
+            }
+            TopicChange::Recreate | TopicChange::DeleteRecords { .. } => !has_copies(),
+            TopicChange::Deny(_) | TopicChange::AddPartition | TopicChange::SetConfig(..) => true,
         }
     }
 
@@ -215,14 +256,9 @@ impl Inner {
     /// Creates the topics that are deleted, and deletes the ACLs that deny access.
     async fn undo(&self, admin: &Admin) -> Result<(), AdminError> {
         let image = self.world.metadata.newest();
-        let deleted: Vec<_> =
-            self.topics.borrow().values().filter(|topic| image.topic(topic.id).is_none()).cloned().collect();
-        for old in deleted {
-            let new = NewTopic::new(
-                old.name.as_str(),
-                old.partitions.len() as u32,
-                self.world.swarm.topic(old.name.as_str()).replicas,
-            );
+        let deleted: Vec<_> = self.topics.borrow().values().filter(|known| !known.exists).cloned().collect();
+        for KnownTopic { last: old, replicas, .. } in deleted {
+            let new = NewTopic::new(old.name.as_str(), old.partitions.len() as u32, replicas);
             match admin.create_topic(old.configs.iter().fold(new, |new, (key, value)| new.config(key, value))).await {
                 Err(error) if error.code != ErrorCode::TopicAlreadyExists => return Err(error),
                 _ => self.story.tell(format!("{} exists again", old.name)),

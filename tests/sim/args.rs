@@ -48,9 +48,9 @@ pub struct Args {
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,
-    /// none, or a list of transactions, zombies, pipeline, table, trims, lives, growth, thin, seeks, acks, retention,
+    /// none, or a list of transactions, zombies, pipeline, table, trims, thin, seeks, acks, retention,
     /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends, kafka-transactions,
-    /// kafka-trims, kafka-retention, kafka-table, kafka-lives, kafka-classic-group, kafka-consumer-group,
+    /// kafka-trims, kafka-retention, kafka-table, kafka-classic-group, kafka-consumer-group,
     /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets, and in both protocols queue, ordered-queue,
     /// pruned-queue, fast-queue. With tiered in the list, all topics are tiered or backed up. drawn-tiered and
     /// drawn-untiered let the seed decide all but that.

@@ -25,7 +25,7 @@ use crate::cluster::{DATA_DIRS, Nodes, PORT, broker_host, controller_host};
 use crate::dice::Dice;
 use crate::disks::SharedDiskWatch;
 use crate::story::Story;
-use crate::workloads::{self, Fallible, PATIENCE, RECREATED_TOPICS, boxed};
+use crate::workloads::{self, Fallible, PATIENCE, boxed};
 use crate::world::World;
 
 const HOST: &str = "restorer";
@@ -113,7 +113,7 @@ impl Restore {
         let mut copy = BucketCopy { bucket, topics: BTreeSet::new(), uploaded: BTreeMap::new(), deleted };
         for topic in image.topics.values() {
             let name = topic.name.as_str();
-            if !is_internal_topic(name) && !RECREATED_TOPICS.contains(&name) {
+            if !is_internal_topic(name) {
                 copy.topics.insert(name.to_owned());
                 let tier = |(tp, _)| tiers.remove(&tp).map(|tier| (PartitionName::new(name, tp.partition.get()), tier));
                 copy.uploaded.extend(topic.iter().filter_map(tier));
@@ -126,7 +126,7 @@ impl Restore {
     pub fn start(mut self, sim: &mut turmoil::Sim<'_>, history: &History) {
         let mut copy = self.copy.take().unwrap_or_else(|| self.copy_bucket(sim.elapsed()));
         // The newest catalog may be from a time at which such a topic was deleted.
-        copy.topics.retain(|topic| !history.was_withdrawn(topic));
+        copy.topics.retain(|topic| !history.was_deleted(topic));
         let others = [self.world.swarm.killable_clients(), vec![crate::operator::HOST.to_owned()]].concat();
         self.old_nodes.iter().chain(&others).for_each(|host| sim.crash(host.as_str()));
         add_node(sim, &self.world, controller_host(CONTROLLER), || (Some(controller()), None));
@@ -202,7 +202,7 @@ impl Restore {
 async fn read_and_continue(client: Client, topic: String) -> Fallible<Vec<RestoredPartition>> {
     let (reads, of_all, of_committed) = (History::new(), Reader::of_all(0), Reader::of_committed(1));
     for reader in [of_all, of_committed] {
-        read_whole_as(&client, &reads, reader, &topic, &topic.as_str().into(), PATIENCE).await?;
+        read_whole_as(&client, &reads, reader, &topic, PATIENCE).await?;
     }
     let mut partitions: BTreeMap<PartitionName, RestoredPartition> = BTreeMap::new();
     let events = reads.events();

@@ -22,7 +22,7 @@ const RECKLESS_PERCENT: u64 = 20;
 /// The chance of [`Kind::Bucket`] in a tiered run.
 const BUCKET_PERCENT: u64 = 70;
 /// The chance of [`Kind::Administration`] in a small run.
-const ADMINISTRATION_PERCENT: u64 = 40;
+const ADMINISTRATION_PERCENT: u64 = 50;
 /// The chance that a tiered run with drawn faults also has a scenario of tiered storage, which overlaps with them.
 const TIER_SCENARIO_PERCENT: u64 = 30;
 
@@ -118,8 +118,7 @@ impl Swarm {
 
     /// Returns whether the workload may be drawn. A restore of the metadata undoes changes of topics and ACLs.
     pub fn admits(&self, workload: Workload) -> bool {
-        !self.has(Kind::Restore)
-            || !matches!(workload, Workload::Lives | Workload::KafkaLives | Workload::Growth | Workload::Permissions)
+        !self.has(Kind::Restore) || workload != Workload::Permissions
     }
 
     /// Draws the settings of a topic. The same name gives the same settings.
@@ -164,9 +163,9 @@ fn draw_kinds(seed: u64, size: Size, dice: &Dice) -> BTreeSet<Kind> {
             Kind::swarm().into_iter().filter(|kind| !Kind::INDEPENDENT.contains(kind)).filter(is_drawn).collect();
         if !kinds.iter().all(is_common) {
             kinds.extend(Dice::new(seed, "bucket").chance(BUCKET_PERCENT).then_some(Kind::Bucket));
-            // Large runs keep their topics, for the bugs that need a long history.
-            let is_administered =
-                size == Size::Small && Dice::new(seed, "administration").chance(ADMINISTRATION_PERCENT);
+            // Most large runs keep their topics, for the bugs that need a long history.
+            let percent = if size == Size::Small { ADMINISTRATION_PERCENT } else { ADMINISTRATION_PERCENT / 2 };
+            let is_administered = Dice::new(seed, "administration").chance(percent);
             kinds.extend(is_administered.then_some(Kind::Administration));
             return kinds;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use highwater_metadata::TierState;
-use highwater_testkit::history::DiskFinding;
+use highwater_testkit::history::{DiskFinding, Event, PartitionName, Timed};
 use highwater_testkit::oracle::disks::{LogImage, ObjectImage};
 use highwater_tier::SimulatedBucket;
 use highwater_types::{BrokerId, Offset, TopicPartition};
@@ -100,8 +100,8 @@ impl DiskWatch {
         }
     }
 
-    /// Returns why a new start leaves less than `retention.bytes` in the tier and the rest of the leader's log (T75). No
-    /// workload combines that config with another way to delete records.
+    /// Returns why a new start leaves less than `retention.bytes` in the tier and the rest of the leader's log (T75),
+    /// although nobody has asked to delete those records.
     fn why_too_small(&self, partition: TopicPartition, state: &TierState) -> Option<String> {
         let (watched, least) = (&self.partitions[&partition], self.topic(partition).config().retention_bytes?);
         let roles = self.image.partition(partition).filter(|roles| roles.leader_epoch == state.leader_epoch)?;
@@ -109,7 +109,9 @@ impl DiskWatch {
             roles.leader.filter(|id| self.brokers[id].ended_at.is_none() && !watched.ledger.is_impaired(*id))?;
         let uploaded: u64 = watched.tier.objects.values().map(|object| object.log.bytes_from(state.start)).sum();
         let left = uploaded + self.segments(leader, partition).bytes_from(state.end());
-        (left < least && watched.tier.offsets.start == state.start)
+        let name = PartitionName::new(self.topic(partition).name.as_str(), partition.partition.get());
+        let is_request = |timed: &Timed| matches!(&timed.event, Event::DeleteRecords { partition, before } if *partition == name && *before >= state.start);
+        (left < least && watched.tier.offsets.start == state.start && !self.history.events().iter().any(is_request))
             .then(|| format!("retention leaves {left} bytes from offset {}, and is to keep {least}", state.start))
     }
 

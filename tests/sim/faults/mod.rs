@@ -210,7 +210,7 @@ pub enum Fault {
     CancelMoves,
     /// The administrator changes a topic. A deletion or a denial is undone after `lasts`.
     ChangeTopic {
-        topic: &'static str,
+        topic: String,
         change: TopicChange,
         lasts: Duration,
     },

@@ -12,13 +12,12 @@ use highwater_testkit::workloads::replays::Replayer;
 use highwater_testkit::workloads::subscribers::Subscriber;
 use highwater_testkit::workloads::thin::Publisher;
 use highwater_testkit::workloads::transactors::{self, Transactor};
-use highwater_testkit::workloads::{BackgroundTask, leavers, lives, retention, shape, table, trims, zombies};
+use highwater_testkit::workloads::{BackgroundTask, leavers, retention, shape, table, trims, zombies};
 
 use super::mix::Workload;
 use super::{
-    ACCOUNTS, AUDIENCE, CLIENT, DELIVERY, FAST, Fallible, GROWTH, HASTY, HASTY_DELIVERY, HELD, LEDGER, LIVES,
-    PARTITIONS, PARTITIONS_MAX, PATIENCE, RETAINED, SHORT_DELIVERY, TABLE, THIN, TOPIC, TRIMS, Workloads, numbers,
-    patient_producer, pipelines,
+    ACCOUNTS, AUDIENCE, CLIENT, DELIVERY, FAST, HASTY, HASTY_DELIVERY, HELD, LEDGER, PARTITIONS, RETAINED, TABLE, THIN,
+    TOPIC, TRIMS, Workloads, numbers, patient_producer, pipelines,
 };
 use crate::cluster::{self, PORT};
 
@@ -28,7 +27,6 @@ pub(super) struct Load {
     writers: Vec<Writers>,
     transactors: Vec<Transactor>,
     others: Vec<BackgroundTask>,
-    lives: Option<BackgroundTask<Fallible<u32>>>,
     followers: Vec<Tail>,
     subscribers: Vec<BackgroundTask>,
 }
@@ -114,27 +112,6 @@ impl Workloads {
             load.transactors.push(Transactor::start(client, work));
             load.others.push(BackgroundTask::start(|stopping| {
                 front(RETAINED, numbers::RETAINED_LOOKER).read_deleted(stopping)
-            }));
-        }
-        if self.has(Workload::Lives) {
-            let mut config = idempotent(draw(LIVES, Acks::All));
-            config.first_writer = numbers::LIVES;
-            config.producer.delivery_timeout = SHORT_DELIVERY;
-            load.lives = Some(BackgroundTask::start(|stopping| {
-                let client = client.clone();
-                let topic = self.with_bucket(self.topic(LIVES), LIVES, false);
-                lives::recreate_repeatedly(client, history(), topic, config, numbers::LIVES, PATIENCE, stopping)
-            }));
-        }
-        if self.has(Workload::Growth) {
-            load.followers.push(follow(Reader::of_all(numbers::GROWTH_FOLLOWER), GROWTH));
-            let mut config = idempotent(draw(GROWTH, Acks::All));
-            config.first_writer = numbers::GROWTH;
-            config.keys = 1_000;
-            load.writers.push(writers(&config));
-            let every = Duration::from_secs(4);
-            load.others.push(BackgroundTask::start(|stopping| {
-                lives::add_partitions(client.clone(), history(), GROWTH.to_owned(), PARTITIONS_MAX, every, stopping)
             }));
         }
         if self.has(Workload::Thin) {
@@ -241,13 +218,10 @@ impl Workloads {
 }
 
 impl Load {
-    /// Ends the load, and waits until the outcome of every record is known. Returns the number of the last life of
-    /// the topic that is created again and again, and the readers and subscribers, which are still running.
-    pub(super) async fn end(self) -> Fallible<(u32, Vec<Tail>, Vec<BackgroundTask>)> {
+    /// Ends the load, and waits until the outcome of every record is known. Returns the readers and subscribers,
+    /// which are still running.
+    pub(super) async fn end(self) -> (Vec<Tail>, Vec<BackgroundTask>) {
         self.others.iter().for_each(BackgroundTask::signal_stop);
-        if let Some(lives) = &self.lives {
-            lives.signal_stop();
-        }
         for writers in self.writers {
             writers.stop().await;
         }
@@ -257,11 +231,7 @@ impl Load {
         for other in self.others {
             other.stop().await;
         }
-        let life = match self.lives {
-            Some(lives) => lives.stop().await?,
-            None => 0,
-        };
-        Ok((life, self.followers, self.subscribers))
+        (self.followers, self.subscribers)
     }
 }
 

@@ -20,10 +20,6 @@ pub enum Workload {
     Table,
     /// Records that are deleted on request.
     Trims,
-    /// A topic that is deleted and created again.
-    Lives,
-    /// A topic that gets more partitions.
-    Growth,
     /// Thin clients that publish through any broker.
     Thin,
     /// A reader that goes back by offset and by time.
@@ -42,7 +38,6 @@ pub enum Workload {
     KafkaTrims,
     KafkaRetention,
     KafkaTable,
-    KafkaLives,
     KafkaClassicGroup,
     KafkaConsumerGroup,
     KafkaClassicPipeline,

@@ -12,13 +12,12 @@ pub mod queues;
 use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_client::{Client, NewTopic, ProducerConfig};
 use highwater_env::{Entropy, Env, SeededEntropy};
 use highwater_testkit::History;
-use highwater_testkit::history::{Event, FIRST_MEMBER_READER, ProgressSignal, Removal, life_of};
+use highwater_testkit::history::{Event, FIRST_MEMBER_READER, ProgressSignal, Removal};
 pub use highwater_testkit::workloads::Fallible;
 use highwater_testkit::workloads::probe::{Probe, ProbeTargets};
 use highwater_testkit::workloads::readers::{Reader, read_whole_as, unread, unread_since_assignment};
@@ -49,9 +48,6 @@ const ACCOUNTS: &str = "accounts";
 const TRIMS: &str = "trims";
 /// A topic with retention.
 const RETAINED: &str = "retained";
-/// A topic that is deleted and created again.
-const LIVES: &str = "lives";
-const GROWTH: &str = "growth";
 /// A topic that thin clients write to.
 const THIN: &str = "thin";
 /// A group of thin clients.
@@ -63,20 +59,13 @@ const FAST: &str = "fast";
 /// A topic whose writers give up soon.
 const HASTY: &str = "hasty";
 /// The topics that neither groups nor transactions use.
-pub const TOPICS_WITHOUT_COORDINATORS: [&str; 7] = [TABLE, TRIMS, LIVES, GROWTH, VAULT, FAST, HASTY];
-/// The topics that are deleted and created again.
-pub const RECREATED_TOPICS: [&str; 2] = [LIVES, "kafka-lives"];
-/// The topics that [`crate::administration`] changes.
-pub const ADMINISTERED_TOPICS: [&str; 6] = [TOPIC, LEDGER, THIN, FAST, HASTY, GROWTH];
+pub const TOPICS_WITHOUT_COORDINATORS: [&str; 5] = [TABLE, TRIMS, VAULT, FAST, HASTY];
 pub const PARTITIONS: u32 = 3;
-const PARTITIONS_MAX: u32 = 6;
 pub const REPLICAS: u32 = 3;
 /// How long a client looks for a broker that responds, and how long the cluster may take to return all records.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a record may wait for its acknowledgement.
 const DELIVERY: Duration = Duration::from_secs(60);
-/// For the topic that is deleted: its writers must not wait for it to come back.
-const SHORT_DELIVERY: Duration = Duration::from_secs(8);
 /// Shorter than a late election of a leader.
 const HASTY_DELIVERY: Duration = Duration::from_millis(1_500);
 /// How long a transaction stays open.
@@ -93,7 +82,6 @@ mod numbers {
     pub const TRIMS: u32 = 41;
     /// The second publisher uses its number and as many after it as it needs.
     pub const THIN: [u32; 2] = [51, 100_000];
-    pub const GROWTH: u32 = 61;
     /// Two writers: this one and the next number.
     pub const RETAINED: u32 = 81;
     pub const RETAINED_TRANSACTOR: u32 = 83;
@@ -104,7 +92,6 @@ mod numbers {
     /// Each queue has two writers and two readers, from this number on.
     pub const QUEUES: u32 = 91;
     /// These workloads use this number and as many after it as they need.
-    pub const LIVES: u32 = 1_000;
     pub const ZOMBIES: u32 = 2_000;
     pub const LEAVERS: u32 = 3_000;
 
@@ -117,7 +104,6 @@ mod numbers {
     pub const THIN_FOLLOWER: u32 = 7;
     pub const TRIMMER: u32 = 8;
     pub const SEEKER: u32 = 9;
-    pub const GROWTH_FOLLOWER: u32 = 10;
     /// The readers that read everything back at the end: all records, and committed records.
     pub const WHOLE: u32 = 11;
     pub const WHOLE_COMMITTED: u32 = 12;
@@ -217,7 +203,7 @@ impl Workloads {
         // This can't fail, because `self` has the sender.
         let _ = self.stop.subscribe().wait_for(|stop| *stop).await;
 
-        let mut targets = self.targets();
+        let targets = self.targets();
         let probe = Probe {
             client: client.clone(),
             history: self.history.clone(),
@@ -226,12 +212,8 @@ impl Workloads {
             patience: PATIENCE,
         };
         // The probe starts at once, and does not wait until the load has settled.
-        let (ended, signals) = tokio::join!(load.end(), probe.check_all(&targets));
+        let ((followers, subscribers), signals) = tokio::join!(load.end(), probe.check_all(&targets));
         self.signals.replace(signals);
-        let (life, followers, subscribers) = ended?;
-        if self.has(Workload::Lives) {
-            targets.topics.push((LIVES.to_owned(), life_of(LIVES, life)));
-        }
         self.members.stop_after_all_is_read(PATIENCE).await?;
         if self.has(Workload::Subscribers) {
             self.wait_for_subscribers().await?;
@@ -275,10 +257,6 @@ impl Workloads {
             let topic = retention::topic(RETAINED, PARTITIONS, self.replicas(RETAINED), bound);
             self.create_topic(client, topic, RETAINED, true, Removal::Retention, false).await?;
             self.history.record(retention::keeps_event(RETAINED, bound));
-        }
-        if self.has(Workload::Growth) {
-            let small = NewTopic::new(GROWTH, 1, self.replicas(GROWTH)).config("min.insync.replicas", "2");
-            self.create_topic(client, small, GROWTH, true, Removal::OnRequest, true).await?;
         }
         if self.has(Workload::Thin) {
             self.create_topic(client, self.topic(THIN), THIN, true, Removal::OnRequest, false).await?;
@@ -344,22 +322,19 @@ impl Workloads {
 
     /// What must work in the end.
     fn targets(&self) -> ProbeTargets {
-        let mut topics = vec![(TOPIC.to_owned(), Arc::from(TOPIC))];
-        let mut add = |is_there: bool, topic: &str, name: Arc<str>| {
-            if is_there {
-                topics.push((topic.to_owned(), name));
-            }
-        };
         let writes_ledger = self.writes_ledger();
-        add(writes_ledger, LEDGER, LEDGER.into());
-        add(self.has(Workload::Table), TABLE, TABLE.into());
-        add(self.has(Workload::Trims), TRIMS, TRIMS.into());
-        add(self.has(Workload::Retention), RETAINED, RETAINED.into());
-        add(self.has(Workload::Growth), GROWTH, GROWTH.into());
-        add(self.has(Workload::Thin), THIN, THIN.into());
-        add(self.has(Workload::Permissions), VAULT, VAULT.into());
-        add(self.has(Workload::Acks), FAST, FAST.into());
-        add(self.has(Workload::Hasty), HASTY, HASTY.into());
+        let topics = [
+            (true, TOPIC),
+            (writes_ledger, LEDGER),
+            (self.has(Workload::Table), TABLE),
+            (self.has(Workload::Trims), TRIMS),
+            (self.has(Workload::Retention), RETAINED),
+            (self.has(Workload::Thin), THIN),
+            (self.has(Workload::Permissions), VAULT),
+            (self.has(Workload::Acks), FAST),
+            (self.has(Workload::Hasty), HASTY),
+        ];
+        let topics = topics.into_iter().filter(|(exists, _)| *exists).map(|(_, topic)| topic.into()).collect();
         let groups = std::iter::once(members::GROUP).chain(self.has(Workload::Subscribers).then_some(AUDIENCE));
         ProbeTargets {
             topics,
@@ -399,8 +374,8 @@ impl Workloads {
         let of_committed = Reader::of_committed(numbers::WHOLE_COMMITTED);
         // The topic of thin clients is left out here. For a publisher with an id, aborted attempts stay in the log,
         // and readers of everything would take them for duplicates.
-        for (topic, name) in targets.topics.iter().filter(|(topic, _)| topic != THIN) {
-            read_whole_as(client, &self.history, of_all, topic, name, PATIENCE).await?;
+        for topic in targets.topics.iter().filter(|topic| ***topic != *THIN) {
+            read_whole_as(client, &self.history, of_all, topic, PATIENCE).await?;
         }
         let transactional = [
             (self.writes_ledger(), LEDGER),
@@ -410,7 +385,7 @@ impl Workloads {
             (self.has(Workload::Retention), RETAINED),
         ];
         for (_, topic) in transactional.into_iter().filter(|(is_there, _)| *is_there) {
-            read_whole_as(client, &self.history, of_committed, topic, &topic.into(), PATIENCE).await?;
+            read_whole_as(client, &self.history, of_committed, topic, PATIENCE).await?;
         }
         Ok(())
     }

@@ -48,7 +48,7 @@ pub async fn read_back_and_check(
     let mut findings = Vec::new();
     let readers = [(Reader::of_all(LAST[0]), &topics.events), (Reader::of_committed(LAST[1]), &topics.ledger)];
     for (reader, topic) in readers {
-        if let Err(error) = read_whole_as(client, history, reader, topic, &topic.as_str().into(), deadline).await {
+        if let Err(error) = read_whole_as(client, history, reader, topic, deadline).await {
             findings.push(ChaosFinding::liveness(history.now(), format!("reading all of {topic} back: {error}")));
         }
     }

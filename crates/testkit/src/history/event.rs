@@ -21,7 +21,7 @@ impl std::fmt::Display for RecordId {
     }
 }
 
-/// A topic's name and a partition number. A topic that was deleted and created again has another name in the history:
+/// A topic's name and a partition number. A topic that was deleted and created again has another name for the checkers:
 /// see [`life_of`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionName {
@@ -41,7 +41,7 @@ impl std::fmt::Display for PartitionName {
     }
 }
 
-/// The name that a history uses for the `life`-th topic called `topic`: `orders#2` for the second topic `orders`.
+/// The name that the checkers use for the `life`-th topic called `topic`: `orders#2` for the second topic `orders`.
 pub fn life_of(topic: &str, life: u32) -> Arc<str> {
     format!("{topic}#{life}").into()
 }
@@ -332,6 +332,8 @@ pub enum Event {
     },
     /// An administrator begins to delete the topic, or to deny access to it. Clients may get such errors from now on.
     TopicWithdrawn { topic: Arc<str> },
+    /// The controllers have deleted the topic. Brokers may still serve it.
+    TopicDeleted { topic: Arc<str> },
     /// No broker serves the oldest deleted topic of this name any more.
     TopicGone { topic: Arc<str> },
     /// The controllers have created the successor of a deleted topic. Events call both by the same name.

@@ -107,6 +107,11 @@ impl History {
         self.lock().iter().any(|timed| matches!(&timed.event, Event::TopicWithdrawn { topic } if &**topic == name))
     }
 
+    /// Returns whether a topic of this name has had an [`Event::TopicDeleted`].
+    pub fn was_deleted(&self, name: &str) -> bool {
+        self.lock().iter().any(|timed| matches!(&timed.event, Event::TopicDeleted { topic } if &**topic == name))
+    }
+
     /// The events as text, one JSON object on each line.
     pub fn to_json_lines(&self) -> String {
         let mut text = String::new();

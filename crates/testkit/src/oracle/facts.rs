@@ -71,6 +71,8 @@ pub struct PartitionFacts {
     pub whole_reads: Vec<WholeRead>,
     /// Records before this offset may be gone, because they were deleted on purpose.
     pub start: Offset,
+    /// A client has asked to delete the records before this offset.
+    requested_start: Offset,
 }
 
 /// The properties of a topic, from [`Event::Topic`].
@@ -256,6 +258,7 @@ impl<'a> Facts<'a> {
             Event::DeleteRecords { partition, before } => {
                 let known = self.partitions.entry(partition).or_default();
                 known.start = known.start.max(*before);
+                known.requested_start = known.requested_start.max(*before);
             }
             Event::Starts { partition, offset: start, .. } | Event::OutOfRange { partition, start, .. }
                 if self.removal(&partition.topic) == Removal::Retention =>
@@ -299,6 +302,10 @@ impl<'a> Facts<'a> {
         let outcome = || seen.id.and_then(|id| self.outcomes.get(&id));
         self.excuses.covers_any(partition)
             && self.excuses.covers(partition, offset, outcome().map_or(seen.at, |outcome| outcome.sent_at))
+    }
+
+    pub fn may_be_deleted_on_request(&self, partition: &PartitionName, offset: Offset) -> bool {
+        self.partitions.get(partition).is_some_and(|known| offset < known.requested_start)
     }
 
     /// Returns whether the faults excuse the loss of an acknowledged record.

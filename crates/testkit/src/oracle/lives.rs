@@ -9,15 +9,20 @@
 //! acknowledged at 7 s may be in either, so its outcome counts as unknown.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::history::{Event, PartitionName, RecordId, Timed, life_of};
+use highwater_types::Offset;
+
+use crate::history::{
+    CommitId, DeliveryId, Event, PartitionName, QueueEvent, RecordId, ReportedResult, ResetCause, Timed, life_of,
+};
 
 /// The times at which the lives of one name end and begin. Lives are numbered from 0.
 #[derive(Default)]
 struct Lives {
+    deleted: Vec<Duration>,
     gone: Vec<Duration>,
     recreated: Vec<Duration>,
 }
@@ -42,6 +47,16 @@ impl Lives {
 struct Splitter<'a> {
     topics: BTreeMap<&'a Arc<str>, Lives>,
     sent: BTreeMap<RecordId, (&'a Arc<str>, Duration)>,
+    /// The records whose acknowledgement has told their life.
+    located: BTreeSet<RecordId>,
+    /// When each reader of a whole partition began.
+    whole_reads: BTreeMap<(u32, &'a PartitionName), Duration>,
+    /// The time after which no request of a commit can arrive any more.
+    commit_ends: BTreeMap<CommitId, Duration>,
+    /// The queues that have dead letters without a copy of their record, which would tell its life.
+    with_bare_letters: BTreeSet<&'a Arc<str>>,
+    uncertain_commits: BTreeSet<CommitId>,
+    uncertain_deliveries: BTreeSet<(Arc<str>, DeliveryId)>,
 }
 
 /// Returns the history in which each life of a topic has its own name.
@@ -52,6 +67,14 @@ pub fn split_lives(events: &[Timed]) -> Cow<'_, [Timed]> {
     let mut splitter = Splitter::default();
     for Timed { at, event } in events {
         match event {
+            Event::ReadWhole { reader, partition, began, .. } => {
+                _ = splitter.whole_reads.entry((*reader, partition)).or_insert(*began)
+            }
+            Event::CommitEnded { commit, written: Some(_), .. } => _ = splitter.commit_ends.insert(*commit, *at),
+            Event::Queue { group, what } if matches!(**what, QueueEvent::DeadLetter { id: None, .. }) => {
+                splitter.with_bare_letters.insert(group);
+            }
+            Event::TopicDeleted { topic } => splitter.topics.entry(topic).or_default().deleted.push(*at),
             Event::TopicGone { topic } => splitter.topics.entry(topic).or_default().gone.push(*at),
             Event::TopicRecreated { topic } => splitter.topics.entry(topic).or_default().recreated.push(*at),
             Event::Sent { id, topic, .. } => _ = splitter.sent.insert(*id, (topic, *at)),
@@ -65,7 +88,7 @@ pub fn split_lives(events: &[Timed]) -> Cow<'_, [Timed]> {
 }
 
 impl Splitter<'_> {
-    fn split(&self, timed: &Timed) -> Vec<Event> {
+    fn split(&mut self, timed: &Timed) -> Vec<Event> {
         let (at, mut event) = (timed.at, timed.event.clone());
         let is_certain = match &mut event {
             // The records of uncertain lives are left out, so their offsets look unused.
@@ -87,12 +110,34 @@ impl Splitter<'_> {
                 if !self.locate_record(*id, partition, at) {
                     return vec![Event::Unknown { id: *id, why: "acknowledged by one of two lives".to_owned() }];
                 }
+                self.located.insert(*id);
                 true
             }
-            Event::Read { id: Some(id), partition, .. } => self.locate_record(*id, partition, at),
+            Event::Read { id: Some(id), partition, reader, .. } => {
+                // Other readers may have fetched a record of an earlier life long before they return it.
+                match self.whole_reads.get(&(*reader, &*partition)).copied() {
+                    Some(began) if self.located.contains(id) && self.topics.contains_key(&partition.topic) => {
+                        self.locate(partition, began, at)
+                    }
+                    _ => self.locate_record(*id, partition, at),
+                }
+            }
+            Event::Queue { group, what } => self.locate_in_queue(group, what, at),
+            Event::CommitSent { commit, offsets, .. } => {
+                *offsets = self.locate_commit(*commit, offsets, at);
+                true
+            }
+            Event::CommitEnded { commit, result, .. } if self.uncertain_commits.contains(commit) => {
+                *result = ReportedResult::Unknown;
+                true
+            }
+            // A group loses its offsets with the topic.
+            Event::OffsetFetched { partition, asked: began, .. } | Event::CommitConfirmed { partition, began, .. } => {
+                self.exists(&partition.topic, at) && self.locate(partition, *began, at)
+            }
+            Event::Reset { cause: ResetCause::EpochOfDeletedTopic, .. } => true,
             Event::ReadWhole { partition, began, .. }
             | Event::Committed { partition, began, .. }
-            | Event::CommitConfirmed { partition, began, .. }
             | Event::Starts { partition, asked: began, .. }
             | Event::FoundByTime { partition, asked: began, .. } => self.locate(partition, *began, at),
             // A client may have learned these offsets at any earlier time.
@@ -106,7 +151,9 @@ impl Splitter<'_> {
                 }
                 true
             }
-            Event::Assigned { partition, .. } | Event::Released { partition, .. } => {
+            Event::Assigned { partition, .. }
+            | Event::AssignedIn { partition, .. }
+            | Event::Released { partition, .. } => {
                 self.locate(partition, at, at);
                 true
             }
@@ -135,6 +182,59 @@ impl Splitter<'_> {
         }
     }
 
+    fn locate_in_queue(&mut self, group: &Arc<str>, event: &mut QueueEvent, at: Duration) -> bool {
+        match event {
+            QueueEvent::Delivered { delivery, record } => {
+                let is_certain = record.id.is_none_or(|id| self.locate_record(id, &mut record.partition, at));
+                if !is_certain {
+                    self.uncertain_deliveries.insert((Arc::clone(group), *delivery));
+                }
+                is_certain
+            }
+            QueueEvent::Decided { delivery, .. } | QueueEvent::Outcome { delivery, .. } => {
+                !self.uncertain_deliveries.contains(&(Arc::clone(group), *delivery))
+            }
+            QueueEvent::DeadLetter { partition, id: Some(id), .. } => self.locate_record(*id, partition, at),
+            QueueEvent::DeadLetter { partition, id: None, .. } => self.locate(partition, Duration::ZERO, at),
+            QueueEvent::Created(rules) if self.topics.contains_key(&rules.topic) => {
+                rules.dead_letters.take_if(|_| self.with_bare_letters.contains(group));
+                true
+            }
+            QueueEvent::Created(_)
+            | QueueEvent::Delayed { .. }
+            | QueueEvent::Vanished { .. }
+            | QueueEvent::Drained { .. } => true,
+        }
+    }
+
+    /// Returns the offsets of a stock client's commit for each life that it may have reached.
+    fn locate_commit(
+        &mut self,
+        commit: CommitId,
+        offsets: &[(PartitionName, Offset)],
+        at: Duration,
+    ) -> Vec<(PartitionName, Offset)> {
+        let ended = self.commit_ends.get(&commit).copied().unwrap_or(Duration::MAX);
+        let mut located = Vec::new();
+        for (partition, offset) in offsets {
+            let mut newest = partition.clone();
+            if self.locate(&mut newest, at, ended) {
+                located.push((newest, *offset));
+            } else {
+                self.uncertain_commits.insert(commit);
+                let names = self.names_from(&partition.topic, at);
+                located.extend(names.map(|topic| (PartitionName { topic, ..*partition }, *offset)));
+            }
+        }
+        located
+    }
+
+    fn exists(&self, topic: &Arc<str>, at: Duration) -> bool {
+        self.topics
+            .get(topic)
+            .is_none_or(|lives| lives.deleted.get(lives.newest(at)).is_none_or(|deleted| at < *deleted))
+    }
+
     fn oldest_name(&self, topic: &Arc<str>, at: Duration) -> Arc<str> {
         self.topics.get(topic).map_or_else(|| Arc::clone(topic), |lives| lives.name(topic, lives.oldest(at)))
     }
@@ -148,8 +248,6 @@ impl Splitter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use highwater_types::Offset;
-
     use super::super::Anomaly;
     use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
@@ -173,6 +271,15 @@ mod tests {
         assert_eq!(sent_before.acked(id(1, 3), 0).whole(0, 0).anomalies(), []);
         let sent_after = recreate(first_life()).sent(id(1, 3));
         assert_eq!(sent_after.acked(id(1, 3), 0).whole(0, 0).anomalies(), [Anomaly::Lost]);
+    }
+
+    #[test]
+    fn a_successor_must_not_have_the_records_of_the_deleted_topic() {
+        assert_eq!(recreate(first_life()).read_by(7, id(1, 1), 0).anomalies(), [], "it may have been fetched before");
+        let history = recreate(first_life());
+        let (from, to, began) = (Offset::ZERO, Offset::new(1), history.now());
+        let whole = Event::ReadWhole { reader: 7, partition: partition(), from, to, began };
+        assert_eq!(history.read_by(7, id(1, 1), 0).event(whole).anomalies(), [Anomaly::Foreign]);
     }
 
     #[test]

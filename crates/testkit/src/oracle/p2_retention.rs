@@ -34,6 +34,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         let Some(RetentionRule { records: least, age }) = facts.kept.get(&partition.topic) else { continue };
         if let (Some(least), Some(end)) = (least, end)
             && start > Offset::ZERO
+            && !facts.may_be_deleted_on_request(partition, Offset::new(start.get() - 1))
             && u64::try_from(end.get() - start.get()).is_ok_and(|left| left < *least)
         {
             let what =
@@ -44,7 +45,7 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
         if let Some(age) = age.filter(|_| facts.are_clocks_correct(timed.at) && *from < start) {
             let known = records.get(partition).map(|known| known.range(*from..start));
             for (offset, (id, sent_at)) in known.into_iter().flatten() {
-                if *sent_at + age > timed.at + AGE_TOLERANCE {
+                if *sent_at + age > timed.at + AGE_TOLERANCE && !facts.may_be_deleted_on_request(partition, *offset) {
                     let what = format!(
                         "{partition} began at {start}: {id}, at {offset}, was sent at {sent_at:?}, and is to be kept \
                          for {age:?}"

@@ -29,8 +29,18 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     }
     check_order(facts, violations);
     for copies in facts.copies.iter().filter(|copies| !facts.excuses.covers_pipeline(copies.from, copies.to)) {
-        check_copies(facts, copies, violations);
+        if !keeps_offsets_of_deleted_topic(facts, copies) {
+            check_copies(facts, copies, violations);
+        }
     }
+}
+
+/// Stock clients keep and commit their positions by the topic's name. So with any broker, they may skip or repeat records
+/// of a topic that is created again.
+fn keeps_offsets_of_deleted_topic(facts: &Facts<'_>, copies: &Copies<'_>) -> bool {
+    let events = || facts.events.iter().map(|timed| &timed.event);
+    events().any(|event| matches!(event, Event::TopicDeleted { topic } if topic == copies.from))
+        && events().any(|event| matches!(event, Event::AssignedIn { group, .. } if group == copies.group))
 }
 
 /// The offsets of `topic` at which readers of committed records were given the record, with the time of the first

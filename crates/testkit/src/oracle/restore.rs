@@ -14,7 +14,7 @@ use crate::history::{Event, PartitionName, QueueEvent, Removal, ReportedResult, 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for timed in facts.events {
         let Event::Restored(restored) = &timed.event else { continue };
-        let (name, unread) = (name_in_history(facts, restored), PartitionFacts::default());
+        let (name, unread) = (&restored.partition, PartitionFacts::default());
         let known = facts.partitions.get(name).unwrap_or(&unread);
         let comparison = Comparison { facts, restored, name, known };
         let findings = [
@@ -29,16 +29,6 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             violations.push(Violation::new(anomaly, timed.at, what));
         }
     }
-}
-
-/// Returns the partition in which readers have found the restored records. Several topics may have had its name.
-fn name_in_history<'a>(facts: &Facts<'a>, restored: &'a RestoredPartition) -> &'a PartitionName {
-    let places = restored.records.iter().filter_map(|(_, id, _)| facts.stored.get(id.as_ref()?)).flatten();
-    let is_life = |name: &&PartitionName| {
-        name.partition == restored.partition.partition
-            && name.topic.split_once('#').is_some_and(|(topic, _)| *topic == *restored.partition.topic)
-    };
-    places.map(|(name, _)| *name).find(is_life).unwrap_or(&restored.partition)
 }
 
 /// A restored partition beside its history. Each method describes the first difference of one kind.
@@ -95,7 +85,7 @@ impl Comparison<'_> {
     }
 
     fn other_record(&self) -> Option<String> {
-        // The history has no records of some topics: those for dead letters, and that of `kafka-lives`.
+        // The history has no records of the topics for dead letters.
         let is_recorded =
             !self.known.seen.is_empty() || self.facts.outcomes.values().any(|sent| *sent.topic == self.name.topic);
         self.restored.records.iter().filter(|_| is_recorded).find_map(|(offset, id, checksum)| {

@@ -4,11 +4,16 @@
 use std::time::Duration;
 
 use highwater_types::Offset;
+use kafka_protocol::error::ResponseError;
 
 use super::facts::{Facts, RecordOutcome};
 use super::p1_durable::decisive_read;
 use super::{Anomaly, Violation};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal};
+
+/// Kafka also responds with these errors once a topic is deleted or access is denied.
+const CAUSED_BY_ADMINISTRATORS: [ResponseError; 2] =
+    [ResponseError::UnknownTopicOrPartition, ResponseError::TopicAuthorizationFailed];
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     for (id, outcome) in &facts.outcomes {
@@ -16,8 +21,17 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             violations.extend(check_stored(facts, *id, outcome, partition, at));
         }
     }
+    let mut withdrawn = Vec::new();
     for timed in facts.events {
+        if let Event::TopicWithdrawn { topic } = &timed.event {
+            withdrawn.push(topic);
+        }
         let Event::Fatal { client, topic, transactional, why } = &timed.event else { continue };
+        // The producer of a pipeline also commits offsets of its input.
+        let is_withdrawn = withdrawn.iter().any(|other| *other == topic || facts.is_copied(other, topic));
+        if is_withdrawn && CAUSED_BY_ADMINISTRATORS.iter().any(|error| why.contains(&error.to_string())) {
+            continue;
+        }
         // A log that has lost a producer's batches must reject the next one. By a wrong clock, transactions and
         // transactional ids expire early.
         let is_excused = facts.excuses.covers_topic(topic)

@@ -23,8 +23,6 @@ pub struct WritersConfig {
     /// The number of keys of each writer; 0: its records have no keys. With keys, the key decides to which partition
     /// a record goes.
     pub keys: u64,
-    /// The topic's name in the history, if it differs from its real name.
-    pub name: Option<Arc<str>>,
     /// The number of records that each writer sends after every interval.
     pub burst: u32,
     /// The interval.
@@ -42,7 +40,6 @@ impl WritersConfig {
             first_writer: 1,
             value_bytes: 100,
             keys: 0,
-            name: None,
             burst: 3,
             every: Duration::from_millis(5),
             producer: ProducerConfig::default().acks(Acks::All),
@@ -93,7 +90,6 @@ async fn write(
 ) {
     let producer = client.producer(config.producer.clone()).expect("the settings of a test's producer are allowed");
     let topic: Arc<str> = config.topic.as_str().into();
-    let name = config.name.clone().unwrap_or_else(|| Arc::clone(&topic));
     history.record(writer_event(writer, &config.producer));
     let mut ticks = interval(config.every);
     // After a stall the writers do not catch up, so the load stays the same.
@@ -117,14 +113,14 @@ async fn write(
                 None => record.partition(u32::try_from(number % u64::from(config.partitions)).unwrap_or(0)),
             };
             let sum = checksum(key.as_deref().map(str::as_bytes), Some(&value));
-            history.record(Event::sent(id, &name, sum));
+            history.record(Event::sent(id, &topic, sum));
             match producer.send(record).await {
                 Ok(delivery) => {
                     let history = history.clone();
-                    let topic = Arc::clone(&name);
+                    let topic = Arc::clone(&topic);
                     settling.spawn(async move { record_outcome(&history, id, topic, delivery.await) });
                 }
-                Err(error) => record_outcome(&history, id, Arc::clone(&name), Err(error)),
+                Err(error) => record_outcome(&history, id, Arc::clone(&topic), Err(error)),
             }
         }
         while settling.try_join_next().is_some() {}
@@ -142,7 +138,7 @@ pub fn writer_event(writer: u32, config: &ProducerConfig) -> Event {
     Event::Writer { writer, acks, idempotent: config.idempotence.unwrap_or(config.acks == Acks::All) }
 }
 
-/// Records the outcome of a record. `topic` is the topic's name in the history.
+/// Records the outcome of a record.
 pub fn record_outcome(
     history: &History,
     id: RecordId,

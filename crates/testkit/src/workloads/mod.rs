@@ -5,7 +5,6 @@ pub mod appends;
 pub mod front;
 pub mod impostor;
 pub mod leavers;
-pub mod lives;
 pub mod members;
 pub mod permissions;
 pub mod pipeline;

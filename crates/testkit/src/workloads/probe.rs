@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use highwater_client::{Client, ConsumeError, Offset, PartitionId, Producer, ProducerConfig, ProducerRecord, StartAt};
+use highwater_client::{Client, ConsumeError, Offset, Producer, ProducerConfig, ProducerRecord, StartAt};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::appends::{record_outcome, writer_event};
@@ -27,8 +27,7 @@ pub struct Probe {
 /// The topics and groups that the probe tries.
 #[derive(Default)]
 pub struct ProbeTargets {
-    /// Topics, each with its name in the history.
-    pub topics: Vec<(String, Arc<str>)>,
+    pub topics: Vec<Arc<str>>,
     /// A topic for a transaction, and the number of its partitions.
     pub transactional: Option<(Arc<str>, u32)>,
     /// Groups, each with the topic that it reads.
@@ -46,18 +45,15 @@ impl Probe {
         let producer = self.client.producer(config).expect("the settings of a probe are allowed");
         let admin = self.client.admin();
         let mut partitions = Vec::new();
-        for (topic, name) in &targets.topics {
+        for topic in &targets.topics {
             let found = retry(self.patience, || admin.describe_topic(topic)).await;
             let count = found.map_or(1, |found| found.partitions.len()) as u32;
-            partitions.extend((0..count).map(|partition| {
-                (topic, PartitionName { topic: Arc::clone(name), partition: PartitionId::new(partition) })
-            }));
+            partitions.extend((0..count).map(|partition| PartitionName::new(topic, partition)));
         }
-        let looked = partitions.iter().zip(1..).map(|((topic, tp), number)| {
+        let looked = partitions.iter().zip(1..).map(|(tp, number)| {
             let producer = &producer;
             async move {
-                let (written, ()) =
-                    tokio::join!(self.check_write(producer, topic, tp, number), self.check_in_sync(topic, tp));
+                let (written, ()) = tokio::join!(self.check_write(producer, tp, number), self.check_in_sync(tp));
                 Some((tp.clone(), written?))
             }
         });
@@ -65,7 +61,7 @@ impl Probe {
         let ends: Vec<_> = ends.into_iter().flatten().collect();
         join_all(targets.groups.iter().map(|(group, topic)| self.check_group(group, topic, &ends))).await;
         let mut signals: Vec<ProgressSignal> = Vec::new();
-        for (_, tp) in partitions {
+        for tp in partitions {
             signals
                 .extend([ProgressSignal::Written { partition: tp.clone() }, ProgressSignal::InSync { partition: tp }]);
         }
@@ -77,14 +73,9 @@ impl Probe {
     }
 
     /// Writes a record to the partition, and reads it back. Returns its offset.
-    async fn check_write(
-        &self,
-        producer: &Producer,
-        topic: &str,
-        partition: &PartitionName,
-        number: u64,
-    ) -> Option<Offset> {
+    async fn check_write(&self, producer: &Producer, partition: &PartitionName, number: u64) -> Option<Offset> {
         let until = Instant::now() + self.patience;
+        let topic = &*partition.topic;
         let id = RecordId { writer: self.writer, number };
         let key = Bytes::from(format!("probe-{number}"));
         let value = payload(id, 64);
@@ -134,10 +125,10 @@ impl Probe {
         None
     }
 
-    async fn check_in_sync(&self, topic: &str, tp: &PartitionName) {
+    async fn check_in_sync(&self, tp: &PartitionName) {
         let until = Instant::now() + self.patience;
         while Instant::now() < until {
-            let found = self.client.admin().describe_topic(topic).await;
+            let found = self.client.admin().describe_topic(&tp.topic).await;
             let partition = found
                 .ok()
                 .and_then(|found| found.partitions.into_iter().find(|partition| partition.id == tp.partition));

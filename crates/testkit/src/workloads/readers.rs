@@ -25,7 +25,7 @@ pub fn id_of(record: &ConsumerRecord) -> Option<RecordId> {
     record.value.as_deref().and_then(record_id).or_else(|| header().and_then(record_id))
 }
 
-/// The event that says that `reader` was given `record`. `topic` is the topic's name in the history.
+/// The event that says that `reader` was given `record`.
 pub fn read_event(reader: u32, topic: &Arc<str>, record: &ConsumerRecord) -> Event {
     Event::Read {
         reader,
@@ -90,20 +90,19 @@ pub async fn read_whole(
     topic: &str,
     deadline: Duration,
 ) -> Result<u64, ReadError> {
-    read_whole_as(client, history, Reader::of_all(reader), topic, &topic.into(), deadline).await
+    read_whole_as(client, history, Reader::of_all(reader), topic, deadline).await
 }
 
-/// Like [`read_whole`], for a `reader` of any isolation level and a topic that the history calls `name`. A reader of
-/// committed records waits until open transactions have ended.
+/// Like [`read_whole`], for a `reader` of any isolation level. A reader of committed records waits until open
+/// transactions have ended.
 pub async fn read_whole_as(
     client: &Client,
     history: &History,
     reader: Reader,
     topic: &str,
-    name: &Arc<str>,
     deadline: Duration,
 ) -> Result<u64, ReadError> {
-    let until = Instant::now() + deadline;
+    let (until, name) = (Instant::now() + deadline, &Arc::from(topic));
     let admin = client.admin();
     let began = history.now();
     let starts = offsets(super::retry(deadline, || admin.list_offsets(topic, OffsetAt::Earliest)).await?);

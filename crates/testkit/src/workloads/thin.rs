@@ -19,6 +19,7 @@ use crate::history::{AckedBy, Event, History, PartitionName, RecordId, checksum,
 /// A broker may take this long to respond.
 const RESPONSE_MAX: Duration = Duration::from_secs(5);
 const RECORDS: u64 = 3;
+const PARTITION: u32 = 1;
 /// The chance that a call has a short deadline.
 const CANCEL_PERCENT: u64 = 10;
 /// The chance that a publisher with an id is replaced by a new one after a round of requests.
@@ -74,7 +75,7 @@ impl Publisher {
         let records = self.ids(number).map(|id| {
             let value = payload(id, 40);
             self.history.record(Event::sent(id, &self.topic, checksum(None, Some(&value))));
-            v1::PublishRecord { value: Some(value), partition: Some(0), ..v1::PublishRecord::default() }
+            v1::PublishRecord { value: Some(value), partition: Some(PARTITION), ..v1::PublishRecord::default() }
         });
         v1::PublishRequest {
             topic: self.topic.to_string(),
@@ -141,7 +142,8 @@ impl Publisher {
     fn record_results(&self, request: u64, response: &v1::PublishResponse, pending: &mut Pending) {
         pending.remove(&request);
         for (id, result) in self.ids(request).zip(&response.results) {
-            let partition = PartitionName::new(&self.topic, result.partition);
+            let partition =
+                PartitionName::new(&self.topic, if result.partition_unknown { PARTITION } else { result.partition });
             self.history.record(match (&result.error, result.offset) {
                 (Some(error), _) if error.outcome_unknown => Event::Unknown { id, why: error.message.clone() },
                 (Some(error), _) => Event::Rejected { id, why: error.message.clone() },

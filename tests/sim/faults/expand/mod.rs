@@ -17,7 +17,6 @@ use crate::administration::TopicChange;
 use crate::cluster::broker_host;
 use crate::dice::Dice;
 use crate::swarm::Swarm;
-use crate::workloads::ADMINISTERED_TOPICS;
 
 /// The state of the cluster when an action begins.
 pub struct Stage<'a> {
@@ -57,7 +56,8 @@ pub fn expand(action: &Action, stage: &Stage<'_>) -> Episode {
         Kind::Moves => script.move_replicas(),
         Kind::LogMoves => script.move_logs(),
         Kind::Administration => {
-            let topics = ADMINISTERED_TOPICS.into_iter().filter(|topic| stage.image.topic_by_name(topic).is_some());
+            let topics =
+                stage.image.topics.values().map(|topic| topic.name.to_string()).filter(|name| !is_internal_topic(name));
             if let Some(topic) = script.dice.shuffled(topics).pop() {
                 script.inject(Fault::ChangeTopic {
                     topic,

@@ -18,13 +18,11 @@ pub struct Leaders {
     flavor: Flavor,
     topic_id: Option<TopicId>,
     partitions: BTreeMap<i32, Leader>,
-    /// The partitions whose cached epoch is from a deleted topic of the same name, and above the new topic's epoch.
-    outdated: Vec<i32>,
 }
 
 impl Leaders {
     pub fn new(flavor: Flavor) -> Self {
-        Self { flavor, topic_id: None, partitions: BTreeMap::new(), outdated: Vec::new() }
+        Self { flavor, topic_id: None, partitions: BTreeMap::new() }
     }
 
     pub fn topic_id(&self) -> Option<TopicId> {
@@ -35,24 +33,20 @@ impl Leaders {
         self.partitions.get(&partition).copied()
     }
 
-    /// Returns whether the client ignores the leaders of a topic that was created again. Only librdkafka does that,
-    /// with any broker, until the new topic's epochs reach those of the deleted one.
-    pub fn ignores_new_topic(&self) -> bool {
-        !self.outdated.is_empty()
-    }
-
-    /// Applies a Metadata response that has the topic.
-    pub fn on_metadata(&mut self, topic_id: TopicId, leaders: impl IntoIterator<Item = (i32, Leader)>) {
+    /// Applies a Metadata response that has the topic. Returns whether the client has accepted all its leaders. librdkafka
+    /// also ignores those of a topic that was created again, until their epochs reach those of the deleted one.
+    pub fn on_metadata(&mut self, topic_id: TopicId, leaders: impl IntoIterator<Item = (i32, Leader)>) -> bool {
         let is_other_topic = self.topic_id.replace(topic_id) != Some(topic_id);
+        let mut is_accepted = true;
         for (partition, leader) in leaders {
             let is_older = self.of(partition).is_some_and(|known| leader.epoch != -1 && leader.epoch < known.epoch);
             if !is_older || (is_other_topic && self.flavor == Flavor::Java) {
                 self.partitions.insert(partition, leader);
-                self.outdated.retain(|other| *other != partition);
-            } else if is_other_topic {
-                self.outdated.push(partition);
+            } else {
+                is_accepted = false;
             }
         }
+        is_accepted
     }
 
     /// Applies a Metadata response that does not know the topic. librdkafka takes it for slow propagation.
@@ -101,7 +95,6 @@ mod tests {
             let mut leaders = after(flavor, &[(1, leader(1, 5)), (1, leader(2, 4))]);
             leaders.on_hint(0, leader(3, 4));
             assert_eq!(leaders.of(0), Some(leader(1, 5)));
-            assert!(!leaders.ignores_new_topic());
             leaders.on_hint(0, leader(3, 6));
             assert_eq!(leaders.of(0), Some(leader(3, 6)));
         }
@@ -112,8 +105,8 @@ mod tests {
         let responses = [(1, leader(1, 5)), (2, leader(2, 0))];
         assert_eq!(after(Flavor::Java, &responses).of(0), Some(leader(2, 0)));
         let mut librdkafka = after(Flavor::Librdkafka, &responses);
-        assert_eq!((librdkafka.of(0), librdkafka.ignores_new_topic()), (Some(leader(1, 5)), true));
-        librdkafka.on_metadata(TopicId::from_u128(2), [(0, leader(2, 5))]);
-        assert!(!librdkafka.ignores_new_topic());
+        assert_eq!(librdkafka.of(0), Some(leader(1, 5)));
+        assert!(!librdkafka.on_metadata(TopicId::from_u128(2), [(0, leader(2, 4))]));
+        assert!(librdkafka.on_metadata(TopicId::from_u128(2), [(0, leader(2, 5))]));
     }
 }

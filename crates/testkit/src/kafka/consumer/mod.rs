@@ -69,7 +69,6 @@ pub struct Consumer {
     metadata_backoff: Duration,
     in_flight: JoinSet<Response>,
     requests_sent: u64,
-    expects_deletions: bool,
 }
 
 struct Assigned {
@@ -115,7 +114,6 @@ impl Consumer {
             metadata_backoff: BACKOFF,
             in_flight: JoinSet::new(),
             requests_sent: 0,
-            expects_deletions: false,
         }
     }
 
@@ -146,17 +144,6 @@ impl Consumer {
     /// The id of the topic in which the last Fetch of the partition has succeeded.
     pub fn fetched_from(&self, partition: i32) -> Option<TopicId> {
         self.assigned.get(&partition)?.fetched_from
-    }
-
-    /// Says that the application deletes the topic, and so causes UNKNOWN_TOPIC_OR_PARTITION itself.
-    pub fn expect_deletions(&mut self) {
-        self.expects_deletions = true;
-    }
-
-    /// Returns whether the consumer is stalled because its topic was created again with lower leader epochs. That is
-    /// a fault of librdkafka, and only a restart helps.
-    pub fn needs_restart(&self) -> bool {
-        self.leaders.ignores_new_topic()
     }
 
     /// The name of a partition in the history.
@@ -306,7 +293,11 @@ impl Consumer {
                     .partitions
                     .iter()
                     .map(|(partition, found)| (*partition, Leader { broker: found.leader, epoch: found.leader_epoch }));
-                self.leaders.on_metadata(TopicId::from_u128(topic.id.as_u128()), leaders);
+                let is_accepted = self.leaders.on_metadata(TopicId::from_u128(topic.id.as_u128()), leaders);
+                // The client waits for the leader epochs of the deleted topic, with any broker. Its operator restarts it.
+                if !is_accepted && self.history.was_deleted(&self.topic) {
+                    self.leaders = Leaders::new(self.config.flavor);
+                }
             }
             Ok(Some(Err(error))) if !error.is_retriable() => self.throw(format!("Metadata failed with {error}")),
             Ok(Some(Err(_)) | None) => self.leaders.on_unknown_topic(),
@@ -389,9 +380,6 @@ impl Consumer {
         match api.reaction(self.config.flavor, error) {
             Reaction::ResetOffset => self.advance(partition, |cursor| cursor.on_out_of_range(log_start)),
             Reaction::RefreshMetadata => self.refresh_metadata(),
-            Reaction::Throw if self.expects_deletions && error == ResponseError::UnknownTopicOrPartition => {
-                self.refresh_metadata();
-            }
             Reaction::Throw => {
                 self.throw(format!("{api:?} of {} failed with {error}", self.name_of(partition)));
                 self.refresh_metadata();

@@ -111,7 +111,9 @@ impl Member {
         membership.on_joined(response.member_id.as_deref().unwrap_or(&identity.member_id), response.member_epoch);
         told.owned = Some(owned);
         if let Some(assignment) = response.assignment {
-            told.topic_id = assignment.topic_partitions.first().map_or(told.topic_id, |topic| topic.topic_id);
+            if let Some(topic) = assignment.topic_partitions.first().filter(|topic| topic.topic_id != told.topic_id) {
+                *told = Told { topic_id: topic.topic_id, owned: None };
+            }
             membership
                 .on_assignment(assignment.topic_partitions.into_iter().flat_map(|topic| topic.partitions).collect());
         }

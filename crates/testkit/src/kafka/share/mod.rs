@@ -119,6 +119,9 @@ impl<'a> ShareConsumer<'a> {
         {
             let has_leaders = topic.partitions.values().all(|partition| partition.leader.is_some());
             self.refresh_at = Instant::now() + if has_leaders { METADATA_AGE_MAX } else { IDLE };
+            if self.topic.as_ref().is_some_and(|known| known.id != topic.id) {
+                self.sessions.clear();
+            }
             self.topic = Some(topic);
         }
     }

@@ -51,7 +51,9 @@ impl<'a> Session<'a> {
         let topic = MetadataRequestTopic::default().with_name(Some(text(name).into()));
         let request = MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false);
         let metadata = Metadata::from(self.connection.call(|_| request).await.map_err(|_| SessionLost)?);
-        if let Some(Ok(topic)) = metadata.topics.get(name) {
+        if let Some(Ok(topic)) = metadata.topics.get(name)
+            && topic.id == self.topic_id
+        {
             self.leader_epochs = topic.partitions.iter().map(|(index, known)| (*index, known.leader_epoch)).collect();
         }
         Ok(())

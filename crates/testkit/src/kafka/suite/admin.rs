@@ -21,8 +21,11 @@ use crate::workloads::{Fallible, PAUSE};
 const TIMEOUT_MS: i32 = 4_000;
 
 /// An admin client. Its methods retry until `patience` is over, unless they say otherwise.
+#[derive(Clone)]
 pub struct Admin {
     pub cluster: Cluster,
+    /// The number of partitions that the workloads use. Others may have added more.
+    pub partitions: u32,
     pub patience: Duration,
     /// True if an error for which [`permanent_code`] has a code is not retried.
     pub fails_fast: bool,
@@ -184,7 +187,7 @@ impl Admin {
         let attempt = || async {
             let found = self.describe(topic).await??;
             let mut offsets = Vec::new();
-            for partition in found.partitions.keys() {
+            for partition in found.partitions.keys().take(self.partitions as usize) {
                 offsets.push(requests.list(target(&found, *partition)?, which).await??.offset);
             }
             Ok(Listed { topic_id: TopicId::from_u128(found.id.as_u128()), offsets })

@@ -116,7 +116,8 @@ impl Suite {
     /// Prepares a run. It does not connect yet.
     pub fn new(context: Context, config: SuiteConfig) -> Self {
         let cluster = connect(&context, &config, Flavor::Java, "admin");
-        let admin = Admin { cluster, patience: config.patience, fails_fast: config.fails_fast };
+        let admin =
+            Admin { cluster, partitions: config.partitions, patience: config.patience, fails_fast: config.fails_fast };
         let next_number = AtomicU32::new(config.first_number);
         let bootstrap = Mutex::new(context.bootstrap.clone());
         Self(Arc::new(Shared {
@@ -207,7 +208,7 @@ impl Suite {
     /// Like [`Self::remove`], with another `patience`.
     pub async fn remove_within(&self, patience: Duration) -> Fallible<()> {
         let Shared { admin, config, uncreated, .. } = &*self.0;
-        let admin = Admin { cluster: admin.cluster.clone(), patience, fails_fast: admin.fails_fast };
+        let admin = Admin { patience, ..admin.clone() };
         let uncreated = uncreated.lock().clone();
         let groups = config.workloads.iter().filter(|workload| workload.has_group() && uncreated.is_empty());
         let groups: Vec<_> = groups.map(|workload| workload.topic(&config.prefix)).collect();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use highwater_types::{LeaderEpoch, Offset};
 
 use crate::history::{
-    Decision, DeliveredRecord, DeliveryId, Event, PartitionName, QueueEvent, QueueRules, RecordId, Removal,
+    Decision, DeliveredRecord, DeliveryId, Event, PartitionName, QueueEvent, QueueRules, RecordId, Removal, life_of,
 };
 use crate::oracle::facts::{Facts, RecordOutcome};
 
@@ -96,15 +96,24 @@ pub fn gather<'a>(facts: &'a Facts<'a>) -> Vec<Queue<'a>> {
 impl<'a> Queue<'a> {
     fn new(facts: &'a Facts<'a>, group: &'a Arc<str>, rules: &'a QueueRules) -> Self {
         let mut epochs: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut lives = Vec::new();
         for timed in facts.events {
             // The metadata's events name a topic as `name (id)`.
             if let Event::Decided { partition, roles } = &timed.event
                 && partition.topic.split(' ').next() == Some(&rules.topic)
             {
-                let partition = PartitionName::new(&rules.topic, partition.partition.get());
-                epochs.entry(partition).or_default().push((timed.at, roles.leader_epoch));
+                if !lives.contains(&&partition.topic) {
+                    lives.push(&partition.topic);
+                }
+                epochs.entry((lives.len(), partition.partition)).or_default().push((timed.at, roles.leader_epoch));
             }
         }
+        let name =
+            |life| if life == lives.len() { Arc::clone(&rules.topic) } else { life_of(&rules.topic, life as u32) };
+        let epochs = epochs
+            .into_iter()
+            .map(|((life, partition), epochs)| (PartitionName { topic: name(life), partition }, epochs))
+            .collect();
         Self {
             facts,
             group,
@@ -284,6 +293,7 @@ impl<'a> Queue<'a> {
             self.deliveries_of(place).iter().any(is_successor)
                 || self.may_be_exhausted(place)
                 || self.facts.removal(&self.rules.topic) != Removal::OnRequest
+                || self.facts.may_be_deleted_on_request(place.partition, place.offset)
         };
         confirmed < self.expiry(delivery)
             && !self.acknowledgements_of(place).any(is_rival)

@@ -32,7 +32,7 @@ use crate::kafka::{self, Context};
 pub(crate) use application::{Application, Ending};
 pub use plan::{QueueKind, QueuePlan};
 
-/// The number of partitions of a queue's topic.
+/// The number of partitions with which a queue's topic is created.
 pub const PARTITIONS: u32 = 2;
 /// The time for which a transaction stays open.
 const HELD: Duration = Duration::from_millis(700);
@@ -164,9 +164,9 @@ impl Queue {
             let partition = PartitionName { topic: Arc::clone(name), partition };
             self.record(QueueEvent::Drained { partition, end: status.high_watermark.expect("the lag is known") });
         }
-        read_whole_as(client, history, Reader::of_all(*first_number), name, name, *patience).await?;
+        read_whole_as(client, history, Reader::of_all(*first_number), name, *patience).await?;
         if plan.rules.reads_committed {
-            read_whole_as(client, history, Reader::of_committed(first_number + 1), name, name, *patience).await?;
+            read_whole_as(client, history, Reader::of_committed(first_number + 1), name, *patience).await?;
         }
         Ok(signal)
     }
@@ -205,8 +205,9 @@ impl Queue {
     ) -> Result<Vec<QueuePartition>, String> {
         let deadline = Instant::now() + patience;
         loop {
+            let count = client.admin().describe_topic(self.name()).await.ok().map(|topic| topic.partitions.len());
             match client.admin().describe_queue(self.name()).await {
-                Ok(found) if found.len() == PARTITIONS as usize && found.iter().all(&holds) => return Ok(found),
+                Ok(found) if Some(found.len()) == count && found.iter().all(&holds) => return Ok(found),
                 found if Instant::now() >= deadline => return Err(format!("{found:?}")),
                 Ok(_) | Err(_) => sleep(PAUSE).await,
             }

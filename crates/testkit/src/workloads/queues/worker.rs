@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use super::application::{Application, Ending, Task};
 use super::plan::one_of;
 use crate::history::{Decision, DeliveredRecord, DeliveryId, PartitionName, checksum, record_id};
+use crate::workloads::is_caused_by_administrator;
 
 impl Application {
     /// Works until the worker's life is over.
@@ -28,11 +29,16 @@ impl Application {
                 biased;
                 ending = &mut ending => break ending,
                 Some(()) = tasks.next() => {}
-                received = worker.recv() => {
-                    let delivery = received.unwrap_or_else(|error| panic!("worker {} can't go on: {error}", self.number));
-                    let task = self.on_delivery(self.describe(&delivery));
-                    tasks.push(self.process(delivery, task));
-                }
+                received = worker.recv() => match received {
+                    Ok(delivery) => {
+                        let task = self.on_delivery(self.describe(&delivery));
+                        tasks.push(self.process(delivery, task));
+                    }
+                    Err(error) if is_caused_by_administrator(self.queue.history(), name, error.code()) => {
+                        break Ending::Close;
+                    }
+                    Err(error) => panic!("worker {} can't go on: {error}", self.number),
+                },
             }
         };
         match ending {
