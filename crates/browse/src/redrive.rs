@@ -165,7 +165,7 @@ impl Redrive {
         let partitions = admin.describe_queue(&self.group).await?;
         for topic in partitions.into_iter().map(|partition| partition.topic).collect::<BTreeSet<_>>() {
             let id = admin.describe_topic(topic.as_str()).await?.id;
-            let ranges = offset_ranges(&admin, topic.as_str(), IsolationLevel::ReadUncommitted).await?;
+            let ranges = offset_ranges(&admin, topic.as_str(), &[], IsolationLevel::ReadUncommitted).await?;
             let takes_copies = match admin.describe_topic_configs(topic.as_str()).await {
                 Ok(configs) => {
                     !configs.iter().any(|config| config.key == "cleanup.policy" && config.value.contains("compact"))
@@ -341,7 +341,11 @@ impl RedriveRun<'_> {
         let mut deleted = BTreeSet::new();
         for ((topic, partition), offsets) in by_partition {
             let offsets: Vec<Offset> = offsets.into_iter().collect();
-            let missing = self.client.admin().redrive(&self.options.group, topic.as_str(), partition, &offsets).await?;
+            let missing = self
+                .client
+                .admin()
+                .redrive(&self.options.group, topic.as_str(), self.sources[&topic].id, partition, &offsets)
+                .await?;
             deleted.extend(missing.into_iter().map(|offset| ((topic.clone(), partition), offset)));
         }
         Ok(deleted)

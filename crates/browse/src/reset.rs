@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use highwater_client::{
     Admin, AdminError, IsolationLevel, LeaderEpoch, Offset, OffsetAt, OffsetToCommit, PartitionId, Position,
-    QueuePartition, StartAt, TopicId, TopicName,
+    QueuePartition, StartAt, TopicId,
 };
 
 use crate::scan::{OffsetRange, offset_ranges};
@@ -32,8 +32,6 @@ pub struct PlannedReset {
 pub enum ResetError {
     #[error(transparent)]
     Admin(#[from] AdminError),
-    #[error("topic {topic:?} has no partition {partition}; it has {count}")]
-    NoPartition { topic: String, partition: PartitionId, count: usize },
     #[error("group {group:?} has committed nothing in {place} to go on or back from")]
     NothingCommitted { group: String, place: String },
     #[error("offsets can't be reset to {0:?}")]
@@ -107,17 +105,14 @@ async fn plan_changes(
     partitions: &[PartitionId],
     to: ResetTo,
 ) -> Result<Vec<PlannedReset>, ResetError> {
-    let ranges = offset_ranges(admin, topic, IsolationLevel::ReadUncommitted).await?;
+    let ranges = offset_ranges(admin, topic, partitions, IsolationLevel::ReadUncommitted).await?;
     let partition = |(id, range)| (id, PartitionOffsets { range, committed: before.get(&id).copied() });
-    let mut current: BTreeMap<PartitionId, PartitionOffsets> = ranges.into_iter().map(partition).collect();
-    if let Some(missing) = partitions.iter().find(|id| !current.contains_key(id)) {
-        let count = current.len();
-        return Err(ResetError::NoPartition { topic: topic.to_owned(), partition: *missing, count });
-    }
-    current.retain(|id, _| partitions.is_empty() || partitions.contains(id));
+    let current: BTreeMap<PartitionId, PartitionOffsets> = ranges.into_iter().map(partition).collect();
     let by_time: BTreeMap<PartitionId, Offset> = match to {
         ResetTo::At(StartAt::Timestamp(at)) => {
-            let found = admin.list_offsets(topic, OffsetAt::Timestamp(at)).await?;
+            let found = admin
+                .list_offsets_as(topic, partitions, OffsetAt::Timestamp(at), IsolationLevel::ReadUncommitted)
+                .await?;
             found.into_iter().filter_map(|(id, found)| Some((id, found.offset?))).collect()
         }
         _ => BTreeMap::new(),
@@ -173,13 +168,14 @@ pub async fn apply_reset(
 }
 
 /// Stores the planned start offsets of a queue, and creates the queue if it does not exist. Fails while it has members.
+/// `topic_id` is the id that the topic had before the plan was made.
 pub async fn apply_queue_reset(
     admin: &Admin,
     group: &str,
-    topic: &TopicName,
+    topic_id: TopicId,
     planned: &[PlannedReset],
 ) -> Result<(), AdminError> {
-    let offsets: Vec<_> = planned.iter().map(|reset| (topic.clone(), reset.partition, reset.after)).collect();
+    let offsets: Vec<_> = planned.iter().map(|reset| (topic_id, reset.partition, reset.after)).collect();
     admin.reset_queue_offsets(group, &offsets).await
 }
 

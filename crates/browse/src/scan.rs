@@ -96,13 +96,15 @@ impl OffsetRange {
 }
 
 /// Returns the current start and end of each partition of a topic, as a reader with this isolation level sees them.
+/// `partitions`: empty for all.
 pub async fn offset_ranges(
     admin: &Admin,
     topic: &str,
+    partitions: &[PartitionId],
     isolation: IsolationLevel,
 ) -> Result<BTreeMap<PartitionId, OffsetRange>, AdminError> {
-    let starts = admin.list_offsets_as(topic, OffsetAt::Earliest, isolation).await?;
-    let ends = admin.list_offsets_as(topic, OffsetAt::Latest, isolation).await?;
+    let starts = admin.list_offsets_as(topic, partitions, OffsetAt::Earliest, isolation).await?;
+    let ends = admin.list_offsets_as(topic, partitions, OffsetAt::Latest, isolation).await?;
     let starts: BTreeMap<_, _> = starts.into_iter().map(|(id, start)| (id, start.offset)).collect();
     let range = |(id, end): (PartitionId, highwater_client::TimestampedOffset)| {
         let start = starts.get(&id).copied().flatten().unwrap_or(Offset::ZERO);

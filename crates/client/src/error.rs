@@ -142,7 +142,7 @@ pub enum ConsumeError {
     },
     /// The topic was deleted and created again under the same name. A topic's data is identified by the topic's id, not
     /// by its name (T21): the new topic has other records, so the consumer does not go on in it by itself.
-    #[error("topic {topic:?} was deleted and created again; assign it again to read the new one")]
+    #[error("topic {topic:?} was deleted and created again; start over to read the new one")]
     TopicRecreated {
         /// The topic that was read.
         topic: String,
@@ -168,8 +168,8 @@ pub enum ConsumeError {
     /// The position is not in the log, and the reset policy does not choose another one (see
     /// [`OffsetReset`](crate::OffsetReset)).
     #[error(
-        "{topic}-{partition}: offset {position} is not in the log, which has {start} to {end} (exclusive); seek to one \
-         of those, or set a reset policy"
+        "{topic}-{partition}: offset {position} is not in the log, which has {start} to {end} (exclusive); continue at \
+         one of those, or set a reset policy"
     )]
     OffsetOutOfRange {
         /// The topic that was read.
@@ -193,7 +193,7 @@ pub enum ConsumeError {
     /// will take their offsets.
     #[error(
         "{topic}-{partition}: the log was truncated below the position {position}: it agrees with what was read only \
-         up to offset {diverged_at} (leader epoch {leader_epoch}); seek there to go on"
+         up to offset {diverged_at} (leader epoch {leader_epoch}); continue there"
     )]
     LogTruncated {
         /// The topic that was read.
@@ -249,7 +249,7 @@ pub enum ConsumeError {
     },
     /// The group's coordinator rejected a request of this member, and asking again will not help. If it rejected the
     /// membership itself, the consumer has lost its partitions, and can join again with
-    /// [`subscribe`](crate::GroupConsumer::subscribe).
+    /// [`subscribe`](crate::GroupConsumer::subscribe). If only a permission is missing, further polls do that too.
     #[error("group {group:?}: {message} ({code})")]
     Group {
         /// The group's id.

@@ -13,10 +13,10 @@ use highwater_types::{
 use tokio::time::{Instant, sleep, timeout_at};
 use v1::data_client::DataClient;
 
-use crate::AdminError;
 use crate::client::ClientInner;
 use crate::deadline::from_now;
 use crate::metadata::TopicMetadata;
+use crate::{AdminError, Position};
 
 /// The result of an offset look-up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +26,16 @@ pub struct TimestampedOffset {
     pub offset: Option<Offset>,
     /// The record's timestamp. Only set after a look-up by timestamp.
     pub timestamp: Option<TimestampMs>,
-    /// The leader epoch of that record, if known.
+    /// The epoch of the leader that has responded.
     pub leader_epoch: LeaderEpoch,
+    preceding_leader_epoch: LeaderEpoch,
+}
+
+impl TimestampedOffset {
+    /// Returns the offset as a consumer's position, with which a later truncation below it is noticed (KIP-320).
+    pub fn position(&self) -> Option<Position> {
+        self.offset.map(|offset| Position { offset, leader_epoch: self.preceding_leader_epoch })
+    }
 }
 
 /// A request for one offset of one partition.
@@ -203,6 +211,7 @@ async fn look_up_at_leader(
                 .filter(|_| matches!(lookup.at, OffsetAt::Timestamp(_) | OffsetAt::MaxTimestamp))
                 .map(TimestampMs::new),
             leader_epoch: LeaderEpoch::new(result.leader_epoch),
+            preceding_leader_epoch: result.preceding_leader_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch::new),
         })
     };
     indexes.iter().map(|&index| (index, response(index))).collect()

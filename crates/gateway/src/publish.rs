@@ -1,7 +1,7 @@
 //! The calls `Publish` and `PublishStream`: hand records to producers, and report what became of each.
 
 use futures::future::join_all;
-use highwater_client::{Delivery, ErrorCode, Operation, RecordMetadata, TopicRef};
+use highwater_client::{Delivery, ErrorCode, Operation, PartitionId, RecordMetadata, TopicRef};
 use highwater_protocol::v1;
 
 use crate::error::{IntoError as _, invalid};
@@ -41,22 +41,28 @@ pub(crate) async fn accept(
     if !request.publisher_id.is_empty() {
         return Box::pin(publisher::publish(state, thin_client, &request, failed_before)).await.map(Accepted::Stored);
     }
+    if request.sequence != 0 {
+        return Err(invalid("a sequence needs a publisher_id; without one, a repeated request is stored again"));
+    }
     let producer = state.producer(wire::parse_acks(request.acks)?).await?;
     state.find_topic(&request.topic).await?;
-    let topic = TopicRef::from(request.topic);
+    let (client, topic) = (state.client().await?, TopicRef::from(request.topic.clone()));
     let mut out = Vec::with_capacity(request.records.len());
-    let mut absent = None;
+    // The producer waits a moment for a missing topic or partition. The other records do not wait again.
+    let mut missing: Option<v1::Error> = None;
     for record in request.records {
-        let accepted = match &absent {
-            Some(error) => Err(v1::Error::clone(error)),
+        let is_known = || {
+            let partition = PartitionId::new(record.partition.unwrap_or(0));
+            client.metadata().topic(&request.topic).is_some_and(|topic| topic.partition(partition).is_some())
+        };
+        let accepted = match missing.as_ref().filter(|_| !is_known()) {
+            Some(error) => Err(error.clone()),
             None => producer.send(wire::to_producer_record(&topic, record)).await.map_err(|error| error.into_error()),
         };
-        // The topic was deleted meanwhile, and the producer has already waited for it. The other records do not wait
-        // again.
         if let Err(error) = &accepted
-            && error.error_code() == ErrorCode::UnknownTopic
+            && matches!(error.error_code(), ErrorCode::UnknownTopic | ErrorCode::UnknownPartition)
         {
-            absent = Some(error.clone());
+            missing = Some(error.clone());
         }
         out.push(accepted);
     }

@@ -134,7 +134,11 @@ pub(crate) async fn publish(
     // The session leaves its slot while it is in use: see the invariants above.
     if let Some(session) = kept.take().filter(|session| session.topic_id == topic_id) {
         let (published, session) = session.publish(&key, request, failed_before).await;
-        if !matches!(published, SessionOutcome::Outdated(_)) {
+        // Only the group can confirm a duplicate: it may have forgotten the publisher since.
+        if !matches!(
+            published,
+            SessionOutcome::Outdated(_) | SessionOutcome::Stored(StoredRequest { before: true, .. })
+        ) {
             *kept = session;
             return published.into_result();
         }

@@ -7,7 +7,7 @@ use highwater_client::{
     BoundedRead, Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, LeaderEpoch, Operation, PartitionId,
     Position, StartAt,
 };
-use highwater_protocol::v1;
+use highwater_protocol::{topic_id_bytes, v1};
 use highwater_security::QuotaKey;
 use tokio::time::timeout;
 
@@ -28,6 +28,8 @@ pub(crate) struct Reading {
     topic: String,
     /// `None` if the call follows the topic.
     bounds: Option<BoundedRead>,
+    /// The content of the first response, if the client has asked for it.
+    starts: Option<Vec<v1::PartitionStart>>,
     /// `None` unless the client has asked for reports.
     stalls: Option<StallReporter>,
     /// The number of records that may still be returned.
@@ -54,8 +56,9 @@ impl Reading {
                 consumer.assign(starts).await
             }
         };
-        assigned.map_err(|error| error.into_error())?;
         check_topic_ids(client, &request)?;
+        assigned.map_err(|error| error.into_error())?;
+        let starts = request.report_starts.then(|| describe_starts(client, &consumer, &request));
         let bounds = if request.follow {
             None
         } else {
@@ -66,6 +69,7 @@ impl Reading {
             consumer,
             topic: request.topic,
             bounds,
+            starts,
             stalls: request.report_stalls.then(StallReporter::default),
             left: if request.records_max == 0 { u64::MAX } else { request.records_max },
             response_bytes: limits.response_bytes,
@@ -76,12 +80,17 @@ impl Reading {
     /// or if a call that does not follow the topic is stalled.
     /// Dropping this future before it is ready loses no record.
     pub async fn next(&mut self) -> Result<Option<Vec<v1::ReadResponse>>, v1::Error> {
+        if let Some(starts) = self.starts.take() {
+            return Ok(Some(vec![v1::ReadResponse { starts, ..Default::default() }]));
+        }
         loop {
             if self.is_at_end().await? {
                 return Ok(None);
             }
-            if let Some(report) = self.stalls.as_mut().and_then(|stalls| stalls.next_report(self.consumer.stalled())) {
-                return Ok(Some(vec![v1::ReadResponse { records: Vec::new(), stalls: Some(report) }]));
+            if let Some(report) =
+                self.stalls.as_mut().and_then(|stalls| stalls.next_report(self.consumer.stalled(), None))
+            {
+                return Ok(Some(vec![v1::ReadResponse { stalls: Some(report), ..Default::default() }]));
             }
             let polled = self.consumer.poll(POLL_WAIT).await.map_err(|error| error.into_error())?;
             self.thin_client.check_topic(Operation::Read, &self.topic)?;
@@ -129,13 +138,30 @@ enum StartPositions {
 
 /// Fails if the client resumes a read of an earlier topic with this name.
 fn check_topic_ids(client: &Client, request: &v1::ReadRequest) -> Result<(), v1::Error> {
-    let current = client.metadata().topic(&request.topic).map(|topic| topic.id);
+    let Some(current) = client.metadata().topic(&request.topic).map(|topic| topic.id) else { return Ok(()) };
     for partition in &request.partitions {
-        if wire::parse_topic_id(&partition.topic_id)?.is_some_and(|stated| Some(stated) != current) {
+        if wire::parse_topic_id(&partition.topic_id)?.is_some_and(|stated| stated != current) {
             return Err(ConsumeError::TopicRecreated { topic: request.topic.clone() }.into_error());
         }
     }
     Ok(())
+}
+
+/// Returns the starts with which another call would read the same records.
+fn describe_starts(client: &Client, consumer: &Consumer, request: &v1::ReadRequest) -> Vec<v1::PartitionStart> {
+    let topic_id = client.metadata().topic(&request.topic).map(|topic| topic_id_bytes(topic.id)).unwrap_or_default();
+    let describe = |(_, partition): (_, PartitionId)| {
+        let position = consumer.position(&request.topic, partition);
+        let found = position.map(|at| v1::ReadStart { at: Some(v1::read_start::At::Offset(at.offset.get())) });
+        let asked = || request.partitions.iter().find(|asked| asked.partition == partition.get())?.start;
+        v1::PartitionStart {
+            partition: partition.get(),
+            start: found.or_else(asked).or(request.start),
+            topic_id: topic_id.clone(),
+            leader_epoch: position.map(|at| at.leader_epoch.get()),
+        }
+    };
+    consumer.assignment().into_iter().map(describe).collect()
 }
 
 fn parse_starts(request: &v1::ReadRequest) -> Result<StartPositions, v1::Error> {
@@ -181,7 +207,7 @@ pub(crate) fn split_into_responses(records: Vec<v1::ReadRecord>, bytes_max: usiz
             }
             _ => {
                 bytes = more;
-                out.push(v1::ReadResponse { records: vec![record], stalls: None });
+                out.push(v1::ReadResponse { records: vec![record], ..Default::default() });
             }
         }
     }

@@ -176,7 +176,14 @@ async fn accept_requests(
             Ok(Some(request)) => {
                 let accept =
                     |request, failed_before| accept_with_slot(&state, &thin_client, &responses, request, failed_before);
-                PublishStep::Taken(Publishing::begin(request, |request| failed.track(request, accept)).await)
+                tokio::select! {
+                    biased;
+                    publishing = Publishing::begin(request, |request| failed.track(request, accept)) => {
+                        PublishStep::Taken(publishing)
+                    }
+                    // This aborts the request's transaction, which would stall readers of committed records.
+                    () = responses.client_gone() => return,
+                }
             }
             Ok(None) => PublishStep::End(Ok(())),
             Err(status) => PublishStep::End(Err(status)),

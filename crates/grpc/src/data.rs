@@ -155,15 +155,19 @@ async fn list_offset(
         offset: -1,
         timestamp_ms: TimestampMs::NONE.get(),
         leader_epoch: LeaderEpoch::NONE.get(),
+        preceding_leader_epoch: None,
     };
     let found = match data.records.find_described(caller, tp) {
         Ok(partition) => {
-            partition.find_offset_until(LeaderEpoch::new(asked.leader_epoch), at, isolation, deadline).await
+            let found =
+                partition.find_offset_until(LeaderEpoch::new(asked.leader_epoch), at, isolation, deadline).await;
+            found.map(|found| (found, partition.preceding_leader_epoch(&found)))
         }
         Err(error) => Err(error),
     };
     Ok(match found {
-        Ok(found) => v1::ListOffsetsPartitionResult {
+        Ok((found, preceding)) => v1::ListOffsetsPartitionResult {
+            preceding_leader_epoch: preceding.map(LeaderEpoch::get),
             offset: found.offset.map_or(-1, highwater_types::Offset::get),
             timestamp_ms: found.timestamp.get(),
             leader_epoch: found.leader_epoch.get(),

@@ -34,7 +34,7 @@ pub async fn dead_letters_to_redrive(
     dead_letter_topic: &str,
 ) -> Result<BTreeMap<PartitionId, OffsetRange>, AdminError> {
     let committed = committed_offsets(admin, &redrive_group(queue), dead_letter_topic).await?;
-    let mut ranges = offset_ranges(admin, dead_letter_topic, IsolationLevel::ReadUncommitted).await?;
+    let mut ranges = offset_ranges(admin, dead_letter_topic, &[], IsolationLevel::ReadUncommitted).await?;
     for (id, range) in &mut ranges {
         // An offset beyond the end belongs to a log that was truncated since.
         if let Some(committed) = committed.get(id).filter(|committed| **committed <= range.end) {

@@ -13,7 +13,7 @@ use highwater_schema::DataFormat;
 
 use crate::args::{ConnectArgs, block_on, report_connection_loss, run_until_signal};
 use crate::completion;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::schema_args::SchemaArgs;
 use crate::topic_args::TopicArgs;
 
@@ -197,14 +197,10 @@ impl Consume {
     async fn offset_ranges(&self, client: &Client) -> Outcome<BTreeMap<NamedPartition, OffsetRange>> {
         let isolation = self.config().isolation;
         let mut ranges = BTreeMap::new();
+        let partitions: Vec<_> = self.partition.iter().copied().map(PartitionId::new).collect();
         for topic in self.topics.names() {
-            let all = highwater_browse::offset_ranges(&client.admin(), topic, isolation).await?;
-            if let Some(missing) = self.partition.iter().find(|id| !all.contains_key(&PartitionId::new(**id))) {
-                let count = all.len();
-                return Err(Failure::failed(format!("topic {topic:?} has no partition {missing}; it has {count}")));
-            }
-            let is_wanted = |id: &PartitionId| self.partition.is_empty() || self.partition.contains(&id.get());
-            ranges.extend(all.into_iter().filter(|(id, _)| is_wanted(id)).map(|(id, it)| ((topic.clone(), id), it)));
+            let found = highwater_browse::offset_ranges(&client.admin(), topic, &partitions, isolation).await?;
+            ranges.extend(found.into_iter().map(|(id, range)| ((topic.clone(), id), range)));
         }
         Ok(ranges)
     }

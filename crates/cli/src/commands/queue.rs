@@ -164,9 +164,10 @@ impl ResetOffsets {
         require_queue(&admin, queue).await?;
         let current = admin.describe_queue(queue).await?;
         let partitions: Vec<PartitionId> = self.partition.iter().copied().map(PartitionId::new).collect();
+        let topic_id = admin.describe_topic(topic).await?.id;
         let planned = plan_queue_reset(&admin, queue, topic, &current, &partitions, self.to.start_at(now())).await?;
         if !self.dry_run {
-            apply_queue_reset(&admin, queue, &admin.describe_topic(topic).await?.name, &planned).await?;
+            apply_queue_reset(&admin, queue, topic_id, &planned).await?;
         }
         print_resets(self.output, &planned)?;
         if self.dry_run {

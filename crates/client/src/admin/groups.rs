@@ -11,7 +11,7 @@ use v1::coordinator_client::CoordinatorClient;
 use crate::admin::{Admin, unknown_topic};
 use crate::call::{call_all_brokers, coordinator_client};
 use crate::consumer::group::offsets::{self, CommitIdentity};
-use crate::consumer::{CommittedOffset, OffsetToCommit, Position};
+use crate::consumer::{CommittedOffset, OffsetToCommit};
 use crate::coordinator::Coordinator;
 use crate::deadline::from_now;
 use crate::offsets::{OffsetLookup, look_up_offsets};
@@ -211,13 +211,10 @@ impl Admin {
             let asked =
                 selected.iter().map(|&partition| OffsetLookup { topic: Arc::clone(&known), partition, at }).collect();
             for (lookup, response) in look_up_offsets(&self.client, asked, IsolationLevel::ReadUncommitted).await {
-                found.extend(response?.offset.map(|offset| (lookup.partition, offset)));
+                found.extend(response?.position().map(|position| (lookup.partition, position)));
             }
         }
-        let one = |(partition, offset)| {
-            // The look-up has returned the leader epoch of the record at this offset. A commit needs the epoch of the
-            // record before, which is not known.
-            let position = Position { offset, leader_epoch: crate::LeaderEpoch::NONE };
+        let one = |(partition, position)| {
             OffsetToCommit::new(TopicPartition::new(known.id, partition), &known.name, position)
         };
         let new: Vec<_> = found.into_iter().map(one).collect();

@@ -230,20 +230,28 @@ impl Admin {
         name: &str,
         at: OffsetAt,
     ) -> Result<Vec<(PartitionId, TimestampedOffset)>, AdminError> {
-        self.list_offsets_as(name, at, IsolationLevel::ReadUncommitted).await
+        self.list_offsets_as(name, &[], at, IsolationLevel::ReadUncommitted).await
     }
 
     /// Looks up offsets like [`list_offsets`](Self::list_offsets), as a reader with this isolation level sees them.
     /// With [`IsolationLevel::ReadCommitted`], a partition ends where its oldest open transaction begins.
+    ///
+    /// Only the leaders of `partitions` are asked, or those of all partitions if it is empty.
     pub async fn list_offsets_as(
         &self,
         name: &str,
+        partitions: &[PartitionId],
         at: OffsetAt,
         isolation: IsolationLevel,
     ) -> Result<Vec<(PartitionId, TimestampedOffset)>, AdminError> {
         let what = format!("list offsets of topic {name:?}");
         let topic = self.client.topic(name).await.ok_or_else(|| unknown_topic(&self.client, &what, name))?;
-        let asked = topic.partitions.iter().map(|p| OffsetLookup { topic: Arc::clone(&topic), partition: p.id, at });
+        if let Some(missing) = partitions.iter().find(|id| topic.partition(**id).is_none()) {
+            let why = format!("topic {name:?} has no partition {missing}; it has {}", topic.partitions.len());
+            return Err(AdminError::new(what, ErrorCode::UnknownPartition, why));
+        }
+        let selected = topic.partitions.iter().filter(|p| partitions.is_empty() || partitions.contains(&p.id));
+        let asked = selected.map(|p| OffsetLookup { topic: Arc::clone(&topic), partition: p.id, at });
         let found = offsets::look_up_offsets(&self.client, asked.collect(), isolation).await;
         found.into_iter().map(|(lookup, result)| result.map(|found| (lookup.partition, found))).collect()
     }

@@ -92,15 +92,17 @@ impl Admin {
 
     /// Lets a queue begin again at these offsets, and discards its delivery counts. Creates the group if it does not
     /// exist. Fails while it has members. If one partition fails, others may be reset all the same.
+    ///
+    /// Each offset has the id of the topic in which it was found, so it can't reach a later topic of that name.
     pub async fn reset_queue_offsets(
         &self,
         group: &str,
-        offsets: &[(TopicName, PartitionId, Offset)],
+        offsets: &[(TopicId, PartitionId, Offset)],
     ) -> Result<(), AdminError> {
         let what = format!("reset the offsets of queue {group:?}");
         let mut request = v1::ResetQueueOffsetsRequest { group_id: group.to_owned(), offsets: Vec::new() };
         for (topic, partition, start) in offsets {
-            let topic_id = self.wire_topic_id(&what, topic.as_str()).await?;
+            let topic_id = topic_id_bytes(*topic);
             request.offsets.push(v1::QueueOffset { topic_id, partition: partition.get(), start_offset: start.get() });
         }
         let send = |mut client: QueuesClient<_>| {
@@ -138,13 +140,14 @@ impl Admin {
         &self,
         group: &str,
         topic: &str,
+        topic_id: TopicId,
         partition: PartitionId,
         offsets: &[Offset],
     ) -> Result<Vec<Offset>, AdminError> {
         let what = format!("redrive records of {topic}-{partition} to queue {group:?}");
         let request = v1::RedriveRequest {
             group_id: group.to_owned(),
-            topic_id: self.wire_topic_id(&what, topic).await?,
+            topic_id: topic_id_bytes(topic_id),
             partition: partition.get(),
             offsets: offsets.iter().map(|offset| offset.get()).collect(),
         };

@@ -47,6 +47,8 @@ pub(crate) struct Assignment {
     buffered_bytes: usize,
     /// The last token that was given out.
     tokens: u64,
+    /// The number of batches that were returned.
+    turns: u64,
     /// Topics that are read as a whole, with the number of partitions that were added already.
     whole_topics: Vec<(TopicId, TopicName, usize)>,
 }
@@ -84,6 +86,14 @@ pub(crate) struct PositionLookup {
     pub topic: TopicName,
     pub target: LookupTarget,
     token: u64,
+}
+
+impl PositionLookup {
+    /// Stops the partition's fetches until its position is known.
+    fn begin(partition: &mut PartitionFetch, target: LookupTarget) -> Self {
+        partition.in_flight = true;
+        Self { id: partition.id, topic: partition.topic.clone(), target, token: partition.token }
+    }
 }
 
 /// The next batch to return records from.
@@ -160,9 +170,16 @@ impl Assignment {
         partition.paused = paused;
         self.ready.retain(|ready| *ready != id);
         if !paused && !partition.buffered.is_empty() {
-            self.ready.push_back(id);
+            self.add_ready(id);
         }
         self.wake_source(id);
+    }
+
+    /// Queues a partition before those that were served since its last turn.
+    fn add_ready(&mut self, id: TopicPartition) {
+        let last_turn = |id: &TopicPartition| self.partitions[id].last_turn;
+        let index = self.ready.partition_point(|other| last_turn(other) <= last_turn(&id));
+        self.ready.insert(index, id);
     }
 
     pub fn find(&self, topic: &str, partition: highwater_types::PartitionId) -> Option<&PartitionFetch> {
@@ -265,8 +282,7 @@ impl Assignment {
             partition.leader_until.take_if(|until| *until <= now);
             partition.in_flight = true;
             if let Some(target) = partition.unresolved_start.map(LookupTarget::Start) {
-                let (id, topic) = (partition.id, partition.topic.clone());
-                self.lookups.push(PositionLookup { id, topic, target, token: partition.token });
+                self.lookups.push(PositionLookup::begin(partition, target));
                 continue;
             }
             asked.push(RequestedPartition {
@@ -282,6 +298,8 @@ impl Assignment {
             .iter()
             .filter_map(|leader| self.brokers.get(leader))
             .for_each(|leader| leader.wake.notify_one());
+        // A broker fills its response in the order of the request, so a fixed order would starve the last partitions (KIP-74).
+        asked.sort_by_cached_key(|asked| self.partitions[&asked.id].last_turn);
         (asked, next)
     }
 
@@ -345,7 +363,7 @@ impl Assignment {
             partition.backoff.reset();
         }
         if taken > 0 && was_empty && !partition.paused {
-            self.ready.push_back(asked.id);
+            self.add_ready(asked.id);
         }
         if let Some(source) = error {
             if self.return_to_leader(asked, now) {
@@ -367,6 +385,8 @@ impl Assignment {
         let id = self.ready.pop_front()?;
         let partition = self.partitions.get_mut(&id)?;
         let fetched = partition.buffered.pop_front()?;
+        self.turns += 1;
+        partition.last_turn = self.turns;
         let bytes = fetched.batch.bytes().len();
         let was_full = partition.buffered_bytes >= config.partition_bytes_max as usize;
         partition.buffered_bytes -= bytes;

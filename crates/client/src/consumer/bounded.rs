@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use highwater_types::{LeaderEpoch, Offset, TopicPartition};
+use highwater_types::{IsolationLevel, LeaderEpoch, Offset, TopicPartition};
 
 use crate::ConsumeError;
 use crate::consumer::start::{self, StartPoint};
 use crate::consumer::{Consumer, ConsumerRecord, StallTimeout, StartAt};
+use crate::offsets::Retries;
 
 /// Tracks a read of a consumer's partitions up to their current ends. A partition without a leader does not delay the
 /// others: its end is looked up once it has one.
@@ -31,12 +32,17 @@ impl BoundedRead {
         let client = &consumer.shared.client;
         for (id, topic, at) in positions {
             // A position with a leader epoch is left to the leader, which tells where the log was truncated.
-            if let Some(end) = read.ends[&id].filter(|end| at.offset > *end && at.leader_epoch == LeaderEpoch::NONE)
+            if read.ends[&id].is_some_and(|end| at.offset > end && at.leader_epoch == LeaderEpoch::NONE)
                 && let Some(first) = StartPoint::find(&client.image(), id, &topic, StartAt::Beginning)
+                && let Some(last) = StartPoint::find(&client.image(), id, &topic, StartAt::End)
             {
-                let start = start::find_position(client, consumer.shared.config.isolation, first).await?.offset;
-                let (topic, partition) = (topic.to_string(), id.partition);
-                return Err(ConsumeError::OffsetOutOfRange { topic, partition, position: at.offset, start, end });
+                // An offset behind an open transaction is in the log, although it can't be read yet.
+                let find = |start| start::find_position(client, IsolationLevel::ReadUncommitted, start);
+                let (start, end) = (find(first).await?.offset, find(last).await?.offset);
+                if at.offset > end {
+                    let (topic, partition) = (topic.to_string(), id.partition);
+                    return Err(ConsumeError::OffsetOutOfRange { topic, partition, position: at.offset, start, end });
+                }
             }
         }
         Ok(read)
@@ -70,16 +76,20 @@ impl BoundedRead {
         end.is_some_and(|end| end.is_none_or(|end| record.offset < end))
     }
 
-    /// Looks up the unknown ends of the partitions that have a leader now.
+    /// Makes one attempt to look up the unknown ends, except those of stalled partitions.
     async fn look_up_ends(&mut self, consumer: &Consumer) -> Result<(), ConsumeError> {
         let (shared, image) = (&consumer.shared, consumer.shared.client.image());
         let mut asked = Vec::new();
         for partition in shared.lock().iter().filter(|partition| self.ends.get(&partition.id) == Some(&None)) {
             let end = StartPoint::find(&image, partition.id, &partition.topic, StartAt::End);
-            asked.extend(end.filter(StartPoint::has_leader));
+            asked.extend(end.filter(|_| partition.stall.is_none()));
         }
-        let found = start::find_positions(&shared.client, shared.config.isolation, &asked).await?;
-        self.ends.extend(asked.iter().zip(found).map(|(asked, end)| (asked.id(), Some(end.offset))));
+        let found = start::find_each_position(&shared.client, shared.config.isolation, &asked, Retries::ByCaller).await;
+        for (asked, end) in
+            asked.iter().zip(found).filter(|(_, end)| !end.as_ref().is_err_and(ConsumeError::is_retriable))
+        {
+            self.ends.insert(asked.id(), Some(end?.offset));
+        }
         Ok(())
     }
 }

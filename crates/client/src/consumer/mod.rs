@@ -43,6 +43,7 @@ use crate::consumer::shared::ConsumerShared;
 use crate::consumer::start::StartPoint;
 use crate::deadline::from_now;
 use crate::metadata::TopicMetadata;
+use crate::offsets::Retries;
 use crate::producer::PartitionNumber;
 
 /// Reads the partitions that the application assigns to it. The records of a partition come in the order of their
@@ -89,8 +90,8 @@ impl Consumer {
     /// The start positions are determined before this returns. So with [`StartAt::End`], every record that is
     /// acknowledged afterwards is read. After an error, the previous assignment stays.
     ///
-    /// A partition without a leader delays this call only with [`StartAt::End`]. Its beginning, or a timestamp in it, is
-    /// looked up once it has a leader. Until then it is [stalled](Self::stalled), and has no position.
+    /// This call waits for an unavailable leader only with [`StartAt::End`]. Otherwise it makes one attempt, and the start
+    /// is looked up later. Until then the partition is [stalled](Self::stalled), and has no position.
     ///
     /// # Cancel safety
     ///
@@ -150,13 +151,19 @@ impl Consumer {
     }
 
     /// Determines the start positions, and replaces the assignment.
-    async fn replace_assignment(&mut self, starts: Vec<StartPoint>) -> Result<(), ConsumeError> {
-        let (deferred, mut starts): (Vec<_>, Vec<_>) = starts
-            .into_iter()
-            .partition(|start| !start.has_leader() && matches!(start.at, StartAt::Beginning | StartAt::Timestamp(_)));
-        let positions = start::find_positions(&self.shared.client, self.shared.config.isolation, &starts).await?;
-        starts.iter_mut().zip(positions).for_each(|(start, position)| start.at = position.into());
-        let assigned = starts.iter().chain(&deferred).map(|start| (start.id(), start.topic.name.clone(), start.at));
+    async fn replace_assignment(&mut self, mut starts: Vec<StartPoint>) -> Result<(), ConsumeError> {
+        // Only the end of a log can't be looked up later.
+        let must_wait = starts.iter().any(|start| start.at == StartAt::End);
+        let retries = if must_wait { Retries::UntilTimeout } else { Retries::ByCaller };
+        let positions =
+            start::find_each_position(&self.shared.client, self.shared.config.isolation, &starts, retries).await;
+        for (start, position) in starts.iter_mut().zip(positions) {
+            match position {
+                Err(error) if error.is_retriable() && start.at != StartAt::End => {}
+                position => start.at = position?.into(),
+            }
+        }
+        let assigned = starts.iter().map(|start| (start.id(), start.topic.name.clone(), start.at));
         self.current = None;
         self.shared.lock().replace(assigned.collect(), &self.shared.client.image());
         self.shared.attention.notify_one();
@@ -239,8 +246,8 @@ impl Consumer {
         }
     }
 
-    /// Returns the partitions whose fetches are retried without progress, except paused ones. Short stalls are normal,
-    /// for example during a failover.
+    /// Returns the partitions whose fetches are retried without progress, except paused ones that have a leader. Short
+    /// stalls are normal, for example during a failover.
     pub fn stalled(&self) -> Vec<StalledPartition> {
         self.shared.lock().stalled().cloned().collect()
     }

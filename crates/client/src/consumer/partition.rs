@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use highwater_env::Backoff;
 use highwater_record::{Batch, BatchError, BatchHeader, HEADER_LEN};
-use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicName, TopicPartition};
+use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, TopicName, TopicPartition};
 use tokio::time::Instant;
 
 use crate::consumer::aborted::AbortedTransactions;
@@ -47,6 +47,8 @@ pub(crate) struct PartitionFetch {
     /// Batches that wait to be polled.
     pub buffered: VecDeque<FetchedBatch>,
     pub buffered_bytes: usize,
+    /// The number of the last turn in which a batch was returned. The partition with the lowest is served first.
+    pub last_turn: u64,
 }
 
 /// A batch that waits to be polled.
@@ -90,6 +92,7 @@ impl PartitionFetch {
             paused: false,
             buffered: VecDeque::new(),
             buffered_bytes: 0,
+            last_turn: 0,
         }
     }
 
@@ -145,11 +148,11 @@ impl PartitionFetch {
 
     /// Goes on at another offset, because the position was unknown or not in the log. The batches that wait to be
     /// polled lie before the gap, and are still returned.
-    pub fn reset_to(&mut self, offset: Offset) {
-        self.next = Position { offset, leader_epoch: LeaderEpoch::NONE };
+    pub fn reset_to(&mut self, next: Position) {
+        self.next = next;
         self.clear_stall();
         if self.unresolved_start.take().is_none() {
-            tracing::info!(topic = %self.topic, partition = %self.id.partition, %offset,
+            tracing::info!(topic = %self.topic, partition = %self.id.partition, offset = %next.offset,
                 "the position was not in the log; the reset policy has moved it to this offset");
         }
     }
@@ -224,7 +227,7 @@ mod tests {
         BatchBuilder, Compression, EndTransactionMarker, LENGTH_PREFIX, TransactionResult, control_batch, set_producer,
         stamp,
     };
-    use highwater_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, TimestampMs, TopicId};
+    use highwater_types::{Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TimestampMs, TopicId};
 
     use super::*;
 

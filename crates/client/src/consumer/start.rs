@@ -29,10 +29,6 @@ impl StartPoint {
         TopicPartition::new(self.topic.id, self.partition)
     }
 
-    pub fn has_leader(&self) -> bool {
-        self.topic.partition(self.partition).is_some_and(|partition| partition.leader.is_some())
-    }
-
     fn lookup(&self, at: OffsetAt) -> OffsetLookup {
         OffsetLookup { topic: Arc::clone(&self.topic), partition: self.partition, at }
     }
@@ -73,17 +69,7 @@ pub(crate) async fn find_position(
     isolation: IsolationLevel,
     start: StartPoint,
 ) -> Result<Position, ConsumeError> {
-    let found = find_positions(client, isolation, &[start]).await?;
-    Ok(found[0])
-}
-
-/// Determines the position of each start point, in the same order.
-pub(crate) async fn find_positions(
-    client: &Arc<ClientInner>,
-    isolation: IsolationLevel,
-    starts: &[StartPoint],
-) -> Result<Vec<Position>, ConsumeError> {
-    find_each_position(client, isolation, starts, Retries::UntilTimeout).await.into_iter().collect()
+    find_each_position(client, isolation, &[start], Retries::UntilTimeout).await.swap_remove(0)
 }
 
 /// Returns the position or the error of each start point, in the same order.
@@ -116,8 +102,8 @@ pub(crate) async fn find_each_position(
         let lookups = asked.iter().map(|(index, at)| starts[*index].lookup(*at)).collect();
         let responses = offsets::look_up_with(client, lookups, isolation, retries).await;
         for ((index, _), (_, response)) in asked.into_iter().zip(responses) {
-            match response.map(|found| found.offset) {
-                Ok(Some(offset)) => positions[index] = Ok(at(offset)),
+            match response.map(|found| found.position()) {
+                Ok(Some(position)) => positions[index] = Ok(position),
                 Ok(None) => {}
                 Err(error) => positions[index] = Err(to_consume_error(client, &starts[index], error)),
             }

@@ -68,6 +68,7 @@ pub(super) struct Exchange {
     state: Mutex<State>,
     bytes_max: usize,
     pub stalls: Mutex<Vec<StalledPartition>>,
+    pub assignment_error: Mutex<Option<crate::AdminError>>,
     /// Wakes one caller of `recv`. That caller wakes the next one if something is left.
     pub arrived: Notify,
     /// Wakes the task.
@@ -89,6 +90,7 @@ impl Exchange {
             state: Mutex::default(),
             bytes_max,
             stalls: Mutex::default(),
+            assignment_error: Mutex::default(),
             arrived: Notify::new(),
             wake: Notify::new(),
         }

@@ -47,8 +47,12 @@ impl Heartbeats {
         Self { client, coordinator, request, last_number: AtomicU64::new(0) }
     }
 
-    /// Sends heartbeats, and publishes each assignment. Returns a rejection that a retry can't change.
-    pub async fn run(&self, assignment: &watch::Sender<Partitions>) -> ConsumeError {
+    /// Sends heartbeats, and publishes each assignment and error. Returns a rejection that a retry can't change.
+    pub async fn run(
+        &self,
+        assignment: &watch::Sender<Partitions>,
+        last_error: &parking_lot::Mutex<Option<AdminError>>,
+    ) -> ConsumeError {
         let group = &self.request.group_id;
         let what = format!("heartbeat of queue {group:?}");
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -68,7 +72,9 @@ impl Heartbeats {
                     }
                     backoff.reset();
                     sleep(Duration::from_millis(response.heartbeat_interval_ms.into()).max(INTERVAL_MIN)).await;
-                    match self.find_unreadable_topic() {
+                    let unreadable = self.find_unreadable_topic();
+                    *last_error.lock() = unreadable.clone().filter(|error| error.code == ErrorCode::UnknownTopic);
+                    match unreadable {
                         Some(error) => self.client.rejection_log.record(*failing_since.get_or_insert(began), &error),
                         None => failing_since = None,
                     }
@@ -87,6 +93,7 @@ impl Heartbeats {
                 return ConsumeError::Group { group: group.clone(), code: error.code, message: error.message };
             }
             self.client.rejection_log.record(*failing_since.get_or_insert(began), &error);
+            *last_error.lock() = Some(error);
             sleep(backoff.next(&*self.client.env.entropy)).await;
         }
     }

@@ -81,7 +81,7 @@ impl QueueWorker {
         let guard = ExchangeGuard(Arc::clone(&exchange));
         let task = tokio::spawn(async move {
             let stay_member = async {
-                guard.0.fail(heartbeats.run(&assigned).await);
+                guard.0.fail(heartbeats.run(&assigned, &guard.0.assignment_error).await);
                 // The driver still sends acknowledgements.
                 std::future::pending().await
             };
@@ -130,6 +130,12 @@ impl QueueWorker {
     /// Returns the assigned partitions that have no leader, or whose last request has failed.
     pub fn stalled(&self) -> Vec<StalledPartition> {
         self.exchange.stalls.lock().clone()
+    }
+
+    /// Returns why this worker may lack partitions: the last heartbeat has failed, or one of its topics does not exist. The
+    /// worker keeps trying.
+    pub fn assignment_error(&self) -> Option<crate::AdminError> {
+        self.exchange.assignment_error.lock().clone()
     }
 
     /// Allows the worker to acquire so many more records. Has no effect without [`QueueConfig::credit`].

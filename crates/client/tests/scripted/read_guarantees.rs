@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use highwater_client::{
-    Consumer, ConsumerConfig, ErrorCode, GroupConsumer, OffsetAt, OffsetReset, OffsetToCommit, StartAt, TimestampMs,
-    TransactionalConfig,
+    Consumer, ConsumerConfig, ErrorCode, GroupConsumer, LeaderEpoch, OffsetAt, OffsetReset, OffsetToCommit, Position,
+    StartAt, TimestampMs, TransactionalConfig,
 };
+use highwater_env::Env;
+use highwater_record::{BatchBuilder, Compression};
 
 use crate::fake::{Fake, OnCall, OnFetch, error, soon, until};
 use crate::group::{append, cluster, committed, config, member, members, poll};
@@ -32,6 +34,17 @@ async fn poll_until(member: &mut GroupConsumer, holds: impl Fn(&GroupConsumer) -
         }
     })
     .await;
+}
+
+fn committed_position(fake: &Fake) -> (i64, i32) {
+    let stored = fake.lock().coordination.groups["g"].committed.values().next().cloned().unwrap();
+    (stored.offset, stored.leader_epoch)
+}
+
+async fn member_from_latest(fake: &Fake) -> GroupConsumer {
+    let mut member = member(fake, config().auto_commit(false).offset_reset(OffsetReset::Latest)).await;
+    member.subscribe("t");
+    member
 }
 
 /// Returns a consumer that has paused partition 0 with 100 fetched records. Partition 1 has none.
@@ -73,7 +86,7 @@ async fn paused_partitions_do_not_use_up_the_prefetch_limit() {
 #[tokio::test]
 async fn polls_of_a_rejected_member_let_other_tasks_run() {
     let fake = cluster(1, 1).await;
-    fake.lock().coordination.on("group_heartbeat", [OnCall::Reject(error(ErrorCode::GroupNotAuthorized))]);
+    fake.lock().coordination.on("group_heartbeat", [OnCall::Reject(error(ErrorCode::FencedInstanceId))]);
     let mut one = member(&fake, config()).await;
     one.subscribe("t");
     soon(one.next()).await.unwrap_err();
@@ -185,8 +198,7 @@ async fn a_position_between_polled_records_is_committed_with_its_leader_epoch() 
         soon(one.next()).await.unwrap();
     }
     soon(one.close()).await.unwrap();
-    let stored = fake.lock().coordination.groups["g"].committed.values().next().cloned().unwrap();
-    assert_eq!((stored.offset, stored.leader_epoch), (2, 5));
+    assert_eq!(committed_position(&fake), (2, 5));
 }
 
 #[tokio::test]
@@ -212,4 +224,93 @@ async fn a_member_whose_close_is_cancelled_leaves_the_group() {
     poll(&mut one).await;
     assert_eq!(one.close().now_or_never(), None);
     until("it has left", || members(&fake) == 0).await;
+}
+
+#[tokio::test]
+async fn a_start_at_the_end_skips_nothing_that_is_written_when_the_leader_returns() {
+    let fake = cluster(1, 1).await;
+    fake.change_leader("t", 0, None);
+    let mut one = member_from_latest(&fake).await;
+    poll_until(&mut one, |one| !one.stalled().is_empty()).await;
+    let mut batch = BatchBuilder::new(Compression::None, None);
+    batch.append(TimestampMs::new(Env::real().clock.now_ms()), None, None, &[]).unwrap();
+    fake.with_log("t", 0, |log| log.append(&batch.build().unwrap()));
+    fake.change_leader("t", 0, Some(1));
+    assert_eq!(poll(&mut one).await[0].offset.get(), 100);
+}
+
+#[tokio::test]
+async fn a_committed_start_keeps_its_leader_epoch_and_a_late_commit_does_not_undo_a_reset() {
+    let fake = cluster(1, 1).await;
+    let mut one = member_from_latest(&fake).await;
+    poll_until(&mut one, |one| one.position("t", 0).is_some()).await;
+    assert_eq!(committed_position(&fake), (100, 5));
+    let position = Position { leader_epoch: LeaderEpoch::NONE, ..one.position("t", 0).unwrap() };
+    append(&fake, 0, 0..10);
+    let late = OffsetToCommit::after(&poll(&mut one).await[0]);
+    soon(one.commit_sync(&[OffsetToCommit { position, ..late.clone() }])).await.unwrap();
+    assert_eq!(committed_position(&fake), (100, 5));
+
+    fake.with_log("t", 0, |log| {
+        log.append_values(&["unread"; 20]);
+        log.start = 120;
+    });
+    poll_until(&mut one, |one| one.position("t", 0).is_some_and(|at| at.offset.get() == 130)).await;
+    soon(one.commit_sync(&[late])).await.unwrap();
+    assert_eq!(committed_position(&fake), (130, 5));
+}
+
+#[tokio::test]
+async fn close_commits_the_position_after_a_seek_back() {
+    let fake = cluster(1, 1).await;
+    let mut one = member(&fake, config()).await;
+    one.subscribe("t");
+    poll(&mut one).await;
+    soon(one.commit()).await.unwrap();
+    soon(one.seek("t", 0, StartAt::Beginning)).await.unwrap();
+    for _ in 0..3 {
+        soon(one.next()).await.unwrap();
+    }
+    soon(one.close()).await.unwrap();
+    assert_eq!(committed_position(&fake), (2, 5));
+}
+
+#[tokio::test]
+async fn partitions_keep_their_turns_in_polls_and_fetches_when_they_are_paused_and_resumed() {
+    let fake = cluster(1, 3).await;
+    let mut consumer = consumer(&fake, ConsumerConfig::default(), StartAt::Beginning).await;
+    for expected in [(0, 0), (1, 0), (2, 0), (0, 10)] {
+        assert_eq!(first(&mut consumer).await, Ok(expected));
+        (0..3).for_each(|partition| consumer.pause("t", partition).unwrap());
+        (0..3).for_each(|partition| consumer.resume("t", partition).unwrap());
+    }
+    let is_rotated =
+        || fake.lock().fetched.last().unwrap().1.partitions.iter().map(|asked| asked.partition).eq([1, 2, 0]);
+    until("the least recently served partition comes first", is_rotated).await;
+}
+
+#[tokio::test]
+async fn a_dead_leader_that_the_metadata_still_names_does_not_hold_up_other_partitions() {
+    let fake = cluster(2, 2).await;
+    fake.change_leader("t", 0, Some(2));
+    fake.kill_broker(2);
+    let mut consumer = consumer(&fake, ConsumerConfig::default(), StartAt::Beginning).await;
+    let mut read = soon(highwater_client::BoundedRead::begin(&consumer)).await.unwrap();
+    assert_eq!(first(&mut consumer).await, Ok((1, 0)));
+    assert!(!soon(read.is_finished(&consumer)).await.unwrap());
+    let (admin, healthy) = (fake.client().await.admin(), [highwater_client::PartitionId::new(1)]);
+    assert_eq!(
+        soon(admin.list_offsets_as("t", &healthy, OffsetAt::Latest, Default::default())).await.unwrap().len(),
+        1
+    );
+}
+
+#[tokio::test]
+async fn a_member_joins_again_when_its_permission_is_back() {
+    let fake = cluster(1, 1).await;
+    fake.lock().coordination.on("group_heartbeat", [OnCall::Reject(error(ErrorCode::TopicNotAuthorized))]);
+    let mut one = member(&fake, config()).await;
+    one.subscribe("t");
+    assert_eq!(soon(one.next()).await.unwrap_err().code(), ErrorCode::TopicNotAuthorized);
+    assert_eq!(soon(one.next()).await.unwrap().offset.get(), 0);
 }

@@ -254,7 +254,7 @@ async fn records_are_not_committed_without_the_offsets_of_a_cancelled_call() {
     let mut producer = producer(&client).await;
     let transaction = producer.begin().await.unwrap();
     send(&transaction, "a", 0).await;
-    assert!(transaction.send_offsets(&[offset(7)], &group()).now_or_never().is_none());
+    assert!(transaction.send_offsets(&[offset(&fake, 7)], &group()).now_or_never().is_none());
     assert!(matches!(soon(transaction.commit()).await, Err(TransactionError::Aborted { .. })));
     assert_eq!(ended(&fake), [(0, false)]);
 }

@@ -14,7 +14,8 @@ pub enum Error {
     #[error("{member:?} is not a member of group {group:?}, or no longer one: join the group again")]
     UnknownMember { group: GroupId, member: MemberId },
     #[error(
-        "member {member:?} of group {group:?} is in epoch {current}, not {found}: give up all partitions and join again"
+        "member {member:?} of group {group:?} is fenced: it has sent epoch {found} and is in epoch {current}, or \
+         names a partition of another member; give up all partitions and join again"
     )]
     FencedEpoch { group: GroupId, member: MemberId, current: MemberEpoch, found: MemberEpoch },
     #[error(

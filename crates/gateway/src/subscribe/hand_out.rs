@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_client::{ConsumeError, GroupConsumer, TopicName};
+use highwater_client::{ConsumeError, ErrorCode, GroupConsumer, StalledPartition, TopicName};
 use highwater_protocol::v1;
 use highwater_security::QuotaKey;
 use tokio::time::{sleep, timeout};
@@ -53,7 +53,7 @@ async fn poll_until_failure(
     consumer: &mut GroupConsumer,
 ) -> v1::Error {
     let mut was_waiting = false;
-    let mut stalls = StallReporter::default();
+    let (mut reporter, mut stalls, mut report) = (StallReporter::default(), Vec::<StalledPartition>::new(), None);
     loop {
         if let Err(error) = check_permissions(stream, consumer) {
             return error;
@@ -84,12 +84,18 @@ async fn poll_until_failure(
         if std::mem::replace(&mut was_waiting, is_waiting) || is_waiting {
             set_paused(consumer, is_waiting);
         }
-        // Paused partitions do not count as stalled.
-        if stream.reports_stalls
-            && !is_waiting
-            && let Some(report) = stalls.next_report(consumer.stalled())
-        {
-            stream.send(Response::Stalls(report)).await;
+        if stream.reports_stalls {
+            // A paused partition is not fetched, so its last error stands. Only the lack of a leader is always known.
+            let current = consumer.stalled();
+            if !is_waiting {
+                stalls = current.iter().filter(|stall| stall.code != ErrorCode::LeaderNotAvailable).cloned().collect();
+            }
+            report = reporter.next_report([current, stalls.clone()].concat(), consumer.assignment_error()).or(report);
+            if report.is_some()
+                && let Ok(Ok(room)) = timeout(ATTEND_WAIT, stream.responses.reserve()).await
+            {
+                room.send(v1::SubscribeResponse { response: report.take().map(Response::Stalls) });
+            }
         }
         // A poll is never dropped halfway, because it may be telling the client about partitions that come and go.
         let wait = if is_waiting {

@@ -28,6 +28,8 @@ const RELEASE_WAIT_MAX: Duration = Duration::from_secs(300);
 const POLL_SLACK: Duration = Duration::from_secs(30);
 /// Commits of one stream that may wait for their turn. Above this, no more requests are read from it.
 const COMMITS_MAX: usize = 64;
+/// Results of commits that may wait behind deliveries, while the client is busy. Above this, further commits wait.
+const RESULTS_MAX: usize = 4096;
 
 /// Runs a stream from its first request to its end.
 pub(crate) async fn subscribe(
@@ -138,7 +140,17 @@ async fn read_requests(
     committer: GroupCommitter,
 ) {
     let (commits, to_commit) = mpsc::channel(COMMITS_MAX);
-    let committing = commit_in_order(Arc::clone(&stream), to_commit, committer);
+    let (results, mut to_send) = mpsc::channel(RESULTS_MAX);
+    let committing = async {
+        commit_in_order(&stream, to_commit, committer, results).await;
+        stream.closing.cancel();
+    };
+    let responding = async {
+        while let Some(result) = to_send.recv().await {
+            // The commits of a client that is gone are still carried out.
+            let _ = stream.responses.send(v1::SubscribeResponse { response: Some(Response::Commit(result)) }).await;
+        }
+    };
     let taking = async {
         // Dropping this sender at the end lets the committing task end too.
         let commits = commits;
@@ -161,8 +173,7 @@ async fn read_requests(
             }
         }
     };
-    tokio::join!(taking, committing);
-    stream.closing.cancel();
+    tokio::join!(taking, committing, responding);
 }
 
 async fn handle(
@@ -185,15 +196,17 @@ async fn handle(
 }
 
 async fn commit_in_order(
-    stream: Arc<SubscribedStream>,
+    stream: &SubscribedStream,
     mut commits: mpsc::Receiver<OrderedRequest>,
     committer: GroupCommitter,
+    results: mpsc::Sender<v1::SubscribeCommitResult>,
 ) {
     while let Some(request) = commits.recv().await {
         match request {
             OrderedRequest::Commit(request) => {
-                let error = commit(&stream, &request, &committer).await.err();
-                stream.send(Response::Commit(v1::SubscribeCommitResult { commit_id: request.commit_id, error })).await;
+                let error = commit(stream, &request, &committer).await.err();
+                // The receiver lives as long as this sender.
+                let _ = results.send(v1::SubscribeCommitResult { commit_id: request.commit_id, error }).await;
             }
             OrderedRequest::Release(release) => match stream.lock().release(release.change_id) {
                 Ok(()) => stream.released.notify_one(),

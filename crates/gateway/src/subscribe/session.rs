@@ -130,6 +130,8 @@ impl SubscriberSession {
             return Err(invalid(format!("{} is not an offset; they are numbered from 0", named.offset)));
         }
         let (offset, stated) = (Offset::new(named.offset), wire::parse_topic_id(&named.topic_id)?);
+        // Records from brokers of 0.4.0 have no topic id, and their leader epoch reads as 0.
+        let epoch = stated.and(named.leader_epoch).map(LeaderEpoch::new);
         let unknown = |why: &str| {
             v1::Error::new(ErrorCode::UnknownTopic, format!("offset {offset} of {}-{} {why}", key.0, key.1))
         };
@@ -138,12 +140,15 @@ impl SubscriberSession {
             // The client's permission was checked for the name, so the id has to belong to that name.
             let id = current.filter(|current| stated.is_none_or(|id| id == *current));
             let id = id.ok_or_else(|| unknown("belongs to a topic that does not exist, or was deleted"))?;
-            return Ok((id, Position { offset, leader_epoch: LeaderEpoch::NONE }));
+            return Ok((id, Position { offset, leader_epoch: epoch.unwrap_or(LeaderEpoch::NONE) }));
         };
         if stated.is_none() && delivered.is_ambiguous(offset, self.released_change) {
             return Err(unknown("may belong to a deleted topic of that name; state the topic_id, or subscribe again"));
         }
-        Ok((delivered.topic_id, Position { offset, leader_epoch: delivered.epoch_before(offset) }))
+        Ok((
+            delivered.topic_id,
+            Position { offset, leader_epoch: epoch.unwrap_or_else(|| delivered.epoch_before(offset)) },
+        ))
     }
 
     /// Forgets the positions that a successful commit has covered. `offsets` are the result of [`Self::offsets_for`].

@@ -137,7 +137,7 @@ impl WorkStream<'_> {
                     self.check_permissions()?;
                     self.deliveries.drop_expired();
                     if self.join.report_stalls {
-                        stalls = reporter.next_report(worker.stalled()).or(stalls.take());
+                        stalls = reporter.next_report(worker.stalled(), worker.assignment_error()).or(stalls.take());
                     }
                 }
                 () = self.deliveries.wait_for_results() => {}

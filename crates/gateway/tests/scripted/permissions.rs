@@ -63,7 +63,7 @@ pub(super) fn publish(topic: &str, publisher_id: &str) -> v1::PublishRequest {
         topic: topic.to_owned(),
         records: vec![v1::PublishRecord::default()],
         publisher_id: publisher_id.to_owned(),
-        sequence: 1,
+        sequence: u64::from(!publisher_id.is_empty()),
         ..Default::default()
     }
 }

@@ -4,7 +4,7 @@ use highwater_client::ErrorCode;
 use highwater_gateway::GatewayLimits;
 use highwater_protocol::{error_from_status, v1};
 
-use crate::fake::{OnProduce, error, soon};
+use crate::fake::{OnProduce, error, soon, until};
 use crate::permissions::publish;
 use crate::subscribe::TestGateway;
 
@@ -102,4 +102,37 @@ async fn the_repetition_of_a_large_request_names_no_wrong_partition() {
     assert_eq!((again[0], &again[1..]), (None, &first[1..]));
     call(&test, numbered(2)).await.unwrap();
     assert_eq!(partitions().await[..3], [None, Some(2), None]);
+}
+
+#[tokio::test]
+async fn a_publisher_that_the_cluster_has_forgotten_begins_again() {
+    let test = gateway(1).await;
+    assert_eq!(is_duplicate(&test, 1).await, Ok(false));
+    test.fake.lock().coordination.groups.clear();
+    assert_eq!(is_duplicate(&test, 1).await, Ok(false));
+}
+
+#[tokio::test]
+async fn a_sequence_without_a_publisher_id_is_rejected() {
+    let request = v1::PublishRequest { publisher_id: String::new(), ..numbered(1) };
+    assert_eq!(call(&gateway(1).await, request).await, Err(ErrorCode::InvalidRequest));
+}
+
+#[tokio::test]
+async fn a_request_waits_only_once_for_missing_partitions() {
+    let records = (1..2_000).map(|partition| v1::PublishRecord { partition: Some(partition), ..Default::default() });
+    let request = v1::PublishRequest { records: records.collect(), ..publish("orders", "") };
+    assert_eq!(call(&gateway(1).await, request).await, Err(ErrorCode::UnknownPartition));
+}
+
+#[tokio::test]
+async fn a_cancelled_stream_gives_up_its_request() {
+    let test = gateway(2).await;
+    test.fake.change_leader("orders", 1, None);
+    let records = [0, 1].map(|partition| v1::PublishRecord { partition: Some(partition), ..Default::default() });
+    let request = v1::PublishRequest { records: records.to_vec(), ..numbered(1) };
+    let responses = test.connect().await.publish_stream(tokio_stream::once(request)).await.unwrap();
+    until("one record is written", || test.fake.with_log("orders", 0, |log| log.end() == 1)).await;
+    drop(responses);
+    until("its transaction has a marker", || test.fake.with_log("orders", 0, |log| log.end() == 2)).await;
 }

@@ -46,7 +46,7 @@ async fn a_resumed_read_notices_a_truncation_and_a_recreated_topic() {
     // The position is the end of the log, so only the leader can tell that the records before it are other ones.
     test.fake.on_fetch(vec![OnFetch::Diverge { leader_epoch: 5, end_offset: 50 }; 10]);
     assert_eq!(read(&test, after(&records[99])).await, Err(ErrorCode::LogTruncated));
-    let of_predecessor = v1::PartitionStart { topic_id: vec![9; 16].into(), ..after(&records[41]) };
+    let of_predecessor = v1::PartitionStart { topic_id: vec![9; 16].into(), partition: 7, ..after(&records[41]) };
     assert_eq!(read(&test, of_predecessor).await, Err(ErrorCode::UnknownTopicId));
 }
 
@@ -67,4 +67,16 @@ async fn a_read_returns_the_healthy_partitions_and_reports_the_one_without_a_lea
         }
     }
     assert_eq!(count, 200);
+}
+
+#[tokio::test]
+async fn a_read_from_the_end_can_be_resumed_before_its_first_record() {
+    let test = TestGateway::new(1).await;
+    let start = Some(v1::ReadStart { at: Some(v1::read_start::At::Latest(true)) });
+    let from_end = v1::ReadRequest { start, report_starts: true, ..request(Vec::new()) };
+    let mut responses = soon(test.connect().await.read(from_end)).await.unwrap().into_inner();
+    let start = soon(responses.message()).await.unwrap().unwrap().starts.remove(0);
+    assert_eq!(start.leader_epoch, Some(5));
+    test.fake.with_log("t", 0, |log| log.append_values(&["meanwhile"]));
+    assert_eq!(read(&test, start).await.unwrap()[0].offset, 100);
 }

@@ -153,6 +153,14 @@ impl Member {
         (last, records)
     }
 
+    async fn stalls(&mut self) -> v1::StallReport {
+        loop {
+            if let Response::Stalls(report) = self.next().await.unwrap() {
+                return report;
+            }
+        }
+    }
+
     /// Returns the code of the error that ends the stream.
     async fn failure(&mut self) -> ErrorCode {
         loop {
@@ -397,12 +405,35 @@ async fn a_subscriber_is_told_when_a_stall_lasts_and_when_it_ends() {
     test.fake.change_leader("t", 0, None);
     let mut member = Member::open(&test, first).await;
     for expected in [vec![(0, ErrorCode::LeaderNotAvailable)], vec![]] {
-        let report = loop {
-            if let Response::Stalls(report) = member.next().await.unwrap() {
-                break report;
-            }
-        };
-        assert_eq!(crate::read::stalls(&report), expected);
+        assert_eq!(crate::read::stalls(&member.stalls().await), expected);
         test.fake.change_leader("t", 0, Some(1));
     }
+}
+
+#[tokio::test]
+async fn a_subscriber_with_a_backlog_is_told_of_a_stall_and_of_a_missing_topic() {
+    let test = TestGateway::new(2).await;
+    let first = Request::Join(v1::SubscribeJoin { report_stalls: true, ..join(&["t", "typo"], 1, 0) });
+    let mut member = Member::open(&test, first).await;
+    member.records(1).await;
+    test.fake.change_leader("t", 1, None);
+    let mut report = member.stalls().await;
+    if report.partitions.is_empty() || report.error.is_none() {
+        report = member.stalls().await;
+    }
+    assert_eq!(crate::read::stalls(&report), [(1, ErrorCode::LeaderNotAvailable)]);
+    assert_eq!(report.error.unwrap().error_code(), ErrorCode::UnknownTopic);
+}
+
+#[tokio::test]
+async fn the_commits_of_a_busy_client_go_on_while_their_results_wait() {
+    let test = TestGateway::new(1).await;
+    let first = Request::Join(join(&["t"], 1000, 300_000));
+    let mut member = Member::open_by(RecordsClient::new(test.routes.clone()), first).await;
+    member.change().await;
+    for offset in 1..=5 {
+        let offsets = vec![v1::SubscribeOffset { topic: "t".to_owned(), offset, ..Default::default() }];
+        member.ask(Request::Commit(v1::SubscribeCommit { offsets, ..Default::default() })).await;
+    }
+    until("all are committed", || test.committed() == BTreeMap::from([(0, 5)])).await;
 }

@@ -130,6 +130,14 @@ impl Partition {
         }
     }
 
+    /// Returns the leader epoch of the record before `found`, if the local log has it and is still led in the same epoch.
+    pub fn preceding_leader_epoch(&self, found: &FoundOffset) -> Option<LeaderEpoch> {
+        let mut state = self.lock();
+        let (_, log) = state.as_leader(self.context.me, found.leader_epoch).ok()?;
+        let offset = found.offset.filter(|offset| *offset > log.start_offset())?;
+        log.epochs().epoch_at(Offset::new(offset.get() - 1))
+    }
+
     /// Returns the record of the tier that takes precedence over `local`, which the same search has found in the log.
     async fn search_tier(
         &self,

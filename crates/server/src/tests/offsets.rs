@@ -34,6 +34,12 @@ async fn offsets_are_found_by_position_and_by_time() {
     assert_eq!((newest.offset, newest.timestamp_ms, newest.leader_epoch), (4, 3_000, 0));
     let none = list_offset(&test, tp, At::TimestampMs(9_000)).await;
     assert_eq!((none.error, none.offset), (None, -1));
+
+    test.change(tp, |state| state.leader = None).await;
+    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    let end = list_offset(&test, tp, At::Latest(true)).await;
+    assert_eq!((end.leader_epoch > 0, end.preceding_leader_epoch), (true, Some(0)));
+    assert_eq!(list_offset(&test, tp, At::Earliest(true)).await.preceding_leader_epoch, None);
 }
 
 #[tokio::test]

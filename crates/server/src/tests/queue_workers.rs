@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_client::{
     Client, ErrorCode, GroupAlteration, GroupProtocol, Offset, PartitionId, ProducerConfig, ProducerRecord,
-    QueueConfig, QueueDelivery, QueueWorker, TimestampMs, TopicName,
+    QueueConfig, QueueDelivery, QueueWorker, TimestampMs,
 };
 use highwater_env::Env;
 use highwater_storage::sim::SimDisk;
@@ -73,11 +73,12 @@ async fn a_queue_is_worked_on_described_redriven_and_reset() {
     // Closing has released the record, so the next worker does not wait for its lock.
     let second = worker(&client);
     soon(expect(&second, 1, 2).await.accept()).await.unwrap();
-    assert_eq!(admin.redrive("g", "t", partition, &[Offset::new(0)]).await.unwrap(), []);
+    let topic_id = admin.describe_topic("t").await.unwrap().id;
+    assert_eq!(admin.redrive("g", "t", topic_id, partition, &[Offset::new(0)]).await.unwrap(), []);
     soon(expect(&second, 0, 1).await.accept()).await.unwrap();
     soon(second.close()).await;
 
-    admin.reset_queue_offsets("g", &[(TopicName::new("t").unwrap(), partition, Offset::new(1))]).await.unwrap();
+    admin.reset_queue_offsets("g", &[(topic_id, partition, Offset::new(1))]).await.unwrap();
     let third = worker(&client);
     expect(&third, 1, 1).await.accept();
     soon(third.close()).await;

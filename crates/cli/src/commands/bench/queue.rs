@@ -186,7 +186,7 @@ impl Queue {
         admin.alter_group_configs(&queue, configs).await?;
         let topic = admin.describe_topic(&target.topic).await?;
         let planned = plan_queue_reset(&admin, &queue, &target.topic, &[], &[], StartAt::End).await?;
-        apply_queue_reset(&admin, &queue, &topic.name, &planned).await?;
+        apply_queue_reset(&admin, &queue, topic.id, &planned).await?;
         Ok(queue)
     }
 

@@ -84,7 +84,15 @@ pub async fn consume(args: &Consume, client: &Client, group: &str, printer: &mut
         let records = tokio::select! {
             biased;
             () = end.wait() => break,
-            records = next => records?,
+            records = next => records,
+        };
+        let records = match records {
+            Ok(records) => records,
+            Err(error) => {
+                // This commits what was printed of the other partitions. The error may make it fail as well.
+                let _ = consumer.close().await;
+                return Err(error.into());
+            }
         };
         for record in &records {
             left -= 1;

@@ -135,7 +135,7 @@ impl From<ResetError> for Failure {
     fn from(error: ResetError) -> Self {
         match error {
             ResetError::Admin(error) => error.into(),
-            ResetError::NoPartition { .. } | ResetError::Unsupported(_) => Self::failed(error),
+            ResetError::Unsupported(_) => Self::failed(error),
             ResetError::NothingCommitted { .. } => Self::failed(format!("{error}; use --to")),
         }
     }

@@ -112,9 +112,10 @@ impl Create {
     async fn store_start_offsets(&self, admin: &Admin, topics: &[TopicName]) -> Outcome {
         let from = self.from.as_ref().map_or(StartAt::Beginning, |from| from.start_at(now()));
         for topic in topics {
+            let topic_id = admin.describe_topic(topic.as_str()).await?.id;
             let planned = plan_queue_reset(admin, &self.queue, topic.as_str(), &[], &[], from).await?;
             if !self.dry_run {
-                apply_queue_reset(admin, &self.queue, topic, &planned).await?;
+                apply_queue_reset(admin, &self.queue, topic_id, &planned).await?;
             }
         }
         Ok(())

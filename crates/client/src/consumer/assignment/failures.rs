@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Assignment, LookupTarget, PositionLookup, RequestedPartition};
 use crate::ConsumeError;
 use crate::consumer::partition::PartitionFetch;
-use crate::consumer::{ConsumerConfig, OffsetReset, Position, StalledPartition};
+use crate::consumer::{ConsumerConfig, OffsetReset, Position, StalledPartition, StartAt};
 
 impl Assignment {
     /// Handles a batch that can't be decoded: drops the batches after it, and reports the error at position `at`.
@@ -59,18 +59,14 @@ impl Assignment {
                     start: Offset::new(valid.start),
                     end: Offset::new(valid.end),
                 }),
-                OffsetReset::Earliest => partition.reset_to(Offset::new(valid.start)),
-                OffsetReset::Latest => partition.reset_to(Offset::new(valid.end)),
+                OffsetReset::Earliest => {
+                    partition.reset_to(Position { offset: Offset::new(valid.start), leader_epoch: LeaderEpoch::NONE })
+                }
+                OffsetReset::Latest => {
+                    self.lookups.push(PositionLookup::begin(partition, LookupTarget::Start(StartAt::End)))
+                }
                 OffsetReset::ByDuration(age) => {
-                    // Nothing is fetched until the position is known.
-                    partition.in_flight = true;
-                    let (id, topic) = (partition.id, partition.topic.clone());
-                    self.lookups.push(PositionLookup {
-                        id,
-                        topic,
-                        target: LookupTarget::Age(age),
-                        token: partition.token,
-                    });
+                    self.lookups.push(PositionLookup::begin(partition, LookupTarget::Age(age)))
                 }
             },
             (ErrorCode::TopicNotAuthorized, _) => {
@@ -117,7 +113,7 @@ impl Assignment {
     /// Returns the partitions whose fetches are retried without progress.
     pub fn stalled(&self) -> impl Iterator<Item = &StalledPartition> {
         self.iter()
-            .filter(|partition| !partition.paused && !partition.failed)
+            .filter(|partition| (!partition.paused || partition.leader.is_none()) && !partition.failed)
             .filter_map(|partition| partition.stall.as_ref())
     }
 
@@ -143,7 +139,7 @@ impl Assignment {
         let Some(partition) = self.partitions.get_mut(&lookup.id).filter(|p| p.token == lookup.token) else { return };
         partition.in_flight = false;
         match found {
-            Ok(position) => partition.reset_to(position.offset),
+            Ok(position) => partition.reset_to(position),
             Err(error) if error.is_retriable() => {
                 partition.set_stall(error.code(), error.to_string());
                 partition.retry_at = Some(now + partition.backoff.next(entropy));

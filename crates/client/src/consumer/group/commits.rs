@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_types::{Outcome, TopicPartition};
+use highwater_types::{LeaderEpoch, Outcome, TopicPartition};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -30,6 +30,8 @@ pub(crate) struct CommitQueue {
 struct QueueState {
     last_number: u64,
     partitions: BTreeMap<TopicPartition, LastCommit>,
+    /// The positions to which the reset policy has moved partitions. No commit goes below them.
+    resets: BTreeMap<TopicPartition, Position>,
 }
 
 #[derive(Clone, Copy)]
@@ -45,8 +47,17 @@ impl CommitQueue {
         self.state.lock().partitions.insert(id, LastCommit { position, unconfirmed: None });
     }
 
+    /// Notes a reset. Example: the records below 60 are deleted, and the member goes on at 60. If a late commit of 10 were
+    /// stored, the next owner would reset again, and skip the records that were written since.
+    pub fn set_reset(&self, id: TopicPartition, position: Position) {
+        self.state.lock().resets.insert(id, position);
+    }
+
+    /// Forgets a partition that is gone, or in which the application has chosen another position.
     pub fn forget(&self, id: TopicPartition) {
-        self.state.lock().partitions.remove(&id);
+        let mut state = self.state.lock();
+        state.partitions.remove(&id);
+        state.resets.remove(&id);
     }
 
     pub fn last_number(&self) -> u64 {
@@ -59,11 +70,17 @@ impl CommitQueue {
         let _ = self.ended.subscribe().wait_for(|ended| *ended >= number).await;
     }
 
-    fn enqueue(&self, offsets: &[OffsetToCommit]) -> u64 {
+    fn enqueue(&self, offsets: &mut [OffsetToCommit]) -> u64 {
         let mut state = self.state.lock();
         state.last_number += 1;
         let unconfirmed = Some(state.last_number);
         for offset in offsets {
+            let (id, at) = (offset.id(), offset.position);
+            let reset = state.resets.get(&id).filter(|reset| at.offset < reset.offset);
+            // A repeated commit without a leader epoch must not erase the one that shows a truncation.
+            let last = state.partitions.get(&id).map(|last| &last.position);
+            let repeated = last.filter(|last| at.offset == last.offset && at.leader_epoch == LeaderEpoch::NONE);
+            offset.position = *reset.or(repeated).unwrap_or(&at);
             state.partitions.insert(offset.id(), LastCommit { position: offset.position, unconfirmed });
         }
         state.last_number
@@ -93,10 +110,10 @@ impl GroupShared {
     /// hear of that before another member reads them.
     pub fn spawn_commit(
         self: &Arc<Self>,
-        offsets: Vec<OffsetToCommit>,
+        mut offsets: Vec<OffsetToCommit>,
         deadline: Instant,
     ) -> JoinHandle<Result<(), CommitError>> {
-        let queued = QueuedCommit { group: Arc::clone(self), number: self.commits.enqueue(&offsets) };
+        let queued = QueuedCommit { group: Arc::clone(self), number: self.commits.enqueue(&mut offsets) };
         let losses = self.watch_losses();
         tokio::spawn(async move {
             let (group, number) = (&queued.group, queued.number);

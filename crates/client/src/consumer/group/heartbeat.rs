@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::consumer::group::membership::NextStep;
 use crate::consumer::group::shared::GroupShared;
+use crate::{AdminError, ErrorCode};
 
 /// The longest time for one attempt at a heartbeat. It is at most half the session timeout, so that another attempt,
 /// perhaps at a new coordinator, can still keep the session.
@@ -20,6 +21,7 @@ const LEAVE_WAIT: Duration = Duration::from_secs(5);
 pub(crate) async fn run(group: Arc<GroupShared>) {
     let mut done = group.done.subscribe();
     let mut image = group.client.watch_image();
+    let mut failing_since = None;
     loop {
         let next = group.lock().next(Instant::now(), group.silent_since());
         group.wake_poll_if_needed();
@@ -65,6 +67,14 @@ pub(crate) async fn run(group: Arc<GroupShared>) {
                     }
                     group.epoch.send_replace(membership.epoch().get());
                 }
+                let error = response.err().or_else(|| find_missing_topic(&group));
+                match &error {
+                    Some(error) => {
+                        group.client.rejection_log.record(*failing_since.get_or_insert_with(Instant::now), error)
+                    }
+                    None => failing_since = None,
+                }
+                *group.assignment_error.lock() = error;
                 continue;
             }
             NextStep::Wait(at) => Some(at),
@@ -82,6 +92,13 @@ pub(crate) async fn run(group: Arc<GroupShared>) {
     }
     // If the coordinator does not get the request, it removes the member after the session timeout.
     let _ = timeout(LEAVE_WAIT, leave_group(&group)).await;
+}
+
+fn find_missing_topic(group: &GroupShared) -> Option<AdminError> {
+    let image = group.client.image();
+    let name = group.lock().subscribed_topics().iter().find(|name| image.topic(name).is_none())?.clone();
+    let what = format!("read in group {:?}", group.config.group_id);
+    Some(AdminError::new(what, ErrorCode::UnknownTopic, group.client.unknown_topic_message(&name)))
 }
 
 /// Leaves the group, if the consumer is a member.

@@ -185,8 +185,23 @@ impl Membership {
         }
     }
 
+    /// Returns the failure for the application. A member that lacks a permission joins again a little later, because the
+    /// ACL may come back.
+    pub fn report_failure(&mut self, now: Instant) -> Option<Failure> {
+        let failure = self.failure()?.clone();
+        if matches!(failure.code, ErrorCode::GroupNotAuthorized | ErrorCode::TopicNotAuthorized) {
+            self.rejoin();
+            self.next_heartbeat = now + RETRY_PAUSE_MAX;
+        }
+        Some(failure)
+    }
+
     pub fn owned(&self) -> &Partitions {
         &self.owned
+    }
+
+    pub fn subscribed_topics(&self) -> &[String] {
+        &self.subscription.topics
     }
 
     /// Joins the group, or changes the subscription.

@@ -271,6 +271,12 @@ impl GroupConsumer {
         self.inner.stalled().into_iter().chain(self.rebalance.starts.stalls.values().cloned()).collect()
     }
 
+    /// Returns why this member may lack partitions: the last heartbeat has failed, or a subscribed topic does not exist. The
+    /// member keeps trying.
+    pub fn assignment_error(&self) -> Option<crate::AdminError> {
+        self.group.assignment_error.lock().clone()
+    }
+
     /// Returns the position of the next record in a partition. `None` if the partition does not belong to this member.
     pub fn position(&self, topic: &str, partition: impl Into<PartitionNumber>) -> Option<Position> {
         self.inner.position(topic, partition)
@@ -289,7 +295,9 @@ impl GroupConsumer {
     ) -> Result<(), ConsumeError> {
         let partition = partition.into().0;
         self.inner.seek(topic, partition, at).await?;
-        self.rebalance.starts.cancel_reset(self.inner.assigned_id(topic, partition)?, &self.group);
+        let id = self.inner.assigned_id(topic, partition)?;
+        self.rebalance.starts.cancel_reset(id, &self.group);
+        self.group.commits.forget(id);
         Ok(())
     }
 

@@ -43,8 +43,9 @@ impl GroupConsumer {
             if !plan.lost.is_empty() {
                 continue;
             }
-            let failure = self.group.lock().failure().cloned();
+            let failure = self.group.lock().report_failure(Instant::now());
             if let Some(failure) = failure {
+                self.group.wake.notify_one();
                 let group = self.group.config.group_id.clone();
                 return Err(ConsumeError::Group { group, code: failure.code, message: failure.message });
             }
@@ -121,7 +122,12 @@ impl GroupConsumer {
         for (start, at) in reset {
             tracing::info!(topic = %start.topic.name, partition = %start.partition, offset = %at.offset,
                 "the position was not in the log; the reset policy has committed this offset");
-            self.group.commits.forget(start.id());
+            self.group.commits.set_reset(start.id(), at);
+            // An earlier commit may have arrived after that of the reset.
+            self.auto_commit(
+                vec![super::OffsetToCommit::new(start.id(), &start.topic.name, at)],
+                self.group.request_deadline(),
+            );
             self.inner.restart_at(start.id(), at);
         }
         if starts.is_empty() {

@@ -23,6 +23,8 @@ pub(crate) struct GroupShared {
     pub config: GroupConfig,
     pub coordinator: Coordinator,
     pub commits: CommitQueue,
+    /// See [`GroupConsumer::assignment_error`](super::GroupConsumer::assignment_error).
+    pub assignment_error: Mutex<Option<crate::AdminError>>,
     membership: Mutex<Membership>,
     /// When the application last polled. `None` while it is in a poll.
     silent_since: Mutex<Option<Instant>>,
@@ -56,6 +58,7 @@ impl GroupShared {
         Self {
             coordinator: Coordinator::for_group(&client, &config.group_id),
             commits: CommitQueue::default(),
+            assignment_error: Mutex::default(),
             membership: Mutex::new(Membership::new(identity, now)),
             silent_since: Mutex::new(Some(now)),
             changes: Notify::new(),

@@ -4,13 +4,16 @@
 //! **Invariant**: a start that depends on the current time is committed before the partition is read. Example: a group
 //! begins at the end of a partition, at offset 100, and the partition moves after 50 more records were written. Without
 //! the commit, the next owner would begin at offset 150, and nobody would read these 50.
+//!
+//! If the end of a log can't be looked up, a later attempt searches for the time of the first one. Otherwise the member would
+//! skip the records that waiting producers write as soon as the partition has a leader again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Backoff;
-use highwater_types::{ErrorCode, Offset, TopicId, TopicPartition};
+use highwater_types::{ErrorCode, Offset, TimestampMs, TopicId, TopicPartition};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep};
 
@@ -34,18 +37,27 @@ pub(super) struct StartSearch {
     /// The member epoch in which the attempt began, and its result. Dropping the receiver ends the attempt.
     attempt: Option<(i32, oneshot::Receiver<AttemptResult>)>,
     backoff: Backoff,
+    /// The time of the first attempt that should have begun a partition at its end, and has failed.
+    missed_ends: BTreeMap<TopicPartition, TimestampMs>,
 }
 
 #[derive(Default)]
 struct AttemptResult {
     found: FoundStarts,
     failed: Vec<(Arc<TopicMetadata>, TopicPartition, ConsumeError)>,
+    missed_ends: Vec<(TopicPartition, TimestampMs)>,
 }
 
 impl Default for StartSearch {
     fn default() -> Self {
         let backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        Self { out_of_range: Partitions::new(), stalls: BTreeMap::new(), attempt: None, backoff }
+        Self {
+            out_of_range: Partitions::new(),
+            stalls: BTreeMap::new(),
+            attempt: None,
+            backoff,
+            missed_ends: BTreeMap::new(),
+        }
     }
 }
 
@@ -71,6 +83,7 @@ impl StartSearch {
     ) -> Option<(FoundStarts, Option<ConsumeError>)> {
         let (who, wanted) = (group.commit_identity(), new | &self.out_of_range);
         self.stalls.retain(|id, _| wanted.contains(id));
+        self.missed_ends.retain(|id, _| wanted.contains(id));
         // In a later epoch, somebody else may have committed other offsets.
         self.attempt.take_if(|(epoch, _)| *epoch != who.epoch || wanted.is_empty());
         match self.attempt.as_mut().map(|(_, result)| result.try_recv()) {
@@ -101,7 +114,13 @@ impl StartSearch {
         let pause = is_retry.then(|| self.backoff.next(&*group.client.env.entropy));
         let (mut sender, receiver) = oneshot::channel();
         self.attempt = Some((who.epoch, receiver));
-        let attempt = Attempt { group: Arc::clone(group), who, topics, out_of_range: self.out_of_range.clone() };
+        let attempt = Attempt {
+            group: Arc::clone(group),
+            who,
+            topics,
+            out_of_range: self.out_of_range.clone(),
+            missed_ends: self.missed_ends.clone(),
+        };
         tokio::spawn(async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
@@ -119,6 +138,7 @@ impl StartSearch {
 
     fn on_result(&mut self, group: &GroupShared, result: AttemptResult) -> (FoundStarts, Option<ConsumeError>) {
         let before = std::mem::take(&mut self.stalls);
+        self.missed_ends.extend(result.missed_ends);
         let mut fatal = None;
         for (topic, id, error) in result.failed {
             let since = before.get(&id).map_or_else(Instant::now, |stall| stall.since);
@@ -143,6 +163,7 @@ struct Attempt {
     who: CommitIdentity,
     topics: BTreeMap<TopicId, Arc<TopicMetadata>>,
     out_of_range: Partitions,
+    missed_ends: BTreeMap<TopicPartition, TimestampMs>,
 }
 
 impl Attempt {
@@ -160,6 +181,7 @@ impl Attempt {
                 Err(error) => fail(id, error),
             }
         }
+        let now = start::time_before_now(&group.client, Duration::ZERO);
         let isolation = group.config.consumer.isolation;
         let positions = start::find_each_position(&group.client, isolation, &starts, Retries::ByCaller).await;
         let (mut uncommitted, mut new) = (Vec::new(), Vec::new());
@@ -170,7 +192,10 @@ impl Attempt {
                     uncommitted.push((start, at));
                 }
                 Ok(at) => result.found.push((start, at)),
-                Err(error) => fail(start.id(), error),
+                Err(error) => {
+                    result.missed_ends.extend((start.at == StartAt::End).then_some((start.id(), now)));
+                    fail(start.id(), error);
+                }
             }
         }
         if !new.is_empty() {
@@ -199,7 +224,7 @@ impl Attempt {
             // A member that began at the end would miss the records that were written to a new partition before it
             // was assigned (KIP-1327).
             (None, OffsetReset::Latest) if is_new && found.unread.contains(&id) => StartAt::Beginning,
-            (None, OffsetReset::Latest) => StartAt::End,
+            (None, OffsetReset::Latest) => self.missed_ends.get(&id).copied().map_or(StartAt::End, StartAt::Timestamp),
             (None, OffsetReset::ByDuration(age)) => StartAt::Timestamp(start::time_before_now(&self.group.client, age)),
             (None, OffsetReset::Error) => {
                 let (group, topic) = (self.who.group.clone(), topic.name.to_string());

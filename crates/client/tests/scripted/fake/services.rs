@@ -445,6 +445,13 @@ impl Data for Broker {
                     Some(At::Latest(_)) => result.offset = log.end(),
                     _ => result.offset = log.start,
                 }
+                let preceding = log
+                    .batches
+                    .iter()
+                    .map(|batch| batch.header())
+                    .rfind(|batch| batch.base_offset.get() < result.offset);
+                result.preceding_leader_epoch =
+                    preceding.filter(|_| result.offset > log.start).map(|batch| batch.leader_epoch.get());
                 if let Some(value) = late {
                     log.append_values(&[value]);
                 }

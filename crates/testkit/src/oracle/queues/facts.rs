@@ -230,7 +230,20 @@ impl<'a> Queue<'a> {
         let is_start_lost = self.rules.starts_at_latest && excuses.covers_group_state(Duration::ZERO..=Duration::MAX);
         let is_transactional = self.sent(place).is_some_and(|sent| sent.transaction.is_some());
         is_start_lost
+            || self.may_precede_start(place)
             || is_transactional && self.rules.reads_committed && excuses.covers_transactions(&self.rules.topic)
+    }
+
+    /// With `share.auto.offset.reset=latest`, a partition that is created while the queue has no workers begins at its end, as
+    /// in Kafka. The first delivery tells where that was.
+    fn may_precede_start(&self, place: &Place<'a>) -> bool {
+        let is_new = self
+            .epochs
+            .get(place.partition)
+            .and_then(|epochs| epochs.first())
+            .is_some_and(|(since, _)| self.facts.faults.first().is_some_and(|fault| fault < since));
+        let is_earlier = |other: &Place<'a>| other.partition == place.partition && other.offset <= place.offset;
+        self.rules.starts_at_latest && is_new && !self.deliveries.keys().any(is_earlier)
     }
 
     /// Returns whether faults may have destroyed what the queue knew at `from` about a record, until `to`. They may have
