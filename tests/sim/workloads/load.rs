@@ -132,25 +132,28 @@ impl Workloads {
             }
         }
         if self.has(Workload::Subscribers) {
+            let subscriber = |first_reader| Subscriber {
+                client: client.clone(),
+                net: self.world.env(CLIENT).net,
+                brokers: broker_addresses(),
+                history: history(),
+                group: AUDIENCE.into(),
+                topics: [TOPIC]
+                    .into_iter()
+                    .chain(self.has(Workload::Hasty).then_some(HASTY))
+                    .map(str::to_owned)
+                    .collect(),
+                starts_at_latest: self.subscribers_start_at_latest(),
+                dice: self.dice(&format!("subscriber {first_reader}")),
+                is_load_over: self.stop.subscribe(),
+                first_reader,
+            };
             for first_reader in numbers::SUBSCRIBERS {
-                let subscriber = Subscriber {
-                    client: client.clone(),
-                    net: self.world.env(CLIENT).net,
-                    brokers: broker_addresses(),
-                    history: history(),
-                    group: AUDIENCE.into(),
-                    topics: [TOPIC]
-                        .into_iter()
-                        .chain(self.has(Workload::Hasty).then_some(HASTY))
-                        .map(str::to_owned)
-                        .collect(),
-                    starts_at_latest: self.subscribers_start_at_latest(),
-                    dice: self.dice(&format!("subscriber {first_reader}")),
-                    is_load_over: self.stop.subscribe(),
-                    first_reader,
-                };
-                load.subscribers.push(BackgroundTask::start(|stopping| subscriber.subscribe(stopping)));
+                load.subscribers.push(BackgroundTask::start(|stopping| subscriber(first_reader).subscribe(stopping)));
             }
+            load.others.push(BackgroundTask::start(|stopping| {
+                subscriber(numbers::RUST_SUBSCRIBER).run_rust_members(stopping)
+            }));
         }
         if self.has(Workload::Seeks) {
             let reader = Reader::of_all(numbers::SEEKER);

@@ -116,7 +116,8 @@ mod numbers {
     /// Each topic has a reader of old records, from this number on.
     pub const REPLAYERS: u32 = 20;
     /// Each subscriber uses its number and as many after it as it needs.
-    pub const SUBSCRIBERS: [u32; 2] = [4_000, 7_000];
+    pub const SUBSCRIBERS: [u32; 2] = [4_000, 6_000];
+    pub const RUST_SUBSCRIBER: u32 = 8_000;
 }
 
 /// All clients of a run. Clones share them.

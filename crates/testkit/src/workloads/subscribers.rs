@@ -1,6 +1,8 @@
 //! Thin clients that subscribe: a broker keeps their membership of a group for them. They know only the addresses of
 //! some brokers, and go to the next one when theirs fails or falls silent.
 
+mod rust_member;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,13 +59,6 @@ impl Habits {
             lifetime: Some(dice.millis(0..dice.pick(&[1_000, 8_000]))),
         }
     }
-}
-
-/// A commit that is to be compared with what the coordinator has stored.
-struct CommitToCheck {
-    id: u64,
-    last: v1::SubscribeOffset,
-    began: Duration,
 }
 
 /// A thin client that subscribes to topics.
@@ -127,7 +122,8 @@ impl Subscriber {
         let habits = if *self.is_load_over.borrow() { Habits::EAGER } else { Habits::draw(&self.dice) };
         let opened = Instant::now();
         let reset = if self.starts_at_latest { v1::OffsetReset::Latest } else { v1::OffsetReset::Earliest };
-        let mut to_check: Option<CommitToCheck> = None;
+        // The offsets and the time of each commit that has no result yet.
+        let mut unconfirmed = BTreeMap::new();
         let (requests, to_send) = mpsc::channel(100);
         let ask = async |request| requests.send(v1::SubscribeRequest { request: Some(request) }).await.ok();
         ask(Request::Join(v1::SubscribeJoin {
@@ -162,10 +158,7 @@ impl Subscriber {
                     delivery.records.iter().for_each(|record| self.record_read(reader, record));
                     tokio::time::sleep(habits.work).await;
                     let mut commit = commit_of(&delivery);
-                    if to_check.is_none() && self.dice.chance(20) {
-                        let last = commit.offsets.last()?.clone();
-                        to_check = Some(CommitToCheck { id: commit.commit_id, last, began: self.history.now() });
-                    }
+                    unconfirmed.insert(commit.commit_id, (commit.offsets.clone(), self.history.now()));
                     if !habits.commits_offsets {
                         (commit.up_to_delivery, commit.offsets) = (delivery.delivery_id, Vec::new());
                     }
@@ -181,14 +174,22 @@ impl Subscriber {
                     AssignmentChangeKind::Revoked if change.awaits_release => {
                         ask(Request::Release(v1::SubscribeRelease { change_id: change.change_id })).await?;
                     }
-                    _ => {}
+                    // A commit by delivery does not cover lost partitions.
+                    _ => unconfirmed.clear(),
                 },
                 // If a commit fails, the next member is given the records again.
                 Response::Commit(result) => {
-                    if let Some(commit) = to_check.take_if(|commit| commit.id == result.commit_id)
-                        && result.error.is_none()
+                    if let Some((offsets, began)) =
+                        unconfirmed.remove(&result.commit_id).filter(|_| result.error.is_none())
                     {
-                        self.record_stored(commit).await;
+                        let checks = offsets.iter().map(|named| {
+                            self.record_stored(
+                                PartitionName::new(&named.topic, named.partition),
+                                Offset::new(named.offset),
+                                began,
+                            )
+                        });
+                        future::join_all(checks).await;
                     }
                 }
                 Response::Stalls(_) => {}
@@ -197,15 +198,12 @@ impl Subscriber {
     }
 
     /// Asks the coordinator what it has stored for a commit that was confirmed.
-    async fn record_stored(&self, CommitToCheck { last, began, .. }: CommitToCheck) {
-        let partition = PartitionName::new(&last.topic, last.partition);
+    async fn record_stored(&self, partition: PartitionName, offset: Offset, began: Duration) {
         let admin = self.client.admin();
-        let stored = timeout(PAUSE, admin.stable_group_offset(&self.group, &last.topic, partition.partition)).await;
-        // The offsets of a topic are deleted with it.
-        if let Ok(Ok(stored)) = stored
-            && (stored.is_some() || !self.history.was_withdrawn(&last.topic))
-        {
-            let (offset, stored) = (Offset::new(last.offset), stored.map(|stored| stored.position.offset));
+        let stored =
+            timeout(PAUSE, admin.stable_group_offset(&self.group, &partition.topic, partition.partition)).await;
+        if let Ok(Ok(stored)) = stored {
+            let stored = stored.map(|stored| stored.position.offset);
             self.history.record(Event::CommitConfirmed {
                 group: Arc::clone(&self.group),
                 partition,
